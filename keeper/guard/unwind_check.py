@@ -33,7 +33,13 @@ from keeper.guard.unwind_quote import (
     sells_beyond_debt,
     worst_case_proceeds,
 )
-from keeper.guard.unwind_routes import BPS, SaleOffer, SandboxSale, optional_sources
+from keeper.guard.unwind_routes import (
+    BPS,
+    ROUTE_TIMEOUT_S,
+    SaleOffer,
+    SandboxSale,
+    optional_sources,
+)
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.collateral_sales import Sales
 from keeper.venues.port import outputs
@@ -256,7 +262,7 @@ async def _with_offers(
     unbound = _fitting(quote, direct, debt, sold, largest, {})
     if order.version == 1:
         return unbound, None
-    sales = Sales(dex, via)
+    sales = Sales(dex, via, timeout_s=ROUTE_TIMEOUT_S)
     quote = replace(quote, sale=SandboxSale(chain, sales, signed, debt, sold))
     routed = await _with_routes(quote, position, routed, routes, sizes, premium_bps, reader)
     quote = _fitting(quote, routed, debt, sold, largest, sales.problems)

@@ -21,7 +21,7 @@ from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind_order import SignedOrder
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.close_contract import MAX_SWAPS, sandbox_address, with_swaps
-from keeper.venues.collateral_sales import Sales
+from keeper.venues.collateral_sales import PLUGIN_TIMEOUT_S, Sales
 from keeper.venues.routes.onchain import UniswapRoute, bounded
 from keeper.venues.routes.port import Route, RouteSource
 from keeper.venues.routes.sources import sources_of
@@ -29,6 +29,8 @@ from keeper.venues.routes.sources import sources_of
 BPS = 10_000
 TOLERANCE_PPM = 2_000
 """The allowed price move between a quote and its block. It doubles with each `urgency`."""
+ROUTE_TIMEOUT_S = 12.0
+"""The guard's timeout for a route. Unlike a liquidator, it prefers a late sale to none."""
 QUOTE_LIFETIME_S = 60
 """A swap that is not mined within this time reverts, and the guard quotes it again."""
 
@@ -171,10 +173,13 @@ class SandboxSale:
             return await wrapped(proceeds - tolerance(proceeds, attempt.urgency), until_s)
 
         work = partial(quoted, attempt) if attempt else partial(wrapped, 1, self.signed.order.until)
-        if (data := await self.sales.call_plugin(route.name, work)) is not None:
+        # The calls of a Uniswap v3 route need no request.
+        can_skip_quote = attempt and attempt.urgency and isinstance(route, UniswapRoute)
+        timeout_s = PLUGIN_TIMEOUT_S if can_skip_quote else None
+        if (data := await self.sales.call_plugin(route.name, work, timeout_s)) is not None:
             return data
         name = f"route {route.name}"
         problem = self.sales.problems.pop(name)
-        if attempt and attempt.urgency and isinstance(route, UniswapRoute):  # it needs no request
+        if attempt and can_skip_quote:
             return await wrapped(1, attempt.now_s + lifetime_s(attempt.urgency))
         raise ValueError(f"{name}: {problem}")

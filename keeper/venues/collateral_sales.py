@@ -116,6 +116,7 @@ class Sales:
         hubs: the intermediate tokens of paths: the wrapped native token and a stablecoin.
         pinned: Uniswap paths that the operator chose.
         optional: more sources of routes, such as the 0x API or plug-ins, by name.
+        timeout_s: of a call into such a source.
     """
 
     def __init__(
@@ -124,8 +125,9 @@ class Sales:
         hubs: Sequence[bytes] = (),
         pinned: Mapping[Pair, bytes] | None = None,
         optional: Mapping[str, RouteSource] | None = None,
+        timeout_s: float = PLUGIN_TIMEOUT_S,
     ) -> None:
-        self.dex, self.hubs = dex, tuple(hubs)
+        self.dex, self.hubs, self._timeout_s = dex, tuple(hubs), timeout_s
         self.sandbox = False
         """Whether routes other than a Uniswap path can be executed."""
         self.problems: dict[str, str] = {}
@@ -415,11 +417,17 @@ class Sales:
             return await checked()
         return await self.call_plugin(route.name, checked) or [0] * len(sizes)
 
-    async def call_plugin(self, name: str, work: Callable[[], Awaitable[T]]) -> T | None:
+    async def call_plugin(
+        self, name: str, work: Callable[[], Awaitable[T]], timeout_s: float | None = None
+    ) -> T | None:
         """Return the result of an optional source, or report its failure and return None."""
+        timeout_s = timeout_s or self._timeout_s
         try:
-            with trio.fail_after(PLUGIN_TIMEOUT_S):
+            with trio.fail_after(timeout_s):
                 result = await work()
+        except trio.TooSlowError:
+            self.problems[f"route {name}"] = f"it did not answer within {timeout_s:.0f} s"
+            return None
         except Exception as error:  # noqa: BLE001 a plug-in can raise anything
             cause: Exception = error
             while isinstance(cause, ExceptionGroup):  # from concurrent requests

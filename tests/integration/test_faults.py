@@ -133,8 +133,10 @@ def test_a_networks_only_member_survives_a_jump_of_its_clock(fault):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("story", ["local-rescue", "bridged-rescue", "bridge-order"])
+@pytest.mark.parametrize(
+    "story", ["local-rescue", "bridged-rescue", "bridge-order", "uniswap-v4-orders"]
+)
 def test_a_loan_is_rescued_while_every_service_is_slow(story):
-    faults = (f"slow@{service}@*@5+150" for service in ("base", "arbitrum", "circle"))
+    faults = (f"slow@{service}@*@5+150" for service in ("base", "base-2", "arbitrum", "circle"))
     (outcome,) = harness(f"--story={story}", "--replay", *faults)
     assert outcome["handled_s"] < 90

@@ -7,7 +7,7 @@ A sale that closes a loan is the exception: it sells a given amount, and raises 
 promises less that tolerance.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -19,9 +19,10 @@ from keeper.chain.reads import head_since
 from keeper.common.abi import calldata
 from keeper.common.units import PPM, ceil_div, ppm_ceil
 from keeper.guard.market import LendingMarket
+from keeper.guard.order_funding.flash_loans import FlashCash
 from keeper.guard.orders.calls import sandbox_of
-from keeper.guard.orders.model import PRICE_SCALE, UNLIMITED, ProtectionOrder, Source
-from keeper.guard.unwind_routes import optional_sources, tolerance
+from keeper.guard.orders.model import PRICE_SCALE, UNLIMITED, ZERO, ProtectionOrder, Source
+from keeper.guard.unwind_routes import ROUTE_TIMEOUT_S, optional_sources, tolerance
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.collateral_sales import Sales
 from keeper.venues.routes.onchain import UniswapSource
@@ -42,7 +43,7 @@ class SwapQuote:
         sales: calls optional routes safely.
         routes: the best ones, that of the largest size first.
         capacity, cost_ppm: the most asset units that fit, and their cost against the oracle.
-        premium_ppm: the fee of the flash loan that a sale at Aave needs.
+        premium_ppm: the fee of the pool's flash loan, for a sale at Aave.
     """
 
     sales: Sales
@@ -65,6 +66,7 @@ class FirmSwap:
     amount: int
     max_spend: int
     swaps: Sequence[Swap]
+    lender: bytes = ZERO
 
 
 async def search(
@@ -90,7 +92,10 @@ async def search(
     premium_ppm = 100 * quoted_amount(premium_bps) if is_sale else 0
     dex = replace(market.dex, is_router02=bool(is_router02))
     hubs = tuple(filter(None, (wrapped[12:32], known.tokens(dex.chain).get("USDC"))))
-    sales, tokens = Sales(dex, hubs), (order.terms.funds.asset, order.token)
+    sales, tokens = (
+        Sales(dex, hubs, timeout_s=ROUTE_TIMEOUT_S),
+        (order.terms.funds.asset, order.token),
+    )
     sizes = sorted({largest // divisor for divisor in _SIZE_DIVISORS} - {0})
     offers: list[tuple[int, int, Route]] = []
 
@@ -135,6 +140,7 @@ async def bind(
     *,
     block: int,
     sender: bytes,
+    read_cash: Callable[[BlockReader], Awaitable[FlashCash]],
     urgency: int = 0,
     closes_above: int = UNLIMITED,
 ) -> FirmSwap:
@@ -144,17 +150,25 @@ async def bind(
 
     Raises:
         RemoteFault: the chain cannot be read.
-        ValueError: the pools have moved beyond the order's slippage, or the route failed.
+        ValueError: the pools have moved beyond the order's slippage, the route failed, or no
+            lender has the cash.
     """
     reader, fee_of = BlockReader(chain, await head_since(chain, block)), order.terms.limits.max_fee
     amounts = sorted({amount // divisor for divisor in _FIRM_DIVISORS} - {0})
     limits = [order.max_spend(part + fee_of(part), price) for part in amounts]
     tokens = order.terms.funds.asset, order.token
-    quotes = await quote.sales.search(quote, tokens, limits, reader)
+    jobs: list[Callable[[], Awaitable[Any]]] = [
+        partial(quote.sales.search, quote, tokens, limits, reader),
+        partial(read_cash, reader),
+    ]
+    quotes, cash = await gather(jobs)
+    if cash.largest < amounts[0]:
+        raise ValueError(cash.shortage)
     for at, part in reversed(list(enumerate(amounts))) if quotes else ():
         route, proceeds = max(quotes, key=lambda row: row[1][at])
-        needed = part + fee_of(part) + ppm_ceil(part, quote.premium_ppm)
-        if proceeds[at] < needed:
+        lender = cash.lender(part)
+        needed = part + fee_of(part) + (ppm_ceil(part, quote.premium_ppm) if lender == ZERO else 0)
+        if proceeds[at] < needed or part > cash.largest:
             continue
         quoted = ceil_div(limits[at] * needed, proceeds[at])
         spend = min(quoted + tolerance(quoted, urgency), limits[at])
@@ -166,5 +180,5 @@ async def bind(
         if not (swaps := await quote.sales.call_plugin(route.name, calls)):
             cause = quote.sales.problems.get(f"route {route.name}", "it returned no calls")
             raise ValueError(f"route {route.name}: {cause}")
-        return FirmSwap(raised, spend, swaps)
+        return FirmSwap(raised, spend, swaps, lender)
     raise ValueError("the swap now costs more than the order's slippage allows")

@@ -24,7 +24,7 @@ from keeper.venues.routes.port import Route, Swap
 from keeper.venues.uniswap_v3 import Dex
 from keeper.web.client import request
 
-TIMEOUT_S = 2.0
+TIMEOUT_S = 5.0
 MAX_BYTES = 1 << 18
 SOLD_PPM = 998_000
 """The API's call data sells a fixed amount, so it is kept a little below the expected one."""

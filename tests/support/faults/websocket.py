@@ -208,7 +208,7 @@ class WebSocketStream(trio.abc.Stream):
     def _answer_handshake(self, reply: HttpReply | None) -> None:
         if reply is None:
             self._after(HANG_S, self.close)
-        elif reply == _UPGRADED:
+        elif reply.status == _UPGRADED.status:
             self._unread += self._protocol.send(events.AcceptConnection())
             self._on_block()
         else:
