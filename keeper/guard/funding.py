@@ -21,7 +21,7 @@ from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata
 from keeper.common.units import PPM, ChainId, ceil_div, symbol_text
 from keeper.guard.balances import Balances, ChainFunds
-from keeper.guard.formatting import USD, round_up
+from keeper.guard.formatting import USD, duration, round_up
 from keeper.guard.market import LendingMarket
 from keeper.guard.port import FundingSource, Reserve
 from keeper.guard.position import Position, TokenPosition, find_token
@@ -33,6 +33,8 @@ from keeper.venues.underlyings import underlying_of
 
 UNLIMITED = 2**256 - 1
 UNWIND_ID = "unwind"
+EXPIRY_WARNING_S = 7 * 86_400
+"""An owner may need days to reach a hardware wallet, or the other signers of a Safe."""
 _APPROVE = "approve(address,uint256)"
 
 
@@ -87,7 +89,7 @@ class SourceFinder:
                 if offer.origin is None or not account.sources or offer.origin in account.sources:
                     origins.add(offer.origin)
                     capacity = min(offer.source.capacity, debt.value)
-                    sources.append(replace(offer.source, capacity=capacity))
+                    sources.append(replace(offer.source, capacity=capacity, repays=debt.token))
         for chain, asset in account.sources if position.debts else ():
             if (chain, asset) not in origins and chain != self._chain:
                 name = f"{symbol_text(asset)} from {chain_name(chain)}"
@@ -195,6 +197,10 @@ class SourceFinder:
         if quote is None or quote.reason:
             return replace(source, unusable=quote.reason if quote else "it was not checked yet")
         order = quote.signed.order
+        if (left_s := order.until - self._funds.timestamp) < 0:
+            return replace(source, unusable="the order has expired")
+        if left_s < EXPIRY_WARNING_S:
+            source = replace(source, warning=f"the unwind order expires in {duration(left_s)}")
         debt = quote.debt_of(position)
         sold = find_token(position.collaterals, order.collateral)
         if debt is None or sold is None:
@@ -216,8 +222,23 @@ class SourceFinder:
             below_ppm=order.below_ppm,
             above_ppm=order.above_ppm,
             whole=quote.whole_only,
+            repays=debt.token,
+            asset=sold.symbol,
+            backing=sold.value * PPM // (PPM + quote.cost_ppm + quote.surplus_ppm),
             underlying=underlying_of(sold.symbol)[0] or sold.symbol,
         )
+
+
+def crash_fee_rise(quote: RouteQuote, balances: Balances) -> int:
+    """Return the wei by which a crash raises a fee that prepays the delivery's gas.
+
+    Only CCIP and Hyperlane have such a fee, in the origin's native token.
+    """
+    if not quote.terms.value:
+        return 0
+    origin, destination = quote.crossing.origin, quote.crossing.destination
+    gas = balances.gas.largest(destination, CallKind.BRIDGE_DELIVERY)
+    return balances.to_wei(origin, balances.crash_surcharge(destination, gas))
 
 
 def crash_fill_fee(chain: ChainId, token: TokenPosition, balances: Balances) -> int:

@@ -46,6 +46,7 @@ class GasNeed:
         units: the gas of the rescue.
         price: the current price of gas in wei.
         value: wei that it pays besides gas, such as a bridge's fee.
+        value_rise: wei that a crash adds to `value`.
     """
 
     chain: ChainId
@@ -53,11 +54,12 @@ class GasNeed:
     units: int
     price: int
     value: int = 0
+    value_rise: int = 0
 
     @property
     def crash_wei(self) -> int:
         """Its cost at the chain's crash fee."""
-        return max(self.units * crash_fee(self.chain, self.price) + self.value, 1)
+        return max(self.units * crash_fee(self.chain, self.price) + self.value + self.value_rise, 1)
 
     @property
     def advised_wei(self) -> int:
@@ -83,4 +85,5 @@ class GasNeed:
             f"the guard's account has {gas(self.balance, self.chain)} for gas on"
             f" {chain_name(self.chain)}, and a rescue needs {gas(self.crash_wei, self.chain)}"
             f" at {when} of {fee / GWEI:.3g} gwei"
+            + (", with the bridge's fee" if self.value_rise else "")
         )

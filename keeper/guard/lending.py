@@ -119,7 +119,8 @@ class LendingChain:
                 need = balances.gas_need(
                     origin, transfer_gas(balances.gas, origin), route.quote.terms.value
                 )
-                needs[origin, need.value] = need
+                rise = funding.crash_fee_rise(route.quote, balances)
+                needs[origin, need.value] = replace(need, value_rise=rise)
             delivers |= bool(source.order) and source.method is RescueMethod.TRANSFER
         unwinds = any(source.order or source.method is RescueMethod.UNWIND for source in sources)
         units = rescue_gas(balances.gas, self.chain, delivers=delivers, unwinds=unwinds)

@@ -12,6 +12,9 @@ from functools import partial
 import trio
 
 from keeper.bridges import known
+from keeper.bridges.ccip.lane import Ccip
+from keeper.bridges.hyperlane.lane import Hyperlane
+from keeper.bridges.port import Bridge
 from keeper.bridges.quotes import amount_text
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
@@ -19,7 +22,7 @@ from keeper.chain.evm.connect import with_chains
 from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import Call, Fees
 from keeper.common.abi import balance_of, calldata, decode_output
-from keeper.common.chain_facts import FACTS
+from keeper.common.chain_facts import FACTS, crash_fee
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.hex_input import read_address
 from keeper.common.store import Store
@@ -280,6 +283,22 @@ def _symbol(reply: bytes) -> str:
         return ""
 
 
+def _prepaid_delivery(bridges: Sequence[Bridge], origin: ChainId, estimates: GasEstimates) -> int:
+    """Return the most wei that a bridge charges in a crash for gas in the same native token."""
+    destinations = {
+        crossing.destination
+        for bridge in bridges
+        for crossing in bridge.crossings()
+        if isinstance(bridge, Ccip | Hyperlane)
+        and crossing.origin == origin
+        and known.native_symbol(crossing.destination) == known.native_symbol(origin)
+    }
+    delivery = CallKind.BRIDGE_DELIVERY
+    return max(
+        (estimates.largest(to, delivery) * crash_fee(to, 0) for to in destinations), default=0
+    )
+
+
 def _gas_need(
     settings: Config,
     holding: AccountBalances,
@@ -296,24 +315,26 @@ def _gas_need(
     def cost(actions: int, units: int) -> int:
         return actions * (units * price + fees.data)  # data: a rollup's L1 fee
 
-    def in_a_crash(units: int) -> int:
-        return GasNeed(chain, holding.native, units, price, fees.data).advised_wei
+    def in_a_crash(units: int, prepaid: int = 0) -> int:
+        return GasNeed(chain, holding.native, units, price, fees.data, prepaid).advised_wei
 
     def is_local(venues: set[str]) -> bool:
         return any(venue.partition("/")[0] in local_venues for venue in venues)
 
     if holding.name == "guard" and guard.venues:
-        crossings = [one for bridge in bridges_of_home(settings) for one in bridge.crossings()]
+        bridges = bridges_of_home(settings)
+        prepaid = _prepaid_delivery(bridges, chain, estimates)
+        crossings = [one for bridge in bridges for one in bridge.crossings()]
         if is_local(guard.venues):
             delivers = any(crossing.destination == chain for crossing in crossings)
             units = rescue_gas(
                 estimates, chain, delivers=delivers, unwinds=is_local(guard.with_orders)
             )
-            return "rescues", max(in_a_crash(units), minimum)
+            return "rescues", max(in_a_crash(units, prepaid), minimum)
         ordered = chain in guard.order_chains
         if ordered or any(crossing.origin == chain for crossing in crossings):
             units = transfer_gas(estimates, chain, ordered=ordered)
-            return "sending funds over a bridge", max(in_a_crash(units), minimum)
+            return "sending funds over a bridge", max(in_a_crash(units, prepaid), minimum)
     if holding.incoming:
         return "delivering a transfer", cost(RESERVE_ACTIONS, gas(CallKind.BRIDGE_DELIVERY))
     duties = max(minimum + cost(RESERVE_ACTIONS, gas()), in_a_crash(gas()) * (chain in FACTS))

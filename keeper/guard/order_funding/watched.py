@@ -9,6 +9,7 @@ from keeper.common.abi import calldata
 from keeper.common.text import printable
 from keeper.guard.balances import NEVER, ChainFunds
 from keeper.guard.formatting import approx_dollars, duration
+from keeper.guard.funding import EXPIRY_WARNING_S
 from keeper.guard.order_funding.swaps import SwapQuote
 from keeper.guard.orders import reads
 from keeper.guard.orders.errors import OrderProblem
@@ -24,12 +25,11 @@ from keeper.guard.orders.model import (
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.port import FundingSource, SignedOrderStatus
 from keeper.guard.position import TokenPosition
+from keeper.guard.quotes import ORDER_FAULTY_S
 from keeper.guard.rescue import reserve_id
 from keeper.venues.tokens import decode_symbol, symbol_read
 
 OrderT = TypeVar("OrderT", bound=Order)
-EXPIRY_WARNING_S = 7 * 86_400
-"""An owner may need days to reach a hardware wallet, or the other signers of a Safe."""
 _EXTRA_DECIMALS = 18
 _PLACES = {
     Source.TOKEN: "in the owner's wallet",
@@ -55,6 +55,7 @@ class OrderView:
         price: the units of its token that `PRICE_SCALE` asset units are worth.
         last_transfer: of its owner to its destination; for a bridge order only.
         block: the number of that block.
+        symbol: of its asset.
     """
 
     name: str
@@ -70,6 +71,7 @@ class OrderView:
     last_transfer: reads.LastTransfer | None = None
     is_estimate: bool = False
     block: int = 0
+    symbol: str = ""
 
     @property
     def funds(self) -> int:
@@ -104,12 +106,14 @@ class OrderRehearsal:
         capacity: the largest asset amount that passed, if a larger one failed.
         quote: the routes of its swap.
         gas: of the simulation; 0 if there was none.
+        limitation: why the capacity is limited, if that is known.
     """
 
     failure: str = ""
     capacity: int = UNLIMITED
     quote: SwapQuote | None = None
     gas: int = 0
+    limitation: str = ""
 
 
 @dataclass(eq=False, slots=True)
@@ -188,7 +192,7 @@ class WatchedOrder(Generic[OrderT]):
         place = _PLACES[terms.funds.source]
         if self.is_own:
             place = place.replace("the owner", "the guard")
-        view = OrderView(f"{symbol or 'the token'} {place} on {chain}")
+        view = OrderView(f"{symbol or 'the token'} {place} on {chain}", symbol=symbol)
         if funds is None:
             return replace(view, unusable=f"keeper.toml has no endpoint of {chain}")
         if funds.error or None in results:
@@ -246,10 +250,15 @@ class WatchedOrder(Generic[OrderT]):
         return problem.sentence if problem and problem not in waived else ""
 
     def with_warning(self, view: OrderView, source: FundingSource) -> FundingSource:
-        """Return the order's funding source, with a warning until its first rehearsal."""
-        if self.rehearsal is not None or source.unusable or source.warning:
+        """Return the order's funding source, with a warning if it has no recent rehearsal."""
+        if source.unusable or source.warning:
             return source
-        return replace(source, warning=f"the order for {view.name} was not simulated yet")
+        if self.rehearsal is None:
+            return replace(source, warning=f"the order for {view.name} was not simulated yet")
+        if self.failing_since is None or self.rehearsed_at - self.failing_since < ORDER_FAULTY_S:
+            return source
+        text = f"no endpoint has answered a simulation of the order for {view.name}"
+        return replace(source, warning=f"{text} for over {duration(ORDER_FAULTY_S)}")
 
     def status(
         self, view: OrderView, source: FundingSource, asset: TokenPosition | None

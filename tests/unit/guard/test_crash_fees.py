@@ -2,19 +2,24 @@
 
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from keeper.bridges import known
 from keeper.bridges.across.fees import FILL_GAS
+from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.port import BridgeCall
 from keeper.bridges.quotes import GasFunds, check_routes
 from keeper.bridges.settings import bridges_of
+from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import BlockRef
-from keeper.common.chain_facts import GWEI
+from keeper.cli.wallet.holdings import _prepaid_delivery
+from keeper.common.chain_facts import GWEI, crash_fee
 from keeper.guard import funding
 from keeper.guard.balances import Balances, ChainFunds
 from keeper.guard.formatting import USD
+from keeper.guard.gas_reserve import GasNeed
 from keeper.guard.planner import PlannedAccount, plan
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.protection import assess
@@ -106,3 +111,15 @@ def test_a_source_that_a_crash_rules_out_is_reported_only_if_it_is_needed(source
     for sources, warnings in (([costly], 1), ([costly, HERE], 0)):
         (decision,) = plan([PlannedAccount(AUTOMATIC, loan(1_400_000), sources)], RICH)
         assert len(decision.warnings) == warnings
+
+
+def test_a_fee_that_prepays_the_delivery_counts_at_the_destinations_crash_fee():
+    balances = Balances({chain: chain_of(chain, 0) for chain in (ETHEREUM, BASE)}, ME, float)
+    balances.funds[ETHEREUM] = ChainFunds(base_fee=GWEI)
+    gas = balances.gas.largest(ETHEREUM, CallKind.BRIDGE_DELIVERY)
+    crossing = SimpleNamespace(origin=BASE, destination=ETHEREUM)
+    quote = SimpleNamespace(crossing=crossing, terms=SimpleNamespace(value=gas * GWEI))
+    need = GasNeed(BASE, 5 * 10**15, 0, 0, gas * GWEI, funding.crash_fee_rise(quote, balances))
+    advised = _prepaid_delivery([Mock(Ccip, crossings=lambda: [crossing])], BASE, balances.gas)
+    assert need.crash_wei == pytest.approx(advised) == gas * crash_fee(ETHEREUM, 0)
+    assert (need.is_short, need.is_short_now) == (True, False)

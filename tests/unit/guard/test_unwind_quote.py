@@ -169,13 +169,24 @@ async def test_the_flash_loans_premium_does_not_reduce_the_capacity(vault):
     assert (await quote(vault)).capacity == DEBT.amount
 
 
-async def test_a_working_order_without_the_sandbox_does_not_degrade_its_account(uniswap):
+@pytest.mark.parametrize(
+    ("left_s", "unusable", "warning"),
+    [
+        (8 * 86_400, "", ""),
+        (172_000, "", "the unwind order expires in 47 h"),
+        (-1, "the order has expired", ""),
+    ],
+)
+async def test_only_its_expiry_degrades_a_working_order_without_the_sandbox(
+    uniswap, left_s, unusable, warning
+):
     quoted, balances = await quote(uniswap), Mock(gas_cost=lambda *_: 0)
-    finder = SourceFinder(CHAIN, Mock(), balances, Mock(), 4)
+    funds = Mock(timestamp=quoted.signed.order.until - left_s)
+    finder = SourceFinder(CHAIN, funds, balances, Mock(), 4)
     finder._missing_gas_reason, finder._unwind_gas = lambda _: "", 10**6
     source = finder.unwind(POSITION, quoted)
     assert quoted.unbound
-    assert (source.unusable, source.warning) == ("", "")
+    assert (source.unusable, source.warning) == (unusable, warning)
 
 
 async def test_an_order_is_unusable_beyond_its_slippage_or_for_another_executor(uniswap):
