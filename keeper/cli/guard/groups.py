@@ -29,8 +29,8 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ceil_div
 from keeper.guard.formatting import approx_dollars, duration, percent
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup, earn_balance, sides_of
-from keeper.guard.margin.matching import MIN_ORDER
-from keeper.guard.margin.state import account_mode_of, margin_account_of
+from keeper.guard.margin.matching import MIN_ORDER, SLICES
+from keeper.guard.margin.state import MarginState, account_mode_of, margin_account_of
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.portfolio.view import micro, size_text
 from keeper.guard.service import Guard
@@ -42,8 +42,8 @@ BAND_DIVISOR = 200
 """The default band is a side's value divided by this: 0.5 %."""
 PRICE_TOLERANCE = Decimal("0.1")
 """Two assets count as equivalent only if their prices agree with their ratio within this part."""
-SLICES, SLICE_S = 20, 9
-"""The default number of slices, and the usual time of one: an order and a reading on each side."""
+SLICE_S = 9
+"""The usual time of one slice: an order and a reading on each side."""
 SPOT_NOTE = (
     "note: coins that leave the account, as for an Earn product, staking, the funding wallet or a"
     " sub-account, can count as sold, and the guard then closes the other side; switch off"
@@ -66,11 +66,15 @@ GroupName = Annotated[
 
 @dataclass(frozen=True, slots=True)
 class _Found:
-    """A leg that names its asset, with that asset's price. `stated` is set if it has a ratio."""
+    """A leg that names its asset, with that asset's price. `stated` is set if it has a ratio.
+
+    `read_only` is set at a venue where the guard sends no orders and reads no funding rates.
+    """
 
     leg: GroupLeg
     price: Decimal
     stated: bool = False
+    read_only: bool = False
 
     @property
     def identity(self) -> tuple[bytes, str, bool]:
@@ -83,6 +87,7 @@ def _held(running: Guard, key: bytes) -> list[_Found]:
     planned = read_status(running, account).planned
     margin = margin_account_of(planned.state) if planned else None
     mode = account_mode_of(planned.state) if planned else ""
+    read_only = bool(planned and isinstance(planned.state, MarginState) and planned.state.read_only)
     found: dict[tuple[str, bool], _Found] = {}
     for holding in margin.holdings if margin else ():
         asset, spot = holding.underlying, holding.kind == "spot"
@@ -90,7 +95,7 @@ def _held(running: Guard, key: bytes) -> list[_Found]:
         in_earn = earn_balance(margin, asset)[0] if margin and spot else ZERO
         leg = GroupLeg(key, account.venue, size, asset, ONE, spot)
         leg = leg.with_baseline(in_earn=in_earn, account_mode=mode)
-        found[asset, spot] = _Found(leg, holding.price)
+        found[asset, spot] = _Found(leg, holding.price, read_only=read_only)
     return [each for each in found.values() if each.leg.asset and each.leg.size and each.price]
 
 
@@ -127,7 +132,7 @@ def _find(guard: GuardContext, running: Guard, text: str) -> _Found:
             remedy=f"they hold {names}" if names else add,
         )
     leg = structs.replace(matching[0].leg, ratio=ratio)
-    return _Found(leg, matching[0].price, stated=bool(parts["ratio"]))
+    return replace(matching[0], leg=leg, stated=bool(parts["ratio"]))
 
 
 def _joined(running: Guard, named: Sequence[_Found]) -> tuple[list[_Found], list[HedgeGroup]]:
@@ -142,8 +147,8 @@ def _joined(running: Guard, named: Sequence[_Found]) -> tuple[list[_Found], list
             for identity in members.keys() - legs.keys():
                 ratio = members[identity].ratio
                 legs |= {
-                    found.identity: _Found(
-                        structs.replace(found.leg, ratio=ratio), found.price, True
+                    found.identity: replace(
+                        found, leg=structs.replace(found.leg, ratio=ratio), stated=True
                     )
                     for found in _held(running, identity[0])
                     if found.identity == identity
@@ -265,6 +270,10 @@ def pair(
         typer.echo(f"note: the legs joined an existing group, which is now {group.name}", err=True)
     if any(leg.spot for leg in legs):
         typer.echo(SPOT_NOTE, err=True)
+    unrated = [each.leg.venue for each in found if each.read_only and not each.leg.spot]
+    if carry_alert and unrated:
+        cause = f"the guard reads no funding rates at {unrated[0]}"
+        typer.echo(f"warning: --carry-alert cannot raise an alert, because {cause}", err=True)
     if target is None and abs(micro(group.target_delta * main.price)) > band_uusd:
         net = size_text(group.target_delta, asset)
         warning = f"the sides differ by {net}, and the guard keeps their ratio"

@@ -8,7 +8,8 @@ Each test runs in a task of its own, and ends in one of three ways:
 | no verdict | stays as it was             | `RETRY_S`                  |
 
 A refusal therefore stops reductions only while the exchange keeps repeating it. A leg without a
-recent pass has a warning, which lowers its group's status and stops no reduction.
+recent pass has a warning, which lowers its group's status. The other side is then reduced by one
+slice, and further only after this leg has followed.
 """
 
 import math

@@ -70,11 +70,12 @@ class HedgeGroup(msgspec.Struct, frozen=True):
         legs: the long ones, and then the short ones.
         band: the open delta that is tolerated, in µUSD.
         max_reduce_ppm: the part of its largest size that the guard may close in all.
-        matched_ppm, peak_ppm: its scale when it was last matched, and the largest such scale.
+        matched_ppm, peak_ppm: the scale that both sides last had, and the largest such scale.
         reduced_ppm: the sum of the scale that the guard has closed.
         one_sided: an endangered leg is reduced even if the other side cannot follow. Records of
             format version 3 lack the field, and were declared under that rule.
         carry_alert_s: how long the carry may stay negative without an alert; 0 for no alert.
+        excess_ppm: the scale that the owner has added to one side only; positive if that is long.
     """
 
     id: bytes
@@ -87,6 +88,7 @@ class HedgeGroup(msgspec.Struct, frozen=True):
     reduced_ppm: int = 0
     one_sided: bool = True
     carry_alert_s: int = 0
+    excess_ppm: int = 0
 
     @property
     def name(self) -> str:
@@ -97,6 +99,11 @@ class HedgeGroup(msgspec.Struct, frozen=True):
     def target_delta(self) -> Decimal:
         """The net size that the guard keeps. It shrinks in proportion with the group."""
         return sum((leg.size * leg.ratio for leg in self.legs), ZERO) * self.matched_ppm / PPM
+
+    def recorded_scale(self, side: "GroupSide") -> Decimal:
+        """Return the scale from which a side's shrinking is measured."""
+        excess = self.excess_ppm if side.declared > 0 else -self.excess_ppm
+        return Decimal(self.matched_ppm + max(excess, 0)) / PPM
 
     def asset_of(self, leg: GroupLeg) -> str:
         """Return a leg's own asset."""

@@ -2,12 +2,14 @@
 
 1. A margin account is reduced only as a leg of a group, only up to the group's limit, and only as
    far as the other side can follow. A side that was unable to follow must first prove that it can.
-2. If a side has shrunk since the group was last matched, the other side follows. The sizes come
+   A leg without a passed order test proves that by following one slice.
+2. If a side has shrunk below its recorded scale, the other side follows by as much. The sizes come
    from readings, so partial fills, deleveraging and liquidations need no rules of their own.
 3. A change that the guard's own orders do not explain must be confirmed by later readings. An
    empty list of balances confirms nothing, because a sale leaves its proceeds. Nor does a leg that
    shrinks with a change of its account's mode, because it may have moved to another account.
-4. If a side has only grown, the guard reports the open delta and sends no order.
+4. If a side has only grown, the guard reports the open delta and sends no order. It records the
+   new scales once they are confirmed, or when it reduces a leg on the strength of them.
 5. A group that is being closed is reduced by one slice whenever it is matched.
 """
 
@@ -27,7 +29,7 @@ from keeper.guard.planner import AccountPlan, Action, PlannedAccount, plan
 from keeper.guard.port import AccountReading, FundingSource
 from keeper.guard.portfolio.view import micro, size_text
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
-from keeper.venues.margin_account import ZERO
+from keeper.venues.margin_account import ONE, ZERO
 
 CONFIRM_S = 6
 """A change that the guard did not cause must still show in readings that are this much later. The
@@ -39,6 +41,11 @@ FILL_TOLERANCE = Decimal("1.25")
 SHRUNK_PPM = 10
 """The smallest change of scale that counts as a change."""
 MIN_ORDER = 11 * USD
+GROWTH_BANDS = 2
+"""A side has grown if it exceeds its record by this many bands. Less can be a rest that was inside
+the band at a lower price."""
+SLICES = 20
+"""A slice is a side divided by this, unless the owner states its size."""
 WAITING = "it waits for the other side"
 """Starts the reason of a reduction that is unusable only because the other side cannot follow."""
 
@@ -58,6 +65,9 @@ class GroupStatus:
         sighting: since when readings have shown the smaller side at or below some scale.
         stall: why the larger side was unable to follow, and its scale then, until it has shrunk.
         closed: it was being closed, and nothing is left.
+        followed_at_s: when an open delta last consisted only of growth; 0 after a match.
+        unconfirmed: since when the scales differ from the record, and the lowest long and short
+            scale since.
     """
 
     group: HedgeGroup
@@ -70,6 +80,8 @@ class GroupStatus:
     sighting: tuple[int, Decimal] | None = None
     stall: tuple[str, Decimal] | None = None
     closed: bool = False
+    followed_at_s: int = 0
+    unconfirmed: tuple[int, Decimal, Decimal] | None = None
 
     def until(self, now_s: int) -> "GroupStatus":
         """Return the status without waits that begin in the future, as after a clock jump."""
@@ -77,6 +89,7 @@ class GroupStatus:
             self,
             open_since_s=self.open_since_s and min(self.open_since_s, now_s),
             sighting=self.sighting if self.sighting and self.sighting[0] <= now_s else None,
+            unconfirmed=seen if (seen := self.unconfirmed) and seen[0] <= now_s else None,
         )
 
     def stall_of(self, side: GroupSide) -> tuple[str, Decimal] | None:
@@ -168,6 +181,35 @@ def _follow_problem(state: LegState, fresh: Collection[bytes]) -> str:
     return warning and f"{venue} may be unable to follow its partner: {warning}"
 
 
+def _band(group: HedgeGroup, legs: Sequence[LegState], price: Decimal) -> int:
+    """Return the tolerated open delta in µUSD, which is at least the smallest order."""
+    return max(group.band, MIN_ORDER, micro(max(state.lot for state in legs) * price))
+
+
+def _grown_scale(group: HedgeGroup, side: GroupSide, band: int) -> Decimal:
+    """Return a side's recorded scale, or its present one if it has grown since."""
+    recorded = group.recorded_scale(side)
+    has_grown = side.value(side.scale - recorded, side.price) > GROWTH_BANDS * band
+    return side.scale if has_grown else recorded
+
+
+def _excess(group: HedgeGroup, follower: GroupSide, leader: GroupSide, band: int) -> Decimal:
+    """Return the scale that the owner has added to a follower alone, and that it keeps."""
+    return max(_grown_scale(group, follower, band) - group.recorded_scale(leader), ZERO)
+
+
+def _is_untested(state: LegState, inputs: HedgeInputs) -> bool:
+    """Return whether neither an order test nor a recent fill shows that a leg can follow."""
+    if state.source is None or state.is_loan or not state.source.warning:
+        return False
+    return not any(
+        (rescue.account, rescue.source) == (state.leg.account, state.source.id)
+        and rescue.state is RescueState.DONE
+        and 0 <= inputs.now_s - rescue.ended_s < RECENT_S
+        for rescue in inputs.rescues
+    )
+
+
 def _limited(
     group: HedgeGroup,
     state: LegState,
@@ -197,6 +239,15 @@ def _limited(
         causes = "; ".join(f"{leg.leg.venue} could not follow: {cause}" for leg, cause in stuck)
         headroom = side.scale - sum(leg.size for leg, _ in stuck) / other.declared
         headrooms.append((headroom, f"{WAITING}: {causes}"))
+    untested = [leg for leg in other.legs if leg.size and _is_untested(leg, inputs)]
+    if untested and not group.one_sided and (value := side.value(ONE, state.price)):
+        band = _band(group, [*side.legs, *other.legs], state.price)
+        # The other side would not follow a slice that ends inside the band.
+        one_slice = max(min(side.scale, other.scale) / SLICES, (GROWTH_BANDS + ONE) * band / value)
+        doubted = untested + [leg for leg, _ in stuck if leg not in untested]
+        kept = sum(leg.size for leg in doubted) / other.declared - _excess(group, other, side, band)
+        causes = "; ".join(_follow_problem(leg, inputs.fresh) for leg in untested)
+        headrooms.append((side.scale - kept + one_slice, f"{WAITING}: {causes}"))
     if (change := other.mode_change or side.mode_change) and not group.one_sided:
         headrooms.append((ZERO, f"{WAITING}: {change}"))
     headroom, reason = min(headrooms)
@@ -230,8 +281,7 @@ class _Match:
         self.keys = self.small.keys | self.large.keys
         self.fresh = all(key in inputs.fresh for key in self.keys)
         self.previous = inputs.previous.get(group.id, GroupStatus(group)).until(inputs.now_s)
-        lot = max(state.lot for state in self.legs)
-        self.band = max(group.band, MIN_ORDER, micro(lot * self.price))
+        self.band = _band(group, self.legs, self.price)
         self.reductions = [
             rescue
             for rescue in inputs.rescues
@@ -247,7 +297,7 @@ class _Match:
         return self._matched(delta) if abs(delta) <= self.band else self._open(delta, net)
 
     def _matched(self, delta: int) -> GroupStatus:
-        group, scale = self.group, micro(self.small.scale)
+        group, scale = self.group, self.small.scale
         if cause := self.small.mode_change or self.large.mode_change:
             at_s = self.previous.matched_at_s
             return GroupStatus(group, delta, cannot_reduce_reason=cause, matched_at_s=at_s)
@@ -255,13 +305,8 @@ class _Match:
             # The trader has reversed both sides, so the longs are now the shorts.
             legs = tuple(structs.replace(leg, size=-leg.size) for leg in reversed(group.legs))
             group, scale = structs.replace(group, legs=legs), -scale
-        scale = max(scale, 0)
-        if self.fresh and abs(scale - group.matched_ppm) >= SHRUNK_PPM:
-            closed = max(group.matched_ppm - scale, 0) if self.reductions else 0
-            group = structs.replace(
-                group, matched_ppm=scale, peak_ppm=max(group.peak_ppm, scale),
-                reduced_ppm=group.reduced_ppm + closed,
-            )  # fmt: skip
+        if self.fresh or self._plans_reduction(self.legs):
+            group = self._recorded(group, max(scale, ZERO), max(scale, ZERO))
         reason = "; ".join(
             text
             for state in self.legs
@@ -271,6 +316,41 @@ class _Match:
         matched_at_s = self.inputs.now_s if self.fresh else self.previous.matched_at_s
         status = GroupStatus(group, delta, cannot_reduce_reason=reason, matched_at_s=matched_at_s)
         return self._closing(status) if self.fresh and group.id in self.inputs.slices else status
+
+    def _recorded(self, group: HedgeGroup, long: Decimal, short: Decimal) -> HedgeGroup:
+        """Return a group with new scales of its sides as its record."""
+        scale, excess = micro(min(long, short)), micro(long - short)
+        if max(abs(scale - group.matched_ppm), abs(excess - group.excess_ppm)) < SHRUNK_PPM:
+            return group
+        closed = max(group.matched_ppm - scale, 0) if self.reductions else 0
+        return structs.replace(
+            group, matched_ppm=scale, peak_ppm=max(group.peak_ppm, scale),
+            reduced_ppm=group.reduced_ppm + closed, excess_ppm=excess,
+        )  # fmt: skip
+
+    def _long_first(self, small: Decimal, large: Decimal) -> tuple[Decimal, Decimal]:
+        return (small, large) if self.small.declared > 0 else (large, small)
+
+    def _grown(self, status: GroupStatus, excess: Decimal) -> GroupStatus:
+        """Bring the record up to date while neither side has anything to follow."""
+        group, small, large, now_s = self.group, self.small, self.large, self.inputs.now_s
+        if small.scale < 0 or any(leg.may_have_moved or leg.no_balances for leg in self.legs):
+            return status
+        status = replace(status, followed_at_s=now_s) if self.fresh else status
+        high = min(small.scale + excess, large.scale)
+        if self._plans_reduction(self.legs):
+            if not self._plans_reduction(large.legs):  # its growth is still unconfirmed
+                high = min(high, max(group.recorded_scale(large), small.scale))
+            scales = self._long_first(small.scale, high)
+            return replace(status, group=self._recorded(group, *scales))
+        long, short = self._long_first(small.scale, high)
+        if not self.fresh or self._recorded(group, long, short) is group:
+            return status
+        seen_s, lowest_long, lowest_short = self.previous.unconfirmed or (now_s, long, short)
+        long, short = min(long, lowest_long), min(short, lowest_short)
+        if self._is_confirmed(seen_s):
+            return replace(status, group=self._recorded(group, long, short))
+        return replace(status, unconfirmed=(seen_s, long, short))
 
     def _closing(self, status: GroupStatus) -> GroupStatus:
         """Reduce the larger side by one slice. The other side then follows as always."""
@@ -298,14 +378,22 @@ class _Match:
         if any(map(self._is_overdue, large.keys)):
             stall = "its last transaction or order is overdue", large.scale
         status = GroupStatus(
-            group, delta, since_s, matched_at_s=self.previous.matched_at_s, stall=stall
-        )
+            group, delta, since_s, matched_at_s=self.previous.matched_at_s, stall=stall,
+            followed_at_s=self.previous.followed_at_s,
+        )  # fmt: skip
         usable = [state for state in large.legs if state.value and not state.obstacle]
         venues = " and ".join(dict.fromkeys(state.leg.venue for state in usable or large.legs))
-        cause = ""
-        if micro(small.scale) > group.matched_ppm - SHRUNK_PPM or large.scale <= 0:
+        cause, recorded = "", group.recorded_scale(small)
+        excess = _excess(group, large, small, self.band)
+        hedging = large.scale - excess
+        if (
+            micro(recorded - small.scale) < SHRUNK_PPM
+            or large.scale <= 0
+            or (excess and large.value(hedging - max(small.scale, ZERO), self.price) <= self.band)
+        ):
             cause = "it has grown, and the guard never changes a position for that"
-            status = replace(status, stall=None)  # no order will be sent that could end it
+            # No order will be sent that could end a stall.
+            status = self._grown(replace(status, stall=None), excess)
         elif not self.fresh:
             cause = "a leg has no current reading"
         elif small.mode_change and not self._is_explained():
@@ -319,13 +407,17 @@ class _Match:
             return replace(status, text=f"{text}; {venues} is left as it is: {cause}")
         # The large side follows to the highest scale that the small one had since the sighting.
         seen_s, scale = self.previous.sighting or (now_s, small.scale)
-        if large.value(large.scale - scale, self.price) <= self.band:
+        if large.value(hedging - scale, self.price) <= self.band:
             seen_s, scale = now_s, small.scale
         scale, explained = max(scale, small.scale), self._is_explained()
         if not self._is_busy(large.keys) and (explained or self._is_confirmed(seen_s)):
-            gap = large.scale - max(small.scale if explained else scale, ZERO)
+            gap = hedging - max(small.scale if explained else scale, ZERO)
             follower = max(usable, key=lambda state: state.value)
             self._reduce(usable, large.value(gap, follower.price), text, "to match the other leg")
+        if self._plans_reduction(large.legs):  # the fill would hide that this side had grown
+            high = _grown_scale(group, large, self.band)
+            scales = self._long_first(min(recorded, high), high)
+            status = replace(status, group=self._recorded(group, *scales))
         return replace(
             status, text=f"{text}; {venues} is being reduced", is_rebalancing=True,
             sighting=(seen_s, scale),
@@ -338,13 +430,14 @@ class _Match:
             for rescue in self.reductions
             if rescue.account in self.small.keys and self._is_since_match(rescue)
         )
-        shrunk = Decimal(self.group.matched_ppm) / PPM - self.small.scale
+        shrunk = self.group.recorded_scale(self.small) - self.small.scale
         return ordered > 0 and (
             self.small.value(shrunk, self.price) <= ordered * FILL_TOLERANCE + self.band
         )
 
     def _is_since_match(self, rescue: Rescue) -> bool:
-        matched_at_s, now_s = self.previous.matched_at_s, self.inputs.now_s
+        matched_at_s = self.previous.followed_at_s or self.previous.matched_at_s
+        now_s = self.inputs.now_s
         ended_s = rescue.ended_s or now_s
         if matched_at_s > now_s:  # the clock was set back since
             return ended_s >= matched_at_s or ended_s <= now_s
@@ -354,6 +447,15 @@ class _Match:
         inputs = self.inputs
         return all(
             inputs.read_at_s.get(key, inputs.now_s) >= seen_s + CONFIRM_S for key in self.keys
+        )
+
+    def _plans_reduction(self, legs: Sequence[LegState]) -> bool:
+        """Return whether this plan reduces one of some legs."""
+        return any(
+            action.source.id == state.source.id
+            for state in legs
+            if state.source is not None
+            for action in self.decisions[state.leg.account].actions
         )
 
     def _is_busy(self, keys: Collection[bytes]) -> bool:
