@@ -37,6 +37,7 @@ from keeper.guard.margin.trigger import Swing
 from keeper.guard.port import (
     AccountReading,
     FundingSource,
+    LiquidationEvent,
     Phase,
     ProfitRoute,
     RescueProgress,
@@ -138,6 +139,8 @@ class MarginVenue(ABC):
         self.latest: dict[bytes, tuple[GuardedAccount, AccountReading]] = {}
         self._swings: dict[str, tuple[float, Swing]] = {}
         """By market, the monotonic time of its last price, and its swing."""
+        self._liquidated: dict[LiquidationEvent, None] = {}
+        """The events that `read` has not returned yet. A venue reports each only once."""
         self._never_sent: set[bytes] = set()
         self._responses: dict[bytes, ActionResponse] = {}
         self._orders: dict[bytes, _Reduction] = {}
@@ -240,13 +243,15 @@ class MarginVenue(ABC):
             else:
                 del self._unreturned[key]
             readings[key] = replace(self.latest[key][1], state=state)
-        return replace(reading, accounts=readings, progress=progress)
+        events, self._liquidated = list(self._liquidated), {}
+        return replace(reading, accounts=readings, progress=progress, liquidations=events)
 
     async def _read_current(
         self, accounts: Sequence[GuardedAccount], *, urgent: bool
     ) -> VenueReading:
         """Read the accounts, and allow no order on a reading that lacks a known fill."""
         reading = await self.read_accounts(accounts, urgent=urgent)
+        self._liquidated |= dict.fromkeys(reading.liquidations)
         self.latest = {
             account.key: (account, account_reading)
             for account in accounts
