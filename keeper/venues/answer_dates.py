@@ -22,6 +22,8 @@ class AnswerDates:
         self._venue, self._clock = venue, clock
         self._date_lead_s = -math.inf
         """How far the `Date` of an answer is at least ahead of the monotonic clock."""
+        self.most_ahead_s = math.inf
+        """How far the venue's clock is at most ahead of the local one, by the last answer."""
         self._first_old = -math.inf, 0.0
         """The `Date` of the first old answer with the present delay, and when it was requested."""
 
@@ -47,3 +49,5 @@ class AnswerDates:
                 detail = f"an answer is {behind_s:.0f} s old"
                 raise RemoteFault(self._venue, Reason.MALFORMED, detail)
         self._date_lead_s = max(self._date_lead_s, lead_s)
+        # A date is rounded down to a second, and was set after the request had been sent.
+        self.most_ahead_s = date_s + 1 + trio.current_time() - sent_at - self._clock()

@@ -159,7 +159,8 @@ def test_closing_shows_its_plan_and_starts_only_when_confirmed(desk):
     guard("okx")
     answer("guard", "pair", "okx/spot:ETH", "okx:ETH")
     plan = answer("guard", "close", "okx:ETH", "--slice", "$8,000")
-    assert (plan["slices"], plan["cost_uusd"], plan["started"]) == (13, 300 * 10**6, False)
+    cost = 150 * 10**6 * (1 + desk.okx.usdt_price)
+    assert (plan["slices"], plan["cost_uusd"], plan["started"]) == (13, cost, False)
     for typed, state in (("n\n", "matched"), ("y\n", "closing")):
         assert "20 of $5,000" in run("guard", "close", "okx/spot:ETH", typed=typed).stdout
         assert answer("guard", "pairs")[0]["state"] == state

@@ -85,6 +85,10 @@ def is_order(request):
     return request.method == "POST" and request.path.endswith(("/order", "order/create"))
 
 
+def in_dollars(exchange, usdt):
+    return usdt if exchange.kind == "binance" else usdt * exchange.usdt_price
+
+
 def matched(env, *exchanges):
     return abs(env.size(SHORT) + sum(exchange.size("ETH") for exchange in exchanges)) < 0.25
 
@@ -175,7 +179,8 @@ async def test_a_pair_on_other_collateral_is_left_alone(autojump_clock, env, kin
         await env.drift(2_000, 1_900, 1)
         await trio.sleep(4)
         account = status_at(guard, kind.kind).planned.state.account
-    assert (account.equity, account.distance, account.mismatch) == (195_000, None, "")
+    equity = in_dollars(exchange, 195_000)
+    assert (account.equity, account.distance, account.mismatch) == (equity, None, "")
     assert (account.margin_ratio is not None) == portfolio
     assert not exchange.log + env.exchange.executed
 
@@ -691,7 +696,8 @@ async def test_collateral_is_a_leg_only_where_it_was_declared(autojump_clock, en
     async with env.running() as guard:
         await trio.sleep(10)
         account = status_at(guard, kind.kind).planned.state.account
-        assert (account.size_of("ETH"), account.equity, account.mismatch) == (0, 95_000, "")
+        equity = in_dollars(exchange, 95_000)
+        assert (account.size_of("ETH"), account.equity, account.mismatch) == (0, equity, "")
         assert account.distance > 10
         exchange.close("ETH", 20)
         await trio.sleep(20)
@@ -1513,3 +1519,77 @@ async def test_another_group_is_reduced_if_the_distance_halves_while_a_fill_does
         env.set_mark("ETH", 1_920)
         await trio.sleep(15)
     assert [coin for _, coin, _ in exchange.log] == ["ETH", "HYPE"]
+
+
+@pytest.mark.parametrize(
+    ("usdt_price", "cash", "has_limits"),
+    [("0.99", 0, True), ("1.005", 0, True), ("0.99", 99, False)],
+)
+async def test_a_sale_at_bybit_is_priced_in_usdt(autojump_clock, env, usdt_price, cash, has_limits):
+    exchange, leg = long_at(env, StandInBybit, cash)
+    exchange.positions.clear()
+    exchange.coins["ETH"], exchange.usdt_price = Decimal(50), Decimal(usdt_price)
+    if not has_limits:
+        exchange.intercept = lambda request: (503, {}, None) if "limit" in request.path else None
+    await hedge(env, structs.replace(leg, spot=True))
+    env.exchange.deleverage(SHORT, "ETH", 10)
+    async with env.running():
+        await trio.sleep(12)
+    assert (exchange.coins["ETH"], exchange.refusals) == (40, [])
+
+
+@each_exchange
+@pytest.mark.parametrize("skew_s", [-20, -2, 6])
+async def test_a_small_clock_skew_neither_stops_an_order_nor_prolongs_it(
+    autojump_clock, env, kind, skew_s
+):
+    exchange, leg = long_at(env, kind)
+    await hedge(env, leg, margin=10_000)
+    exchange.clock = env.exchange._clock = lambda: now() + skew_s
+    valid_s = []
+    exchange.intercept = lambda request: valid_s.append(
+        int(request.headers.get("exptime", 0)) / 1000 - exchange.clock()
+    )
+    env.set_mark("ETH", 2_110)
+    async with env.running():
+        await trio.sleep(8)
+    assert exchange.size("ETH") < 50
+    assert matched(env, exchange)
+    assert max(valid_s) < 7
+
+
+@pytest.mark.parametrize("takes_orders", [False, True])
+async def test_an_untested_follower_must_fill_one_slice_before_more_is_reduced(
+    autojump_clock, env, takes_orders
+):
+    exchange, leg = long_at(env, StandInOkx)
+    await hedge(env, leg, margin=10_000)
+
+    def fail(request):
+        fails = request.method == "POST" and not (takes_orders and is_order(request))
+        return (503, {}, None) if fails else None
+
+    exchange.intercept = fail
+    async with env.running():
+        await trio.sleep(5)
+        env.set_mark("ETH", 2_100)
+        if not takes_orders:
+            await trio.sleep(30)
+            assert env.size(SHORT) == Decimal("-47.5")
+            takes_orders = True
+            await trio.sleep(20)
+        await trio.sleep(10)
+    assert exchange.size("ETH") < 30
+    assert matched(env, exchange)
+
+
+async def test_a_market_that_bybits_pre_check_bars_holds_back_the_other_side(autojump_clock, env):
+    exchange, leg = long_at(env, StandInBybit)
+    await hedge(env, leg, margin=10_000)
+    refusal = 200, {}, {"retCode": 10029, "retMsg": "The symbol is not on the list."}
+    exchange.intercept = lambda request: refusal if request.method == "POST" else None
+    env.set_mark("ETH", 2_110)
+    async with env.running() as guard:
+        await trio.sleep(7)
+        assert "10029" in status_at(guard, "hyperliquid").protection.reason
+    assert env.size(SHORT) == -50

@@ -2,6 +2,9 @@
 
 | rule                                                    | source                                |
 | a limit price within 1 % of the mark                    | `priceLimitRatioX` of a large market  |
+| a spot limit within 0.5 % of the price in USDT          | the same field of a large spot market |
+| the totals and the coins' values are in dollars         | "Get Wallet Balance" in Bybit's docs  |
+| a pre-check takes no spot order                         | "Pre Check Order" in Bybit's docs     |
 | a timestamp at most the window behind and 1 s ahead     | error 10002                           |
 | 600 requests within 5 s                                 | error 10006                           |
 | positions are listed for one settlement currency        | ccxt's `fetch_positions`              |
@@ -28,11 +31,12 @@ class StandInBybit(StandInAccount):
     """The account of one API key at Bybit. `mode` overrides the name of its margin mode."""
 
     kind, band, limit = "bybit", Decimal("0.01"), (600, 5)
+    spot_band = Decimal("0.005")
     errors = {  # noqa: RUF012 a constant
         "rate limit": (200, 10006), "timestamp": (200, 10002), "signature": (200, 10004),
         "permission": (200, 10005), "halted": (200, 110074), "size": (200, 10001),
         "tick": (200, 10001), "band": (200, 110003), "balance": (200, 131212),
-        "reduce only": (200, 110017), "liquidation": (200, 110040),
+        "reduce only": (200, 110017), "liquidation": (200, 110040), "category": (200, 10001),
     }  # fmt: skip
 
     def __init__(self, clock: Callable[[], float] = time.time) -> None:
@@ -74,6 +78,10 @@ class StandInBybit(StandInAccount):
                     Decimal(fields["price"]), None if spot else _SIDES[fields["positionIdx"]],
                     buy=fields["side"] == "Buy",
                 )  # fmt: skip
+            case "/v5/order/pre-check":
+                require(fields["category"] != "spot", "category")
+                order = fields["symbol"][:-4], Decimal(fields["qty"]), Decimal(fields["price"])
+                self._check_order(*order, buy=fields["side"] == "Buy", spot=False)
             case "/v5/asset/transfer/inter-transfer":
                 sign = {"UNIFIED": 1, "FUND": -1}[fields["toAccountType"]]
                 self._transfer(fields["coin"], sign * Decimal(fields["amount"]))
@@ -95,7 +103,11 @@ class StandInBybit(StandInAccount):
         fields = request.fields
         symbol = fields.get("symbol", "")
         listing = self.listings.get(symbol[:-4])
+        band = self.spot_band if fields.get("category") == "spot" else self.band
         match request.path.removeprefix("/v5/"):
+            case "market/price-limit" if listing is not None:
+                low, high = listing.mark * (1 - band), listing.mark * (1 + band)
+                return {"symbol": symbol, "buyLmt": text(high), "sellLmt": text(low)}
             case "market/time":
                 return {}
             case "market/instruments-info" | "market/tickers":
@@ -107,7 +119,7 @@ class StandInBybit(StandInAccount):
                         "minOrderQty": text(listing.lot), "maxOrderQty": text(listing.largest),
                     },
                     "priceFilter": {"tickSize": text(listing.tick)},
-                    "riskParameters": {"priceLimitRatioX": text(self.band)},
+                    "riskParameters": {"priceLimitRatioX": text(band)},
                     "fundingInterval": 480, "fundingRate": text(listing.funding),
                 }]  # fmt: skip
             case "account/info":
@@ -158,11 +170,13 @@ class StandInBybit(StandInAccount):
     def _balance(self) -> dict[str, Any]:
         profit, margin = self.cross(self.profit), self.cross(self.maintenance)
         return {
-            "totalMarginBalance": text(self.equity), "totalPerpUPL": text(profit),
-            "totalMaintenanceMargin": text(margin), "totalAvailableBalance": text(self.free),
+            "totalMarginBalance": self.dollars(self.equity), "totalPerpUPL": self.dollars(profit),
+            "totalMaintenanceMargin": self.dollars(margin),
+            "totalAvailableBalance": self.dollars(self.free),
             "coin": [
                 {
-                    "coin": coin, "equity": text(size), "usdValue": text(size * self.price(coin)),
+                    "coin": coin, "equity": text(size),
+                    "usdValue": self.dollars(size * self.price(coin)),
                     "totalPositionMM": self._shown(margin * (coin == self.currency)),
                     "marginCollateral": True,
                     "collateralSwitch": self.pooled or coin == self.currency,

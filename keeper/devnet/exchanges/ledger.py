@@ -81,6 +81,10 @@ class StandInAccount(ABC):
     errors: Mapping[str, tuple[int, object]]
     """By rule, the HTTP status and the exchange's code."""
     band: Decimal
+    spot_band = ZERO
+    """The price band of spot markets, if it differs from that of perpetuals."""
+    usdt_price = Decimal("0.99876")
+    """The dollars that the markets' currency is worth. Bybit and OKX value balances in dollars."""
     limit: tuple[int, int]
     """The requests that are allowed within some seconds."""
     liquidation_fee = ZERO
@@ -192,6 +196,10 @@ class StandInAccount(ABC):
         """Return the price of a coin or a stablecoin."""
         return self.listings[coin].mark if coin in self.listings else Decimal(1)
 
+    def dollars(self, value: Decimal) -> str:
+        """Format a value in the markets' currency as dollars."""
+        return text(value * self.usdt_price)
+
     def counted(self, coin: str) -> Decimal:
         """Return a balance's contribution to the equity."""
         haircut = self.haircut if coin in self.listings else 0
@@ -262,7 +270,7 @@ class StandInAccount(ABC):
         require(0 < size <= listing.largest and size % listing.lot == 0, "size")
         require(limit % listing.tick == 0, "tick")
         distance = (limit / listing.mark - 1) * (1 if buy else -1)
-        require(distance <= self.band, "band")
+        require(distance <= (self.spot_band if spot and self.spot_band else self.band), "band")
         return distance >= self.slippage
 
     def _order(

@@ -4,6 +4,8 @@
 | a limit price within 1 % of the mark                    | `maxPxLmtPct` of BTC-USDT-SWAP        |
 | a price outside is refused, unless `pxAmendType` is 1   | error 51006                           |
 | a timestamp within 30 s                                 | error 50102                           |
+| an order arrives before its `expTime`                   | error 50036                           |
+| pooled totals and the coins' values are in dollars      | "Get balance" in the API reference    |
 | 10 requests within 2 s for each endpoint                | error 50011                           |
 | a liquidation counts a fee of 0.05 % as margin          | `mgnRatio` of recorded positions      |
 | an order's precheck needs pooled margin                 | "Order precheck" in the API reference |
@@ -47,12 +49,12 @@ class StandInOkx(StandInAccount):
         "permission": (401, "50120"), "halted": (200, "51022"), "size": (200, "51121"),
         "tick": (200, "51000"), "band": (200, "51006"), "balance": (200, "51008"),
         "reduce only": (200, "51169"), "no order": (200, "51603"), "region": (200, "51155"),
-        "key's coins": (401, "50123"), "key's markets": (401, "50124"),
+        "key's coins": (401, "50123"), "key's markets": (401, "50124"), "deadline": (200, "50036"),
     }  # fmt: skip
 
     def _error(self, code: object, rule: str) -> Any:
         message = f"Refused by the rule: {rule}."
-        if rule in ("halted", "size", "band", "reduce only", "region"):
+        if rule in ("halted", "size", "band", "reduce only", "region", "deadline"):
             return {"code": "1", "msg": "", "data": [{"sCode": code, "sMsg": message}]}
         return {"code": code, "msg": message, "data": []}
 
@@ -83,6 +85,8 @@ class StandInOkx(StandInAccount):
         coin = instrument.partition("-")[0]
         match request.path.removeprefix("/api/v5/"):
             case "trade/order":
+                deadline_ms = float(request.headers.get("exptime", "inf"))
+                require(self.clock() * 1000 <= deadline_ms, "deadline")
                 listing, limit, spot = (
                     self.listings[coin],
                     Decimal(fields["px"]),
@@ -158,19 +162,22 @@ class StandInOkx(StandInAccount):
         }  # fmt: skip
 
     def _balance(self) -> dict[str, Any]:
-        profit, margin = self.cross(self.profit), text(self.cross(self.maintenance))
+        profit, margin = self.cross(self.profit), self.cross(self.maintenance)
         all_profit = sum(map(self.profit, self.positions), ZERO)
         isolated = sum(held.margin or 0 for held in self.positions.values()) + all_profit - profit
-        total = text(self.cash + profit + isolated)
+        total = self.cash + profit + isolated
         cash = {
-            "ccy": self.currency, "eq": total, "eqUsd": total, "disEq": total,
+            "ccy": self.currency, "eq": text(total),
+            "eqUsd": self.dollars(total), "disEq": self.dollars(total),
             "isoEq": text(isolated), "upl": text(all_profit), "isoUpl": text(all_profit - profit),
-            "availBal": text(self.free), "mmr": "" if self.pooled else margin,
+            "availBal": text(self.free), "mmr": "" if self.pooled else text(margin),
         }  # fmt: skip
         coins = [
-            {"ccy": coin, "eq": text(size), "eqUsd": text(size * self.price(coin)),
-             "disEq": text(self.counted(coin)), "availBal": text(size)}
+            {"ccy": coin, "eq": text(size), "eqUsd": self.dollars(size * self.price(coin)),
+             "disEq": self.dollars(self.counted(coin)), "availBal": text(size)}
             for coin, size in list(self.coins.items())
         ]  # fmt: skip
-        totals = {"adjEq": text(self.equity), "mmr": margin} if self.pooled else {}
+        totals = (
+            {"adjEq": self.dollars(self.equity), "mmr": self.dollars(margin)} if self.pooled else {}
+        )
         return {"adjEq": "", "mmr": "", **totals, "details": [cash, *coins]}

@@ -303,7 +303,10 @@ class ExchangeVenue(base.MarginVenue):
     async def _order(
         self, state: MarginState, source_id: str, amount: int, name: str
     ) -> ExchangeOrder:
-        """Return the order that closes some µUSD of a holding, within its market's rules."""
+        """Return the order that closes some µUSD of a holding, within its market's rules.
+
+        An order without a `name` is only tested, and gets no quote of its own.
+        """
         holding = state.reduced_by(source_id)
         if holding.kind == SPOT:
             market = await self._exchange.spot_market(holding.symbol)
@@ -313,6 +316,9 @@ class ExchangeVenue(base.MarginVenue):
             raise ValueError(market.obstacle)
         if self._exchange.limits_by_liquidation and holding.kind != SPOT:
             market = market.within(_liquidation_distance(state.account, holding))
+        price = holding.price * market.multiple
+        if market.spot and name:
+            market, price = await self._exchange.sale_quote(market, price)
         holding = replace(holding, lot=market.lot * market.unit)
         smallest = max(MIN_ORDER, market.smallest * market.unit * holding.price)
         order = base.reduce_order(self.section, holding, amount, smallest, market.multiple)
@@ -321,7 +327,7 @@ class ExchangeVenue(base.MarginVenue):
             raise ValueError(f"the {holding.symbol} is less than the smallest order")
         return ExchangeOrder(
             market, order.buy, min(contracts, market.largest or contracts),
-            market.limit_price(holding.price * market.multiple, order.limit), name, holding.side,
+            market.limit_price(price, self.section.limit(price, buy=order.buy)), name, holding.side,
             state.account.isolated,
         )  # fmt: skip
 

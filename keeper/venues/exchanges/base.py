@@ -196,6 +196,13 @@ def coin_holding(
     )  # fmt: skip
 
 
+def usdt_price(coins: Iterable[MarginHolding]) -> Decimal:
+    """Return the price of USDT among some balances, or 1. The value of dust is too imprecise."""
+    return next(
+        (coin.price for coin in coins if coin.symbol == "USDT" and abs(coin.value) > 1), ONE
+    )
+
+
 def checked_against(balances: Sized, accounts: list[MarginAccount]) -> list[MarginAccount]:
     """Return accounts, marked if the list of balances that they were built from is empty.
 
@@ -243,6 +250,8 @@ class Exchange(ABC):
     def __init__(self, client: ExchangeClient) -> None:
         self.client, self.venue = client, client.venue
         self.markets: dict[str, ExchangeMarket] = {}
+        self._usdt_price = ONE
+        """The price of USDT in the currency in which the last reading valued coins."""
         self._kept: dict[str, tuple[float, Any]] = {}
 
     @abstractmethod
@@ -288,6 +297,12 @@ class Exchange(ABC):
             ValueError: the exchange has no such positions.
         """
         raise ValueError(f"{self.venue} has no isolated positions")
+
+    async def sale_quote(
+        self, market: ExchangeMarket, price: Decimal
+    ) -> tuple[ExchangeMarket, Decimal]:
+        """Return a spot market with its present band, and a reading's `price` in its currency."""
+        return market, price / self._usdt_price
 
     def order_tests(self, order: ExchangeOrder) -> Mapping[str, OrderTest]:
         """Return by name the tests that the exchange offers for an order."""

@@ -3,6 +3,7 @@
 import re
 import uuid
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from decimal import Decimal
@@ -10,12 +11,16 @@ from functools import partial
 from operator import itemgetter
 from typing import Any
 
+import trio
+
+from keeper.common.errors import RemoteFault
 from keeper.venues.exchanges import base
 from keeper.venues.exchanges.base import (
     ExchangeMarket,
     ExchangeOrder,
     KeyRights,
     LinearPosition,
+    OrderTest,
     number,
     plain,
 )
@@ -26,6 +31,12 @@ from keeper.venues.underlyings import underlying_of
 CROSS_MODE, PORTFOLIO_MODE = "REGULAR_MARGIN", "PORTFOLIO_MARGIN"
 MAX_PAGES = 10
 """A list that is longer than this is an error, because a part of it would mislead."""
+QUOTE_S = 1.5
+"""How long a sale waits for its market's price limits."""
+_PRE_CHECK = "privatePostV5OrderPreCheck"
+_PERMISSION_REFUSALS = "10005", "10008", "10024", "10027", "10029"
+"""The key may not trade; the account is banned, barred for compliance, or may not trade; or the
+market is not on its list."""
 _SIDES = ("", "long", "short")
 """By `positionIdx`."""
 _BASE = re.compile(r"(.+?)(USDT|PERP)?(?:-(\d\d[A-Z]{3}\d\d))?")
@@ -59,6 +70,7 @@ class Bybit(base.Exchange):
             "10000", "10016", "131003", "131201", "170001", "170007", "170146", "3400214",
             "PENDING", "STATUS_UNKNOWN",
         },
+        separate_limits=(_PRE_CHECK,),
     )  # fmt: skip
     deposit_wallet = "funding"
     limits_by_liquidation = True
@@ -147,6 +159,10 @@ class Bybit(base.Exchange):
         collateral, others = self._coins(totals)
         equity = decimal_of(totals["totalMarginBalance"])
         prices = {row["coin"]: _price_of(row) for row in totals["coin"]}
+        self._usdt_price = base.usdt_price(
+            base.coin_holding(row["coin"], number(row["equity"]), _price_of(row))
+            for row in totals["coin"]
+        )
         profit = sum(
             (held.profit * prices.get(held.market.settle, ONE) for held in positions), ZERO
         )
@@ -219,6 +235,18 @@ class Bybit(base.Exchange):
         read = partial(self._read_market, ExchangeMarket(f"{coin}USDT", coin, "USDT", spot=True))
         return await self.kept(f"market spot {coin}", base.MARKETS_S, read)
 
+    async def sale_quote(
+        self, market: ExchangeMarket, price: Decimal
+    ) -> tuple[ExchangeMarket, Decimal]:
+        """Read a spot market's price limits. Its band is too narrow for a price from a reading."""
+        query = {"category": "spot", "symbol": market.id}
+        with trio.move_on_after(QUOTE_S), suppress(RemoteFault), parsing(self.venue):
+            limits = (await self.client.call("publicGetV5MarketPriceLimit", query))["result"]
+            low, high = decimal_of(limits["sellLmt"]), decimal_of(limits["buyLmt"])
+            if 0 < low < high:
+                return replace(market, band=(high - low) / (high + low)), (high + low) / 2
+        return await super().sale_quote(market, price)
+
     async def filled(self, market: str, client_id: str, *, spot: bool) -> Decimal | None:
         """Return the contracts that an order has filled; None while it is unknown or open."""
         # The history lags, and the real-time list loses ended orders when Bybit restarts.
@@ -245,6 +273,14 @@ class Bybit(base.Exchange):
             "timeInForce": "IOC", "qty": plain(order.contracts), "price": plain(order.price),
             "orderLinkId": order.client_id,
         }  # fmt: skip
+
+    def order_tests(self, order: ExchangeOrder) -> Mapping[str, OrderTest]:
+        """Return the pre-check of a future's order. Bybit offers none for coins."""
+        if order.market.spot:
+            return {}
+        fields = {key: value for key, value in self.order(order)[1].items() if key != "orderLinkId"}
+        call = _PRE_CHECK, fields
+        return {"order": partial(self.send_test_order, call, _PERMISSION_REFUSALS.__contains__)}
 
     def transfer(self, currency: str, amount: str, *, to_margin: bool) -> Call:
         """Return the request that moves funds between the funding and the unified wallet."""

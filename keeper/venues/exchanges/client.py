@@ -5,6 +5,7 @@ it signs fee approvals with one by itself.
 """
 
 import importlib
+import math
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -40,7 +41,7 @@ class ExchangeApi:
         ccxt_class: the name of ccxt's class.
         time_method, time_ms: the endpoint of the exchange's clock, and how its answer is read.
         error_of: returns the code and the text of an answer's error, or None if it has none.
-        clock_errors, rate_errors: the codes for a timestamp out of range and for a rate limit.
+        clock_errors, rate_errors: the codes for a wrong timestamp or deadline, and a rate limit.
         uncertain_errors: the codes after which a request may have been carried out.
         separate_limits: the prefixes of methods that count against rate limits of their own.
         deadline_header: carries an order's deadline, where the signature has no receive window.
@@ -155,6 +156,7 @@ class ExchangeClient:
         except RemoteFault as fault:
             text = f"its clock differs from this machine's, and cannot be read: {fault.detail}"
             raise self._refusal(text) from None
+        self._dates.most_ahead_s = math.inf
         return await self._call_once(method, parameters)
 
     def _refusal(self, detail: str, code: str = "") -> ExchangeRefusal:
@@ -172,7 +174,9 @@ class ExchangeClient:
         except (self._signing_error, ValueError) as error:
             raise self._refusal(f"the API key cannot sign ({type(error).__name__})") from None
         if self._api.deadline_header and http_method == "POST":
-            headers[self._api.deadline_header] = str(self.now_ms() + RECEIVE_WINDOW_MS)
+            # A fast local clock causes no refusal, but would keep a lost order valid for too long.
+            now_ms = min(self.now_ms(), (self.clock() + self._dates.most_ahead_s) * 1000)
+            headers[self._api.deadline_header] = str(int(now_ms) + RECEIVE_WINDOW_MS)
         sent_at = trio.current_time()
         response = await self._send(http_method, url, headers or {}, (body or "").encode())
         try:

@@ -108,7 +108,7 @@ class Okx(base.Exchange):
 
     api = ExchangeApi(
         "okx", "publicGetPublicTime", lambda answer: answer["data"][0]["ts"], _error_of,
-        clock_errors={"50102", "50112"}, rate_errors={"50011", "50040", "50061"},
+        clock_errors={"50036", "50037", "50102", "50112"}, rate_errors={"50011", "50040", "50061"},
         uncertain_errors={"50001", "50004", "50013", "50026", "51054", "51149"},
         separate_limits=(_CANCEL, _PRECHECK, _OWN_MARKETS), deadline_header="expTime",
     )  # fmt: skip
@@ -184,6 +184,7 @@ class Okx(base.Exchange):
         others = [row for row, name in names if not name]
         cross = [position for position in positions if position.equity is None]
         accounts, coins = self.isolated_accounts(positions), self._coins(balances, mode)
+        self._usdt_price = base.usdt_price(coins)
         unmodelled = [row for row in others if row["mgnMode"] != "isolated"]
         changes = {name: _profit_change(row, cross, unmodelled) for name, row in balances.items()}
         change = sum(map(abs, changes.values()), ZERO)

@@ -145,7 +145,9 @@ class Commands(Story):
             account.haircut = Decimal(0)
             url = hedges.serve_exchange(world, account, f"portfolio-{name}")
             options = f"--url={name}={url}", f"--api-key={name}={key}"
-            await self._add(world, name, (13_000, -6, 2_190), OWNER, *options)
+            valued_in_dollars = {"binance": 0, "bybit": 13_000, "okx": 8_000}[name]
+            equity = float(13_000 - valued_in_dollars * (1 - account.usdt_price))
+            await self._add(world, name, (equity, -6, 2_190), OWNER, *options)
         venue = StandInExchange(clock.now)
         venue.deposit(OWNER, 5_000)
         venue.open(OWNER, "ETH", -10)

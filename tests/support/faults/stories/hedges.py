@@ -37,13 +37,14 @@ DAILY_LIMIT, DESTINATION = 200, "0x" + "33" * 20
 """The dollars of profit that may leave each venue, and the address that may receive them."""
 _OWN_LIMITS = {
     "binance": {name: f"/{name}/" for name in ("fapi", "papi", "sapi", "api")},
+    "bybit": {"precheck": "/v5/order/pre-check"},
     "okx": {
         "cancel": "/api/v5/trade/cancel-order",
         "precheck": "/api/v5/trade/order-precheck",
         "markets": "/api/v5/account/instruments",
     },
 }
-"""Paths with a rate limit of their own. On OKX, every endpoint has one."""
+"""Paths with a rate limit of their own. On Bybit and OKX, every endpoint has one."""
 
 
 def _kind_at_hyperliquid(request: HttpRequest) -> str:
