@@ -206,6 +206,8 @@ def backtest(
     )
     if not guarded.unguarded_lost:
         console().print("These prices threaten no loan: lower --health, and --floor if it is set.")
+    elif spiking == guarded:
+        console().print("No rescue met a fee spike, so that column says nothing about spikes.")
     for note in notes:
         console().print(note, markup=False)
 
