@@ -6,8 +6,8 @@ A span is the block range of one query. It grows and shrinks with the provider's
 
 A node whose log index is behind its blocks answers with too few logs and no error. The event index
 reads each block once, so its queries, which name no topics, are confirmed. If the blocks after the
-last returned log may hold another (`bloom.py`), the endpoint must show some log of one of them, and
-is then asked again. That costs at most two more calls for each query.
+last returned log may hold another (`bloom.py`), the query is repeated in one batch with a control
+query, which must return a known log of the newest such block (`control_logs.py`).
 
 With proven logs, a block's receipts are verified against its header's root (`receipts.py`). This
 covers the new blocks that the event index follows; older history relies on the endpoints' quorum.
@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from keeper.chain.endpoints import HEAVY_TIMEOUT_S, Endpoints, TooFewAnswers
 from keeper.chain.evm import codec, mpt, receipts
 from keeper.chain.evm.bloom import control_block
+from keeper.chain.evm.control_logs import control_query, first_logs
 from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise
 from keeper.chain.evm.headers import HeaderCache
 from keeper.chain.log_ranges import LogSpan
@@ -32,6 +33,8 @@ FIRST_SPAN = 1_000
 """Blocks in the first query. The range then grows until the provider refuses it."""
 _RECEIPT_BATCH_BLOCKS = 8
 """Blocks whose receipts are read at once: a full block's are a few MB."""
+_CONTROL_BLOCKS = 10_000
+"""A block that is further below the head gets no control query, because nodes prune receipts."""
 
 
 class Logs:
@@ -130,18 +133,31 @@ class Logs:
 
         async def fetch(rpc: Rpc) -> tuple[Log, ...]:
             *blocks, result = await rpc.batch([*check, query])
-            for block in blocks:
-                if result_or_raise(block) is None or self._headers.read(rpc, block).ref != at:
-                    raise missing_block(rpc, at)
-            logs = checked(rpc, result)
+            logs = checked(rpc, blocks, result)
             if topics:
                 return logs
             empty = range(logs[-1].block.number + 1 if logs else first, end + 1)
             headers = self._headers.cached_ancestors(last, empty.start)
             control = control_block(addresses, empty, headers)
-            return logs if control is None else checked(rpc, await _repeat(rpc, query, control))
+            if control is None:
+                return logs
+            known: tuple[Log, ...] = ()
+            if self._endpoints.newest_block - control.number <= _CONTROL_BLOCKS:
+                known = await first_logs(rpc, control, blocks[0] if control == at else None)
+            *answers, result = await rpc.batch([*check, *map(control_query, known[:1]), query])
+            # Either answer can come from a node that lags, which only omits logs.
+            logs = max(logs, checked(rpc, answers[: len(check)], result), key=len)
+            if known:
+                shown = decoded(rpc, lambda: codec.logs(self._chain, result_or_raise(answers[-1])))
+                own = {log.transaction for log in known if log.address in addresses}
+                if not shown or not own <= {log.transaction for log in logs}:
+                    raise missing_block(rpc, f"the endpoint omits a log of {control}")
+            return logs
 
-        def checked(rpc: Rpc, result: object) -> tuple[Log, ...]:
+        def checked(rpc: Rpc, blocks: Sequence[object], result: object) -> tuple[Log, ...]:
+            for block in blocks:
+                if result_or_raise(block) is None or self._headers.read(rpc, block).ref != at:
+                    raise missing_block(rpc, at)
             result_or_raise(result)
             logs = decoded(rpc, lambda: codec.logs(self._chain, result))
             if any(not first <= log.block.number <= end for log in logs):
@@ -198,18 +214,6 @@ class Logs:
                 raise RemoteFault(rpc.name, Reason.MALFORMED, str(error)) from error
 
         return await self._endpoints.first_answer(fetch, HEAVY_TIMEOUT_S)
-
-
-async def _repeat(rpc: Rpc, query: Request, control: BlockRef) -> object:
-    """Return a query's second answer, unless the endpoint denies the logs of a block that has some.
-
-    Some providers refuse a query without an address. Their second answer is accepted.
-    """
-    every_log: Request = ("eth_getLogs", [{"blockHash": codec.to_hex(control.hash)}])
-    shown, result = await rpc.batch([every_log, query])
-    if not shown:
-        raise missing_block(rpc, f"the endpoint returns no logs of {control}, which has some")
-    return result
 
 
 def _checked_against_filter(

@@ -23,12 +23,18 @@ FULL_BLOOM = 2**2048 - 1
 
 
 class Node:
-    """A node with one log in each block but the last. In the blocks `events`, it is the vault's."""
+    """A node with one log in each block but the last. In the blocks `events`, it is the vault's.
+
+    Only ranges use its log index, as in Erigon. It refuses queries without an address.
+    """
 
     name = "node"
 
     def __init__(self, events: Sequence[int], bloom: int = 0) -> None:
-        self.indexed, self.empty_answers, self.needs_address, self.queries = math.inf, 0, False, 0
+        self.indexed, self.queries, self.receipts, self.has_receipts = math.inf, 0, 0, True
+        self.answers: dict[int, object] = {}
+        """Replaces the answers to log queries: 1 is the first, 2 the control and 3 the repeat."""
+        self.transaction_with_log, self.loses_blocks = 1, False
         self.emitters = [VAULT if number in events else OTHER for number in range(LAST)]
         self.blocks: list[dict[str, Any]] = []
         parent = bytes(32)
@@ -36,6 +42,7 @@ class Node:
             bits = bloom | bloom_bits(self.emitters[number]) if number < LAST else 0
             block = execution_block(number, parent, number) | {"logsBloom": f"0x{bits:0512x}"}
             parent = keccak(codec.header_rlp(block))
+            block["transactions"] = [f"0x{100 * number + at:064x}" for at in range(100)]
             self.blocks.append(block | {"hash": codec.to_hex(parent)})
 
     async def run(self) -> None: ...
@@ -43,30 +50,38 @@ class Node:
     async def aclose(self) -> None: ...
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
+        if method == "eth_getTransactionReceipt":
+            self.receipts += 1
+            number, at = divmod(int(params[0], 16), 100)
+            logs = [self._log(number)] if at == self.transaction_with_log else []
+            return {"logs": logs} if self.has_receipts else None
+        if method == "eth_getBlockByNumber" and self.loses_blocks and self.queries:
+            return None
         if method != "eth_getLogs":
             return self.blocks[self._number(params[0])]
         (query,) = params
         self.queries += 1
-        self.empty_answers -= 1
-        if self.needs_address and "address" not in query:
-            return RpcError(self.name, -32701, "Please specify an address in your request")
+        if "address" not in query:
+            raise RpcError(self.name, -32602, "Request blocked", status=403)
+        if self.queries in self.answers:
+            return self.answers[self.queries]
         first, last = (
             self._number(query.get("blockHash") or query[end]) for end in ("fromBlock", "toBlock")
         )
-        return [
-            {
-                "blockHash": self.blocks[number]["hash"],
-                "blockNumber": hex(number),
-                "logIndex": "0x0",
-                "transactionHash": "0x" + "aa" * 32,
-                "address": codec.to_hex(emitter),
-                "topics": ["0x" + "07" * 32, f"0x{number:064x}"],
-                "data": f"0x{number:064x}",
-            }
-            for number, emitter in enumerate(self.emitters)
-            if first <= number <= min(last, self.indexed) and self.empty_answers < 0
-            if emitter == VAULT or "address" not in query
-        ]
+        indexed = LAST if "blockHash" in query else self.indexed
+        logs = (self._log(at) for at in range(LAST) if first <= at <= min(last, indexed))
+        return [log for log in logs if log["address"] in query["address"]]
+
+    def _log(self, number: int) -> dict[str, Any]:
+        return {
+            "blockHash": self.blocks[number]["hash"],
+            "blockNumber": hex(number),
+            "logIndex": "0x0",
+            "transactionHash": self.blocks[number]["transactions"][self.transaction_with_log],
+            "address": codec.to_hex(self.emitters[number]),
+            "topics": ["0x" + "07" * 32, f"0x{number:064x}"],
+            "data": f"0x{number:064x}",
+        }
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         return [await self.call(*request) for request in requests]
@@ -79,7 +94,7 @@ async def started(node: Node) -> Watcher:
     spec = ChainSpec(CHAIN, (("Vault", VAULT),), start_block=1)
     watcher = Watcher(spec, EvmChain(CHAIN, [node], attempt_s=5))
     assert await watcher._index_up_to(codec.header(CHAIN, node.blocks[1]).ref)
-    node.queries = 0
+    node.queries = node.receipts = 0
     return watcher
 
 
@@ -104,16 +119,55 @@ async def test_the_index_waits_for_an_endpoint_whose_logs_are_behind_its_blocks(
     assert await follow(watcher, node) == (LAST, 2)
 
 
-@pytest.mark.parametrize("needs_address", [False, True])
-async def test_one_empty_answer_loses_no_event(needs_address: bool) -> None:
-    node = Node([10])
-    watcher = await started(node)
-    node.empty_answers, node.needs_address = 1, needs_address
+@pytest.mark.parametrize("query", [1, 3])
+async def test_one_empty_answer_loses_no_event(query: int) -> None:
+    node = Node([10], FULL_BLOOM)
+    watcher, node.answers = await started(node), {query: []}
     assert await follow(watcher, node) == (LAST, 1)
 
 
+@pytest.mark.parametrize(
+    ("bloom", "name", "value"),
+    [
+        (FULL_BLOOM, "answers", {1: [], 2: RpcError("node", -32000, "unknown block"), 3: []}),
+        (FULL_BLOOM, "answers", {1: [], 2: RpcError("node", -32000, "it failed"), 3: []}),
+        (0, "answers", {1: [], 3: []}),
+        (FULL_BLOOM, "has_receipts", False),
+        (FULL_BLOOM, "loses_blocks", True),
+    ],
+    ids=["control lags", "control fails", "event in receipt", "no receipt", "repeat lags"],
+)
+async def test_the_index_waits_until_an_answer_is_confirmed(
+    bloom: int, name: str, value: object
+) -> None:
+    node = Node([10], bloom)
+    watcher, usual = await started(node), getattr(node, name)
+    setattr(node, name, value)
+    assert await follow(watcher, node) == (1, 0)
+    setattr(node, name, usual)
+    assert await follow(watcher, node) == (LAST, 1)
+
+
+async def test_old_blocks_need_no_receipts() -> None:
+    node = Node([10], FULL_BLOOM)
+    watcher, node.has_receipts = await started(node), False
+    assert isinstance(watcher.chain, EvmChain)
+    watcher.chain.endpoints.newest_block = 20_000
+    assert await follow(watcher, node) == (LAST, 1)
+
+
+@pytest.mark.parametrize(("transaction", "receipts"), [(1, 2), (5, 6), (99, 16)])
+async def test_the_search_for_a_log_reads_few_receipts(transaction: int, receipts: int) -> None:
+    node = Node([10], FULL_BLOOM)
+    watcher, node.transaction_with_log = await started(node), transaction
+    assert await follow(watcher, node) == (LAST, 1)
+    assert node.receipts == receipts
+
+
 @pytest.mark.parametrize(("bloom", "queries"), [(0, 1), (FULL_BLOOM, 3)], ids=["quiet", "busy"])
-async def test_a_truly_empty_answer_costs_at_most_two_more_calls(bloom: int, queries: int) -> None:
+async def test_a_truly_empty_answer_costs_at_most_two_more_queries(
+    bloom: int, queries: int
+) -> None:
     node = Node([], bloom)
     assert await follow(await started(node), node) == (LAST, 0)
     assert node.queries == queries
