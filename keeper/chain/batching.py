@@ -18,6 +18,7 @@ import structlog
 import trio
 
 from keeper.chain.concurrent import gather
+from keeper.chain.http import HttpRpc
 from keeper.chain.port import Chain
 from keeper.chain.provider_limits import NEEDS_COOLDOWN, EndpointRefusal
 from keeper.chain.rate_limit import Priority, RateLimiter, current_priority
@@ -38,7 +39,8 @@ _WARM_UP_S = 300.0
 """No daily figure is reported before this time, because a keeper makes many calls at startup."""
 
 request_timeout_s: ContextVar[float] = ContextVar("rpc_request_timeout_s", default=math.inf)
-"""Timeout of each request of the running task. Time spent in the rate limiter does not count."""
+"""Timeout of each request of the running task, from when it has passed the rate limiter and a
+connection is free."""
 
 
 class AdaptiveBatcher:
@@ -51,6 +53,10 @@ class AdaptiveBatcher:
         """Returns True if a CLI command has no fallback endpoint; it then waits and retries."""
         self.calls: Counter[str] = Counter()
         """Calls sent, by method."""
+        self._slots = trio.CapacityLimiter(
+            rpc.connections if isinstance(rpc, HttpRpc) else math.inf
+        )
+        """Requests wait for a connection here, where their timeout does not run yet."""
         self._since: float | None = None
         self._calls_before = 0
         self._learned_at = 0.0
@@ -168,6 +174,10 @@ class AdaptiveBatcher:
         send: Callable[[Sequence[Request]], Awaitable[list[Any]]],
     ) -> list[Any]:
         await self.limiter.acquire(len(requests))
+        try:
+            self._slots.acquire_nowait()  # `acquire` lets every other task run first
+        except trio.WouldBlock:
+            await self._slots.acquire()
         self._since = trio.current_time() if self._since is None else self._since
         self.calls.update(method for method, _ in requests)
         timeout_s, started = request_timeout_s.get(), trio.current_time()
@@ -175,6 +185,7 @@ class AdaptiveBatcher:
             with trio.move_on_after(timeout_s):
                 return await send(requests)
         finally:
+            self._slots.release()
             self.timeout.record(started)
         raise endpoint_down(self.name, f"no answer within {round(timeout_s, 2)} s")
 

@@ -17,10 +17,12 @@ a Retry-After stops all requests.
 """
 
 import math
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from statistics import median_low
 from typing import Any, TypeVar
 
 import structlog
@@ -38,6 +40,8 @@ log = structlog.get_logger(__name__)
 T = TypeVar("T")
 
 _LATENCY_EWMA_WEIGHT = 0.2
+_QUORUM_LATENCY_SAMPLES = 3
+"""The fewest whose median ignores one slow request."""
 _CIRCUIT_OPEN_FAILURES = 3
 """The failures in a row that open an endpoint's circuit."""
 _CIRCUIT_OPEN_S = 5.0
@@ -147,6 +151,12 @@ class Endpoints:
         """Whether that head was old. Every endpoint is then needed, and none has caught up."""
         self.uneven_until = -math.inf
         """Until then, the only endpoint is taken to answer from nodes at different heights."""
+        self._quorum_latencies = deque[float](maxlen=_QUORUM_LATENCY_SAMPLES)
+
+    @property
+    def quorum_latency_s(self) -> float:
+        """Return the median time in which a quorum answered the latest polls, or 0."""
+        return median_low(self._quorum_latencies or [0.0])
 
     @property
     def repeats(self) -> int:
@@ -540,6 +550,8 @@ class Endpoints:
             pending.discard(id(endpoint))
             current = sum(not answered.lag_s for answered, _ in answers)
             if current >= (min(needed, self.quorum) if self.failover and enough else needed):
+                if enough == self.quorum and not has_enough.is_set():
+                    self._quorum_latencies.append(trio.current_time() - now)
                 has_enough.set()
                 if not pending:
                     all_answered.set()

@@ -23,8 +23,8 @@ from keeper.chain.rpc import Request
 from keeper.common import endpoint_url
 
 _JSON = "application/json"
-_MAX_CONNECTIONS = 16
-"""Per endpoint: enough to hide latency, few enough for public providers' limits."""
+_MAX_CONNECTIONS = 64
+"""Per endpoint: enough for 32 simulations, 16 broadcasts and a member's other reads at once."""
 
 _Connection = tuple[trio.abc.Stream, h11.Connection]
 RequestSigner = Callable[[bytes], tuple[str, str]]
@@ -66,7 +66,7 @@ class HttpRpc:
         self._tls = None
         if self._url.scheme == "https":
             self._tls = tls or ssl.create_default_context()
-        self.name = self._url.name
+        self.name, self.connections = self._url.name, connections
         self._headers = [("Host", self._url.netloc), ("Content-Type", _JSON), *self._url.headers]
         self._idle: list[_Connection] = []
         self._limit = trio.CapacityLimiter(connections)

@@ -2,12 +2,14 @@
 
 from collections.abc import Sequence
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 import trio.testing
 
 from keeper.chain.endpoints import Endpoints, TooFewAnswers
+from keeper.chain.http import HttpRpc
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rate_limit import Priority, priority
 from keeper.chain.rpc import HttpStatusError, Request, Rpc, RpcError, endpoint_down
@@ -322,3 +324,34 @@ async def test_a_silent_spare_endpoint_gets_no_more_time(autojump_clock):
     for _ in range(3):
         await endpoints.poll(value)
     assert trio.current_time() == pytest.approx(3 * 2)
+
+
+@pytest.mark.parametrize(("requests", "round_trips"), [(48, 1), (200, 4)])
+async def test_the_wait_for_a_connection_is_no_part_of_the_timeout(
+    autojump_clock: trio.testing.MockClock,
+    monkeypatch: pytest.MonkeyPatch,
+    requests: int,
+    round_trips: int,
+) -> None:
+    async def answer(*_: object, pooled: bool) -> Mock:
+        await trio.sleep(1.5)
+        return Mock(status=200, body=b'{"jsonrpc": "2.0", "id": 1, "result": 1}')
+
+    rpc = HttpRpc("http://127.0.0.1:1")
+    monkeypatch.setattr(rpc, "_connect", AsyncMock())
+    monkeypatch.setattr(rpc, "_use", answer)
+    endpoints = Endpoints([rpc], attempt_s=2)
+    async with trio.open_nursery() as nursery:
+        for _ in range(requests):
+            nursery.start_soon(endpoints.call, "eth_call")
+    assert trio.current_time() == pytest.approx(1.5 * round_trips)
+
+
+async def test_a_quorums_latency_is_that_of_its_slowest_endpoint_in_most_polls(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    second = Fake("second")
+    endpoints = Endpoints([Fake("first"), second, Fake("third", delay=1.9)])
+    for second.delay in (0.4, 0.4, 1.5):
+        await endpoints.poll(lambda rpc: rpc.call("eth_blockNumber"), endpoints.quorum)
+        assert endpoints.quorum_latency_s == pytest.approx(0.4)
