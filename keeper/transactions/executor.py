@@ -14,7 +14,7 @@ import structlog
 import trio
 
 from keeper.chain.gas_estimates import CallKind
-from keeper.chain.port import Call, Chain, Fees, Simulation
+from keeper.chain.port import Call, Chain, Fees, Receipt, Simulation
 from keeper.chain.preflight import Preflight
 from keeper.chain.rate_limit import Priority, priority
 from keeper.common.errors import ConfigError, RemoteFault
@@ -131,6 +131,11 @@ class Executor:
     def obstacle(self, key: bytes) -> Obstacle | None:
         """Return why an open task is not on its way into a block, or None."""
         return self.obstacles().get(key)
+
+    def mined_receipt(self, key: bytes) -> Receipt | None:
+        """Return the receipt of a task that was just mined, if its sender still has it."""
+        found = (worker.observer.mined_receipt(key) for worker in self._workers.values())
+        return next(filter(None, found), None)
 
     def stalls(self) -> dict[ChainId, str]:
         """Return the chains on which a sender's transactions have long been unmined, and why."""

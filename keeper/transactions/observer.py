@@ -38,6 +38,10 @@ class SenderObserver:
         self._nonce_used_at: dict[bytes, Header] = {}
         """Task → the head at which its nonce was first found used by another transaction."""
 
+    def mined_receipt(self, key: bytes) -> Receipt | None:
+        """Return a task's receipt, if the last round had it."""
+        return self._mined.get(key)
+
     async def heads(self) -> tuple[Header, Header]:
         """Return the newest block and the final one."""
         now = trio.current_time()

@@ -61,7 +61,7 @@ class SenderWorker:
         self._broadcaster = TaskBroadcaster(chain, signer, schedule, journal, self.progress)
         self._planned = PlannedTasks(self._broadcaster, self.preparer, ledger)
         self._signed = SignedTasks(self._broadcaster)
-        self._observer = SenderObserver(chain, signer.address)
+        self.observer = SenderObserver(chain, signer.address)
         self.hints = self._broadcaster.hints
         self.wake, self.rounds = trio.Event(), 0
         self._reading: trio.CancelScope | None = None
@@ -94,7 +94,7 @@ class SenderWorker:
     def _poll_delay(self) -> float:
         if not self._busy:
             return math.inf
-        slow = self._signed.awaits_finality and self._observer.slow_finality
+        slow = self._signed.awaits_finality and self.observer.slow_finality
         unchanged_s = trio.current_time() - self._changed_at
         delay_s = min(unchanged_s / 8, _MAX_FINALITY_POLL_S if slow else _MAX_POLL_S)
         failing_since = min(self.progress.failing_since, self._signed.lost_since)
@@ -138,12 +138,12 @@ class SenderWorker:
             return
         signed = [task for task in tasks if task.attempts]
         with trio.CancelScope() as self._reading:
-            head, final = await self._observer.heads()
+            head, final = await self.observer.heads()
             now = head.ref, final.ref, self.progress.states
             if now == self._last_handled or self._waits_for_endpoint(tasks, head):
                 self._interrupted = False
                 return
-            observations = await self._observer.observe(
+            observations = await self.observer.observe(
                 signed, head, final, self._broadcaster.accepted
             )
         self._interrupted = self._reading.cancelled_caught

@@ -27,6 +27,7 @@ from keeper.contracts.standby import FILL_GAS
 from keeper.guard.formatting import duration
 from keeper.guard.gas_reserve import GasNeed
 from keeper.network.objects import DutiesSection, OwnDutyRow, StandbyInventoryRow, StandbyStatus
+from keeper.network.runners.standby.capacity import max_fills
 from keeper.network.runners.standby.loan_chain import LoanChain
 from keeper.network.runners.standby.orders import KnownOrder
 from keeper.network.runners.standby.service import StandbyService
@@ -152,6 +153,11 @@ class StandbyReport:
                     yield (f"{name} has not been read yet",)
         if refusal := inventory.endpoint_refusal():
             yield (refusal,)
+        window_s = min(order.terms.window for order in orders)
+        if (fills := max_fills(at, window_s, chain.latency_s)) < len(orders):
+            text = f"its endpoints take {chain.latency_s:.1f} s to answer"
+            remedy = Remedy("Use faster endpoints: docs/how-to/configure-rpc.md")
+            yield f"{text}, which allows {count(fills, 'fill')} within {window_s} s", remedy
 
     def _late(self, chain: LoanChain) -> str:
         """Describe the duty whose order has been due longest, if that is too long."""

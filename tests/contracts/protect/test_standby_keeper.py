@@ -45,7 +45,7 @@ class Node:
         env = self._chain.env
         return ReadResults(env.block, env.now, 1, await self.calls(calls, at), (10**18,))
 
-    async def receipt(self, transaction):
+    def mined_receipt(self, key):
         return None
 
     async def find_task(self, key):

@@ -62,7 +62,7 @@ async def test_polling_slows_to_a_minute_only_while_mined_tasks_wait_for_slow_fi
     worker = SenderWorker(chain, SenderRole.URGENT, signer, Schedule(), ledger, None, None, 0.5)
     mock_clock.jump(100)
     await worker._open_tasks()
-    await worker._observer.heads()
+    await worker.observer.heads()
     worker._signed.awaits_finality = all_mined
     for seconds, pause in zip((0, 8, 392, 600), pauses, strict=True):
         mock_clock.jump(seconds)
@@ -78,7 +78,7 @@ async def test_a_stale_head_before_the_signing_is_the_only_read_of_most_rounds(m
         observed.append(SENT_AT - chain.number)
         return []
 
-    worker._observer.observe, worker._signed.advance = observe, AsyncMock()
+    worker.observer.observe, worker._signed.advance = observe, AsyncMock()
     chain.number, chain.head_age = SENT_AT - 16, HeadAge(32, "it lags")
     for _ in range(18):
         await worker._round()

@@ -18,17 +18,15 @@ from dataclasses import replace
 import msgspec
 import trio
 
-from keeper.common.chain_facts import ETHEREUM, FACTS
 from keeper.common.units import ChainId
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
 from keeper.network.runners.auction.market_view import ExecutionCosts, market_view
 from keeper.network.runners.loop import Decider, PolicyLoop
-from keeper.network.runners.standby.loan_chain import POLL_S
+from keeper.network.runners.standby.capacity import max_duties
 from keeper.network.runners.standby.orders import KnownOrder
 from keeper.network.runners.standby.service import StandbyService, wide
 from keeper.snapshot.competition.duty_state import DutyTask
 from keeper.snapshot.derive import EpochSetting, Snapshot
-from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from policies import api
 
 PERIOD_MS = 30_000
@@ -38,14 +36,6 @@ MAX_BIDS = 24
 """Bids per round, which leaves places in the keeper's one commitment for liquidations."""
 FRESH_S, READ_S = 10.0, 0.8
 """The age up to which the inventory is not read again for a bid, and how long that may take."""
-MIN_BATCH_S = 4.0
-"""The least time to simulate, send and mine `MAX_IN_FLIGHT` fills, however fast the blocks are."""
-
-
-def max_duties(chain: ChainId, window_s: int) -> int:
-    """Return the fills that a keeper can have mined in a window. Unknown chains count as slow."""
-    batch_s = max(FACTS.get(chain, ETHEREUM).block_s, MIN_BATCH_S)
-    return MAX_IN_FLIGHT * int((window_s - POLL_S) // batch_s)
 
 
 class DutyBidder(PolicyLoop):
@@ -137,8 +127,12 @@ class DutyBidder(PolicyLoop):
         inventory = service.chains[chain].inventory
         if inventory.endpoint_refusal() or inventory.gas(len(windows)).is_short:
             return False
-        is_renewal = any(one.id == order.id for one in held)
-        return is_renewal or len(windows) <= max_duties(chain, min(windows.values()))
+        if any(one.id == order.id for one in held):
+            # Duties that end without a bid do not count, so that only the excess is not renewed.
+            ending = {task.order for task in service.known.state.tasks} - {order.id, *self._bid_for}
+            windows = {key: window for key, window in windows.items() if key not in ending}
+        latency_s = service.chains[chain].latency_s
+        return len(windows) <= max_duties(chain, min(windows.values()), latency_s)
 
     def _bid(self, order: KnownOrder, task: DutyTask, act: api.Act) -> DesiredBid:
         me = self._bidder.address

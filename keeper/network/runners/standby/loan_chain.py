@@ -8,15 +8,16 @@ An open request is filled whatever the loan's reader reports, because its window
 """
 
 import math
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from statistics import median_low
 
 import structlog
 import trio
 
+from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call, Chain
 from keeper.chain.rate_limit import Priority, priority
 from keeper.common.errors import RemoteFault
@@ -47,6 +48,8 @@ POLL_S, MIN_POLL_S, RETRY_S = 4.8, 1.0, 2.0
 TIMEOUT_S, LOAD_TIMEOUT_S = 20.0, 120.0
 ORDERS_PER_POLL = 50
 """Orders whose progress each poll reads in turn, for cancellations and reorgs."""
+LATENCY_POLLS = 5
+"""The polls whose median is the latency, so that it ignores two slow or fast ones."""
 MAX_SENDING = 2 * MAX_IN_FLIGHT
 OWN_PAUSE_S, OTHER_PAUSE_S = 15.0, 300.0
 """The longest pause after failed attempts, on duty and otherwise. Each attempt costs ten calls."""
@@ -126,6 +129,7 @@ class LoanChain:
         self.before_fill: Callable[[KnownOrder], None] = lambda _: None
         self._sending: dict[bytes, _Sending] = {}
         self._duty_count = 0
+        self._latencies = deque[float](maxlen=LATENCY_POLLS)
         self._request_count: bytes | None = None
         self._wake, self._orders_changed = trio.Event(), trio.Event()
 
@@ -137,6 +141,15 @@ class LoanChain:
     def funds(self) -> ChainFunds:
         """The last reading of the chain."""
         return self.inventory.funds
+
+    @property
+    def latency_s(self) -> float:
+        """The recent time of a round trip: a poll's, or a quorum's if that is longer."""
+        return median_low(self._latencies or [self._quorum_latency_s()])
+
+    def _quorum_latency_s(self) -> float:
+        """Return the latency of the sender's reads. A poll needs only the fastest endpoint."""
+        return self.chain.endpoints.quorum_latency_s if isinstance(self.chain, EvmChain) else 0.0
 
     def watch(self, orders: Sequence[KnownOrder]) -> None:
         """Replace the watched orders."""
@@ -185,6 +198,7 @@ class LoanChain:
                     await self.poll(nursery)
                 else:
                     self.error, self.due, self.attempts = "", {}, {}
+                    self._latencies.clear()
                 pause_s = RETRY_S if self.error else POLL_S if self.orders else math.inf
                 with trio.move_on_at(began + pause_s):
                     await self._wake.wait()
@@ -270,6 +284,7 @@ class LoanChain:
         ids = list(dict.fromkeys([*turn, *unread, *is_open, *self._sending]))
         reads = self.loans.reads()
         count, outputs = await self._read_progress(ids, reads.calls)
+        self._latencies.append(max(trio.current_time() - now, self._quorum_latency_s()))
         if not self.loans.update(reads, outputs, self.funds.timestamp):
             self._wake.set()
         for market, _, _ in reads.markets:
@@ -367,14 +382,12 @@ class LoanChain:
         if self._executor.mode is Mode.LIVE:
             self._wake.set()
         if outcome is not None:
-            filled = await self._filled(outcome, sending.amount) if limit else None
+            filled = self._filled(outcome, sending.amount) if limit else None
             self._on_sent(order, filled, outcome)
 
-    async def _filled(self, outcome: TaskOutcome, expected: int) -> int:
+    def _filled(self, outcome: TaskOutcome, expected: int) -> int:
         """Return the amount that a fill gave, or the expected one without its receipt."""
-        receipt = None
-        with suppress(RemoteFault):
-            receipt = await self.chain.receipt(outcome.transaction) if outcome.succeeded else None
+        receipt = self._executor.mined_receipt(outcome.key) if outcome.succeeded else None
         if receipt is None:
             return expected
         logs = (one for one in receipt.logs if one.address == self.contract)

@@ -19,7 +19,7 @@ from keeper.devnet.chains import AnvilSpec, run_anvil
 from keeper.devnet.contract_harness import MAX_UINT, Contract, ContractHarness, automining
 from keeper.devnet.feeds import first_prices
 from keeper.network.deploy.creation import HOURLY_LIMIT_UUSD
-from keeper.network.runners.standby.bids import max_duties
+from keeper.network.runners.standby.capacity import max_duties
 from tests.support.faults import clock
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.inline_policy import inline_policies

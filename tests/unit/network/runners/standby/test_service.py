@@ -28,7 +28,8 @@ from keeper.contracts import selector, standby
 from keeper.contracts.standby import FILL_GAS, StandbyProgress, StandbyTerms
 from keeper.guard.position import Position, TokenPosition
 from keeper.network.runners.auction.bidder import Bidder
-from keeper.network.runners.standby.bids import MAX_OFFERS, PERIOD_MS, DutyBidder, max_duties
+from keeper.network.runners.standby.bids import MAX_OFFERS, PERIOD_MS, DutyBidder
+from keeper.network.runners.standby.capacity import max_duties, max_fills
 from keeper.network.runners.standby.loan_chain import POLL_S
 from keeper.network.runners.standby.payouts import CHECK_S, QUICK_CHECK_S
 from keeper.network.runners.standby.service import StandbyService
@@ -98,6 +99,7 @@ class Rig:
         self.is_down, self.stale, self.refusal, self.transfer = False, "", "", ANSWERED
         self.reads, self.requests, self.sent, self.market = 0, 0, [], Market(env.token(B))
         self.unpaid, self.base_fee, self.is_closed = 0, 10**7, True
+        self.latency_s, self.receipt = 0.1, None
         policies = {"protection": "protection"} if policy else {}
         config = Config(home=Path(), node=NodeSection("live"), http=Http(8000), policies=policies)
         self.watchers = {
@@ -150,7 +152,7 @@ class Rig:
     # the chain
 
     async def aggregate(self, calls, at, balances, gas):
-        await trio.sleep(0.1)
+        await trio.sleep(self.latency_s)
         self.reads += 1
         if self.is_down:
             raise RemoteFault("the endpoint", Reason.ENDPOINT_DOWN, "it is down")
@@ -179,9 +181,6 @@ class Rig:
     async def simulate(self, call):
         return self.transfer
 
-    async def receipt(self, transaction):
-        return None
-
     # the executor
 
     def signer_errors(self):
@@ -189,6 +188,9 @@ class Rig:
 
     def obstacle(self, key):
         return None
+
+    def mined_receipt(self, key):
+        return self.receipt
 
     async def find_task(self, key):
         return None
@@ -609,8 +611,8 @@ async def test_open_bids_and_duties_together_never_exceed_the_inventory(autojump
 async def test_a_keeper_bids_for_no_more_duties_than_it_can_fill_in_one_window(
     autojump_clock, monkeypatch
 ):
-    assert [max_duties(1, 36), max_duties(8453, 30)] == [32, 96]  # Ethereum and Base
-    monkeypatch.setattr("keeper.network.runners.standby.bids.MAX_IN_FLIGHT", 2)
+    assert [max_duties(1, 36), max_duties(8453, 30)] == [32, 64]  # Ethereum and Base
+    monkeypatch.setattr("keeper.network.runners.standby.capacity.MAX_IN_FLIGHT", 4)
     rig, dust = Rig(policy=True), {"budget": USD, "minimum": USD}
     rig.duty(rig.me, **dust)
     for _ in range(8):
@@ -619,6 +621,59 @@ async def test_a_keeper_bids_for_no_more_duties_than_it_can_fill_in_one_window(
     round_, _, _ = duty_bidder(rig)
     async with rig.running():
         assert len(await round_()) == max_duties(B, 30) - 1 == 3
+
+
+@pytest.mark.parametrize(
+    ("latency_s", "fills"), [(0.1, 96), (0.6, 64), (1.1, 32), (2.6, 16), (5, 0)]
+)
+def test_slower_endpoints_allow_fewer_fills(latency_s, fills):
+    assert max_duties(8453, 30, latency_s) <= max_fills(8453, 30, latency_s) == fills
+
+
+@pytest.fixture
+def three_duties(monkeypatch):
+    """A keeper on a chain like Base, whose batches have one fill."""
+    monkeypatch.setattr("keeper.network.runners.standby.capacity.MAX_IN_FLIGHT", 1)
+    monkeypatch.setattr("keeper.network.runners.standby.capacity.FACTS", {B: FACTS[8453]})
+    rig = Rig(policy=True)
+    for _ in range(3):
+        rig.duty(rig.me)
+    return rig
+
+
+async def test_a_keeper_is_not_ready_while_its_endpoints_stay_too_slow(
+    autojump_clock, three_duties
+):
+    rig, text = three_duties, "take 1.1 s to answer, which allows 2 fills within 30 s"
+    steps = (0.1, 5, False), (4, 1, False), (0.1, 5, False), (1.1, 5, True), (0.1, 1, True)
+    async with rig.running():
+        for rig.latency_s, polls, is_slow in (*steps, (0.1, 3, False)):
+            await trio.sleep(polls * POLL_S)
+            assert (text in rig.problems()) == is_slow
+            assert [alert.kind for alert in rig.report.active_alerts(0)] == ["duty"] * is_slow
+
+
+@pytest.mark.parametrize(("latency_s", "renewed"), [(0.1, 3), (0.8, 2)])
+async def test_a_keeper_renews_only_the_duties_that_it_can_fill(
+    autojump_clock, three_duties, latency_s, renewed
+):
+    rig = three_duties
+    rig.latency_s, (round_, _, _) = latency_s, duty_bidder(rig)
+    rig.publish()
+    rig.env.wait(min(duty.end for duty in rig.service.known.own_duties()) - rig.env.now - 60)
+    async with rig.running():
+        assert len(rig.env.standby.tasks) == len(rig.service.duties(B)) == 3
+        assert len(await round_()) == renewed
+
+
+async def test_a_fills_fee_comes_from_the_senders_receipt(autojump_clock):
+    rig, data = Rig(), word(0) + word(1_000 * USD)
+    filled = Mock(address=address(B, "Standby"), topics=[standby.FILLED_TOPIC], data=data)
+    rig.duty(rig.me)
+    async with rig.running():
+        rig.price, rig.receipt = CRASH, Mock(logs=[filled])
+        await trio.sleep(POLL_S + 2)
+    assert rig.report.status()["fees_uusd"] == 3 * USD
 
 
 async def test_a_keeper_without_gas_for_a_crash_bids_for_no_duty(autojump_clock):
