@@ -25,7 +25,9 @@ from keeper.guard.formatting import NO_DEBT, USD, approx_dollars, duration, rati
 from keeper.guard.history import Usage
 from keeper.guard.margin.state import MarginState
 from keeper.guard.port import AccountState, FundingSource
+from keeper.guard.position import Position, find_token
 from keeper.guard.rescue import GuardSettings, RescueMethod
+from keeper.guard.sale_cover import sale_cover
 
 REACTION_S = 5
 """The time to notice a price, which is added to the time of every source."""
@@ -42,6 +44,7 @@ CEILING_MARGIN_PPM = 5_000
 ROUNDED_UP_PERCENT = 125
 """A loan's transfer is raised to this share of its route's minimum, which rises with gas prices."""
 NO_FUNDS = "there are no funds"
+_ANY_AMOUNT = 2**256
 
 
 class Shortage(StrEnum):
@@ -96,6 +99,7 @@ class AccountPlan:
         unusable: a clause for each source that has funds and cannot be used.
         warnings: a clause for each source that is about to run out, that acts too late, or that
             the planner would refuse at the fees of a crash.
+        sale_cover_ppm: the part of one unwind that its sales of collateral can pay for.
     """
 
     trigger_ppm: int
@@ -107,6 +111,7 @@ class AccountPlan:
     shortage: Shortage
     unusable: tuple[str, ...]
     warnings: tuple[str, ...] = ()
+    sale_cover_ppm: int = 0
 
 
 @dataclass(slots=True)
@@ -115,6 +120,7 @@ class _PlanInProgress:
 
     `share` is its part of the reserves, in proportion to its debt. `covered` is the amount that
     this plan has given it so far, and `committed` is that amount plus the cost of transfers.
+    `repaid` is what the plan has given to each debt, by token.
     """
 
     account: PlannedAccount
@@ -125,6 +131,7 @@ class _PlanInProgress:
     full_rescue: int = 0
     covered: int = 0
     committed: int = 0
+    repaid: dict[bytes, int] = field(default_factory=dict)
     actions: list[Action] = field(default_factory=list)
     obstacles: list[tuple[Shortage, str]] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
@@ -217,6 +224,7 @@ def _set_levels(
     state, settings = draft.account.state, draft.account.settings
     draft.trigger, draft.target = state.rule.trigger_and_target(settings, 0)
     counted: set[str] = set()
+    repaid: dict[bytes, int] = {}
     seconds = 0
     left = {
         key: amount * state.debt // max(exposure[key], 1)
@@ -231,9 +239,12 @@ def _set_levels(
             seconds = source.seconds + REACTION_S
             draft.trigger, draft.target = state.rule.trigger_and_target(settings, seconds)
         share = reserves[source.reserve] * state.debt // max(exposure[source.reserve], 1)
-        share = min(share, source.capacity, *(left[key] for key, _ in source.shared_limits))
+        price_ppm = _price_at_trigger(draft, source)
+        share = min([share, *(left[key] for key, _ in source.shared_limits)]) * price_ppm // PPM
+        share = min(share, source.capacity_at(price_ppm), _unpaid(state, source, repaid))
+        repaid[source.repays] = repaid.get(source.repays, 0) + share
         for key, _ in source.shared_limits:
-            left[key] -= share
+            left[key] -= share * PPM // max(price_ppm, 1)
         draft.share += _as_repayment(draft, source, share)
     if draft.ranked:
         draft.trigger = min(draft.trigger, max(source.below_ppm for source in draft.ranked))
@@ -244,6 +255,19 @@ def _set_levels(
                 f" {duration(seconds)} need {ratio(needed)}"
             )
     draft.full_rescue = _full_rescue(draft)
+
+
+def _price_at_trigger(draft: _PlanInProgress, source: FundingSource) -> int:
+    """Return the part of their value that a source's funds still have when they are needed."""
+    state, level = draft.account.state, min(draft.trigger, source.below_ppm)
+    return state.price_at(source.asset, level) if isinstance(state, Position) else PPM
+
+
+def _unpaid(state: AccountState, source: FundingSource, repaid: Mapping[bytes, int]) -> int:
+    """Return what other sources leave of a source's debt, if the loan has several debts."""
+    debts = state.debts if isinstance(state, Position) else ()
+    debt = find_token(debts, source.repays) if len(debts) > 1 else None
+    return debt.value - repaid.get(source.repays, 0) if debt else _ANY_AMOUNT
 
 
 def _crash_warnings(draft: _PlanInProgress, reserves: Mapping[str, int]) -> list[str]:
@@ -259,6 +283,7 @@ def _crash_warnings(draft: _PlanInProgress, reserves: Mapping[str, int]) -> list
         amount = min(max(needed, minimum), funds)
         cost = source.cost(amount) + source.crash_surcharge
         if not (refusal := _refusal(state, source, amount, minimum, cost)):
+            funds = funds * _price_at_trigger(draft, source) // PPM
             usable[source.reserve] = max(
                 usable.get(source.reserve, 0), _as_repayment(draft, source, funds)
             )
@@ -367,7 +392,8 @@ def _claim(draft: _PlanInProgress, source: FundingSource, reserves: Mapping[str,
         # Funds that were bridged earlier and are still `unused` count against the limit.
         allowed -= max(usage.unused - repaying, 0)
         allowed -= source.cost(max(allowed, 0))
-    shortfall = _shortfall(draft, source, draft.target)
+    unpaid = _unpaid(draft.account.state, source, draft.repaid)
+    shortfall = min(_shortfall(draft, source, draft.target), max(unpaid, 0))
     if source.destination and any(
         other.unusable and other.reserve == source.destination for other in draft.account.sources
     ):  # more funds do not help while those that are there cannot be used
@@ -423,6 +449,7 @@ def _grant(draft: _PlanInProgress, source: FundingSource, amount: int) -> int:
             draft.actions.append(_action(draft, source, amount))
         elif draft.actions[0].amount * MINOR_DIVISOR < amount:
             draft.actions[0] = _action(draft, source, amount)
+    draft.repaid[source.repays] = draft.repaid.get(source.repays, 0) + amount
     draft.covered += _as_repayment(draft, source, amount)
     draft.committed += amount + (cost if source.method is RescueMethod.TRANSFER else 0)
     return amount
@@ -516,6 +543,9 @@ def _decision(draft: _PlanInProgress, reserves: Mapping[str, int]) -> AccountPla
     limitations = [source.limitation for source in usable if available < draft.full_rescue]
     obstacles += [(Shortage.FUNDS, text) for text in limitations if text]
     warnings = *limitations, *(source.warning for source in usable), *draft.warnings
+    sales = sale_cover(state, usable, _tolerated(state, state.rule.unwind_below_ppm))
+    if available < draft.full_rescue:
+        warnings += (sales.warning,)
     shortage = Shortage.NONE
     if available < draft.full_rescue or (draft.endangered and not draft.actions):
         kinds = {kind for kind, _ in obstacles}
@@ -550,6 +580,7 @@ def _decision(draft: _PlanInProgress, reserves: Mapping[str, int]) -> AccountPla
     return AccountPlan(
         draft.trigger, draft.target, tuple(draft.actions), explanation, available,
         draft.full_rescue, shortage, unusable, tuple(dict.fromkeys(filter(None, warnings))),
+        sales.ppm,
     )  # fmt: skip
 
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
 
-from keeper.common.units import ppm_ceil
+from keeper.common.units import PPM, ppm_ceil
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.gas_reserve import GasNeed
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
@@ -49,6 +49,9 @@ class FundingSource:
         crash_surcharge: what the chains' crash fees add to `fixed_cost`.
         crash_minimum: the smallest amount that it accepts at those fees, if they raise `minimum`.
         minimum_advice: how the owner can lower a minimum that fees cause.
+        repays: the token of the only debt that it can repay. An account's sources share that debt.
+        asset, backing: the symbol of the token that it sells or adds as collateral, and what its
+            `capacity` would be with an unlimited debt.
     """
 
     method: RescueMethod
@@ -78,6 +81,13 @@ class FundingSource:
     crash_surcharge: int = 0
     crash_minimum: int = 0
     minimum_advice: str = ""
+    repays: bytes = b""
+    asset: str = ""
+    backing: int = 0
+
+    def capacity_at(self, price_ppm: int) -> int:
+        """Return its capacity once its `asset` has a fraction of today's price, rounded down."""
+        return min(self.capacity, max(self.backing, self.capacity) * price_ppm // PPM)
 
     @property
     def taken_ppm(self) -> int:

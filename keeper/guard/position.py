@@ -199,6 +199,23 @@ class Position:
         weighted = self.health_ppm * self.debt - amount * ppm_ceil(sold, PPM + source.taken_ppm)
         return max(weighted, 0) // (self.debt - amount)
 
+    def price_at(self, symbol: str, level_ppm: int) -> int:
+        """Return the part of a token's price that is left at a lower health factor, in ppm.
+
+        All collateral outside the largest debt's price group falls alike against that debt, and so
+        do the other tokens of that collateral's groups.
+        """
+        if not (symbol and self.debts and level_ppm < self.health_ppm < NO_DEBT):
+            return PPM
+        owed = price_group(self.debts[0].symbol)
+        falling = [part for part in self.collaterals if price_group(part.symbol) != owed]
+        if all(price_group(part.symbol) != price_group(symbol) for part in falling):
+            return PPM
+        weighted = sum(part.value * part.threshold_ppm for part in falling)
+        left = weighted - (self.health_ppm - level_ppm) * self.debt
+        # If that fall cannot reach the level, all collateral has to fall.
+        return left * PPM // weighted if left > 0 else level_ppm * PPM // self.health_ppm
+
     def shocked(self, fall_ppm: int) -> "Position":
         """Return the position after all collateral has lost a fraction against the debt."""
         if self.health_ppm >= NO_DEBT:

@@ -206,10 +206,7 @@ def _assess_above_trigger(
     account: PlannedAccount, decision: AccountPlan, covered: int, lacking_gas: Sequence[str]
 ) -> tuple[ProtectionState, str]:
     """Judge an account above its trigger by whether a rescue would be possible."""
-    unwinds = any(
-        source.method is RescueMethod.UNWIND and source.capacity > 0 and not source.unusable
-        for source in account.sources
-    )
+    unwinds = decision.sale_cover_ppm >= PPM
     notes = [*lacking_gas, *decision.unusable, *decision.warnings]
     if decision.shortage is Shortage.LIMIT:
         limit = account.settings.daily_limit
@@ -218,7 +215,7 @@ def _assess_above_trigger(
     # A minor amount, such as a keeper's earned fees, does not replace an unusable source.
     is_minor = decision.available * MINOR_DIVISOR < decision.full_rescue
     cut_off = decision.shortage is Shortage.SOURCE and is_minor
-    if (decision.available < USD or cut_off) and not unwinds:
+    if (decision.available < USD or cut_off) and decision.sale_cover_ppm * MINOR_DIVISOR < PPM:
         move = move_text(account.state, covered)
         funds = "nothing"
         if decision.available >= USD:

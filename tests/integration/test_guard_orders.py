@@ -7,6 +7,7 @@ whole keeper with orders.
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -218,6 +219,12 @@ async def test_an_order_that_cannot_rescue_says_why_and_is_not_green(anvil_binar
             assert "was not simulated yet" in (await read(guard)).protection.reason
 
         async with it.guard(signed) as guard:
+            await read(guard)
+            (current,) = guard.venues.order_funding()._latest.values()
+            current.watched.failing_since = current.watched.rehearsed_at - 601
+            assert "no endpoint has answered a simulation" in (await read(guard)).protection.reason
+
+        async with it.guard(signed) as guard:
             guard._store.end_signed([replace(order, terms=replace(terms, salt=77))], 1)
             protection = (await read(guard)).protection
             assert protection.state is ProtectionState.DEGRADED
@@ -309,6 +316,9 @@ async def test_a_vault_that_reports_no_liquidity_counts_as_far_as_it_pays_out(an
                 await usdc.tx("mint", vault.address, liquidity * USD)
                 watched.rehearsal = await transfers.rehearse(watched, watched.view(reading), chain)
                 assert watched.view(reading).usable == pytest.approx(usable * USD, rel=0.01)
+        with patch.object(transfers, "bridge_call", wraps=calls.bridge_call) as built:
+            await transfers.rehearse(watched, watched.view(reading), chain)
+        assert built.call_args.kwargs["bridge_fee"] > 0, "CCTP can have a minimum fee"
         ahead = replace(watched.view(reading), block=10**9)  # the vault lacks liquidity again
         with pytest.raises(RemoteFault, match="behind the order's last reading"):
             await transfers.rehearse(watched, ahead, chain)
@@ -367,6 +377,28 @@ async def test_sales_are_bound_to_their_quote_at_aave_and_morpho(anvil_binary):
         assert status.planned.state.collaterals[0].value < USD, "one sale takes it all"
 
 
+async def test_a_sale_borrows_from_morpho_when_the_pool_has_no_cash(anvil_binary):
+    async with loaned(anvil_binary) as it:
+        env, weth, usdc = it.env, it.env.weth, it.env.usdc
+        morpho = await deploy_morpho(it.harness, usdc, weth, 1_000_000 * USD, CACHE)
+        a_weth, a_usdc = await env.aave.a_token(weth), await env.aave.a_token(usdc)
+        funds = Funds(Source.COLLATERAL, weth.raw, a_weth.raw, env.aave.pool.raw)
+        sale = await it.approved(it.order(funds, limits=ETHER_LIMITS))
+        await env.fall(FALLEN)
+        async with it.guard(sale) as guard:
+            rehearsed, cash = await read(guard), await usdc.call("balanceOf", a_usdc.address)
+            whale = it.harness.accounts[3]
+            await env.aave.borrow(whale, weth, cash * ETHER // (500 * USD), usdc, cash - 500 * USD)
+            (limited,) = (await it.status(sale)).orders
+            assert 450 * USD < limited.usable <= 500 * USD
+            assert "the pool has only $500 of USDC in cash" in limited.warning
+            await env.aave.pool.tx("borrow", usdc.address, 499 * USD, 2, 0, whale, sender=whale)
+            assert "of USDC in cash" in (await it.status(sale)).orders[0].unusable
+            guard.venues.market("aave").morpho = morpho.blue.raw
+            await it.send((await prepared(guard, rehearsed)).sends[-1], it.keeper)
+            assert health(await read(guard)) == 1.15
+
+
 async def test_two_keepers_bridge_once_to_the_owner_over_across(anvil_binary):
     async with loaned(anvil_binary) as it, chain_of(anvil_binary, 31502) as other:
         env, there = it.env, ContractHarness(other)
@@ -401,6 +433,7 @@ async def test_two_keepers_bridge_once_to_the_owner_over_across(anvil_binary):
                 second.statuses()[0],
             )
             local, bridged = stale.planned.sources[-2:]
+            assert local.repays == bridged.repays == env.usdc.raw
             assert set(local.shared_limits) < set(bridged.shared_limits)
             await it.send(winner.sends[0], it.keeper, there)
             with pytest.raises(LocalError):

@@ -34,7 +34,7 @@ from keeper.guard.position import Position, TokenPosition
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.reserves import read_reserves
 from keeper.venues.aave_v3.section import AaveSpec
-from keeper.venues.tokens import decode_symbol, price_read, symbol_read
+from keeper.venues.tokens import balance_read, decode_symbol, price_read, symbol_read
 from keeper.venues.uniswap_v3 import Dex
 
 log = structlog.get_logger(__name__)
@@ -78,6 +78,7 @@ class AaveMarket:
         native_asset: the symbol of the reserve that prices the chain's native token.
         dex: the Uniswap deployment where its collateral can be sold.
         routes: the table of optional sale routes.
+        morpho: Morpho Blue, whose flash loans are free, or empty.
     """
 
     liquidation_topic = aave_v3.LIQUIDATION_CALL
@@ -90,9 +91,10 @@ class AaveMarket:
         native_asset: bytes,
         dex: Dex | None = None,
         routes: Mapping[str, Any] | None = None,
+        morpho: bytes = b"",
     ) -> None:
         self.chain, self.contract, self.dex, self.native_price = chain, deployment.pool, dex, 0
-        self.routes = routes or {}
+        self.routes, self.morpho = routes or {}, morpho
         self._all_reserves = self._used_reserves = deployment
         self._tokens, self._native_asset = tokens, native_asset
         self._reserves_loaded_s: int | None = None
@@ -100,6 +102,14 @@ class AaveMarket:
         self._account_reads: dict[bytes, tuple[Call, Call]] = {}
         self._outdated: set[bytes] = set()
         self._mismatches: dict[bytes, int] = {}
+
+    def cash_reads(self, token: bytes) -> list[Call]:
+        """Return the reads whose lowest answer the pool can lend. The first needs Aave 3.1."""
+        reserves = (reserve for reserve in self._all_reserves.reserves if reserve.token == token)
+        return [
+            Call(self.contract, calldata("getVirtualUnderlyingBalance(address)", token)),
+            *(balance_read(token, reserve.a_token) for reserve in reserves),
+        ]
 
     async def refresh(self, owners: Sequence[bytes], now_s: int) -> bool:
         """Load the reserves and the holdings that are missing or outdated.
@@ -345,7 +355,9 @@ def _decode_holdings(
 
 
 def _open(spec: AaveSpec, chain: Chain, _: bytes) -> AaveMarket:
-    return AaveMarket(chain, spec.market, spec.tokens, spec.coin, spec.dex, spec.routes)
+    return AaveMarket(
+        chain, spec.market, spec.tokens, spec.coin, spec.dex, spec.routes, spec.morpho
+    )
 
 
 async def _tokens(spec: AaveSpec, chain: Chain, _: Sequence[bytes]) -> Sequence[bytes]:

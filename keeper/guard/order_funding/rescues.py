@@ -12,10 +12,12 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import PPM, ceil_div
 from keeper.guard import funding
+from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.balances import Balances
 from keeper.guard.formatting import NO_DEBT, USD, approx_dollars
 from keeper.guard.market import LendingMarket
 from keeper.guard.order_funding import swaps
+from keeper.guard.order_funding.flash_loans import FlashCash, read_cash
 from keeper.guard.order_funding.watched import OrderRehearsal, OrderView, WatchedOrder, priced_by
 from keeper.guard.orders.calls import protect_call
 from keeper.guard.orders.errors import OrderProblem, problem_of
@@ -33,10 +35,13 @@ from keeper.guard.position import Position, TokenPosition, find_token, to_unwind
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
 from keeper.guard.trigger import MARGIN_PPM
 from keeper.guard.unwind_routes import lifetime_s, urgency_of
+from keeper.venues.block_reader import BlockReader
 from keeper.venues.underlyings import underlying_of
 
 REHEARSED_DIVISORS = (1, 3, 10)
 """A vault can pay out less than it reports, so a failed rehearsal is repeated with less."""
+MIN_CASH_DIVISOR = 100
+"""A sale is unusable if the flash lenders hold less than this fraction of the debt."""
 MIN_FEE_PER_GAS_PPM = 1_500_000
 """A published order is served if its fee is this multiple of the gas, whose price can rise."""
 
@@ -99,6 +104,23 @@ class LoanOrder:
         """The asset units that passed the rehearsal and that the order's limits allow."""
         return min(self.view.left, (self.watched.rehearsal or OrderRehearsal()).capacity)
 
+    def debt_limitation(self, funds: int) -> str:
+        """Return a clause if the order's debt is only a part of the loan, and below some µUSD."""
+        debt = None if self.order.action == OrderAction.SUPPLY else self.token
+        if debt is None or debt.value >= min(funds, self.position.debt // 2):
+            return ""
+        owed = approx_dollars(debt.value)
+        return f"an order repays only {debt.symbol}, of which the loan owes {owed}"
+
+    async def flash_cash(self, reader: BlockReader | None = None) -> FlashCash:
+        """Read what a sale at Aave can borrow, or raise `RemoteFault`. No other order borrows."""
+        market, debt = self.market, self.token
+        if not (self.is_sale and isinstance(market, AaveMarket) and debt and debt.amount):
+            return FlashCash()
+        if reader is None:
+            reader = BlockReader(market.chain, await head_since(market.chain, self.view.block))
+        return await read_cash(market, debt, reader)
+
 
 def loan_order(
     watched: WatchedOrder[ProtectionOrder],
@@ -157,6 +179,7 @@ def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: boo
     gas = rehearsal.gas or balances.gas.with_approval(chain, CallKind.REPAYMENT)
     gas_cost, fee_ppm = balances.gas_cost(chain, gas), min(limits.fee_ppm, limits.fee_cap_ppm)
     capacity = loan.value_for(min(view.usable, loan.capacity))
+    supplies = order.action == OrderAction.SUPPLY
     source = replace(
         source,
         capacity=min(capacity, token.value) if order.action == OrderAction.REPAY else capacity,
@@ -165,7 +188,10 @@ def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: boo
         crash_surcharge=balances.crash_surcharge(chain, gas),
         cost_ppm=fee_ppm + (rehearsal.quote.cost_ppm if rehearsal.quote else 0),
         unusable=rehearsal.failure,
-        limitation=view.limitation(asset, view.held),
+        limitation=loan.debt_limitation(capacity) or view.limitation(asset, view.held),
+        repays=b"" if supplies else token.token,
+        asset=view.symbol if supplies or order.swaps or loan.is_sale else "",
+        backing=capacity,
         shared_limits=(
             (source.id, loan.value_for(view.left)),
             (f"allowance {loan.watched.reserve}", loan.value_for(view.allowance)),
@@ -173,12 +199,12 @@ def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: boo
     )
     if rehearsal.capacity < min(view.usable, loan.most_needed):
         text = f"only {approx_dollars(capacity)} of {view.name} can be used at once"
-        source = replace(source, limitation=text)
+        source = replace(source, limitation=rehearsal.limitation or text)
     if balances.funds[chain].native < max(gas * balances.gas_price(chain), 1):
         source = replace(source, unusable=f"the guard's account lacks gas on {chain_name(chain)}")
     if for_fee:
         source = _paid_by_fee(source, loan, token.units(gas_cost * MIN_FEE_PER_GAS_PPM // PPM))
-    if order.action == OrderAction.SUPPLY:
+    if supplies:
         wording = f"add {{amount}} of {token.symbol} as collateral, with {{name}}"
         return replace(source, threshold_ppm=token.threshold_ppm, wording=wording)
     return _as_sale(source, loan) if loan.is_sale else source
@@ -208,7 +234,7 @@ def _as_sale(source: FundingSource, loan: LoanOrder) -> FundingSource:
     )  # fmt: skip
     is_short = source.capacity < min(needed, loan.value_for(loan.view.held))
     source = replace(
-        source, threshold_ppm=sold.threshold_ppm, limitation="",
+        source, threshold_ppm=sold.threshold_ppm, limitation="", asset=sold.symbol,
         underlying=underlying_of(sold.symbol)[0] or sold.symbol,
         warning=source.warning or (source.limitation if is_short else ""),
     )  # fmt: skip
@@ -267,19 +293,22 @@ async def _calls(
     order, funds = signed.order, signed.order.terms.funds
     if amount <= 0:
         raise ValueError("none of the order's funds are left")
-    spend = order.max_spend(amount + order.terms.limits.max_fee(amount), loan.view.price)
-    firm = swaps.FirmSwap(amount, spend, ())
     if order.swaps:
         if quote is None:
             raise ValueError("its swap has no quote")
         debt = loan.token.amount if loan.token and order.action == OrderAction.CLOSE else UNLIMITED
         firm = await swaps.bind(
             quote, loan.market.chain, order, amount, loan.view.price, block=loan.view.block,
-            sender=sender, urgency=urgency, closes_above=debt,
+            sender=sender, read_cash=loan.flash_cash, urgency=urgency, closes_above=debt,
         )  # fmt: skip
+    else:
+        if (cash := await loan.flash_cash()).largest < amount:
+            raise ValueError(cash.shortage)
+        spend = order.max_spend(amount + order.terms.limits.max_fee(amount), loan.view.price)
+        firm = swaps.FirmSwap(amount, spend, (), cash.lender(amount))
     call = protect_call(
         signed, firm.amount, deadline=deadline, fee=UNLIMITED, max_spend=firm.max_spend,
-        swaps=firm.swaps, below_ppm=below_ppm,
+        swaps=firm.swaps, lender=firm.lender, below_ppm=below_ppm,
     )  # fmt: skip
     if not loan.watched.is_own or funds.source == Source.NATIVE:
         return firm.amount, (call,)
@@ -305,6 +334,11 @@ async def rehearse(loan: LoanOrder, *, receives: bool) -> OrderRehearsal:
         result = OrderRehearsal(
             quote=quote, capacity=UNLIMITED if quote.capacity == size else quote.capacity
         )
+    if (cash := await loan.flash_cash()).largest < loan.amount_for(min(size, result.capacity)):
+        if cash.largest * MIN_CASH_DIVISOR < cash.owed:
+            return OrderRehearsal(cash.shortage)
+        lent = cash.largest * PRICE_SCALE // view.price
+        result = replace(result, capacity=lent, limitation=cash.shortage)
     lifted = replace(order, below_ppm=ANY_HEALTH, above_ppm=ANY_HEALTH, stop_price=0)
     size, owner, failure = min(size, view.usable, result.capacity), order.terms.owner, ""
     for divisor in REHEARSED_DIVISORS:

@@ -32,6 +32,7 @@ from keeper.guard.orders.calls import bridge_call, contract_address
 from keeper.guard.orders.errors import OrderProblem, problem_of
 from keeper.guard.orders.model import UNLIMITED, BridgeKind, BridgeOrder
 from keeper.guard.port import FundingSource
+from keeper.guard.position import find_token
 from keeper.guard.quotes import BridgeRoute
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.route.risk import failure_ppm
@@ -164,9 +165,15 @@ def source_of(
         )
     minimum = max(quote.min_amount, smallest_amount(order, terms.fee_fixed, terms.fee_ppm))
     lane = build_lane(route.bridge, route.crossing, terms)
+    backing = receiver.value_for(max(min(arriving, room), 0))
+    # The planner subtracts what the funds there, and other transfers, repay of the same debt.
+    debt = find_token(receiver.position.debts, receiving.repays)
     return replace(
         source,
-        capacity=min(receiver.value_for(max(min(arriving, room), 0)), receiver.position.debt),
+        capacity=min(backing, debt.value if debt else receiver.position.debt),
+        repays=receiving.repays,
+        asset=receiving.asset,
+        backing=backing,
         seconds=quote.seconds + receiving.seconds,
         reserve=bridged.watched.reserve,
         destination=receiving.reserve,
@@ -178,7 +185,8 @@ def source_of(
         below_ppm=receiving.below_ppm,
         above_ppm=receiving.above_ppm,
         shared_limits=((source.id, receiver.value_for(view.left)), *receiving.shared_limits),
-        limitation=view.limitation(asset, view.held)
+        limitation=receiver.debt_limitation(backing)
+        or view.limitation(asset, view.held)
         or receiver.view.limitation(asset, receiver.view.held + view.held),
     )
 
@@ -260,7 +268,9 @@ async def rehearse(
     for units in dict.fromkeys(max(order.min_amount, largest // by, 1) for by in (*divisors, 100)):
         if units > largest:
             break
-        call, _ = send(watched, view, units, 0, 0, UNLIMITED, fill_window_s=60)
+        # TokenMessengerV2 refuses a fee below its `minFee`, so the order's highest fee is offered.
+        fee = min(order.terms.limits.max_fee(units), units - 1)
+        call, _ = send(watched, view, units, fee, 0, UNLIMITED, fill_window_s=60)
         result = await simulate(chain, Call(call.to, call.data, order.terms.owner), view)
         if result.ok or problem_of(result.reason) is OrderProblem.RACE:
             return OrderRehearsal(capacity=units if failure else UNLIMITED, gas=result.gas)

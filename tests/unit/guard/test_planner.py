@@ -363,3 +363,43 @@ def test_earned_fees_do_not_hide_that_an_account_is_cut_off_from_its_funds(other
     protection = assess(account, decision, {}, age_s=0, now_s=0, live=True)
     assert (protection.state, protection.is_failing) == (state, state == "unprotected")
     assert why in protection.reason
+
+
+@pytest.mark.parametrize(
+    ("here", "expected"),
+    [(0, [("far", 500)]), (200, [("here", 200), ("far", 300)]), (900, [("here", 500)])],
+)
+def test_sources_that_repay_one_token_share_its_debt(here, expected):
+    debts = token("USDT", 9_500), token("USDC", 500)
+    sources = [replace(one, capacity=500 * USD, repays=b"USDC") for one in (HERE, FAR, SLOW)]
+    account = PlannedAccount(FLOOR, mixed_loan(debts, [token("WETH", 15_000, 800_000)]), sources)
+    (decision,) = plan([account], RICH | {"here": here * USD})
+    assert (actions(decision), decision.available) == (expected, 500 * USD)
+
+
+SMALL_SALE = replace(SELL, asset="WETH", capacity=1_800 * USD)
+
+
+@pytest.mark.parametrize(
+    ("sources", "state", "why"),
+    [
+        ([replace(SELL, capacity=20 * USD)], "unprotected", "can sell only $20"),
+        ([SMALL_SALE, SMALL_SALE], "degraded", "needs $1,577, and its orders can sell only $900"),
+        ([SMALL_SALE, replace(SMALL_SALE, asset="wstETH")], "protected", "can be sold"),
+        ([replace(SMALL_SALE, backing=DEBT)], "protected", "can be sold"),
+        ([replace(SELL, whole=True, capacity=DEBT // 2)], "unprotected", "needs $10,000"),
+        ([replace(SELL, below_ppm=1_015_000)], "degraded", "acts only below 1.015"),
+        ([replace(SELL, below_ppm=1_015_000), HERE], "protected", ""),
+    ],
+)
+def test_sales_replace_funds_only_if_they_are_large_and_early_enough(sources, state, why):
+    account = PlannedAccount(FLOOR, loan(2_200_000, 800_000), sources)
+    protection = assess(account, plan([account], RICH)[0], {}, age_s=0, now_s=0, live=True)
+    assert protection.state == state, protection.reason
+    assert why in protection.reason
+
+
+@pytest.mark.parametrize(("asset", "dollars"), [("wstETH", 1_500), ("USDT", 3_000)])
+def test_funds_that_fall_with_the_collateral_count_at_the_trigger(asset, dollars):
+    decision = decide(2_500_000, [replace(HERE, asset=asset)], reserves={"here": 3_000 * USD})
+    assert round(decision.available / USD) == dollars

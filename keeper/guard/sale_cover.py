@@ -1,0 +1,63 @@
+"""Judge whether an account's sales of collateral are large and early enough. No I/O."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from keeper.common.units import PPM
+from keeper.guard.formatting import approx_dollars, ratio
+from keeper.guard.port import AccountState, FundingSource
+from keeper.guard.position import Position
+from keeper.guard.rescue import RescueMethod
+
+
+@dataclass(frozen=True, slots=True)
+class SaleCover:
+    """The part of one unwind that the sales can pay for, and a clause if they do not suffice."""
+
+    ppm: int = 0
+    warning: str = ""
+
+
+def sale_cover(state: AccountState, sources: Sequence[FundingSource], timely_ppm: int) -> SaleCover:
+    """Return what an account's sales cover. One that starts below `timely_ppm` is late."""
+    sales = [
+        source
+        for source in sources
+        if source.method is RescueMethod.UNWIND and source.capacity > 0 and not source.unusable
+    ]
+    if not (sales and isinstance(state, Position) and state.debt):
+        return SaleCover(PPM if sales else 0)
+    if _covered(state, [sale for sale in sales if sale.below_ppm >= timely_ppm])[0] >= PPM:
+        return SaleCover(PPM)
+    ppm, amount = _covered(state, sales)
+    if ppm < PPM:
+        needed = approx_dollars(amount * PPM // ppm if ppm else _needed(state, sales[0]))
+        text = f"an unwind needs {needed}, and its orders can sell only {approx_dollars(amount)}"
+        return SaleCover(ppm, text)
+    late = max(sale.below_ppm for sale in sales if sale.below_ppm < timely_ppm)
+    level = ratio(state.rule.unwind_below_ppm)
+    return SaleCover(PPM, f"its sale acts only below {ratio(late)}, and a fast fall needs {level}")
+
+
+def _start(loan: Position, sale: FundingSource) -> int:
+    return min(loan.health_ppm, loan.rule.unwind_below_ppm, sale.below_ppm)
+
+
+def _needed(loan: Position, sale: FundingSource) -> int:
+    fallen = replace(loan, health_ppm=_start(loan, sale))
+    return loan.debt if sale.whole else fallen.needs(sale, loan.rule.unwind_to_ppm)
+
+
+def _covered(loan: Position, sales: Sequence[FundingSource]) -> tuple[int, int]:
+    """Return the part of an unwind in ppm, and its µUSD. Each collateral and debt counts once."""
+    owed, sold = {debt.token: debt.value for debt in loan.debts}, dict[str, int]()
+    ppm = 0
+    for sale in sales:
+        price_ppm = loan.price_at(sale.asset, _start(loan, sale))
+        unsold = max(sale.capacity_at(price_ppm) - sold.get(sale.asset, 0), 0)
+        amount = min(unsold, owed.setdefault(sale.repays, loan.debt))
+        if not sale.whole or amount >= loan.debt:
+            owed[sale.repays] -= amount
+            sold[sale.asset] = sold.get(sale.asset, 0) + amount
+            ppm += amount * PPM // _needed(loan, sale)
+    return ppm, sum(sold.values())
