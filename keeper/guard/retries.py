@@ -46,7 +46,7 @@ _RESULT_TYPES: dict[str, type | tuple[type, ...]] = {
 that the first one may have been accepted. `CliSender` can resume it."""
 
 
-def _pauses_after(fault: RemoteFault) -> Sequence[float]:
+def _pauses_after(fault: RemoteFault) -> tuple[float, ...]:
     refusal = fault.refusal if isinstance(fault, RpcError) else None
     if refusal is EndpointRefusal.NO_BLOCK:
         return LAG_PAUSES_S
@@ -57,8 +57,15 @@ def _pauses_after(fault: RemoteFault) -> Sequence[float]:
     return PAUSES_S
 
 
+def _pauses_after_search(fault: RemoteFault) -> tuple[float, ...]:
+    """A log query over all blocks is optional, and would time out again."""
+    return () if "no answer within" in str(fault) else _pauses_after(fault)
+
+
 async def retrying(
-    request: Callable[[], Awaitable[T]], pauses_for: Callable[[T], Sequence[float]] = lambda _: ()
+    request: Callable[[], Awaitable[T]],
+    pauses_for: Callable[[T], Sequence[float]] = lambda _: (),
+    pauses_after: Callable[[RemoteFault], Sequence[float]] = _pauses_after,
 ) -> T:
     """Make a request, and repeat it after a fault that may pass, or an answer that has pauses.
 
@@ -72,13 +79,13 @@ async def retrying(
             if repeats >= len(pauses := pauses_for(answer)):
                 return answer
         except RemoteFault as fault:
-            if repeats >= len(pauses := _pauses_after(fault)):
+            if repeats >= len(pauses := pauses_after(fault)):
                 raise
         await trio.sleep(pauses[repeats])
         repeats += 1
 
 
-def _pauses_for(methods: Sequence[str], results: Sequence[Any]) -> Sequence[float]:
+def _pauses_for(methods: Sequence[str], results: Sequence[Any]) -> tuple[float, ...]:
     pauses = (
         _pauses_after(result) if isinstance(result, RpcError) else PAUSES_S
         for method, result in zip(methods, results, strict=True)
@@ -102,7 +109,9 @@ class RetryingEndpoint(AdaptiveBatcher):
         async def request() -> list[Any]:
             return [await call(method, params)]
 
-        return (await self._retrying([method], request))[0]
+        searches = method == "eth_getLogs" and any(one.get("fromBlock") == "0x0" for one in params)
+        pauses_after = _pauses_after_search if searches else _pauses_after
+        return (await self._retrying([method], request, pauses_after))[0]
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         """Return results in order; a failed one is its `RpcError`."""
@@ -110,15 +119,20 @@ class RetryingEndpoint(AdaptiveBatcher):
         return await self._retrying(methods, partial(super().batch, requests))
 
     async def _retrying(
-        self, methods: Sequence[str], request: Callable[[], Awaitable[list[Any]]]
+        self,
+        methods: Sequence[str],
+        request: Callable[[], Awaitable[list[Any]]],
+        pauses_after: Callable[[RemoteFault], Sequence[float]] = _pauses_after,
     ) -> list[Any]:
         kind, pauses_for = frozenset(methods), partial(_pauses_for, methods)
         if not (kind.issubset(_RESULT_TYPES) and self.is_last_resort()):
             return await request()
         try:
-            results = await (request() if kind in self._failing else retrying(request, pauses_for))
+            results = await (
+                request() if kind in self._failing else retrying(request, pauses_for, pauses_after)
+            )
         except RemoteFault as fault:
-            if _pauses_after(fault):
+            if pauses_after(fault):
                 self._failing.add(kind)
             raise
         if pauses_for(results):
