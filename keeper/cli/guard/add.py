@@ -36,7 +36,7 @@ from keeper.cli.guard.order_renewal import (
     kept_options,
     option_of,
 )
-from keeper.cli.guard.order_setup import draft_file, grant_orders, plan_orders
+from keeper.cli.guard.order_setup import draft_file, forget_draft, grant_orders, plan_orders
 from keeper.cli.guard.owner_wallet import DEFAULT_PORT, PANEL, Browser, KeyFile, OwnerWallet, Port
 from keeper.common.errors import ConfigError, LocalError, UnreachableError
 from keeper.common.text import printable
@@ -225,12 +225,17 @@ def add(
         forget_revoked_options(guard, accounts)
     with guard.open_database() as store:
         kept = kept_options(store, accounts, purposes[0], given) if signs else {}
+        new = {one.key for one in accounts} - {one.key for one in store.guarded_accounts()}
     if kept:
         console(err=True).print(
             f"note: the new orders keep the earlier {', '.join(map(option_of, kept))}"
         )
     terms |= kept
-    plan = plan_orders(guard, accounts, options_of(terms)) if searches else None
+    fitted = () if copied or is_given("daily_limit") else new
+    plan = plan_orders(guard, accounts, options_of(terms), fitted) if searches else None
+    planned = [planner.account for planner in plan.planners] if plan else []
+    raised = {one.key: one for one in planned if one not in accounts}
+    accounts = [raised.get(one.key, one) for one in accounts]
     if plan is None and (signs or keeper_funds):
         raise ConfigError(
             f"{accounts[0].venue} has no orders: they serve Aave v3, Morpho Blue and Hyperliquid",
@@ -261,12 +266,13 @@ def add(
             step = "to do", f"Check the orders: keeper guard explain {address}"
             reports = [[rows[0], step] for rows in reports]
     elif plan:
+        reports = report.explain_accounts(guard, accounts) if raised else reports
         sign = f"Let the guard use the owner's funds: keeper guard add {address} --browser"
         rows = [("owner's funds", ": ".join(row)) for row in plan.funds_rows()] + [("to do", sign)]
         first_step = sum(name != "to do" for name, _ in reports[-1])
         reports[-1][first_step:first_step] = rows
     if plan and plan.orders:  # until here, an interrupted command resumes with the same orders
-        draft_file(guard, owner).unlink(missing_ok=True)
+        forget_draft(draft_file(guard, owner), {one.account.venue for one in plan.orders})
     report.print_reports(reports, as_json=as_json)
 
 

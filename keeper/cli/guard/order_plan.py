@@ -8,6 +8,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from decimal import Context, Decimal
 
+from msgspec import structs
+
 from keeper.cli.common.amounts import chain_id
 from keeper.cli.guard.order_routes import OrderRoute
 from keeper.common.errors import ConfigError
@@ -31,7 +33,7 @@ from keeper.guard.orders.model import (
     Source,
     Terms,
 )
-from keeper.guard.position import Position, TokenPosition, find_token
+from keeper.guard.position import Position, TokenPosition, find_token, to_unwind
 from keeper.guard.rescue import GuardedAccount
 
 AUTO_FUNDS = "auto"
@@ -274,6 +276,31 @@ class OrderPlanner:
             *(self.protection(funds, bridged=bool(remote)) for funds in dict.fromkeys(local)),
             *(self._bridge(funds, route) for funds, route in remote if route),
         ]
+
+    def with_fitted_limit(self, chosen: Sequence[OwnerFunds]) -> "OrderPlanner":
+        """Return a planner whose daily limit allows one rescue and a quarter with some funds.
+
+        Added collateral does less than a repayment, and a token can fall with the collateral.
+        """
+        position, settings = self.position, self.account.settings
+        if position is None:
+            return self
+        trigger, target = position.rule.trigger_and_target(settings, 0)
+        rescue = to_unwind(position.debt, min(position.health_ppm, trigger), target, 0, 0)
+        if sum(funds.value for funds in chosen if self._repays_directly(funds)) >= rescue:
+            return self
+        limit, held = settings.daily_limit, sum(funds.value for funds in chosen)
+        for planned in self.funding_orders(chosen):
+            order, token = planned.order, planned.token
+            if isinstance(order, ProtectionOrder) and token:
+                effect_ppm = position.price_at(planned.funds.asset.symbol, trigger)
+                if order.action == OrderAction.SUPPLY:
+                    effect_ppm = effect_ppm * token.threshold_ppm // target
+                needed = min(ceil_div(rescue * PPM, max(effect_ppm, 1)) * 5 // 4, held)
+                if effect_ppm < PPM and needed > limit:
+                    limit = round_up(ceil_div(needed, USD)) * USD
+        settings = structs.replace(settings, daily_limit=limit)
+        return replace(self, account=structs.replace(self.account, settings=settings))
 
     def _total(self) -> int:
         return self.options.total or TOTAL_DAYS * self.account.settings.daily_limit

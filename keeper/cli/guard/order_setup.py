@@ -9,7 +9,7 @@ options therefore asks for the same orders, for which a Safe's other owners may 
 import json
 import time
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -59,6 +59,7 @@ KEEPER_ORDER_DAYS = 3_650
 """Orders for the keeper's own wallet protect no funds from its key, so they need no renewal."""
 PUBLISH_GAS = 200_000
 """A node that lags behind the contract's deployment estimates only the gas of a plain transfer."""
+_PUBLISHED = "published "
 Chains = Mapping[ChainId, EvmChain]
 
 
@@ -89,9 +90,14 @@ def loan_of(guard: GuardContext, account: GuardedAccount) -> Loan | None:
 
 
 def plan_orders(
-    guard: GuardContext, accounts: Sequence[GuardedAccount], options: OrderOptions
+    guard: GuardContext,
+    accounts: Sequence[GuardedAccount],
+    options: OrderOptions,
+    fitted: Collection[bytes] = (),
 ) -> OrderPlan | None:
     """Return the orders for some accounts of one owner, or None if no venue supports orders.
+
+    `fitted` has the keys of the accounts whose daily limit may be raised to suit the funds.
 
     Raises:
         ConfigError: the options name something that no account can use.
@@ -119,6 +125,13 @@ def plan_orders(
             " that earlier orders use there",
             remedy="repeat the command later, or name other funds with --funds",
         )
+    if options.funds or not (options.sell or options.stop_loss or options.keeper_funds):
+        chosen = _chosen_funds(planners, options.funds or [AUTO_FUNDS])
+        planners = [
+            planner.with_fitted_limit(funds) if planner.account.key in fitted else planner
+            for planner, funds in zip(planners, chosen, strict=True)
+        ]
+        accounts = [planner.account for planner in planners]
     orders = _funding_orders(planners, options.funds)
     if options.sell or options.stop_loss:
         sales = list(filter(None, (planner.sale() for planner in planners)))
@@ -171,8 +184,8 @@ def _needs_order(planned: PlannedOrder) -> bool:
     return bool(order.swaps or order.action or order.terms.funds.source is not Source.TOKEN)
 
 
-def _funding_orders(planners: Sequence[OrderPlanner], texts: Sequence[str]) -> list[PlannedOrder]:
-    """Return the orders for some `--funds`, each of which must suit at least one account."""
+def _chosen_funds(planners: Sequence[OrderPlanner], texts: Sequence[str]) -> list[list[OwnerFunds]]:
+    """Return each account's funds for some `--funds`, each of which must suit at least one."""
     chosen: list[list[OwnerFunds]] = [[] for _ in planners]
     for text in texts:
         refusals = []
@@ -183,10 +196,14 @@ def _funding_orders(planners: Sequence[OrderPlanner], texts: Sequence[str]) -> l
                 refusals.append(error)
         if len(refusals) == len(planners):
             raise refusals[0]
+    return [list(dict.fromkeys(funds)) for funds in chosen]
+
+
+def _funding_orders(planners: Sequence[OrderPlanner], texts: Sequence[str]) -> list[PlannedOrder]:
     return [
         planned
-        for planner, funds in zip(planners, chosen, strict=True)
-        for planned in planner.funding_orders(list(dict.fromkeys(funds)))
+        for planner, funds in zip(planners, _chosen_funds(planners, texts), strict=True)
+        for planned in planner.funding_orders(funds)
     ]
 
 
@@ -307,6 +324,16 @@ def grant_orders(
 def draft_file(guard: GuardContext, owner: bytes) -> Path:
     """Return where the orders of an owner's unfinished set-up are kept."""
     return guard.settings.home / f"orders-{owner.hex()}.json"
+
+
+def forget_draft(path: Path, venues: Collection[str]) -> None:
+    """Remove some venues' orders from a draft. A Safe may still be confirming the others."""
+    draft = {k: one for k, one in _read_draft(path).items() if k.partition("\n")[0] not in venues}
+    pending = [order for key, order in draft.items() if not key.startswith(_PUBLISHED)]
+    if pending:
+        _write_draft(path, {key: order for key, order in draft.items() if order in pending})
+    else:
+        path.unlink(missing_ok=True)
 
 
 def _read_draft(path: Path) -> dict[str, Order]:
@@ -445,7 +472,7 @@ def _publish(guard: GuardContext, store: GuardStore, draft: Path, orders: Sequen
     stored = {signed.order: signed for some in store.signed_orders().values() for signed in some}
     # A repeated command resumes a chain's unfinished batch, and the draft lists the finished ones.
     batches, drafted = defaultdict(list), _read_draft(draft)
-    by_key = {f"published {digest(order).hex()}": order for order in orders}
+    by_key = {_PUBLISHED + digest(order).hex(): order for order in orders}
     for key, order in by_key.items():
         if isinstance(order, ProtectionOrder) and key not in drafted:
             call = calls.publish_call(SignedProtectOrder(order, stored[order].signature))

@@ -18,7 +18,7 @@ from keeper.cli.guard import groups
 from keeper.cli.guard.context import GuardContext
 from keeper.cli.guard.options import Address, OneVenue
 from keeper.cli.guard.order_requests import OwnerRequests, by_allowance, unwind_cancel_call
-from keeper.cli.guard.order_setup import Chains, draft_file
+from keeper.cli.guard.order_setup import Chains, draft_file, forget_draft
 from keeper.cli.guard.order_text import date_text
 from keeper.cli.guard.owner_wallet import DEFAULT_PORT, Browser, KeyFile, OwnerWallet, Port
 from keeper.cli.wallet.addresses import account_addresses
@@ -189,7 +189,7 @@ def remove(
         if wallet.is_present:
             guard.on_chains(cancel)
         store.remove_account(account)
-        draft_file(guard, account.owner).unlink(missing_ok=True)
+        forget_draft(draft_file(guard, account.owner), [account.venue])
         groups.drop_groups(store, lambda pair: any(leg.account == account.key for leg in pair.legs))
     console().print(f"{to_checksum_address(account.owner)} is no longer under guard")
     if not wallet.is_present and (orders or unwind):

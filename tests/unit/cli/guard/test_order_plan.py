@@ -1,5 +1,6 @@
 """Which orders `keeper guard add` plans, and what it says about them."""
 
+import time
 from dataclasses import replace
 from decimal import Decimal
 from types import SimpleNamespace
@@ -9,13 +10,16 @@ import pytest
 from keeper.bridges import known
 from keeper.cli.guard.order_plan import OrderOptions, OrderPlanner
 from keeper.cli.guard.order_routes import routes_to_chain, routes_to_exchange
+from keeper.cli.guard.order_setup import OrderPlan, _drafted, forget_draft
 from keeper.cli.guard.order_text import funds_rows, order_rows, order_title, renewal_rows
 from keeper.common.errors import ConfigError
 from keeper.guard.adapters.hyperliquid_deposits import FORWARDER, hook_data
 from keeper.guard.discovery.funds import FoundFunds, FundsKind, OwnerFunds
 from keeper.guard.orders.model import ANY_HEALTH, PRICE_SCALE, BridgeKind, Loan
+from keeper.guard.planner import PlannedAccount, plan
+from keeper.guard.port import FundingSource
 from keeper.guard.position import Position, TokenPosition
-from keeper.guard.rescue import GuardedAccount, GuardSettings
+from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod
 
 BASE, ARBITRUM, USD = 8453, 42161, 10**6
 OWNER, KEEPER, POOL, VAULT, A_TOKEN, WBTC = (bytes([number]) * 20 for number in range(1, 7))
@@ -198,3 +202,33 @@ def test_named_funds_that_are_missing_come_with_the_chains_that_were_not_read():
     plans.found.failures["arbitrum"] = "no answer"
     with pytest.raises(ConfigError, match="arbitrum was not searched: no answer"):
         plans.chosen("arbitrum:USDC")
+
+
+def test_the_default_limit_allows_a_full_rescue_with_added_collateral():
+    loan = Position(OWNER, BASE, 1_383_333, (token("USDC", 100_000),), (token("WETH", 166_667),))
+    ether, dollars = held("WETH", 500_000), held("USDC", 30_000)
+    plans = replace(planner(ether, dollars), position=loan)
+    assert plans.with_fitted_limit([dollars, ether]) == plans
+    (one,) = plans.with_fitted_limit([ether]).funding_orders([ether])
+    source = FundingSource(
+        RescueMethod.REPAY, "", "", ether.asset.value_of(one.order.terms.limits.daily), 4, "ether",
+        threshold_ppm=830_000, asset="WETH",
+    )  # fmt: skip
+    account = PlannedAccount(one.account.settings, loan, [source])
+    (decision,) = plan([account], {"ether": ether.value})
+    assert 1.2 < decision.available / decision.full_rescue < 1.4
+
+
+def test_finishing_one_venue_keeps_the_draft_of_another(tmp_path):
+    path, now_s = tmp_path / "draft.json", int(time.time())
+
+    def salt(venue, later_s):
+        account = GuardedAccount(OWNER, venue, ACCOUNT.settings)
+        plans = replace(planner(held("USDC", 9_000)), account=account, now_s=now_s + later_s)
+        return _drafted(path, OrderPlan([plans], planned(plans), []))[0].order.terms.salt - now_s
+
+    assert (salt("a", 0), salt("b", 0)) == (0, 0)
+    forget_draft(path, ["b"])
+    assert (salt("a", 1), salt("b", 1)) == (0, 1)
+    forget_draft(path, ["a", "b"])
+    assert not path.exists()
