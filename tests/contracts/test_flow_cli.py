@@ -484,12 +484,13 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     home.view()
     assert "not an address" in refused("--owner", "0x11")
     assert "has 0 positions" in refused("--market", "BTC-USD")
-    reduction = home.run(*arguments, "--health", "3000000")
-    assert reduction["health_ppm_before"] < 3_000_000 <= reduction["health_ppm_after"]
+    reduction = home.run(*arguments, "--health", "40000000")
+    assert reduction["reaches_target"]
+    assert reduction["health_ppm_before"] < 40_000_000 <= reduction["health_ppm_after"]
     assert [row["chain"] for row in reduction["legs"]] == [FIRST, FIRST + 1]
     assert [row["market"] for row in reduction["legs"]] == ["ETH-USD", "ETH-USD"]
     closes = [row["amount"] for row in reduction["legs"]]
-    assert abs(closes[0] * 4 - closes[1] * 10) < 10  # the same share of what is open
+    assert closes[0] - closes[1] == 6 * E8  # the net exposure, and then equal sizes
     both = home.run("flow", "draft", str(legs), str(home.folder / "legs.json"), "--out", out)
     assert [leg["amount"] for leg in both["legs"]] == [*closes, 100, 70]  # and payments with it
     drafted = home.run("flow", "draft", str(legs), "--out", out)
@@ -508,6 +509,7 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     home.play("alice")
     for at in range(2):
         net.fill(at, "alice")
+    assert "is not final yet" in refused()
     home.view()
     (flow,) = home.run("flow", "status", drafted["flow"])
     assert [leg["state"] for leg in flow["legs"]] == ["reduced", "reduced"]

@@ -110,6 +110,32 @@ def test_protection_spends_its_budget_then_reduces_and_reports_failure(net):
     assert 2 * ETH < sizes(client)[VENUE] < 2.4 * ETH  # from a health of 2 to one of 3.6
 
 
+def test_a_hedge_is_closed_only_in_steps_that_one_side_alone_can_bear(net):
+    client, keeper = net
+    client.order("ETH-USD", 4, chain=VENUE)
+    client.deposit(500, chain=HUB)
+    client.order("ETH-USD", 4, chain=OTHER_VENUE, short=True)
+    for venue in (VENUE, OTHER_VENUE):
+        keeper.publish(venue, 20_000)
+    with pytest.raises(RefusedError, match="liquidate the other side"):
+        client.plan_position("ETH-USD", 0)
+
+    def protect():
+        detail = client.execute(client.plan_protection(9, duration=0, reduce=True)).detail
+        assert "until the earlier trades are final" in detail
+        assert sum(sizes(client).values()) == 0
+        return sizes(client)[VENUE]
+
+    assert protect() == 4 * ETH
+    for venue in (VENUE, OTHER_VENUE):
+        client.connection.request(venue, "anvil_mine", 3, decode=str)
+    assert 3 * ETH < protect() == protect() < 4 * ETH
+    lines = []
+    client.connection.progress = lines.append
+    client.order("ETH-USD", 3, chain=OTHER_VENUE, close=True, wait=False)
+    assert "liquidate the other side" in lines[0]
+
+
 def test_protection_does_not_reduce_again_while_its_order_is_not_mined(net, monkeypatch):
     client, _ = net
     client.order("ETH-USD", 4, chain=VENUE)

@@ -1,6 +1,6 @@
 """`keeper trade flow reduce`: reduce positions at several venues atomically to restore an account.
 
-From the latest finalized cut, it finds the smallest share of each position that reaches --health,
+From the latest finalized cut, it plans the next step towards --health (flows/deleverage.py),
 checks the governance limit per market, and writes legs.json for `keeper trade flow draft`.
 """
 
@@ -37,10 +37,10 @@ def reduce(
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Plan to reduce an account's positions at all venues at once, each by the same share.
+    """Plan to reduce an account's positions at all venues, net exposure first.
 
     The owner locks the legs with `keeper trade flow draft` and `keeper trade flow open`. Either all
-    positions are reduced or none.
+    positions are reduced or none. A hedge can need several flows, each after the last is final.
     """
     state = load_state(home)
     settings = config.load(home.resolve())
@@ -67,6 +67,16 @@ def reduce(
     for leg in positions:
         (row,) = call_view(settings, leg.chain, leg.venue, "Perps", "market", leg.market)
         fees[leg.chain, leg.market] = int(row[6])  # the market's fee_ppm
+    if len({leg.size > 0 for leg in positions}) > 1:
+        for leg in positions:
+            ((size, _, _),) = call_view(
+                settings, leg.chain, leg.venue, "Perps", "position", account, leg.market
+            )
+            if size != leg.size:
+                raise ConfigError(
+                    f"a trade in {symbol_text(leg.market)} on chain {leg.chain} is not final yet",
+                    remedy="repeat the command when it is",
+                )
     engine = state.engine()
     try:
         reduction = plan(engine, account_entries, positions, fees, health_ppm)
@@ -77,6 +87,12 @@ def reduce(
     if reduction is None:
         raise ConfigError(
             f"closing these positions does not raise the health factor to {health_ppm} ppm",
+            where="--health",
+            remedy="add collateral: keeper trade flow plan",
+        )
+    if not reduction.closes and not reduction.reaches_target:
+        raise ConfigError(
+            "no reduction is safe, because keepers could liquidate the side that is final last",
             where="--health",
             remedy="add collateral: keeper trade flow plan",
         )
@@ -104,8 +120,13 @@ def _show(reduction: Reduction, rows: list[dict[str, object]], as_json: bool) ->
         "health_ppm_after": reduction.after.health_ppm,
     }
     if as_json:
-        print_json(health | {"legs": rows})
+        print_json(health | {"reaches_target": reduction.reaches_target, "legs": rows})
         return
     print_rows("Account", list(health.items()))
     cells = [(leg.chain, symbol_text(leg.market), leg.size, size) for leg, size in reduction.closes]
     print_table(("chain", "market", "position", "closes"), cells, "Reductions")
+    if not reduction.reaches_target:
+        typer.echo(
+            "This flow does not reach --health, because a larger one could cause a liquidation."
+            " Repeat the command when its trades are final on every chain."
+        )

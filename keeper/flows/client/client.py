@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any
 
 from eth_utils.address import to_checksum_address
 
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.files import finite_number, parse_json, read_text
 from keeper.common.hex_input import read_bytes
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts import artifact
-from keeper.flows.client import arguments, perps, settler, vault
+from keeper.flows.client import arguments, closing, perps, settler, vault
 from keeper.flows.client.account import MarginAccountState, read_account
 from keeper.flows.client.arguments import Amount, Chain, Duration
 from keeper.flows.client.connection import TIMEOUT_S, USDC, Connection, Wallet
@@ -158,12 +158,22 @@ class Client:
         listed = perps.read_market(self.connection, self._venue(chain), market)
         units = arguments.units(size, listed.decimals, "SIZE")
         limit = arguments.units(arguments.usd(worst), PRICE_DECIMALS, "--worst", allow_zero=True)
+        if close and self._check:
+            self._warn_of_liquidation(listed, units)
         # `renew` also replaces a credit that suffices now but might not at the fill.
         trade = perps.place_order(
             self.connection, listed, -units if short else units, close=close,
             worst_e8=limit, check=self._check, renew=wait,
         )  # fmt: skip
         return perps.wait_for_fill(self.connection, trade) if wait else trade
+
+    def _warn_of_liquidation(self, market: perps.Market, size: int) -> None:
+        try:
+            warning = closing.liquidation_warning(read_account(self.connection), [(market, size)])
+        except FlowkeeperError as error:  # another chain's outage must not prevent a close
+            warning = f"the health after this close is unknown: {error}"
+        if warning:
+            self.connection.progress(f"warning: {warning}")
 
     def fill(self, *, chain: Chain | None = None) -> str:
         """Fill the account's oldest pending order, and return the transaction's hash."""

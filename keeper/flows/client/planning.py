@@ -21,7 +21,7 @@ from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts.order import OrderTerms
 from keeper.contracts.records.positions import pool_account
-from keeper.flows.client import account, perps, settler, vault
+from keeper.flows.client import account, closing, perps, settler, vault
 from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import IntentStep, TraderIntent
@@ -264,7 +264,8 @@ class Planner:
         digits = size.strip().removeprefix("-")
         target = 0 if digits and not digits.strip("0.") else parse_units(digits, decimals, "SIZE")
         target = -target if size.strip().startswith("-") else target
-        state = account.read_account(self.connection).state
+        inputs = account.read_account(self.connection)
+        state, closes = inputs.state, []
         if any(venue.pending_orders for venue in state.venues):
             raise RefusedError(
                 "the account has pending orders", remedy="wait for their fills, and try again"
@@ -283,6 +284,15 @@ class Planner:
                 retained -= closed
             if closed:
                 self._add_trade(market, closed, slippage_ppm, buys=position < 0, close=True)
+                closes.append((market, closed))
+        if warning := closing.liquidation_warning(inputs, closes):
+            if self.check:
+                raise RefusedError(
+                    warning,
+                    remedy="deposit collateral, or first reduce in steps with"
+                    " `keeper trade intent protect --reduce`",
+                )
+            self.notes.append(warning)
         if retained < abs(target):
             more = target - retained if target > 0 else target + retained
             market = self._cheapest(markets, more)
@@ -370,7 +380,7 @@ class Planner:
         actions = [f"deposit from the wallet, at most {dollars(budget_uusd)} in total"] * bool(
             budget_uusd
         )
-        actions += ["reduce all positions by the same share"] * reduce
+        actions += ["reduce net exposure, and hedges in steps"] * reduce
         text = (
             f"for {duration_s} s, whenever the health is below {format_units(floor_ppm, 6)},"
             " restore"

@@ -13,12 +13,14 @@ from collections.abc import Callable
 from keeper.common.amounts import dollars
 from keeper.common.errors import FlowkeeperError
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM, ceil_div
+from keeper.common.units import PPM, ceil_div, symbol_text
 from keeper.flows.client import perps, vault
 from keeper.flows.client.account import MarginInputs, read_account
+from keeper.flows.client.closing import trades_are_final
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.intent import IntentStep
+from keeper.flows.deleverage import Reducer
 from keeper.flows.migration import collateral_shortfall
 from keeper.margin.marks import Unpriced
 
@@ -136,17 +138,6 @@ def _deposit(
     return problems
 
 
-def reduction_ppm(equity: int, requirement: int, closing_fees: int, target_ppm: int) -> int:
-    """Return the share of all positions to close so that the health reaches a target.
-
-    It solves `equity - share * fees = target * (1 - share) * requirement`.
-    """
-    scaled = ceil_div(requirement * target_ppm, PPM)
-    if scaled <= closing_fees:
-        return PPM
-    return max(0, min(PPM, ceil_div((scaled - equity) * PPM, scaled - closing_fees)))
-
-
 def _has_unmined_order(connection: Connection, inputs: MarginInputs) -> bool:
     """Return whether an order that was sent earlier may still be mined, and reduce a position."""
     targets = {to for to, _ in connection.pending.calls()} if connection.pending else None
@@ -158,23 +149,25 @@ def _has_unmined_order(connection: Connection, inputs: MarginInputs) -> bool:
 
 
 def _reduce(connection: Connection, step: IntentStep, inputs: MarginInputs) -> list[str]:
-    state, problems, trades = inputs.state, [], []
-    markets = [
-        (
-            perps.read_market(connection, connection.chain(position.chain), position.market),
-            abs(position.size),
-        )
-        for position in state.positions
-    ]
-    fees = sum(market.fees(size) for market, size in markets)
-    share = reduction_ppm(
-        state.equity_uusd or 0, state.requirement_uusd or 0, fees, step.terms["target_ppm"]
-    )
-    for market, size in markets:  # all are placed before any wait, so that hedges shrink together
+    """Execute the next step of a reduction, and return what keeps it from reaching the target."""
+    markets = {
+        leg: perps.read_market(connection, connection.chain(leg.chain), symbol_text(leg.market))
+        for leg in inputs.legs
+        if leg.kind is LegKind.PERP and leg.size
+    }
+    fees = {(leg.chain, leg.market): market.fee_ppm for leg, market in markets.items()}
+    reducer, target = Reducer(inputs.engine, inputs.legs, fees), step.terms["target_ppm"]
+    reduction = reducer.next_step(list(markets), target, is_final=False)
+    if is_final := not reduction.reaches_target and trades_are_final(connection):
+        reduction = reducer.next_step(list(markets), target)
+    problems, trades = [], []
+    if not reduction.reaches_target:
+        problems.append("the next reduction waits until the earlier trades are final")
+        if reduction.gain <= sum(markets[leg].fill_fee or 0 for leg, _ in reduction.closes):
+            return ["no reduction is safe without more collateral"] if is_final else problems
+    for leg, size in reduction.closes:  # placed before any wait, so that hedges shrink together
         try:
-            trades.append(
-                perps.place_order(connection, market, ceil_div(size * share, PPM), close=True)
-            )
+            trades.append(perps.place_order(connection, markets[leg], size, close=True))
         except FlowkeeperError as error:
             problems.append(str(error))
     for trade in trades:

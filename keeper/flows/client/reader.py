@@ -244,6 +244,10 @@ class NetworkReader(ABC):
         tag = "latest" if number is None else hex(number)
         return self.request(chain, "eth_getBlockByNumber", tag, False, decode=_head_of)
 
+    def final_head(self, chain: ChainId) -> Head:
+        """Return the latest final block."""
+        return self.request(chain, "eth_getBlockByNumber", "finalized", False, decode=_head_of)
+
     def clock(self, chain: ChainId) -> int:
         """Return the head's timestamp, or its number if the contracts measure time in blocks."""
         head = self.head(chain)

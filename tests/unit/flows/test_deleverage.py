@@ -1,6 +1,7 @@
-"""A plan reduces all positions by the smallest common share that reaches the target health."""
+"""Reductions close net exposure first, and are safe whichever chains are final first."""
 
 from dataclasses import replace
+from itertools import compress, product
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -8,8 +9,8 @@ from hypothesis import strategies as st
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ceil_div, symbol
 from keeper.contracts.records.escrow import ZERO_ADDRESS
-from keeper.flows.deleverage import Reduction, plan, reducible_positions, reduction_legs
-from keeper.margin.engine import Engine
+from keeper.flows.deleverage import Reducer, Reduction, plan, reducible_positions, reduction_legs
+from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -62,19 +63,36 @@ def planned(legs: list[Leg], health_ppm: int) -> Reduction | None:
     return plan(ENGINE, legs, reducible_positions(NETWORK, legs), FEES, health_ppm)
 
 
+def executed(legs: list[Leg], reduction: Reduction, chains=CHAINS) -> list[Leg]:
+    closes = {leg: size for leg, size in reduction.closes if leg.chain in chains}
+    return [after_closing(leg, closes[leg]) if leg in closes else leg for leg in legs]
+
+
+def margin_of(legs: list[Leg]) -> AccountMargin:
+    return ENGINE.margin(ENGINE.rows(legs))
+
+
+def assert_safe(legs: list[Leg], reduction: Reduction) -> None:
+    surplus = reduction.before.equity - reduction.before.requirement
+    for is_final in product((False, True), repeat=len(CHAINS)):
+        seen = margin_of(executed(legs, reduction, tuple(compress(CHAINS, is_final))))
+        assert seen.equity - seen.requirement >= min(surplus, surplus // 2), is_final
+
+
 sizes = st.integers(-50 * E8, 50 * E8)
 
 
 @given(
     st.lists(st.tuples(st.integers(1, 3), st.sampled_from((ETH, BTC)), sizes), max_size=5),
-    st.integers(0, 400_000),
+    st.integers(0, 300),
     st.integers(PPM, 3 * PPM),
 )
-def test_the_smallest_share_of_every_position_reaches_the_target(
-    rows: list[tuple[int, bytes, int]], dollars: int, health_ppm: int
+def test_a_step_is_safe_whichever_chains_are_final_first(
+    rows: list[tuple[int, bytes, int]], percent: int, health_ppm: int
 ) -> None:
     unique = {(chain, market): size for chain, market, size in rows}
-    legs = [cash(dollars), *(perp(*key, size) for key, size in unique.items())]
+    legs = [perp(*key, size) for key, size in unique.items()]
+    legs.append(cash(margin_of(legs).requirement * percent // (100 * PPM)))
     reduction = planned(legs, health_ppm)
     positions = reducible_positions(NETWORK, legs)
     if reduction is None:
@@ -82,21 +100,39 @@ def test_the_smallest_share_of_every_position_reaches_the_target(
         margin = ENGINE.margin(ENGINE.rows(closed))
         assert not margin.healthy or margin.health_ppm < health_ppm
         return
-    assert reduction.after.health_ppm >= health_ppm
-    assert reduction.after.healthy
+    assert_safe(legs, reduction)
+    assert reduction.reaches_target == (
+        margin_of(executed(legs, reduction)).health_ppm >= health_ppm
+    )
+    if reduction.before.health_ppm > 1_010_000 and len({leg.size > 0 for leg in positions}) == 1:
+        assert reduction.reaches_target
     for leg, size in reduction.closes:
         assert 0 < size <= abs(leg.size)
     if reduction.closes:
         assert reduction.before.health_ppm < health_ppm or not reduction.before.healthy
-        # Every position is reduced by the same share, up to one unit of rounding.
-        shares = [(size - 1) * PPM // abs(leg.size) for leg, size in reduction.closes]
-        assert all(
-            (size - 1) * PPM < (max(shares) + 1) * abs(leg.size) for leg, size in reduction.closes
-        )
+
+
+def test_net_exposure_is_closed_first_and_needs_no_finality() -> None:
+    legs = [cash(18_000), perp(1, ETH, 500 * E8), perp(2, ETH, -450 * E8)]
+    step = Reducer(ENGINE, legs, FEES).next_step(legs[1:], 1_800_000, is_final=False)
+    assert [leg for leg, _ in step.closes] == [legs[1]]
+    assert 1_800_000 <= step.after.health_ppm < 1_800_010
+
+
+def test_a_hedge_reaches_the_target_in_steps_that_wait_for_finality() -> None:
+    legs = [cash(2_100), perp(1, ETH, 100 * E8), perp(2, ETH, -100 * E8)]
+    assert not Reducer(ENGINE, legs, FEES).next_step(legs[1:], 2 * PPM, is_final=False).closes
+    steps = 0
+    while (step := planned(legs, 2 * PPM)) and step.closes:
+        assert_safe(legs, step)
+        legs, steps = executed(legs, step), steps + 1
+        assert legs[1].size == -legs[2].size
+    assert margin_of(legs).health_ppm >= 2 * PPM
+    assert 1 < steps <= 10
 
 
 def test_a_hedged_pair_stays_hedged() -> None:
-    legs = [cash(1_500), perp(1, ETH, 100 * E8), perp(2, ETH, -100 * E8)]
+    legs = [cash(2_700), perp(1, ETH, 100 * E8), perp(2, ETH, -100 * E8)]
     reduction = planned(legs, 2 * PPM)
     assert reduction is not None
     (long, closes_long), (short, closes_short) = reduction.closes
