@@ -1,7 +1,8 @@
 """The built-in deleverage policy: reduce an account's positions before it can be liquidated.
 
 When an account's health factor is below `start_ppm`, the policy reduces its perpetual positions,
-largest notional first, until the health factor reaches `target_ppm`.
+largest notional first, until the health factor reaches `target_ppm`. It closes only net exposure,
+because closing one side of a hedge raises the requirement.
 
 It acts only on the accounts in its configuration, whose owners have authorised this keeper. It
 opens no position, moves no collateral and makes no bid, so it is safe to leave running.
@@ -11,6 +12,7 @@ accounts and prices, and `ViewIndex` looks them up by key.
 """
 
 import hashlib
+from collections import Counter
 from collections.abc import Sequence
 from typing import Annotated, ClassVar
 
@@ -108,8 +110,16 @@ class Deleverage:
         steps: list[PlanStep] = []
         equity, requirement = account.equity, account.requirement
         legs.sort(key=lambda leg: (-_notional(index, leg), leg.market, leg.venue))
+        net, names = Counter[bytes](), []
         for leg in legs:
-            notional = _notional(index, leg)
+            net[_underlying(index, leg)] += _notional(index, leg) * (1 if leg.size > 0 else -1)
+        if not any(net.values()):
+            return Skip(task, "the positions are fully hedged, so the account needs collateral")
+        for leg in legs:
+            side, underlying = 1 if leg.size > 0 else -1, _underlying(index, leg)
+            notional = min(_notional(index, leg), side * net[underlying])
+            if notional <= 0:
+                continue
             notional_to_close = sizing.min_close(
                 equity,
                 requirement,
@@ -124,6 +134,8 @@ class Deleverage:
             size = min(
                 abs(leg.size), sizing.size_for(notional_to_close, price.price, price.decimals)
             )
+            net[underlying] -= side * notional_to_close
+            names.append(symbol_text(leg.market))
             equity -= ppm_ceil(notional_to_close, self.config.cost_ppm)
             requirement -= notional_to_close * self.config.margin_ppm // PPM
             steps.append(
@@ -140,8 +152,10 @@ class Deleverage:
             )
         if not steps:
             return Skip(task, f"health is already at the target of {self.config.target_ppm} ppm")
-        names = ", ".join(symbol_text(leg.market) for leg in legs[: len(steps)])
-        reason = f"reduce {names}: health {account.health_ppm} ppm, target {self.config.target_ppm}"
+        reason = (
+            f"reduce {', '.join(names)}: health {account.health_ppm} ppm,"
+            f" target {self.config.target_ppm}"
+        )
         size = sum(int(step.numbers[0][1]) for step in steps)
         # `price` is the bid, which is 0 here. `ttl_ms` affects only routing policies.
         return Act(task, price=0, size=Wide(size), ttl_ms=5_000, why=reason, steps=tuple(steps))
@@ -150,3 +164,7 @@ class Deleverage:
 def _notional(index: ViewIndex, leg: Leg) -> int:
     price = index.prices[leg.market]
     return sizing.value_ceil(abs(leg.size), price.price, price.decimals)
+
+
+def _underlying(index: ViewIndex, leg: Leg) -> bytes:
+    return index.prices[leg.market].coin or leg.market

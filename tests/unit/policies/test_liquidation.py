@@ -308,6 +308,18 @@ def test_deleverage_names_the_markets_in_the_order_of_its_steps() -> None:
     assert decision.why.startswith("reduce WETH")
 
 
+@pytest.mark.parametrize("net", [0, 10**16, -(10**16)])
+def test_deleverage_closes_only_net_exposure(net: int) -> None:
+    view = perp_view(101_000_000)
+    sizes = {CHAIN: 10**18, CHAIN + 1: net - 10**18}
+    legs = pack_legs([Leg(chain, PERPS, WETH, 2, size, 0, 0) for chain, size in sizes.items()])
+    view = change(view, accounts=(change(view.accounts[0], legs=legs),))
+    (decision,), _ = Deleverage(DeleverageConfig(accounts=(ALICE.hex(),))).decide(view, b"")
+    steps = decision.steps if isinstance(decision, Act) else ()
+    closes = [(step.chain, step.numbers[0][1]) for step in steps]
+    assert closes == ([(CHAIN + (net < 0), abs(net))] if net else [])
+
+
 def test_deleverage_skips_an_account_between_its_target_and_a_higher_start() -> None:
     config = DeleverageConfig(accounts=(ALICE.hex(),), start_ppm=1_500_000)
     (decision,), _ = Deleverage(config).decide(perp_view(120_000_000), b"")
