@@ -15,6 +15,7 @@ from keeper.common.codec import Codec, Inline
 from keeper.common.hashing import keccak
 from keeper.contracts.records.vault import WithdrawRequest
 
+ID_BYTES = 16
 MAX_DOUBLINGS = 7
 MAX_TRACKED = 2_048
 """Requests tracked: four times the limit in flight. Those with the fewest attempts are evicted."""
@@ -27,7 +28,7 @@ _CODEC = Codec[Backoffs](Backoffs, blank={})
 def request_id(request: WithdrawRequest) -> bytes:
     """Return a request's 16-byte id. A later request of the same account has a different one."""
     place = request.chain.to_bytes(8, "big") + request.nonce.to_bytes(8, "big")
-    return keccak(place + request.vault + request.account + request.token)[:16]
+    return keccak(place + request.vault + request.account + request.token)[:ID_BYTES]
 
 
 def after_answer(entry: tuple[int, int] | None, expiry: int, lifetime: int) -> tuple[int, int]:

@@ -38,7 +38,14 @@ from keeper.snapshot import clock, dust
 from keeper.snapshot.bitcoin import min_payment
 from keeper.snapshot.bounds import MAX_EVALUATED, MAX_PER_ACCOUNT, free_slots, shuffled
 from keeper.snapshot.breaker_levels import reliable_legs, stopped, without_gain
-from keeper.snapshot.clearing.backoff import Backoffs, after_answer, decode, encode, request_id
+from keeper.snapshot.clearing.backoff import (
+    ID_BYTES,
+    Backoffs,
+    after_answer,
+    decode,
+    encode,
+    request_id,
+)
 from keeper.snapshot.clearing.exit_challenge import without_exiting_collateral
 from keeper.snapshot.clearing.outflow import token_scope
 from keeper.snapshot.clearing.outstanding import (
@@ -61,6 +68,8 @@ SMALL_SAMPLE = 16
 """Requests per vault and token among which a view looks for those of omitted small accounts."""
 SMALL_SLOTS = 32
 """Releases in flight for omitted small accounts. Every view encodes them all."""
+SMALL_BACKOFFS, SMALL_CHECKS = 2 * SMALL_SLOTS, 4
+"""Backoffs kept for omitted small accounts, and how many of their requests a view looks up."""
 STALE_HOLDBACK_MULTIPLE = 3
 """A position with a doubtful price holds back this multiple of its current or entry value, because
 a short can lose more than its value.
@@ -99,7 +108,7 @@ class ReleaseRule(DecisionRule):
                 account_payments.append(decision)
                 lifetime = context.parameters.clearing.release_blocks
                 backoffs[name] = after_answer(backoffs.get(name), decision.expiry, lifetime)
-        after = encode(backoffs, requests)
+        after = encode(backoffs, (*requests, *_small_backoffs(context, backoffs)))
         return after, tuple(sorted(decisions, key=lambda decision: decision.order))
 
 
@@ -112,7 +121,7 @@ def _open_requests(context: Context) -> dict[bytes, WithdrawRequest]:
     """
     funded = context.legs if context.rule_set >= 2 else None
     return {
-        request_id(request): request
+        _backoff_key(context, request): request
         for spec, records in context.vaults_at_cut()
         for request in (
             withdraw_requests(spec, records)
@@ -145,6 +154,28 @@ def _small_requests(context: Context, spec: ChainSpec) -> Iterator[WithdrawReque
         least = omitted.tokens.get(asset_of(spec, request.token))
         if least is not None and balance(spec, records, request.account, request.token) >= least:
             yield request
+
+
+def _backoff_key(context: Context, request: WithdrawRequest) -> bytes:
+    """Return a request's id. An omitted account is appended, so that a view can look it up."""
+    is_small = context.rule_set >= 3 and request.account not in context.legs
+    return request_id(request) + (request.account if is_small else b"")
+
+
+def _small_backoffs(context: Context, backoffs: Backoffs) -> set[bytes]:
+    """Return the keys of omitted accounts that stay even outside this view's sample."""
+    keys = [key for key in backoffs if len(key) > ID_BYTES]
+    if not keys:
+        return set()
+    keys = sorted(keys, key=lambda key: (-backoffs[key][0], key))[:SMALL_BACKOFFS]
+    first = context.view * SMALL_CHECKS
+    checked = {keys[(first + at) % len(keys)] for at in range(SMALL_CHECKS)}
+    still_open = {
+        _backoff_key(context, request)
+        for spec, records in context.vaults_at_cut()
+        for request in listed_requests(spec, records, {key[ID_BYTES:] for key in checked})
+    }
+    return set(keys) - (checked - still_open)
 
 
 def _due(

@@ -17,8 +17,10 @@ withdrawals (releases) and rebates among them, and what backs the account's cred
 from dataclasses import dataclass, replace
 from functools import cached_property
 
+from keeper.common.legs import Leg, LegKind
 from keeper.contracts.leaves import TRANSFER_LEAF
-from keeper.snapshot import clock
+from keeper.contracts.records import vault
+from keeper.snapshot import clock, dust
 from keeper.snapshot.bounds import free_slots
 from keeper.snapshot.breaker_levels import finality_broken, reliable_legs
 from keeper.snapshot.clearing.balances import (
@@ -81,14 +83,28 @@ class RebatePayer:
             if balance.rank < settlement and not finality_broken(self.context, balance.chain)
         ]
 
+    def _legs(self, account: bytes) -> tuple[Leg, ...]:
+        """Return an account's legs, or its collateral if the agreed state omits it as small."""
+        context = self.context
+        omitted = dust.decode(context.previous_states.get(dust.STATE_KEY, b""))
+        if account in context.legs or not omitted.omits_small:
+            return context.legs.get(account, ())
+        legs = tuple(
+            Leg(spec.id, spec.vault, token.asset, LegKind.COLLATERAL, amount)
+            for spec, records in context.vaults_at_cut()
+            for token in spec.tokens
+            if token.asset in omitted.tokens
+            and (amount := vault.balance(spec, records, account, token.address))
+        )
+        # The receiver of a forged transfer may have a large balance and no legs.
+        return legs if omitted.is_small(legs) else ()
+
     def _free_collateral(self, account: bytes) -> int | None:
         """Return an account's free collateral in µUSD, or None while a price is missing."""
         context, in_flight = self.context, (*self.context.outstanding, *self.transfers)
         if account in context.forgery.recipients:  # favoured by a seal from a stolen key
             return 0
-        legs = legs_after_releases(
-            context.network, account, context.legs.get(account, ()), in_flight
-        )
+        legs = legs_after_releases(context.network, account, self._legs(account), in_flight)
         if not is_fresh(context, legs):
             return None
         limits = self._limits.get(account, {})

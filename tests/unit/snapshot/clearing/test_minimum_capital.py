@@ -8,6 +8,7 @@ from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.margin.engine import Engine
 from keeper.settings.parameters import Parameters
+from keeper.snapshot.clearing import backoff
 from keeper.snapshot.clearing.pool_value import pool_holdings
 from keeper.snapshot.clearing.release import SMALL_SAMPLE, SMALL_SLOTS
 from keeper.snapshot.dust import MAX_SMALL
@@ -99,6 +100,19 @@ def test_an_omitted_account_withdraws_unless_it_has_credit():
     run(env, 8)
     assert {env.balance(account, A) for account in small} == {0}
     assert env.balance(BOB, A) == 49 * USD
+
+
+def test_an_omitted_account_keeps_its_backoff_until_it_is_paid():
+    env = ClearingEnv(rule_set=3)
+    first, *others = add_small(env, 5 * SMALL_SAMPLE)
+    env.request_withdraw(first, A, USD)
+    (release,) = env.view().decisions
+    for account in others:
+        env.request_withdraw(account, A, 50 * USD)
+    for _ in range(5):
+        assert len(backoff.decode(env.view().state.rules["release"])) == 1
+    env.bring(release)
+    assert not backoff.decode(env.view().state.rules["release"])
 
 
 def test_omitted_accounts_leave_release_slots_to_the_others():

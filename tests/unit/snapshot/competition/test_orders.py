@@ -9,9 +9,10 @@ from keeper.snapshot.competition.order_state import NO_ORDERS, AwardOutcome, des
 from keeper.snapshot.competition.orders import MAX_TASKS, TASK_VIEWS
 from keeper.snapshot.competition.rebates import GRACE_S
 from keeper.snapshot.competition.state import AwardState
+from keeper.snapshot.dust import MAX_SMALL
 from keeper.snapshot.settlement.attest import MAX_PER_VIEW
 from keeper.snapshot.settlement.order_book import OVERDUE_S
-from tests.support.clearing_model import FIRST_NETWORK, NETWORK, USD, A, B, fields
+from tests.support.clearing_model import FIRST_NETWORK, NETWORK, USD, A, B, fields, trader
 from tests.support.order_model import CURRENT, FUNDS, KEEPERS, OUTSIDER, USER, OrderEnv, payee
 
 K0, K1, K2 = KEEPERS
@@ -204,6 +205,18 @@ def test_a_keeper_that_empties_its_account_pays_the_user_from_its_bond(env):
     assert (keeper, beneficiary) == (K0, USER)
     assert amount // 2 >= 5 * USD * PER_UNIT
     assert env.orders.results[-1].outcome is AwardOutcome.UNPAID
+
+
+def test_a_keeper_whose_account_is_omitted_as_small_pays_its_rebate():
+    env = OrderEnv(rule_set=3)
+    for number in range(MAX_SMALL + 1):
+        env.deposit(trader(100 + number), A, 2 * USD)
+    order = env.awarded(BIDS)
+    env.deposit(NETWORK.account(K0), A, 20 * USD - FUNDS)
+    env.fill(order, payee(K0))
+    settle(env)
+    assert NETWORK.account(K0) not in env.snapshot.legs
+    assert balance_of(env, USER) == 5 * USD
 
 
 def test_a_rebate_cannot_take_collateral_that_a_credit_needs(env):
