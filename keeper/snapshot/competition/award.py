@@ -61,6 +61,8 @@ from keeper.snapshot.decisions import Context, Decision, DecisionRule
 MAX_AWARDS_PER_VIEW = 48
 MAX_VOIDS_PER_VIEW = 24
 """With the penalties, these are 96 decisions a view, so all rules together fit in one proposal."""
+MIN_STANDING_PPM = 250_000
+"""A member's standing bid below this share of the real bonus was meant for a far smaller task."""
 PAYABLE_PPM = 800_000
 """Cap on the price as a share of the largest bonus, for generation 1 contracts, which revert if the
 bonus cannot pay it. An award then survives a price fall of a fifth.
@@ -329,7 +331,8 @@ class CompetitionStep:
         limit = task.value * self._max_bonus_ppm(task) // PPM
         cooling_down = self.penalties.cooling_down()
         offers: dict[bytes, EligibleBid] = {}
-        for vector, price in bids.for_task(task.target.subject, task.view, task.reserve):
+        standing = range(task.bonus * MIN_STANDING_PPM // PPM, limit + 1)
+        for vector, price in bids.for_task(task.target.subject, task.view, task.reserve, standing):
             if free_bonds.award_counts.get(vector.bidder, 0) >= self.rules.open_awards:
                 continue
             if price > limit:  # exceeds the maximum bonus, so the winner could not execute

@@ -6,8 +6,8 @@
 
 An underlying's net exposure is its long less its short notional over all venues. Closing more than
 that, or closing the smaller side, usually raises the requirement. Every bonus follows from the
-account's actual health, and is deducted before the next step. Values are in µUSD, and an `index`
-names a leg.
+account's actual health, and is deducted before the next step. A hedge requires less margin than two
+such bonuses, so step 3 caps them. Values are in µUSD, and an `index` names a leg.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -24,6 +24,10 @@ MAX_STEPS = 8
 """Steps that close net exposure: two for each task. They bound the work for one account."""
 MAX_HALVINGS = 6
 """Bounds the search for the part of a position whose closing lowers a scenario's loss."""
+MIN_HEDGE_BONUS_PPM = 200
+"""Pays a winner for the risk to its locked bond, which grows with the task's value."""
+MIN_HEDGE_BONUS, GAS_MULTIPLE = 5 * PPM, 4
+"""A capped task pays at least these µUSD plus this multiple of its chain's transaction cost."""
 
 
 class PositionClose(NamedTuple):
@@ -68,6 +72,8 @@ class ClosePlan:
         rules: the liquidation parameters in force.
         legs, margin: the account in the snapshot.
         awarded: index → the close of an open award.
+        caps_bonus: whether the venues pay the bonus that an award names.
+        gas_doublings: how often the least bonus for gas is doubled, because no keeper has bid.
     """
 
     def __init__(
@@ -77,7 +83,11 @@ class ClosePlan:
         legs: Sequence[Leg],
         margin: AccountMargin,
         awarded: Mapping[int, PositionClose],
+        *,
+        caps_bonus: bool = True,
+        gas_doublings: int = 0,
     ) -> None:
+        self._caps_bonus, self._gas_doublings = caps_bonus, gas_doublings
         self._engine, self._rules, self._actual = engine, rules, margin
         self._legs = list(legs)
         for index, (size, bonus) in awarded.items():
@@ -89,8 +99,17 @@ class ClosePlan:
             for index, leg in enumerate(self._legs)
             if leg.kind is LegKind.PERP and notional_of(engine, leg) > 0
         }
+        # The cap of step 3 must also hold for a side that is awarded later than the other.
+        self._opposite_bonuses = {
+            index: close.bonus_ppm
+            for other, close in (awarded.items() if caps_bonus and not gas_doublings else ())
+            for index, underlying in self._underlyings.items()
+            if legs[index].size * legs[other].size < 0
+            and underlying == engine.marks.rate(legs[other]).underlying
+        }
         self._has_both_sides = len({legs[index].size > 0 for index in self._underlyings}) > 1
         self._sizes: dict[int, int] = {}
+        self._paid: dict[int, int] = {}  # the sum of size · bonus over the steps
         self._allowed: dict[int, int] = {}  # the sizes that may still be closed
 
     def closes(self, limits: Mapping[int, int | None], max_legs: int) -> dict[int, PositionClose]:
@@ -112,7 +131,8 @@ class ClosePlan:
             if len({*self._sizes, *pair}) <= max_legs and not self._net_is_enough():
                 self._close_hedge(pair)
         return {
-            index: PositionClose(size, self._bonus(index)) for index, size in self._sizes.items()
+            index: PositionClose(size, self._paid[index] // max(1, size))
+            for index, size in self._sizes.items()
         }
 
     # --- net exposure
@@ -228,23 +248,43 @@ class ClosePlan:
         if not (side := self._hedged_value(pair)):
             return
         freed = max(0, self._freed({index: self._size_for(index, side) for index in pair}))
+        usual = max(map(self._bonus, pair))
+        bonus = min(usual, self._hedge_cap(freed, 2 * side)) if self._caps_bonus else usual
         both = size_position(
             2 * side,
             self._margin.equity,
             self._margin.requirement,
             freed * PPM // (2 * side),
             self._rules,
-            bonus=max(map(self._bonus, pair)),
+            bonus=bonus,
         )
-        self._close({index: self._size_for(index, ceil_div(both.value, 2)) for index in pair})
+        value = ceil_div(both.value, 2)
+        if bonus < usual:  # a larger task pays for its gas without exceeding the cap
+            least = max(map(self._least_bonus, pair))
+            value = min(side, max(value, ceil_div(least * PPM, bonus)))
+            bonus = min(usual, max(bonus, ceil_div(least * PPM, value)))
+        self._close({index: self._size_for(index, value) for index in pair}, bonus)
+
+    def _hedge_cap(self, freed: int, value: int) -> int:
+        """Return the bonus in ppm that takes half of the equity behind the requirement `freed`.
+
+        The other half raises the health, so that a part of the hedge can stay open.
+        """
+        equity = min(freed, freed * self._margin.equity // max(1, self._margin.requirement))
+        return max(MIN_HEDGE_BONUS_PPM, equity * PPM // (2 * value))
+
+    def _least_bonus(self, index: int) -> int:
+        cost = self._engine.parameters.chain_of[self._legs[index].chain].transaction_cost
+        return (MIN_HEDGE_BONUS + GAS_MULTIPLE * cost) << self._gas_doublings
 
     # --- the effects of closing
 
-    def _close(self, sizes: Mapping[int, int]) -> None:
-        self._legs = self._after(sizes)
+    def _close(self, sizes: Mapping[int, int], max_bonus: int = PPM) -> None:
+        self._legs = self._after(sizes, max_bonus)
         self._margin = self._evaluate(self._legs)
         for index, size in sizes.items():
             self._sizes[index] = self._sizes.get(index, 0) + size
+            self._paid[index] = self._paid.get(index, 0) + size * self._bonus(index, max_bonus)
             self._allowed[index] -= size
 
     def _freed(self, sizes: Mapping[int, int]) -> int:
@@ -254,17 +294,20 @@ class ClosePlan:
             return before.mmr - after.mmr
         return before.requirement - after.requirement
 
-    def _after(self, sizes: Mapping[int, int]) -> list[Leg]:
+    def _after(self, sizes: Mapping[int, int], max_bonus: int = PPM) -> list[Leg]:
         legs = list(self._legs)
         for index, size in sizes.items():
-            legs[index] = after_close(self._engine, legs[index], size, self._bonus(index))
+            legs[index] = after_close(
+                self._engine, legs[index], size, self._bonus(index, max_bonus)
+            )
         return legs
 
     def _evaluate(self, legs: Sequence[Leg]) -> AccountMargin:
         return self._engine.margin(self._engine.rows(legs))
 
-    def _bonus(self, index: int) -> int:
-        return bonus_ppm(*shortfall_basis(self._actual, self._legs[index]), self._rules)
+    def _bonus(self, index: int, max_bonus: int = PPM) -> int:
+        usual = bonus_ppm(*shortfall_basis(self._actual, self._legs[index]), self._rules)
+        return min(usual, max_bonus, self._opposite_bonuses.get(index, PPM))
 
     def _size_for(self, index: int, value: int) -> int:
         """Return the size that is worth `value`, rounded up, as far as it may be closed."""

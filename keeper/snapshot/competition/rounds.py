@@ -15,7 +15,7 @@ from dataclasses import replace
 
 from keeper.common.hashing import keccak
 from keeper.snapshot.competition.auction import MAX_REVEALS_PER_VIEW, freeze, reported_reveals
-from keeper.snapshot.competition.bids import BidVector, decode_reveal
+from keeper.snapshot.competition.bids import MAX_PRICE, BidVector, decode_reveal
 from keeper.snapshot.competition.bond import FreeBonds
 from keeper.snapshot.competition.state import AwardState, Charge, Round
 from keeper.snapshot.decisions import Context
@@ -59,7 +59,7 @@ class RevealedBids:
             self._by_subject.setdefault(bid.subject, []).append((vector, bid.price, closed))
 
     def for_task(
-        self, subject: bytes, listed: int, reserve: int = 0
+        self, subject: bytes, listed: int, reserve: int = 0, standing: range = range(MAX_PRICE)
     ) -> list[tuple[BidVector, int]]:
         """Return the vectors that compete for a task and their bids, oldest first.
 
@@ -67,9 +67,14 @@ class RevealedBids:
             subject: the task's subject.
             listed: the first view that listed the task.
             reserve: its minimum price, µUSD.
+            standing: the prices at which an earlier bid counts as one for a task of this size.
         """
         rows = self._by_subject.get(subject, [])
-        rivals = (vector.bidder for vector, price, _ in rows if price >= reserve)
+        rivals = (
+            vector.bidder
+            for vector, price, _ in rows
+            if price >= reserve and (vector.view >= listed or price in standing)
+        )
         takes_all = self._context.rule_set < 3 or _has_honest_member(self._context, rivals)
         # Members can close a round with bids that they chose before they saw the task.
         return [

@@ -139,6 +139,7 @@ def required_closes(
     windows: Mapping[tuple[ChainId, bytes], int],
     awarded: Mapping[Target, PositionClose],
     max_value: Callable[[Target], int | None],
+    gas_doublings: Mapping[bytes, int],
 ) -> list[RequiredClose]:
     """Return the parts of positions that must be closed now, riskiest first.
 
@@ -152,6 +153,7 @@ def required_closes(
         windows: µUSD that may still be closed per (chain, market); no entry means no limit.
         awarded: the closes of the open awards, which use no further capacity.
         max_value: a task's maximum µUSD, since no keeper can win a task that no bond covers.
+        gas_doublings: by account, the argument of `ClosePlan`.
     """
     system = system_accounts(context.network)
     liquidatable = {
@@ -180,11 +182,12 @@ def required_closes(
     largest.sort(key=lambda account: (context.exposed_margins[account].health_ppm, account))
     capacity_left = dict(windows)
     closes: list[RequiredClose] = []
-    account_closes = _account_closes if context.rule_set >= 3 else _closes_before_rule_set_3
     for account in largest:
-        closes += account_closes(
-            context, engine, account, markets, capacity_left, awarded, max_value
-        )
+        inputs = (context, engine, account, markets, capacity_left, awarded, max_value)
+        if context.rule_set >= 3:
+            closes += _account_closes(*inputs, gas_doublings.get(account, 0))
+        else:
+            closes += _closes_before_rule_set_3(*inputs)
         if len(closes) >= MAX_TASKS:
             break
     return closes[:MAX_TASKS]
@@ -223,12 +226,21 @@ def _account_closes(
     capacity_left: dict[tuple[ChainId, bytes], int],
     awarded: Mapping[Target, PositionClose],
     max_value: Callable[[Target], int | None],
+    gas_doublings: int,
 ) -> Iterator[RequiredClose]:
     """Yield the closes that make one account healthy, and deduct them from `capacity_left`."""
     legs, margin = context.legs[account], context.exposed_margins[account]
     targets = {at: _target(account, leg) for at, leg in enumerate(legs) if leg.kind is LegKind.PERP}
     pending = {at: awarded[target] for at, target in targets.items() if target in awarded}
-    plan = ClosePlan(engine, context.parameters.liquidation, legs, margin, pending)
+    plan = ClosePlan(
+        engine,
+        context.parameters.liquidation,
+        legs,
+        margin,
+        pending,
+        caps_bonus=context.network.generation == GENERATION_2,
+        gas_doublings=gas_doublings,
+    )
     limits = {
         at: _capacity(target, capacity_left, max_value)
         for at, target in targets.items()
@@ -342,6 +354,8 @@ def make_task(context: Context, view: int, part: RequiredClose) -> LiquidationTa
     min_bonus = value * context.parameters.liquidation.bonus_ppm // PPM
     includes_bonus = context.network.generation == GENERATION_2
     bonus = value * part.bonus_ppm // PPM if includes_bonus else min_bonus
+    if context.rule_set >= 3:  # the bonus for a hedge can be below the usual minimum
+        min_bonus = min(min_bonus, bonus)
     reserve = ceil_div(min_bonus * context.parameters.competition.reserve_ppm, PPM)
     return LiquidationTask(
         id=task_id(context.network.id, context.epoch, view, target.subject),

@@ -40,6 +40,10 @@ class TaskSizer:
         }
         previous = {task.target: task for task in self.before.tasks}
         ages = self.context.rule_set >= 3 and bool(previous) and not self._is_saturated(free_bonds)
+        gas_doublings = {  # an account's oldest task decides
+            task.target.account: min(task.age // HALVING_VIEWS, MAX_HALVINGS)
+            for task in sorted(self.before.tasks, key=lambda task: task.age)
+        }
         tasks = []
         for part in required_closes(
             self.context,
@@ -47,6 +51,7 @@ class TaskSizer:
             self._window_capacity(),
             awarded,
             lambda target: self._max_task_value(free_bonds, previous.get(target)),
+            gas_doublings,
         ):
             old = previous.get(part.target)
             view = self.context.view if old is None else old.view

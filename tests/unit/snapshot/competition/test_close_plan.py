@@ -11,6 +11,7 @@ from keeper.common.units import PPM
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.liquidation import bonus_ppm
 from keeper.margin.marks import Marks
+from keeper.network.runners.auction.market_view import market_view
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.close_plan import (
     ClosePlan,
@@ -19,7 +20,11 @@ from keeper.snapshot.competition.close_plan import (
     notional_of,
 )
 from keeper.snapshot.competition.standing_bids import standing_tasks
+from keeper.snapshot.competition.task_size import HALVING_VIEWS
+from policies import api
+from policies.liquidation import Liquidation
 from tests.support.clearing_model import (
+    BOND,
     BTC,
     E8,
     ETH,
@@ -117,13 +122,14 @@ def test_brute_force_cannot_restore_the_health_with_much_less(model):
         account = Account(values, health, asset, **MODELS[model])
         before, closes = account.margin, account.closes()
         bonus = bonus_ppm(before.equity, before.requirement, RULES)
-        assert {close.bonus_ppm for close in closes.values()} == {bonus}, seed
+        assert max(close.bonus_ppm for close in closes.values()) <= bonus, seed
         # The plan prefers one large task to several small ones that free more per dollar.
         divisor = 1.25 if model in ("devnet", "a risky bridge") else 4
         assert not account.can_reach_target_with(int(account.value(closes) / divisor), bonus), seed
         if any(values[at] * sum(values[at // 2 * 2 :][:2]) <= 0 for at in closes):
             assert account.after(closes).requirement < before.requirement, seed
             continue  # the smaller side of a hedge is closed too
+        assert {close.bonus_ppm for close in closes.values()} == {bonus}, seed
         assert account.after(closes).healthy, seed
         for count in range(1, len(closes)) if model != "correlated markets" else ():
             for executed in combinations(closes.items(), count):
@@ -137,7 +143,7 @@ def test_the_smaller_side_stays_open_while_the_larger_cannot_be_closed(limits, h
 
 
 def test_a_perfect_hedge_is_closed_equally_on_both_sides():
-    account = Account([1_000, -1_000])
+    account = Account([1_000, -1_000], 0.9)
     closes = account.closes({0: None, 1: 100_000 * USD})
     assert closes[0] == closes[1]
     assert account.value(closes) == 200_000 * USD
@@ -185,6 +191,59 @@ def test_a_partial_hedge_loses_only_enough_of_its_larger_side():
     env.chains[A].elapse(4)
     env.execute(award, fields(award)[6][0])
     assert env.view().margins[OWNER].health_ppm == pytest.approx(1_020_000, abs=2_000)
+
+
+def policy_bids(env: ClearingEnv, gas_price: int = 10**7) -> dict[bytes, int]:
+    gas = tuple(api.Gas(chain, gas_price, PRICES[ETH]) for chain in (A, B))
+    tasks = env.competition.tasks
+    view = market_view(env.setting, env.snapshot, gas, {}, tasks=tasks, bond_free=BOND)
+    acts, _ = Liquidation().decide(view, b"")
+    return {act.task: act.price for act in acts if isinstance(act, api.Act)}
+
+
+@pytest.mark.parametrize(
+    ("thousands", "health"), [(1_000, 0.995), (1_000, 0.89), (1_000, 0.1), (20, 0.99), (3, 0.9)]
+)
+def test_the_built_in_policy_closes_a_solvent_hedge_without_bad_debt(thousands, health):
+    env = network_with([thousands, -thousands], health)
+    before, bids = env.snapshot.margins[OWNER], policy_bids(env)
+    env.auction(dict.fromkeys(env.addresses, bids))
+    for award in [decision for decision in env.sealed if decision.kind == "Award"]:
+        env.chains[award.chain].elapse(4)
+        env.execute(award, fields(award)[6][0])
+        after = env.view().margins[OWNER]
+        assert not env.competition.tasks
+    assert after.healthy
+    assert after.equity > 0.4 * before.equity
+
+
+def test_a_capped_bonus_grows_until_it_pays_for_gas():
+    env, gas_price = network_with([20, -20]), 20 * 10**9
+    assert not policy_bids(env, gas_price)
+    for _ in range(2 * HALVING_VIEWS + 1):
+        env.view()
+    assert len(policy_bids(env, gas_price)) == 2
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "percent", "awards"), [(2, 10, 1), (3, 10, 0), (3, 30, 1), (3, 200, 0)]
+)
+def test_standing_bids_for_a_task_of_another_size_award_nothing(rule_set, percent, awards):
+    (task,) = network_with([1_000], 0.97, rule_set).competition.tasks
+    env, outsider = network_with([1_000], 1.02, rule_set), b"\x01" * 20
+    env.bond(outsider)
+    loss = env.view().margins[OWNER].requirement // 20
+    shares = dict.fromkeys(env.addresses, percent) | {outsider: 40}
+    vectors = [
+        env.commit(keeper, {task.target.subject: task.bonus * share // 100})
+        for keeper, share in shares.items()
+    ]
+    env.view()
+    env.chains[A].add_realised(OWNER, -loss)
+    for vector in vectors:
+        env.reveal(vector)
+    env.view()
+    assert len(env.competition.awards) == awards
 
 
 def test_a_standing_bid_for_a_hedge_assumes_no_more_than_the_real_bonus():
