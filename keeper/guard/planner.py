@@ -225,6 +225,7 @@ def _set_levels(
     draft.trigger, draft.target = state.rule.trigger_and_target(settings, 0)
     counted: set[str] = set()
     repaid: dict[bytes, int] = {}
+    by_bound: dict[int, int] = defaultdict(int)
     seconds = 0
     left = {
         key: amount * state.debt // max(exposure[key], 1)
@@ -245,16 +246,28 @@ def _set_levels(
         repaid[source.repays] = repaid.get(source.repays, 0) + share
         for key, _ in source.shared_limits:
             left[key] -= share * PPM // max(price_ppm, 1)
-        draft.share += _as_repayment(draft, source, share)
+        repayment = _as_repayment(draft, source, share)
+        is_late = source.below_ppm < state.rule.level(source.seconds + REACTION_S)
+        by_bound[source.below_ppm if is_late else NO_DEBT] += repayment
+        draft.share += repayment
     if draft.ranked:
         draft.trigger = min(draft.trigger, max(source.below_ppm for source in draft.ranked))
         draft.target = min(draft.target, max(map(_ceiling, draft.ranked)))
-        if draft.trigger < (needed := state.rule.level(seconds)):
-            draft.warnings.append(
-                f"its orders act only below {ratio(draft.trigger)}, and funds that take"
-                f" {duration(seconds)} need {ratio(needed)}"
-            )
     draft.full_rescue = _full_rescue(draft)
+    if (bound := _bound_of_funds(draft, by_bound)) < (needed := state.rule.level(seconds)):
+        draft.warnings.append(
+            f"its orders act only below {ratio(bound)}, and funds that take"
+            f" {duration(seconds)} need {ratio(needed)}"
+        )
+
+
+def _bound_of_funds(draft: _PlanInProgress, by_bound: Mapping[int, int]) -> int:
+    """Return the health factor below which enough funds for one rescue may be used."""
+    missing = min(draft.full_rescue, draft.remaining_limit, draft.share)
+    for bound in sorted(by_bound, reverse=True):
+        if (missing := missing - by_bound[bound]) <= 0:
+            return min(bound, draft.trigger)
+    return NO_DEBT
 
 
 def _price_at_trigger(draft: _PlanInProgress, source: FundingSource) -> int:

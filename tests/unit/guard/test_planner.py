@@ -81,6 +81,13 @@ def test_the_planner_chooses_the_expected_actions(health, sources, usage, expect
     assert why in decision.why
 
 
+@pytest.mark.parametrize(("own_dollars", "warns"), [(0, True), (20, True), (5_000, False)])
+def test_a_late_order_is_reported_unless_other_funds_cover_a_rescue(own_dollars, warns):
+    late = replace(HERE, id="order", reserve="far", below_ppm=1_050_000)
+    decision = decide(1_500_000, [HERE, late], reserves=RICH | {"here": own_dollars * USD})
+    assert any("act only below 1.050" in text for text in decision.warnings) is warns
+
+
 def test_local_funds_and_a_transfer_share_one_need():
     decision = decide(1_200_000, [HERE, FAR], reserves=RICH | {"here": 1_000 * USD})
     assert actions(decision) == [("here", 1_000), ("far", 1_500)]
