@@ -92,6 +92,10 @@ class Forgery:
         left = self.recipients.get(account, 0) - now_s
         return 0 < left <= RECOVERY_S or left > BLOCK_RELEASES_S - RECOVERY_S
 
+    def is_new_at(self, chain: ChainId, contract: bytes | None) -> bool:
+        """Return whether this view is the first to see some forgery at a contract."""
+        return any((at.chain, at.contract) == (chain, contract) for at in self.new_effects)
+
     def encode(self) -> bytes:
         """Return the bytes for the agreed state; empty if no account is affected."""
         return _CODEC.encode(self.recipients) if self.recipients else b""

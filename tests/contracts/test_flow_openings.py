@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from keeper.common.units import ChainId
+from keeper.contracts import leaves
 from keeper.contracts.records.escrow import SIDE_BITS, Flow, FlowLeg
 from keeper.contracts.records.perps import reserved_credit
 from keeper.snapshot.clearing.outstanding import active_limits
@@ -88,6 +89,31 @@ def test_both_sides_are_opened_together(net: Net) -> None:
     assert (result(net), deal.outcomes()) == ("done", {COMMIT})
     assert credit_reserved(net, 0) == credit_reserved(net, 1) == 0
     assert net.conserved()
+
+
+def forge(net: Net, at: int, kind: leaves.LeafKind, name: str, call: str, *fields: Any) -> None:
+    leaf = kind.leaf(*net.envs[at].place(name), *fields)
+    sealed = net.envs[at].seal(leaf)
+    net.send(at, name, call, sealed.seal, sealed.proof(leaf), *fields, sender="alice")
+
+
+@pytest.mark.parametrize(("rule_set", "outcome"), [(2, COMMIT), (3, ABORT)])
+@pytest.mark.parametrize("forged", ["credit", "outcome"])
+def test_rule_set_3_commits_no_flow_because_of_a_forgery(
+    net: Net, forged: str, rule_set: int, outcome: int
+) -> None:
+    net.rule_set, env = rule_set, net.envs[0]
+    if forged == "credit":
+        credit = (account_id(env.actor("alice")), CREDIT, 2, env.now + LIFE_S)
+        forge(net, 0, leaves.CREDIT_LEAF, "Perps", "apply_credit", *credit)
+    else:
+        give_credit(env, "alice", 10**9 * USD)  # the opening exceeds the limit on flows
+    deal = Deal(net, [opening(net, 0, E8 if forged == "credit" else 250_000 * E8)], 0)
+    if forged == "outcome":  # on a chain without a leg, where a seal is enough
+        forge(net, 2, leaves.FLOW_OUTCOME, "Escrow", "settle", deal.flow.id, COMMIT, 0)
+    deal.lock()
+    deal.finish()
+    assert env.call("Escrow", "outcome", deal.flow.id).value == outcome
 
 
 def clearing_context(net: Net) -> Any:

@@ -15,12 +15,13 @@ committee can veto it.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 from keeper.chain.index.table import Table
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
-from keeper.contracts.records.ledger import Key
+from keeper.contracts.records.ledger import Key, LossLedger
+from keeper.contracts.records.perps import realised_of
 from keeper.contracts.records.vault import QUEUED_TOPIC, queued_leaves, vaults
 from keeper.margin.adl import pro_rata
 from keeper.settings.network import NetworkSpec, Token
@@ -28,12 +29,15 @@ from keeper.snapshot.clearing.balances import PAR_E8
 from keeper.snapshot.clearing.outstanding import asset_of
 from keeper.snapshot.clearing.veto import legitimate_leaves
 from keeper.snapshot.decisions import Context
-from keeper.snapshot.forgery import Forgery
+from keeper.snapshot.forgery import Forgery, SealEffect
+
+_FIRST_BOUND_AWARDS = 4
+"""The first contract version whose Awards calls only its own venue and logs what the payee got."""
 
 
 # The ledger is the agreed record of settled profits and losses. Its `Key` is (chain, venue,
 # account).
-def recovery_entries(context: Context) -> tuple[tuple[Key, int], ...]:
+def recovery_entries(context: Context, ledger: LossLedger) -> tuple[tuple[Key, int], ...]:
     """Return the ledger entries for the forgeries that this view sees first; they sum to zero."""
     moved = [
         effect
@@ -43,13 +47,8 @@ def recovery_entries(context: Context) -> tuple[tuple[Key, int], ...]:
     venue = next((s for s in context.network.chains if s.contract("Perps") is not None), None)
     if not moved or venue is None:
         return ()
-    venue_address, entries = venue.contract("Perps") or b"", list[tuple[Key, int]]()
-    for effect in moved if context.rule_set >= 2 else ():
-        spec = context.network.chain(effect.chain)
-        # The Awards contract pays liquidation bonuses, which are PnL at the venue, Perps.
-        if effect.contract == spec.contract("Awards") and (perps := spec.contract("Perps")):
-            entries.append(((spec.id, perps, effect.account), effect.amount))
-            entries.append(((spec.id, perps, effect.source), -effect.amount))
+    venue_address = venue.contract("Perps") or b""
+    entries = list(_bonus_entries(context, ledger, moved)) if context.rule_set >= 2 else []
     for spec, records in context.vaults_at_cut():
         for token in spec.tokens:
             place = (spec.id, spec.vault, token.address)
@@ -64,6 +63,35 @@ def recovery_entries(context: Context) -> tuple[tuple[Key, int], ...]:
             for account, value in _debts(context, token, sums):
                 entries.append(((venue.id, venue_address, account), value))
     return tuple(entries)
+
+
+def _bonus_entries(
+    context: Context, ledger: LossLedger, effects: Sequence[SealEffect]
+) -> Iterator[tuple[Key, int]]:
+    """Yield the entries that reverse forged liquidation bonuses, which are PnL at Perps.
+
+    An older Awards contract logs any bonus that the thief's own venue reports. Rule set 3 reverses
+    it only as far as Perps shows an unsettled profit of the payee and an unsettled loss of the
+    payer, so the reversal gives no account a debt or a claim.
+    """
+    booked = Counter(ledger.in_flight())
+
+    def unsettled(key: Key) -> int:
+        chain, _, account = key
+        total = realised_of(context.network.chain(chain), context.tables[chain], account)
+        return total - ledger.settled.get(key, 0) - booked[key]
+
+    for effect in effects:
+        spec, amount = context.network.chain(effect.chain), effect.amount
+        if effect.contract != spec.contract("Awards") or not (perps := spec.contract("Perps")):
+            continue
+        payee, payer = (spec.id, perps, effect.account), (spec.id, perps, effect.source)
+        if context.rule_set >= 3 and spec.version < _FIRST_BOUND_AWARDS:
+            amount = min(amount, unsettled(payee), -unsettled(payer))
+        if amount > 0:
+            booked[payee] += amount
+            booked[payer] -= amount
+            yield from ((payee, amount), (payer, -amount))
 
 
 def collateral_corrections(

@@ -116,7 +116,8 @@ class TransferRule(DecisionRule):
 
 def _advanced_ledger(context: Context, state: bytes) -> LossLedger:
     # Recovery entries make the receivers of forged transfers owe the tokens back.
-    return decode(state).advance(context.tables, context.clocks).book(recovery_entries(context))
+    ledger = decode(state).advance(context.tables, context.clocks)
+    return ledger.book(recovery_entries(context, ledger))
 
 
 class VenueClearing:

@@ -170,7 +170,9 @@ class CompetitionStep:
             if records is None or now is None or contract is None:
                 remaining.append(award)
                 continue
-            if self._stalled(award):
+            # A forged award can use up this one's task, and the winner then cannot execute.
+            forged = self.context.rule_set >= 3 and self.context.forgery.is_new_at(chain, contract)
+            if forged or self._stalled(award):
                 award = replace(award, liable=False)
             if leaf_used(records, contract, award.leaf):
                 self._on_executed(award, contract)

@@ -149,6 +149,8 @@ def _add_executions(
     for spec, records in context.chains_at_cut():
         if spec.folds != pruning_chains:  # a chain "folds" if its index drops old events
             continue
+        if context.rule_set >= 3 and context.forgery.is_new_at(spec.id, spec.contract("Awards")):
+            continue  # the thief chose the keepers that these events reward and blame
         for execution in executions(spec, records):
             if execution.rank == 0:
                 spent = execution.spent // rules.bond_per_unit  # wei to µUSD

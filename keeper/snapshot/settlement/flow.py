@@ -156,6 +156,13 @@ def pending_flows(context: Context, decided: Iterable[bytes]) -> dict[bytes, Flo
 
 def decide_outcome(context: Context, flow: bytes, records: FlowRecords) -> FlowRow | None:
     """Return the outcome of a flow that has none here, or None while it waits."""
+    if context.rule_set >= 3 and any(
+        context.forgery.is_new_at(chain, context.network.chain(chain).contract("Escrow"))
+        for chain in records.settled
+    ):
+        # Votes would repeat a forged outcome on the other chains, past their limits on seals.
+        # The next view no longer has that record, and decides from the legs that remain.
+        return None
     if records.settled:  # decided and forgotten before this leg came
         return FlowRow(flow, *min(records.settled.values()))
     terms, missing = records.terms, records.unlocked

@@ -35,7 +35,10 @@ def is_tradable(context: Context, legs: Iterable[FlowLeg]) -> bool:
         if leg.trades and (leg.vault != venue or leg.market not in markets):
             return False
         if _opens(context, leg):
-            margin = context.margins.get(_account(context, leg))
+            account = _account(context, leg)
+            if context.rule_set >= 3 and account in context.forgery.recipients:
+                return False  # the credit that the leg reserved may be forged
+            margin = context.margins.get(account)
             if margin is not None and not margin.healthy:
                 return False
     values = traded_values(context, legs)

@@ -1,12 +1,14 @@
 """Tokens that a forged transfer moved return to their owner."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from keeper.common.hashing import keccak
 from keeper.common.legs import LegKind
-from keeper.snapshot.clearing.recovery import collateral_corrections
+from keeper.contracts.records.ledger import LossLedger
+from keeper.snapshot.clearing.recovery import collateral_corrections, recovery_entries
 from keeper.snapshot.forgery import RECOVERY_S, Forgery, SealEffect
 from tests.support.clearing_model import (
     ETH,
@@ -99,3 +101,28 @@ def test_margin_counts_moved_tokens_for_their_owner_until_the_ledger_has_them(so
     assert all(
         (leg.kind, leg.market) == (LegKind.COLLATERAL, USDC) for (leg,) in corrections.values()
     )
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "version", "gain", "loss", "owed"),
+    [(3, 0, 0, 0, 0), (3, 0, 90, 0, 0), (3, 0, 0, 90, 0), (3, 0, 70, 90, 70), (3, 0, 200, 200, 100),
+     (3, 4, 0, 0, 100), (2, 0, 0, 0, 100)],
+)  # fmt: skip
+def test_bonuses_of_an_older_contract_count_as_far_as_the_venue_confirms_them(
+    rule_set, version, gain, loss, owed
+):
+    chain, venue = ClearingEnv().chains[B], address(B, "Perps")
+    chain.add_realised(THIEF, 1_000 + gain)
+    chain.add_realised(VICTIM, -loss)
+    effect = SealEffect(B, address(B, "Awards"), LEAF, THIEF, 1, VICTIM, bytes(20), 50)
+    chains = tuple(replace(spec, version=version) for spec in NETWORK.chains)
+    context = SimpleNamespace(
+        network=replace(NETWORK, chains=chains),
+        rule_set=rule_set,
+        tables={B: chain.table},
+        forgery=Forgery((effect, effect)),
+        vaults_at_cut=tuple,
+    )
+    entries = recovery_entries(context, LossLedger({(B, venue, THIEF): 1_000}))
+    assert sum(amount for key, amount in entries if key[2] == THIEF) == owed
+    assert sum(amount for _, amount in entries) == 0

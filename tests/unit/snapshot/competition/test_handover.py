@@ -1,5 +1,7 @@
 """A committee change during an auction causes no unfair penalty."""
 
+from dataclasses import replace
+
 from tests.support.clearing_model import USD, A, B, ClearingEnv, fields
 from tests.unit.snapshot.competition.test_award import (
     ALICE,
@@ -132,3 +134,17 @@ def test_a_void_in_flight_is_attested_again() -> None:
     env.view()
     assert env.competition.awards == ()
     assert penalised(env) == set()
+
+
+def test_a_forged_award_excuses_the_winners_of_its_chain() -> None:
+    env = liquidatable_env()
+    assert auction(env, {K[0]: 10 * USD}) is not None
+    env.setting, chain = replace(env.setting, rule_set=3), env.chains[B]
+    env.view()
+    assert [award.liable for award in env.competition.awards] == [True]
+    chain.table = replace(chain.table, folded=bytes(32))  # keeps terminal events
+    event = "Given(bytes32,bytes32,uint32,bytes32,address,uint256)", [b"\1" * 32, bytes(32)]
+    types = ["uint32", "bytes32", "address", "uint256"]
+    chain.log("Awards", *event, types, 1, bytes(32), bytes(20), 0)
+    env.view()
+    assert [award.liable for award in env.competition.awards] == [False]

@@ -12,8 +12,9 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
-from keeper.snapshot.competition.payout import PayoutRule, PayoutState, _in_flight
+from keeper.snapshot.competition.payout import PayoutRule, PayoutState, _add_executions, _in_flight
 from keeper.snapshot.decisions import Decision
+from keeper.snapshot.forgery import Forgery, SealEffect
 from tests.support.clearing_model import NETWORK, USD, A, B, ClearingEnv, fields
 from tests.support.standby_model import StandbyEnv
 
@@ -173,3 +174,17 @@ def test_a_standby_claim_is_refunded_no_more_than_a_fill_costs_on_the_cheapest_c
     env.view()
     state = Codec[PayoutState](PayoutState).decode(env.snapshot.state.rules["payout"])
     assert [record.gas for record in state.track_records.values()] == [costs[B]]
+
+
+@pytest.mark.parametrize(("rule_set", "records"), [(2, 1), (3, 0)])
+def test_a_forged_award_earns_no_reward(rule_set: int, records: int) -> None:
+    env, spec = ClearingEnv(), NETWORK.chain(B)
+    executed(env, 1, b"\x07" * 20)
+    effect = SealEffect(B, spec.contract("Awards") or b"", b"", b"", 1, b"", b"", 0)
+    context: Any = SimpleNamespace(
+        parameters=env.parameters,
+        rule_set=rule_set,
+        forgery=Forgery((effect,)),
+        chains_at_cut=lambda: [(spec, env.chains[B].table)],
+    )
+    assert len(_add_executions(context, {}, pruning_chains=spec.folds)) == records
