@@ -21,7 +21,8 @@
     follows from msg.sender, so copying the calldata gains nothing. The auction price is in µUSD
     and is deducted from the liquidation bonus, so it cannot stay unpaid. A sealed statement
     (attestation) that the account is healthy again voids the task without a penalty. The contract
-    has no owner.
+    calls only the venue that `bind` set, because keepers trust the bonus that it logs. It has no
+    owner.
 """
 from keeper.contracts import IAwards
 from keeper.contracts import IBonds
@@ -55,6 +56,9 @@ event Voided:
 event Alive:
     until: uint64
 
+event Bound:
+    venue: indexed(address)
+
 event LeafUsed:
     leaf: indexed(bytes32)
 
@@ -71,6 +75,8 @@ BONDS: immutable(IBonds)
 
 state: public(HashMap[bytes32, uint8])
 alive_until: public(uint64)  # the keepers count as running until this time
+deployer: address  # may bind the venue once; empty afterwards
+venue: public(address)  # empty on a chain without a venue, where no award can be executed
 active_task: transient(bytes32)
 
 
@@ -82,6 +88,18 @@ def __init__(snapshots: address, bonds: address):
     """
     sealing.__init__(snapshots)
     BONDS = IBonds(bonds)
+    self.deployer = msg.sender
+
+
+@external
+def bind(venue: address):
+    """
+    @notice Set the only venue at which awards are executed. Only the deployer, once.
+    """
+    assert msg.sender == self.deployer, "awards: not the deployer"
+    self.deployer = empty(address)
+    self.venue = venue
+    log Bound(venue=venue)
 
 
 @external
@@ -119,6 +137,7 @@ def execute(
         sealing.NETWORK, seal.epoch, convert(chain.id, uint64), self, award
     )
     assert proofs._included(leaf, seal.root, proof), "awards: invalid Merkle proof"
+    assert award.venue == self.venue, "awards: unknown venue"
     self.state[award.task] = EXECUTED
     self.active_task = award.task
     price: uint256 = award.price if rank == 0 else 0
@@ -137,7 +156,7 @@ def execute(
         epoch=seal.epoch,
         source=award.account,
         token=empty(address),
-        amount=bonus,
+        amount=bonus - min(price, bonus),  # what the payee got, and owes if the award is forged
     )
     log Executed(
         task=award.task,

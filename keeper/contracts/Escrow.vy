@@ -24,7 +24,8 @@
 
     The escape takes days and is meant for a permanently lost quorum. It gives up atomicity: a later
     outcome no longer affects that leg. The value that a seal can settle without the members'
-    individual votes is rate-limited (seal_limit.vy). The contract has no owner.
+    individual votes is rate-limited (seal_limit.vy). A flow with a locked opening always needs
+    votes, because the venue fills it beyond the pool's credit. The contract has no owner.
 """
 from ethereum.ercs import IERC20
 from keeper.contracts import proofs
@@ -364,6 +365,8 @@ def _advance_leg(
         extcall IVenue(leg.vault).promise(
             leg.payer, self._account_index(leg), leg.market, self._size(leg), terms.lockBy
         )
+        # An opening counts as more than any hourly limit, so that its outcome needs votes.
+        self.fractions[flow] += seal_limit._fraction(leg.token, max_value(uint256))
     elif stage == LOCKED and trades:
         open: uint256 = staticcall IVenue(leg.vault).reducible(
             leg.payer, convert(leg.receiver, uint256), leg.market

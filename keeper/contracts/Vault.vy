@@ -84,7 +84,6 @@ interface IVault:
 
 interface IBreaker:
     def guards(guard: address) -> bool: view
-    def limited() -> bool: view
 
 struct Rule:
     token: address
@@ -124,7 +123,7 @@ big: public(HashMap[address, uint256])
 buckets: HashMap[address, uint256]  # bits: released 104 | transferred 104 | time 48
 exit_at: public(HashMap[bytes32, uint64])
 credited_in_exit: HashMap[bytes32, HashMap[address, uint256]]  # credited since the exit started 192 | the exit's ready time 64
-awaits_first_deposit: bool
+first_depositor: address  # the predecessor, until it has moved a balance here
 
 initializes: succession[sealing := sealing]  # last, because keepers verify balances by storage slot
 exports: succession.successor
@@ -138,6 +137,7 @@ def __init__(
     hand_over_delay: uint64,
     rules: DynArray[Rule, MAX_RULES],
     venues: DynArray[address, MAX_VENUES],
+    predecessor: address,
 ):
     """
     @param snapshots The Snapshots contract of this chain.
@@ -147,6 +147,7 @@ def __init__(
         who disagree can leave first.
     @param rules Hourly limit per token, for releases and for transfers.
     @param venues The venues on this chain, which are checked before an exit.
+    @param predecessor The vault that this one replaces, or the zero address.
     """
     gated.__init__()
     sealing.__init__(snapshots)
@@ -154,7 +155,7 @@ def __init__(
     QUEUE_DELAY = queue_delay
     EXIT_DELAY = exit_delay
     VENUES = venues
-    self.awaits_first_deposit = True
+    self.first_depositor = predecessor
     for rule: Rule in rules:
         assert rule.big <= MAX_LEVEL, "vault: hourly limit too large"
         self.big[rule.token] = rule.big
@@ -702,13 +703,11 @@ def _debit(account: bytes32, token: address, amount: uint256):
 @internal
 def _deposit(account: bytes32, token: address, amount: uint256):
     assert amount != 0, "vault: nothing deposited"
-    if self.awaits_first_deposit:
-        # The breaker ignores a successor's deposits until it is a guard, but would subtract them
-        # when they leave. Tokens that a guard moves here are counted already. Later deposits are
-        # not checked, so that the governor cannot stop them by removing the guard.
-        self.awaits_first_deposit = False
-        if gated.breaker != empty(address) and staticcall IBreaker(gated.breaker).limited():
-            assert self._is_guard(self) or self._is_guard(msg.sender), "vault: not a guard yet"
+    if self.first_depositor != empty(address):
+        # Keepers read a successor only from the first move on. They would not see an earlier
+        # deposit, its exit, or a forged decision that takes it.
+        assert msg.sender == self.first_depositor, "vault: migration not begun"
+        self.first_depositor = empty(address)
     before: uint256 = staticcall IERC20(token).balanceOf(self)
     assert extcall IERC20(token).transferFrom(
         msg.sender, self, amount, default_return_value=True

@@ -70,7 +70,9 @@ DEFECTS = (
     Defect("Perps", 4, False, "a finality stall opens public liquidation before rule set 3"),
     Defect("Vault", 4, False, "a false snapshot can be challenged for only 256 blocks"),
     Defect("Committee", 4, False, "a false head can be proven for only 256 blocks"),
-    Defect("Vault", 4, False, "as a successor, it accepts deposits that the breaker misses"),
+    Defect("Vault", 4, False, "as a successor, it accepts deposits before keepers read it"),
+    Defect("Awards", 4, True, "a stolen group key can invent a bonus that another account owes"),
+    Defect("Escrow", 4, True, "a stolen group key can open positions beyond the pool's credit"),
 )
 
 

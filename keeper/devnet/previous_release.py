@@ -49,6 +49,9 @@ class _PlainCreations(Creations):
         encoded = deploy_data(name, *args)[len(artifact(name).bytecode) :]
         if name == "Intents":  # it takes no listed tokens
             encoded = encoded[:64]
+        if name == "Perps":  # Awards is not bound to it
+            bindings = bindings[:1]
+        # Vault ignores its last argument, the predecessor: it finds its lists by their offsets.
         self.calls.append(BatchCall(None, creation_code(name) + encoded))
         for binding in bindings if name != "Awards" else ():
             contract, target = (address if part == NOBODY else part for part in binding)

@@ -84,6 +84,7 @@ class Net:
     def __post_init__(self) -> None:
         env = self.env
         deployer = env.actor("deployer")
+        env.deploy("Awards", env.at["Snapshots"], env.at["Bonds"])
         nonce = env.boa_env.evm.vm.state.get_nonce(deployer)
         env.deploy(
             "Perps",
@@ -96,6 +97,7 @@ class Net:
                 ],
             ),
         )
+        env.call("Awards", "bind", env.at["Perps"], sender="deployer")
         self.chain = ChainId(env.chain)
         names = ("Committee", "Snapshots", "Bonds", "Awards", "Perps", "Vault")
         spec = ChainSpec(

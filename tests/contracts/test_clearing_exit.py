@@ -34,7 +34,14 @@ class ExitNet(Net):
         local_venues = [self.env.at["Perps"]] if self.venues else []
         sizes = [(self.env.at["DevToken"], BIG)]
         self.env.deploy(
-            "Vault", self.env.at["Snapshots"], 50, EXIT_DELAY, HAND_OVER, sizes, local_venues
+            "Vault",
+            self.env.at["Snapshots"],
+            50,
+            EXIT_DELAY,
+            HAND_OVER,
+            sizes,
+            local_venues,
+            bytes(20),
         )
         (spec,) = self.network.chains
         contracts = dict(spec.contracts) | {"Vault": self.env.at["Vault"]}

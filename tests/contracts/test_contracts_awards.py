@@ -295,6 +295,9 @@ def test_only_ranked_keepers_execute_on_a_chain_without_bonds(unhealthy: Contrac
         unhealthy.mine(9)
         with unhealthy.reverts("awards: caller is not ranked"):
             execute(unhealthy, sealed, leaf, fields, sender="keeper 4")
+        with unhealthy.reverts("awards: unknown venue"):
+            execute(unhealthy, sealed, leaf, fields, sender="keeper 1")
+        unhealthy.call("Far", "bind", unhealthy.at["Perps"], sender="deployer")
         # this venue trusts another Awards contract
         with unhealthy.reverts("perps: only awards"):
             execute(unhealthy, sealed, leaf, fields, sender="keeper 1")

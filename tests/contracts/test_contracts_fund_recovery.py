@@ -49,7 +49,7 @@ def queue_release(env: ContractEnv, receiver: str) -> bytes:
 def test_an_owner_takes_back_a_big_release_that_its_token_refuses(env: ContractEnv) -> None:
     env.deploy_source("PickyToken", HOSTILE / "PickyToken.vy")
     token = env.at["PickyToken"]
-    env.deploy("Vault", env.at["Snapshots"], 50, 200, HAND_OVER, [(token, 100)], [])
+    env.deploy("Vault", env.at["Snapshots"], 50, 200, HAND_OVER, [(token, 100)], [], bytes(20))
     env.call("PickyToken", "mint", env.actor("alice"), 1_000)
     env.call("PickyToken", "approve", env.at["Vault"], 1_000, sender="alice")
     env.call("Vault", "deposit", 0, token, 1_000, sender="alice")
@@ -70,7 +70,9 @@ def test_an_owner_takes_back_a_big_release_that_its_token_refuses(env: ContractE
 
 
 def test_a_payer_cannot_cancel_a_queued_transfer(env: ContractEnv) -> None:
-    env.deploy("Vault", env.at["Snapshots"], 50, 200, HAND_OVER, [(env.at["DevToken"], 100)], [])
+    env.deploy(
+        "Vault", env.at["Snapshots"], 50, 200, HAND_OVER, [(env.at["DevToken"], 100)], [], bytes(20)
+    )
     fund(env, "alice", 1_000)
     debt = {
         "source": account_id(env.actor("alice")),

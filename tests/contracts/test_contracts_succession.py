@@ -17,7 +17,9 @@ def deploy_successor(env: ContractEnv, alias: str = "Next") -> bytes:
     """Deploy another vault of the same network."""
     delays = (50, 200, HAND_OVER)
     sizes = [(env.at["DevToken"], BIG)]
-    return env.deploy("Vault", env.at["Snapshots"], *delays, sizes, [], alias=alias)
+    return env.deploy(
+        "Vault", env.at["Snapshots"], *delays, sizes, [], env.at["Vault"], alias=alias
+    )
 
 
 def vote(env: ContractEnv, successor: bytes, voters: int = QUORUM) -> None:
@@ -94,7 +96,7 @@ def test_only_a_vault_of_the_same_network_can_be_named(env: ContractEnv) -> None
     env.deploy("Committee", b"\x01" * 32, 10, 100, alias="Other committee")
     env.deploy("Snapshots", env.at["Other committee"], alias="Other snapshots")
     foreign = env.deploy(
-        "Vault", env.at["Other snapshots"], 50, 200, HAND_OVER, [], [], alias="Foreign"
+        "Vault", env.at["Other snapshots"], 50, 200, HAND_OVER, [], [], bytes(20), alias="Foreign"
     )
     with env.reverts("vault: invalid successor"):
         env.call("Vault", "hand_over", foreign, sender="operator 0")

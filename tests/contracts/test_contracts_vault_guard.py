@@ -344,7 +344,9 @@ def test_moving_to_a_successor_does_not_change_the_outflow_count(
     guarded: ContractEnv, guard: bool
 ) -> None:
     delays = (50, 200, HAND_OVER)
-    successor = guarded.deploy("Vault", guarded.at["Snapshots"], *delays, [], [], alias="Next")
+    successor = guarded.deploy(
+        "Vault", guarded.at["Snapshots"], *delays, [], [], guarded.at["Vault"], alias="Next"
+    )
     guarded.call("Next", "bind", guarded.at["Breaker"], sender="deployer")
     if guard:
         govern(guarded, "set_guard", successor, True)
@@ -357,19 +359,24 @@ def test_moving_to_a_successor_does_not_change_the_outflow_count(
     assert recorded_balance(guarded) == before == 100_000 * USD
 
 
-def test_a_successor_takes_no_deposit_until_the_breaker_counts_it(guarded: ContractEnv) -> None:
+def test_each_successor_takes_deposits_only_after_the_first_move(guarded: ContractEnv) -> None:
     limit_outflow(guarded)
-    delays, token = (50, 200, HAND_OVER), guarded.at["DevToken"]
-    successor = guarded.deploy("Vault", guarded.at["Snapshots"], *delays, [], [], alias="Next")
-    guarded.call("Next", "bind", guarded.at["Breaker"], sender="deployer")
-    guarded.call("DevToken", "mint", guarded.actor("early"), 2 * USD, sender="deployer")
-    guarded.call("DevToken", "approve", successor, 2 * USD, sender="early")
-    with guarded.reverts("vault: not a guard yet"):
-        guarded.call("Next", "deposit", 0, token, USD, sender="early")
-    for is_guard in (True, False):  # removing the guard does not stop deposits again
-        loosen(guarded, "guard_change", successor, is_guard)
-        govern(guarded, "set_guard", successor, is_guard)
-        guarded.call("Next", "deposit", 0, token, USD, sender="early")
+    rules, token = (guarded.at["Snapshots"], 50, 200, HAND_OVER, [], []), guarded.at["DevToken"]
+    guarded.call("DevToken", "mint", guarded.actor("early"), 3 * USD, sender="deployer")
+    for old, new, is_guard in (("Vault", "V2", True), ("V2", "V3", False), ("V3", "V4", False)):
+        successor = guarded.deploy("Vault", *rules, guarded.at[old], alias=new)
+        guarded.call(new, "bind", guarded.at["Breaker"], sender="deployer")
+        guarded.call("DevToken", "approve", successor, USD, sender="early")
+        if is_guard:
+            loosen(guarded, "guard_change", successor, True)
+            govern(guarded, "set_guard", successor, True)
+        for seat in range(3):
+            guarded.call(old, "hand_over", successor, sender=f"operator {seat}")
+        guarded.mine(1, HAND_OVER)
+        with guarded.reverts("vault: migration not begun"):
+            guarded.call(new, "deposit", 0, token, USD, sender="early")
+        guarded.call(old, "move", account_id(guarded.actor("trader")), token)
+        guarded.call(new, "deposit", 0, token, USD, sender="early")
         assert recorded_balance(guarded) == 100_001 * USD
 
 

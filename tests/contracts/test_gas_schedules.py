@@ -40,7 +40,7 @@ def test_the_first_deposit_is_counted_and_can_be_released(process, fork):
 
 def test_the_released_vault_fails_that_test_under_amsterdam(process):
     env = build_env(exact=True, mirror=Machine(process, "amsterdam"))
-    data = deploy_data("Vault", env.at["Snapshots"], 50, 200, HAND_OVER, [], [])
+    data = deploy_data("Vault", env.at["Snapshots"], 50, 200, HAND_OVER, [], [], bytes(20))
     data = data.replace(artifact("Vault").bytecode, released_creation("Vault", 2))
     env._deploy("Vault", data, artifact("Vault").abi)
     with pytest.raises(AssertionError, match=r"Vault\.release differs"):

@@ -20,11 +20,15 @@ from tests.support.contracts import (
     NETWORK,
     USD,
     account_id,
+    award_fields,
+    execute,
     give_credit,
     keep_root,
     penalise,
     perps_args,
+    seal_award,
     seat,
+    trade,
 )
 
 LAST, STEP, DAY = 2**64 - 1, 2**24, 86_400
@@ -194,6 +198,39 @@ def test_a_seal_settles_one_hourly_limit_and_votes_settle_any_amount(env, name, 
     with env.reverts(NEEDS_VOTES):
         settle(HOURLY // 2 + 1)
     settle(HOURLY // 2)
+
+
+def test_an_opening_needs_votes(env):
+    env.call("Escrow", "bind", env.at["Vault"], sender="deployer")
+    give_credit(env, "thief", 1_000 * USD)
+    parties = (env.at["Escrow"], env.actor("thief"), env.at["DevToken"])
+    leg = (0, env.chain, *parties, E8, 0, b"\1" + bytes(31), env.at["Perps"], ETH_USD)
+    terms, root = (EPOCH, 1, 0, env.now + 60), env.call("Escrow", "leg_hash", leg).value
+    name = env.call("Escrow", "prepare", terms, root, (), leg, sender="thief").value
+    commit = ("Escrow", "settle", leaves.FLOW_OUTCOME.leaf(*env.place("Escrow"), name, 1, 0))
+    with env.reverts(NEEDS_VOTES):
+        submit(env, *commit, name, 1, 0)
+    submit(env, *commit, name, 1, 0, votes=True)
+    assert env.events(env.call("Escrow", "pay", name, leg), "Perps", "Ordered")
+
+
+def test_an_award_names_only_the_bound_venue(env):
+    fields = award_fields(env, venue=env.at["Vault"])
+    for sender in ("thief", "deployer"):
+        with env.reverts("awards: not the deployer"):
+            env.call("Awards", "bind", fields["venue"], sender=sender)
+    with env.reverts("awards: unknown venue"):
+        execute(env, *seal_award(env, fields), fields, sender="keeper 0")
+
+
+@pytest.mark.parametrize(("price", "got"), [(0, 500), (50, 450), (10**9, 0)])
+def test_an_award_logs_what_its_payee_got(env, price, got):
+    give_credit(env, "trader", 10_000 * USD)
+    trade(env, "trader", 10 * E8)
+    fields = award_fields(env, price=price * USD)
+    receipt = execute(env, *seal_award(env, fields), fields, sender="keeper 0")
+    (given,) = env.events(receipt, "Awards", "Given")
+    assert given["amount"] == env.call("Perps", "realised", given["account"]).value == got * USD
 
 
 def test_voiding_a_task_and_stopping_an_exit_are_logged(env):

@@ -85,12 +85,15 @@ def deploy(chain: int, commit: str, markets: tuple[bytes, ...]) -> tuple[Swift, 
     token = env.deploy("DevToken", "Dollar", "USDC", 6)
     env.deploy("Intents", snapshots, 168 * HOUR, *([] if commit else [[(token, USD)]]))
     delays = (BIG_S, EXIT_S, 14 * 24 * HOUR)
-    env.deploy("Vault", snapshots, *delays, [(token, CAP)], [env.at["Perps"]])
+    env.deploy(
+        "Vault", snapshots, *delays, [(token, CAP)], [env.at["Perps"]], *([] if commit else [ZERO])
+    )
     for name in ("Vault", "Perps"):
         env.bind(name, "Breaker")
     for name in ("Escrow", "Intents"):
         env.bind(name, "Vault")
     env.bind("Bonds", "Awards")
+    env.bind("Awards", "Perps")
     names = ["Committee", "Snapshots", "Breaker", "Awards", "Escrow", "Intents", "House", "Perps"]
     if not commit:
         env.deploy("Standby", snapshots, [(token, USD)])

@@ -4,14 +4,16 @@ It knows only the fields of each leaf. A field gets an extreme value of its type
 suits its name, so that some forgeries pass the contracts' checks.
 """
 
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from keeper.common.abi import word
 from keeper.common.hashing import abi_hash, keccak
 from keeper.common.merkle import merkle_proof, merkle_root
-from keeper.contracts import leaves
+from keeper.contracts import encode_call, leaves
 from keeper.contracts.calls import decision_call, execute
 from keeper.contracts.order import filled_event, unfilled_event
+from keeper.contracts.port import Call
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.intents import orders
 from keeper.contracts.records.positions import pool_account
@@ -39,7 +41,8 @@ TYPED = {
     "Release": (leaves.RELEASE_LEAF, "Vault"),
     "Transfer": (leaves.TRANSFER_LEAF, "Vault"),
 }
-KINDS = (*TYPED, "Attestation", "Filled", "Stay", "Stop", "Unfilled")
+KINDS = (*TYPED, "Attestation", "Filled", "Opening", "Stay", "Stop", "Unfilled")
+FAKE_VENUE = Path(__file__).parents[1] / "contracts/hostile/FakeVenue.vy"
 
 
 class Thief:
@@ -93,6 +96,8 @@ class Thief:
     def _forge(self, at: int, kind: str) -> bool:
         if self.run.chains[at].halted:
             return False
+        if kind == "Opening":
+            return self._open(at)
         if kind not in TYPED:
             return self._evidence(at, kind)
         leaf, contract = TYPED[kind]
@@ -104,6 +109,23 @@ class Thief:
             odd = self.run.random.random() < extreme
             fields[name] = self._extreme(type_) if odd else self._plausible(at, kind, name, fields)
         return self._typed(at, kind, tuple(fields.values()))
+
+    def _open(self, at: int) -> bool:
+        """Lock an opening far beyond the pool's credit with a forged credit, and commit it."""
+        run, env = self.run, self.run.chains[at].env
+        nonce = self._next_nonce(at, "Credit", {"account": run.id("thief")})
+        if not self._typed(at, "Credit", (run.id("thief"), 10**15, nonce, env.now + HOUR)):
+            return False
+        parties = (env.chain, env.at["Escrow"], env.actor("thief"), bytes(20))
+        leg = (0, *parties, 250_000 * E8, 0, b"\1" + bytes(31), env.at["Perps"], ETH_USD)
+        terms, root = (self.epoch, 0, 0, env.now + 60), env.call("Escrow", "leg_hash", leg).value
+        prepare = encode_call("Escrow", "prepare", terms, root, (), leg)
+        if not run.submit(at, Call(run.chains[at].spec.id, env.at["Escrow"], prepare), "thief"):
+            run.counts["locked openings"] += 1
+            flow = env.call("Escrow", "flow_id", terms, [leg]).value
+            committed = self._typed(at, "FlowOutcome", (flow, 1, 0))
+            require(not committed, "theft", "a seal alone committed an opening")
+        return True
 
     def _extreme(self, type_: str) -> Any:
         draw = self.run.random
@@ -121,6 +143,8 @@ class Thief:
         env, thief = chain.env, run.id("thief")
         if name == "nonce":
             return self._next_nonce(at, kind, earlier)
+        if name == "venue" and draw.random() < 0.3:
+            return env.at.get("FakeVenue") or env.deploy_source("FakeVenue", FAKE_VENUE)
         pools = [pool_account(run.network, chain.spec.id), run.insurance]
         victims = [*pools, *map(run.id, run.traders)]
         choices: dict[str, list[Any]] = {
@@ -136,6 +160,7 @@ class Thief:
             "venue": [env.at["Perps"]],
             "market": [ETH_USD],
             "max_size": [100 * E8],
+            "price": [0, CAP // 1_000, CAP],
             "bonus_ppm": [25_000],
             "lock": [10**21],
             "scope": [bytes(32), ETH_USD, word(env.at["DevToken"])],
@@ -167,6 +192,8 @@ class Thief:
             return False
         if kind == "Transfer":
             run.invariants.robbed[fields[0]] += before - run.balance(at, fields[0])
+        if kind == "Award":
+            require(fields[2] == chain.env.at["Perps"], "theft", "a false venue reported a bonus")
         run.invariants.forged(at, kind, fields)
         return True
 
@@ -209,7 +236,8 @@ class Thief:
         seal = make_seal(group_key(self.epoch), self.epoch, 10**9, merkle_root(rows))
         forged = Decision(kind, chain.spec.id, chain.env.at[name], b"", leaf, fields)
         if kind == "Award":
-            call = execute(forged, seal, proof, fields[4], run.id("thief"))
+            payee = run.id(run.random.choice(["thief", run.random.choice(run.traders)]))
+            call = execute(forged, seal, proof, fields[4], payee)
         else:
             call = decision_call(forged, seal, proof)
         accepted = not run.submit(at, call, "thief")

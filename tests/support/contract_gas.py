@@ -255,7 +255,9 @@ def succession_rows(evm: Evm) -> Iterator[Row]:
     """Yield the gas of a vault succession, for a member and for moving a balance."""
     env = prepared(evm)
     delays = (50, 200, HAND_OVER)
-    successor = env.deploy("Vault", env.at["Snapshots"], *delays, [], [], alias="Next")
+    successor = env.deploy(
+        "Vault", env.at["Snapshots"], *delays, [], [], env.at["Vault"], alias="Next"
+    )
     for seat in range(2):
         env.call("Vault", "hand_over", successor, sender=f"operator {seat}")
     voted = env.call("Vault", "hand_over", successor, sender="operator 2")

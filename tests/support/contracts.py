@@ -443,6 +443,7 @@ def deploy_perps(env: ContractEnv, fill_fee: int = 0) -> None:
     env.deploy("DevFeed", "ETH / USD", 2_000 * E8, alias="ETH feed")
     env.deploy("DevFeed", "BTC / USD", 60_000 * E8, alias="BTC feed")
     env.deploy("Perps", *perps_args(env, fill_fee=fill_fee))
+    env.call("Awards", "bind", env.at["Perps"], sender="deployer")
     back_house(env)
 
 
@@ -512,6 +513,7 @@ def build_env(
         HAND_OVER,
         [(env.at["DevToken"], 100_000 * USD)],
         [env.at["Perps"]],
+        ZERO,
     )
     return env
 

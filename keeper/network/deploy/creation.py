@@ -277,7 +277,7 @@ def chain_creations(
             *(snapshots, awards, escrow, own_account, list(receivers)),
             *(parameters.liquidation.public_after_blocks, arguments.sequencer, arguments.fill_fee),
             _markets(parameters, arguments.markets, chain),
-            bindings=[(_NEW, breaker)],
+            bindings=[(_NEW, breaker), (awards, _NEW)],
         )
         venues.append(perps)
         made.add("House", snapshots)
@@ -287,7 +287,7 @@ def chain_creations(
     ]
     vault = made.add(
         "Vault",
-        *(snapshots, delays.queue, delays.exit, delays.hand_over_s, hourly, venues),
+        *(snapshots, delays.queue, delays.exit, delays.hand_over_s, hourly, venues, NOBODY),
         bindings=[(_NEW, breaker), *((contract, _NEW) for contract in (escrow, *need_vault))],
     )
     listings = [
@@ -307,6 +307,7 @@ def successor_creations(chain: ChainSpec, predecessor: bytes, rules: VaultRules)
         *(chain.contract("Snapshots"), rules.queue_delay, rules.exit, rules.hand_over),
         list(rules.hourly_limits.items()),
         [] if venue is None else [venue],
+        predecessor,
         bindings=[(_NEW, rules.breaker)] if any(rules.breaker) else [],
     )
     return made

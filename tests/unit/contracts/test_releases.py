@@ -11,7 +11,7 @@ from tests.support.released_contracts import released_code, released_creation, s
 
 @pytest.mark.parametrize("version", [1, 2, 3])
 @pytest.mark.parametrize(
-    "name", ["Awards", "Bonds", "Breaker", "Committee", "Intents", "Perps", "Vault"]
+    "name", ["Awards", "Bonds", "Breaker", "Committee", "Escrow", "Intents", "Perps", "Vault"]
 )
 def test_released_contracts_are_recognised(name, version):
     code = released_code(name, version)
@@ -40,4 +40,4 @@ def test_immutables_do_not_matter_but_every_byte_of_code_does():
 def test_the_description_states_whether_real_money_is_at_risk():
     assert defects({"Vault": CURRENT_VERSION, "Bonds": CURRENT_VERSION}) == []
     assert "must not hold real money" in describe(defects({"Bonds": 2}))
-    assert "lesser defects, which can still cost money" in describe(defects({"Awards": 2}))
+    assert "lesser defects, which can still cost money" in describe(defects({"Breaker": 2}))

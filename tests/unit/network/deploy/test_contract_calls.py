@@ -13,7 +13,7 @@ ONE, TWO = b"\xab" * 20, b"\xcd" * 20
 
 
 def test_a_creation_takes_addresses_as_bytes_or_lower_case_text_and_structs_as_tuples():
-    arguments = ("0x" + ONE.hex(), 1, 2, 3, [(TWO, 4)], [ONE])
+    arguments = ("0x" + ONE.hex(), 1, 2, 3, [(TWO, 4)], [ONE], TWO)
     assert creation("Vault", *arguments) == BatchCall(None, deploy_data("Vault", *arguments))
 
 
