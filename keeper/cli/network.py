@@ -119,7 +119,9 @@ def _check_pins(plan: NetworkPlan) -> dict[str, str]:
     return {f"pin of chain {ledger.spec.id}": checked_pin_text(ledger) for ledger in plan.ledgers}
 
 
-def _check_plan(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Parameters, dict[str, str]]:
+def _check_plan(
+    plan: NetworkPlan, deployed: NetworkSpec | None = None
+) -> tuple[dict[ChainId, BlockTiming], Parameters, dict[str, str]]:
     """Return the chains' measured block timings, the parameter set, and rows about the tokens.
 
     Raises:
@@ -127,7 +129,13 @@ def _check_plan(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Paramete
     """
     timings = trio.run(_block_timings, plan)
     parameters = plan_parameters.parameters(plan, timings)
-    faults = list(plan_parameters.faults(plan, timings, parameters))
+    # Contracts before version 4 read no block history on any chain, which is a listed defect.
+    older = {chain.id for chain in deployed.chains if not chain.version} if deployed else set()
+    judged = {
+        chain: replace(timing, has_block_history=True) if chain in older else timing
+        for chain, timing in timings.items()
+    }
+    faults = list(plan_parameters.faults(plan, judged, parameters))
     if faults:
         remedy = "correct the plan's feeds or parameters, or remove the chain"
         raise ConfigError("; ".join(faults), remedy=remedy)
@@ -158,7 +166,8 @@ def verify(
     """
     plan = network_plan.read(path)
     pins = _check_pins(plan)
-    timings, parameters, tokens = _check_plan(plan)
+    deployed = descriptor.load(_descriptor(path)) if _descriptor(path).exists() else None
+    timings, parameters, tokens = _check_plan(plan, deployed)
     rows: dict[str, Any] = {
         f"chain {chain}": f"a block in {timing.block_ms / 1000:g} s, final after {timing.final_s} s"
         for chain, timing in timings.items()
@@ -187,8 +196,8 @@ def verify(
     rows |= {"deployment": "not deployed yet", "unsafe_contracts": None}
     if _progress_file(path).exists():
         rows["deployment"] = "interrupted: repeat `keeper network deploy` to finish it"
-    if _descriptor(path).exists():
-        rows |= deployed_rows(plan, timings, parameters, descriptor.load(_descriptor(path)))
+    if deployed is not None:
+        rows |= deployed_rows(plan, timings, parameters, deployed)
     warning = plan_parameters.bond_value_warning(plan, timings)
     if as_json:
         print_json(rows | ({"warning": warning} if warning else {}))

@@ -32,7 +32,7 @@ from keeper.network.deploy.creation import HOURLY_LIMIT_UUSD, NOBODY, Arguments
 from keeper.network.deploy.descriptor import unplanned_fields
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
 from keeper.network.deploy.plan_parameters import bond_value, unplanned
-from keeper.network.deploy.provenance import UNPROVEN, creation_fault
+from keeper.network.deploy.provenance import UNPROVEN, creation_fault, vault_in_use
 from keeper.network.doctor.seats import SEAT_COST_PREFIX, UNBONDED_SEATS, seat_cost
 from keeper.network.posted_bonds import posted_bonds
 from keeper.node.doctor.finding import Finding
@@ -59,6 +59,10 @@ UNPROVEN_ROW = "creation"
 _DO_NOT_USE = "do not use this deployment; check the descriptor, or install a newer release"
 
 
+async def _call(client: EvmChain, method: str, *params: object) -> Any:
+    return await client.endpoints.call(method, list(params))
+
+
 async def contract_versions(
     client: EvmChain, spec: NetworkSpec, chain: ChainSpec
 ) -> dict[str, int]:
@@ -82,11 +86,7 @@ async def contract_versions(
             remedy="check the descriptor and the endpoints, or install a newer release",
         )
     if chain.version or chain.arguments:
-
-        async def call(method: str, *params: object) -> Any:
-            return await client.endpoints.call(method, list(params))
-
-        if fault := await creation_fault(call, spec, chain):
+        if fault := await creation_fault(partial(_call, client), spec, chain):
             raise LocalError(fault, where=where, remedy=_DO_NOT_USE)
         return versions
     if min(versions.values(), default=0) == CURRENT_VERSION:
@@ -176,12 +176,19 @@ async def descriptor_changes(
     return [f"other values in the descriptor: {', '.join(names)}"] if names else []
 
 
+async def guard_changes(client: EvmChain, chain: ChainSpec) -> list[str]:
+    """Return a message if the chain's breaker does not limit the vault in use."""
+    now_s, breaker = (await client.head()).timestamp, chain.contract("Breaker")
+    vault, _ = await vault_in_use(partial(_call, client), chain.vault, now_s)
+    if breaker and await view(client.endpoints, "Breaker", breaker, "guards", vault):
+        return []
+    return [f"the breaker of chain {chain.id} does not limit the vault 0x{vault.hex()}"]
+
+
 async def breaker_changes(client: EvmChain, chain: ChainSpec, parameters: Parameters) -> list[str]:
     """Return the breaker's limits that are missing, or looser than the initial parameters say."""
     read = partial(view, client.endpoints, "Breaker", chain.contract("Breaker"))
     limits, changes = parameters.breakers, []
-    if not await read("guards", chain.vault):
-        changes.append(f"the breaker of chain {chain.id} does not limit the vault")
     for token in chain.tokens:
         worth = partial(Arguments.of(chain).tokens_worth, token)
         capacity, rate, *_ = await read("lanes", word(token.address), False)
@@ -359,7 +366,11 @@ def deployed_rows(
     on_hub = partial(trio.run, with_chain, urls[spec.hub], spec.hub)
     changed = on_hub(partial(plan_changes, plan=plan, spec=spec))
     for planned in plan.chains:
-        if (deployed := spec.chain(planned.id)).arguments:
+        deployed = spec.chain(planned.id)
+        changed += trio.run(
+            with_chain, planned.rpc, planned.id, partial(guard_changes, chain=deployed)
+        )
+        if deployed.arguments:
             work = partial(
                 argument_changes, plan=plan, chain=deployed, planned=planned, parameters=parameters
             )

@@ -111,7 +111,8 @@ class _ChainVaults:
 
     def __init__(self, home: Path, chain: int) -> None:
         self.settings = config.load(home.resolve())
-        specs = network.load(self.settings.network_file).chains
+        self.network = network.load(self.settings.network_file)
+        specs = self.network.chains
         matching = [
             candidate
             for candidate in specs
@@ -198,7 +199,8 @@ def new(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) 
     else:
         text = "0x" + new_vault.hex()
         typer.echo(
-            f"{text}: members vote by keeper network vault hand-over {text} --chain {vaults.id}"
+            f"{text}: after the governor's `keeper network vault guard`, members vote by"
+            f" keeper network vault hand-over {text} --chain {vaults.id}"
         )
 
 
@@ -250,6 +252,13 @@ def hand_over(
     old = vaults.current
     if any(to):
         _check_successor(vaults, old, to)
+        if vaults.network.rule_set < 3:  # network.json does not show the rule set in force
+            typer.echo(
+                f"WARNING: this network was founded with rule set {vaults.network.rule_set}. Unless"
+                " it has switched to rule set 3, do that before balances move, or vote for `none`;"
+                " see docs/how-to/migrate-a-vault.md",
+                err=True,
+            )
     own_keys = keys.load(vaults.settings.keys, vaults.settings.password())
     sent = vaults.send(own_keys.operator, old.vault, "Vault", "hand_over", to)
     voted_for, ready, _ = vaults.read(old.vault, "successor")
@@ -266,7 +275,7 @@ def _check_successor(vaults: _ChainVaults, old: VaultStatus, to: bytes) -> None:
     """Refuse every address but that of this release's vault with the current one's rules.
 
     Raises:
-        LocalError: it is another address, it is not deployed, or it would have no breaker.
+        LocalError: it is another address, it is not deployed, or no breaker would limit it.
     """
 
     async def work(client: EvmChain) -> tuple[bytes, bool]:
@@ -292,6 +301,13 @@ def _check_successor(vaults: _ChainVaults, old: VaultStatus, to: bytes) -> None:
     if not deployed:
         raise LocalError(
             "this vault is not deployed", where="0x" + to.hex(), remedy="keeper network vault new"
+        )
+    breaker = bytes.fromhex(vaults.read(to, "breaker")[0][2:])
+    if not call_view(vaults.settings, vaults.id, breaker, "Breaker", "guards", to)[0]:
+        raise LocalError(
+            "the breaker would neither limit this vault nor count its deposits",
+            where="0x" + to.hex(),
+            remedy="vote after the governor has completed `keeper network vault guard`",
         )
 
 

@@ -12,6 +12,7 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
+from keeper.chain.evm.connect import with_chain
 from keeper.cli import network as network_cli
 from keeper.cli import network_contracts
 from keeper.cli.main import app
@@ -19,6 +20,7 @@ from keeper.cli.network_contracts import (
     breaker_changes,
     committee_row,
     first_epoch,
+    guard_changes,
 )
 from keeper.common.errors import LocalError
 from keeper.common.units import symbol
@@ -169,11 +171,12 @@ async def looser_limits_are_named(hub, spec):
     client, chain = SimpleNamespace(endpoints=hub.rpc), spec.chain(HUB)
     initial = Parameters.decode(spec.parameters)
     tighter = replace(initial.breakers, lane_rate=initial.breakers.lane_rate // 2)
-    assert await breaker_changes(
-        client, chain.with_vault(b"\1" * 20), replace(initial, breakers=tighter)
-    ) == [
-        f"the breaker of chain {HUB} does not limit the vault",
+    assert await breaker_changes(client, chain, replace(initial, breakers=tighter)) == [
         f"the breaker of chain {HUB} has looser limits for USDC",
+    ]
+    unguarded = partial(guard_changes, chain=chain.with_vault(b"\1" * 20))
+    assert await with_chain((hub.url,), HUB, unguarded) == [
+        f"the breaker of chain {HUB} does not limit the vault 0x{'01' * 20}"
     ]
 
 

@@ -139,6 +139,7 @@ async def test_a_vault_is_migrated_by_commands(
         assert "hand-over 0x" in output
         vault = output.partition(":")[0]
         assert "announced: repeat" in await first.run("guard", vault, *chain, *paid)
+        assert "neither limit" in await first.run("hand-over", vault, *chain, code=1)
         assert "too early" in await first.run("guard", vault, *chain, *paid, code=1)
         await anvil.rpc.call("evm_increaseTime", [3 * 86_400])
         await anvil.mine()

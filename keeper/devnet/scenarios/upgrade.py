@@ -2,7 +2,7 @@
 
 contract version 3 and rule set 2: positions are open ─▶ the next rule set is announced and begins
    a large withdrawal is queued, one request is refused
-   new vaults ─▶ members vote ─▶ delay ─▶ keepers move every balance while one chain is halted
+   new vaults ─▶ guards ─▶ votes ─▶ delay ─▶ keepers move every balance while one chain is halted
    total equity is the same in every view, and every account owns the same afterwards
 then prices fall: liquidations, claims and withdrawals work from the new vaults
 
@@ -205,6 +205,7 @@ async def _hand_over(cluster: Cluster, announce: Announce) -> dict[ChainId, byte
     chain_option = ("--chain", str(hub.id))
     answer = await _keeper(voters[0], "vault", "new", *chain_option, "--key", str(key))
     new_vaults = {hub.id: bytes.fromhex(answer["vault"][2:])}
+    await _guard(cluster, hub, new_vaults[hub.id])
     hub_balance = (await _vault_balances(cluster, {hub.id: hub.vault}))[hub.id]
     async with trio.open_nursery() as nursery:
         for voter in voters:
@@ -221,6 +222,25 @@ async def _hand_over(cluster: Cluster, announce: Announce) -> dict[ChainId, byte
     return new_vaults
 
 
+async def _guard(cluster: Cluster, spec: ChainSpec, vault: bytes) -> None:
+    """Put a new vault under the chain's breaker, as its governor."""
+    governor, breaker = cluster.wallets[spec.id], spec.contract("Breaker")
+
+    async def now_s() -> int:
+        block = await governor.rpc.call("eth_getBlockByNumber", ["latest", False])
+        return int(block["timestamp"], 16)
+
+    change = await view(governor.rpc, "Breaker", breaker, "guard_change", vault, True)
+    await governor.send(transaction("Breaker", breaker, "announce", change))
+    ready_s = await now_s() + cluster.parameters.breakers.step_delay_s
+
+    async def is_ready() -> bool:
+        return await now_s() >= ready_s
+
+    await until("the end of the breaker's delay", is_ready, 30)
+    await governor.send(transaction("Breaker", breaker, "set_guard", vault, True))
+
+
 async def _migrate_other_chain(
     cluster: Cluster, spec: ChainSpec, voters: Sequence[KeeperProcess]
 ) -> bytes:
@@ -228,6 +248,7 @@ async def _migrate_other_chain(
     rpc = cluster.chains[spec.id].rpc
     wallet = BatchSender(rpc, spec.id, cluster.chains[spec.id].key(DEPLOYER))
     new_vault = await deploy_successor(wallet, spec, spec.vault)
+    await _guard(cluster, spec, new_vault)
     raws = []
     for voter in voters:
         assert voter.keys is not None

@@ -7,9 +7,10 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from eth_abi.exceptions import EncodingError
+from eth_utils.address import to_checksum_address
 
 from keeper.contracts import decode_result, encode_call
-from keeper.contracts.releases import CURRENT_VERSION
+from keeper.contracts.releases import CURRENT_VERSION, release_of
 from keeper.network.deploy.creation import VaultRules, chain_creations, successor_creations
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -31,6 +32,21 @@ async def _read_vault(call: RpcCall, vault: bytes, function: str, *args: object)
 async def has_code(call: RpcCall, address: bytes) -> bool:
     """Return whether there is a contract at an address."""
     return bool(await call("eth_getCode", "0x" + address.hex(), "latest") != "0x")
+
+
+async def vault_in_use(call: RpcCall, vault: bytes, now_s: int) -> tuple[bytes, bytes]:
+    """Return the address and code of the vault in use, following each successor that is final."""
+    visited = set()
+    while True:
+        visited.add(vault)
+        code = bytes.fromhex((await call("eth_getCode", to_checksum_address(vault), "latest"))[2:])
+        if (release_of("Vault", code) or 0) < 2:  # version 1 cannot have a successor
+            return vault, code
+        elected, ready_at, _ = await _read_vault(call, vault, "successor")
+        successor = bytes.fromhex(elected[2:])
+        if not 0 < ready_at <= now_s or successor in visited:
+            return vault, code
+        vault = successor
 
 
 async def vault_rules(call: RpcCall, chain: ChainSpec, vault: bytes) -> VaultRules:

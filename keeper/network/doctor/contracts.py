@@ -15,10 +15,9 @@ from keeper.chain.evm import codec
 from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records.bonds import BondStatus
-from keeper.contracts.releases import release_of
 from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction
 from keeper.network.deploy.creation import Arguments
-from keeper.network.deploy.provenance import UNPROVEN, creation_fault
+from keeper.network.deploy.provenance import UNPROVEN, creation_fault, vault_in_use
 from keeper.network.doctor.feeds import check_feeds, check_tokens
 from keeper.network.doctor.releases import check_releases
 from keeper.network.doctor.seats import seat_cost
@@ -59,7 +58,10 @@ async def check_contracts(
     findings = [grade_code(chain.id, sizes)] if chain.contracts else []
     if chain.contract("Vault") is not None and sizes["Vault"]:
         now_s = int(head["timestamp"], 16)
-        codes["Vault"] = await _newest_vault_code(call, chain.vault, codes["Vault"], now_s)
+        vault, codes["Vault"] = await vault_in_use(call, chain.vault, now_s)
+        if (breaker := chain.contract("Breaker")) and sizes["Breaker"]:
+            (is_guard,) = await _read(call, breaker, "Breaker", "guards", vault)
+            findings.append(grade_guard(chain.id, vault, is_guard))
     findings += check_releases(chain.id, codes, amsterdam=codec.is_amsterdam(head))
     if codes and all(sizes.values()):
         findings.append(await _check_creation(call, spec, chain))
@@ -119,6 +121,19 @@ def grade_code(chain: ChainId, sizes: Mapping[str, int]) -> Finding:
     return ok(f"chain_{chain}_contracts", f"{len(sizes)} contracts")
 
 
+def grade_guard(chain: ChainId, vault: bytes, is_guard: bool) -> Finding:
+    """Check that the circuit breaker limits the vault in use."""
+    check = f"chain_{chain}_vault"
+    if is_guard:
+        return ok(check, "the breaker limits the vault in use")
+    return warning(
+        check,
+        "the breaker neither limits the vault in use nor counts its deposits",
+        f"the governor runs keeper network vault guard 0x{vault.hex()} --chain {chain};"
+        " see docs/how-to/migrate-a-vault.md",
+    )
+
+
 def grade_breaker(chain: ChainId, levels: Mapping[RestrictedAction, int], paused: bool) -> Finding:
     """Report the chain-wide restrictions of the circuit breaker."""
     restrictions = [
@@ -176,16 +191,3 @@ async def _read(
     data = "0x" + encode_call(name, function, *args).hex()
     raw = await call("eth_call", {"to": to_checksum_address(contract), "data": data}, "latest")
     return decode_result(name, function, bytes.fromhex(raw[2:]))
-
-
-async def _newest_vault_code(call: EndpointCall, vault: bytes, code: bytes, now_s: int) -> bytes:
-    """Return the code of the vault in use, following each successor whose timelock has expired."""
-    visited = {vault}
-    while (release_of("Vault", code) or 0) >= 2:  # version 1 cannot have a successor
-        successor, ready_at, _ = await _read(call, vault, "Vault", "successor")
-        vault = bytes.fromhex(successor[2:])
-        if not 0 < ready_at <= now_s or vault in visited:
-            break
-        visited.add(vault)
-        code = bytes.fromhex((await call("eth_getCode", successor, "latest"))[2:])
-    return code

@@ -379,6 +379,7 @@ class Endpoint:
         abi_words = lambda *values: "0x" + b"".join(v.to_bytes(32, "big") for v in values).hex()  # noqa: E731  a table of one-liners
         self.calls = {
             encode_call("Vault", "successor"): abi_words(0, 0, 0),
+            encode_call("Breaker", "guards", bytes(20))[:4]: abi_words(1),
             encode_call("Bonds", "stake", own_keys.address)[:4]: abi_words(10**19, 0, 0, 0, 1),
             encode_call("Bonds", "parameters")[:4]: abi_words(10**18, 1, 1, 1, 1),
             encode_call("Committee", "current"): abi_words(1),
@@ -487,7 +488,7 @@ async def test_a_lasting_rate_limit_is_not_reported_as_missing_logs(folder, spec
     assert "too many requests" in failed.message
 
 
-async def test_a_migrated_vault_ends_the_amsterdam_warning(folder, with_vault):
+async def test_a_migrated_vault_ends_the_amsterdam_warning_and_must_be_a_guard(folder, with_vault):
     spec = with_vault
 
     def migrated(endpoint: Endpoint) -> None:
@@ -497,7 +498,11 @@ async def test_a_migrated_vault_ends_the_amsterdam_warning(folder, with_vault):
         answer = successor.rjust(32, b"\0") + (5).to_bytes(32, "big") * 2
         endpoint.calls[encode_call("Vault", "successor")] = "0x" + answer.hex()
 
-    assert f"chain_{A}_amsterdam" not in await worst_findings(folder, spec, migrated)
+        endpoint.calls[encode_call("Breaker", "guards", successor)[:4]] = "0x" + bytes(32).hex()
+
+    by_check = await worst_findings(folder, spec, migrated)
+    assert f"chain_{A}_amsterdam" not in by_check
+    assert f"vault guard 0x{'99' * 20}" in by_check[f"chain_{A}_vault"].remedy
 
 
 async def test_unknown_code_is_reported(folder, with_vault):
