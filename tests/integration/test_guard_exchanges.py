@@ -169,3 +169,20 @@ def test_closing_shows_its_plan_and_starts_only_when_confirmed(desk):
     desk.okx.rights = set()
     assert "cannot be reduced" in str(run("guard", "close", "okx:ETH", "--yes").exception)
     assert not desk.okx.log
+
+
+def test_an_uneven_group_shows_its_closing_and_a_reversed_leg_is_refused(desk):
+    desk.binance.wallet["ETH"] = Decimal(50)
+    desk.okx.open("ETH", -50)
+    guard("binance/spot", "okx")
+    declare = "guard", "pair", "binance/spot:ETH", "okx:ETH"
+    answer(*declare)
+    desk.binance.wallet["ETH"] = Decimal(60)
+    assert answer("guard", "close", "okx:ETH", "--yes")["max_open_delta_uusd"] == 20_000 * 10**6
+    assert answer("guard", "pairs")[0]["state"].startswith("closing; ")
+    assert "cancels the closing" in run(*declare).stderr
+    desk.binance.set_mark("ETH", 66)
+    assert "the same asset" in str(run(*declare).exception)
+    desk.okx.close("ETH", 50)
+    desk.okx.open("ETH", 5)
+    assert "changed its direction" in str(run("guard", "close", "okx:ETH").exception)

@@ -28,14 +28,21 @@ from keeper.cli.guard.options import parse_millionths
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ceil_div
 from keeper.guard.formatting import approx_dollars, duration, percent
-from keeper.guard.margin.groups import GroupLeg, HedgeGroup, earn_balance, sides_of
-from keeper.guard.margin.matching import MIN_ORDER, SLICES
+from keeper.guard.margin.groups import (
+    GroupLeg,
+    HedgeGroup,
+    earn_balance,
+    holdings_of,
+    priced_like,
+    sides_of,
+)
+from keeper.guard.margin.matching import MIN_ORDER, REVERSED, SLICES
 from keeper.guard.margin.state import MarginState, account_mode_of, margin_account_of
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.portfolio.view import micro, size_text
 from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
-from keeper.venues.margin_account import ONE, ZERO
+from keeper.venues.margin_account import ONE, ZERO, price_text
 from keeper.venues.underlyings import underlying_of
 
 BAND_DIVISOR = 200
@@ -88,15 +95,21 @@ def _held(running: Guard, key: bytes) -> list[_Found]:
     margin = margin_account_of(planned.state) if planned else None
     mode = account_mode_of(planned.state) if planned else ""
     read_only = bool(planned and isinstance(planned.state, MarginState) and planned.state.read_only)
-    found: dict[tuple[str, bool], _Found] = {}
-    for holding in margin.holdings if margin else ():
-        asset, spot = holding.underlying, holding.kind == "spot"
-        size = holding.size + (found[asset, spot].leg.size if (asset, spot) in found else 0)
-        in_earn = earn_balance(margin, asset)[0] if margin and spot else ZERO
-        leg = GroupLeg(key, account.venue, size, asset, ONE, spot)
-        leg = leg.with_baseline(in_earn=in_earn, account_mode=mode)
-        found[asset, spot] = _Found(leg, holding.price, read_only=read_only)
-    return [each for each in found.values() if each.leg.asset and each.leg.size and each.price]
+    if margin is None:
+        return []
+    found = []
+    for asset, spot in dict.fromkeys(
+        (one.underlying, one.kind == "spot") for one in margin.holdings
+    ):
+        held = holdings_of(margin, asset, spot=spot)
+        largest = held[0]
+        held = priced_like(held, largest.price) if spot else held
+        size = sum((holding.size for holding in held), ZERO)
+        leg = GroupLeg(key, account.venue, size, asset, ONE, spot).with_baseline(account_mode=mode)
+        if spot:
+            leg = leg.with_baseline(in_earn=earn_balance(margin, asset)[0], symbol=largest.symbol)
+        found.append(_Found(leg, largest.price, read_only=read_only))
+    return [each for each in found if each.leg.asset and each.leg.size and each.price]
 
 
 def _find(guard: GuardContext, running: Guard, text: str) -> _Found:
@@ -164,14 +177,15 @@ def _check_hedge(legs: Sequence[_Found], main: _Found) -> None:
         raise ConfigError(problem, remedy="name a long and a short in one asset")
     for found in legs:
         asset, fair = found.leg.asset, found.price / main.price
-        if asset == main.leg.asset and found.leg.ratio == 1:
-            continue
         same_ticker = asset.rpartition(":")[2] == main.leg.asset.rpartition(":")[2]
         if not (found.stated or same_ticker) or abs(found.leg.ratio / fair - 1) > PRICE_TOLERANCE:
             remedy = (
                 f"if {asset} follows {main.leg.asset}, state their ratio by appending =RATIO to its"
                 f" leg; by their prices it is {fair:.4g}"
             )
+            if asset == main.leg.asset and found.leg.ratio == 1:
+                prices = f"${price_text(found.price)} and ${price_text(main.price)}"
+                remedy = f"their prices are {prices}; check that both are the same asset"
             raise ConfigError(problem, remedy=remedy)
 
 
@@ -183,7 +197,9 @@ def _aimed_at(legs: Sequence[GroupLeg], target: Decimal) -> list[GroupLeg]:
     if factor <= 0:
         raise ConfigError("the target exceeds the size of its side", where="--target-delta")
     return [
-        structs.replace(leg, size=leg.size * factor) if leg.size * excess > 0 else leg
+        structs.replace(leg, size=leg.size * factor).with_baseline(surplus=leg.size * (1 - factor))
+        if leg.size * excess > 0
+        else leg
         for leg in legs
     ]
 
@@ -265,7 +281,11 @@ def pair(
         carry_alert_s=carry_alert,
     )  # fmt: skip
     with guard.open_database() as store:
+        closing = MarginStore(store.database).slices()
         drop_groups(store, lambda old: old.id in {each.id for each in replaced}, group)
+    for name in (old.name for old in replaced if old.id in closing):
+        note = f"this cancels the closing of {name}; `keeper guard close` starts it again"
+        typer.echo(f"note: {note}", err=True)
     if len(legs) > 2 + len(more or ()):
         typer.echo(f"note: the legs joined an existing group, which is now {group.name}", err=True)
     if any(leg.spot for leg in legs):
@@ -294,6 +314,7 @@ def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
             )
             sizes = (size_text(leg.size, group.asset_of(leg)) for leg in group.legs)
             problem = errors or status.text or status.cannot_reduce_reason
+            problem = f"closing; {problem}" if closing and problem else problem
             rows.append(
                 {
                     "id": group.id.hex(),
@@ -378,9 +399,16 @@ def _closing_plan(running: Guard, group: HedgeGroup, slice_uusd: int) -> dict[st
             )
     sides = sides_of(group, accounts)
     legs = [state for side in sides for state in side.legs if state.value]
-    for state in legs:
-        if state.obstacle:
+    for state in (state for side in sides for state in side.legs):
+        if not state.value and micro(abs(state.size) * state.price) > MIN_ORDER:
+            raise ConfigError(f"{group.leg_name(state.leg)} cannot be reduced: {REVERSED}")
+        if state.obstacle and (state.value or state.may_have_moved):
             raise ConfigError(f"{group.leg_name(state.leg)} cannot be reduced: {state.obstacle}")
+    small, large = sorted(sides, key=lambda side: side.scale)
+    delta = large.value(large.scale - small.scale, large.price)
+    if delta > group.band and any(state.no_balances for state in small.legs):
+        remedy = "check that account; if its coins are gone, close the other side yourself"
+        raise ConfigError("a spot leg's venue lists no balance at all", remedy=remedy)
     value = max(sum(state.value for state in side.legs) for side in sides)
     slice_uusd = slice_uusd or max(ceil_div(value, SLICES), 100 * PPM)
     count, rows = ceil_div(value, slice_uusd), []
@@ -395,7 +423,7 @@ def _closing_plan(running: Guard, group: HedgeGroup, slice_uusd: int) -> dict[st
         "legs": rows,
         "slices": count,
         "slice_uusd": slice_uusd,
-        "max_open_delta_uusd": slice_uusd + group.band,
+        "max_open_delta_uusd": max(slice_uusd + group.band, delta),
         "cost_uusd": sum(row["cost_uusd"] for row in rows),
         "seconds": count * SLICE_S,
     }

@@ -22,18 +22,24 @@ SELLABLE_PPM = 800_000
 which the slippage limit or an old quote leaves unsold, takes a second sale."""
 SAME_SIZE = Decimal("0.02")
 """A position within this fraction of a leg's last size can be that leg. It exceeds a usual band."""
+NAMESAKE_FACTOR = Decimal("1.5")
+"""Coins of one ticker whose prices differ by more than this factor are different assets."""
 
 
 class LegBaseline(msgspec.Struct, frozen=True):
-    """The facts about a leg's account that tell a move of the leg from a sale.
+    """The facts about a leg's account that tell a sale or an addition from other changes.
 
     Args:
         in_earn: the coins that the account had in Binance's Simple Earn at the declaration.
         account_mode: the last mode of the account in which the leg was found, if that is known.
+        symbol: the venue's name for a spot leg's largest holding at the declaration.
+        surplus: the size that it had beyond the declared target delta, until that is closed.
     """
 
     in_earn: Decimal = ZERO
     account_mode: str = ""
+    symbol: str = ""
+    surplus: Decimal = ZERO
 
 
 class GroupLeg(msgspec.Struct, frozen=True):
@@ -114,13 +120,38 @@ class HedgeGroup(msgspec.Struct, frozen=True):
         venue = f"{leg.venue.partition('/')[0]}/spot" if leg.spot else leg.venue
         return f"{venue}:{self.asset_of(leg)}"
 
-    def holdings(self, leg: GroupLeg, account: MarginAccount) -> list[MarginHolding]:
-        """Return the holdings of its account that make up a leg."""
-        return [
-            holding
-            for holding in account.holdings
-            if (holding.underlying, holding.kind == "spot") == (self.asset_of(leg), leg.spot)
-        ]
+    def holdings(
+        self, leg: GroupLeg, account: MarginAccount, price: Decimal = ZERO
+    ) -> list[MarginHolding]:
+        """Return the holdings of its account that make up a leg, the largest first.
+
+        Coins count if they have about the price of the declared coin. Once that is gone, they are
+        compared with `price`, which is that of the group's asset.
+        """
+        held = holdings_of(account, self.asset_of(leg), spot=leg.spot)
+        if not leg.spot or not held:
+            return held
+        symbol = leg.baseline.symbol or held[0].symbol
+        prices = {coin.symbol: coin.price for coin in held}
+        return priced_like(held, prices.get(symbol, price * leg.ratio))
+
+    def without_surplus(self) -> "HedgeGroup":
+        """Return the group after the size beyond its declared target delta is gone."""
+        legs = tuple(leg.with_baseline(surplus=ZERO) for leg in self.legs)
+        return structs.replace(self, legs=legs)
+
+
+def holdings_of(account: MarginAccount, asset: str, *, spot: bool) -> list[MarginHolding]:
+    """Return an account's coins or other holdings with an asset's ticker, the largest first."""
+    held = (
+        one for one in account.holdings if (one.underlying, one.kind == "spot") == (asset, spot)
+    )
+    return sorted(held, key=lambda holding: -abs(holding.value))
+
+
+def priced_like(coins: Sequence[MarginHolding], price: Decimal) -> list[MarginHolding]:
+    """Return the coins with about a price. An unrelated token can have an asset's ticker."""
+    return [c for c in coins if price / NAMESAKE_FACTOR <= c.price <= price * NAMESAKE_FACTOR]
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,7 +211,10 @@ class GroupSide:
         self.legs, self.keys = legs, {state.leg.account for state in legs}
         self.declared = sum((state.leg.size * state.leg.ratio for state in legs), ZERO)
         self.scale = sum((state.size for state in legs), ZERO) / self.declared
-        self.price = next((state.price for state in legs if state.price), ZERO)
+        self.price = max(legs, key=lambda state: (abs(state.size) * state.price, state.price)).price
+        surplus = sum((state.leg.baseline.surplus * state.leg.ratio for state in legs), ZERO)
+        self.surplus = surplus / self.declared
+        """The scale that it had beyond the declared target delta, which its owner did not add."""
 
     @property
     def mode_change(self) -> str:
@@ -271,13 +305,15 @@ def _moved_position(group: HedgeGroup, leg: GroupLeg, planned: PlannedAccount) -
     return None
 
 
-def leg_state(group: HedgeGroup, leg: GroupLeg, planned: PlannedAccount | None) -> LegState:
+def leg_state(
+    group: HedgeGroup, leg: GroupLeg, planned: PlannedAccount | None, price: Decimal = ZERO
+) -> LegState:
     """Measure a leg. One that was never read is assumed to have kept its size."""
     account = margin_account_of(planned.state) if planned else None
     if planned is None or account is None:
         size = leg.size * leg.ratio * group.matched_ppm / PPM
         return LegState(leg, size, obstacle="it has not been read")
-    holdings = group.holdings(leg, account)
+    holdings = group.holdings(leg, account, price)
     if leg.spot:
         moved = _moved_to_earn(group, leg, account) or _moved_coins(group, leg, planned)
     else:
@@ -297,6 +333,11 @@ def leg_state(group: HedgeGroup, leg: GroupLeg, planned: PlannedAccount | None) 
     if source is None:
         no_order = "it has no unwind order; see `keeper guard order --hedge`"
         obstacle = "the guard cannot trade these coins" if leg.spot else no_order
+    elif (
+        holdings
+        and (sold := holdings_of(account, group.asset_of(leg), spot=leg.spot)[0]) not in holdings
+    ):
+        obstacle = f"an order would sell the unrelated coin {sold.symbol}; move that coin elsewhere"
     elif not source.unusable and NO_DEBT > source.below_ppm <= planned.state.health_ppm:
         obstacle = (
             f"its unwind order applies only below a health factor of {ratio(source.below_ppm)};"
@@ -317,11 +358,20 @@ def _account_mode(leg: GroupLeg, accounts: Mapping[bytes, PlannedAccount]) -> st
     return (account_mode_of(planned.state) if planned else "") or leg.baseline.account_mode
 
 
+def _position_price(group: HedgeGroup, accounts: Mapping[bytes, PlannedAccount]) -> Decimal:
+    """Return the price of a group's asset by its perpetuals and loans; 0 if it has none."""
+    states = (
+        leg_state(group, leg, accounts.get(leg.account)) for leg in group.legs if not leg.spot
+    )
+    return next((state.price for state in states if state.price), ZERO)
+
+
 def _side(
     group: HedgeGroup, legs: Sequence[GroupLeg], accounts: Mapping[bytes, PlannedAccount]
 ) -> GroupSide:
     """Measure a side. After a change of mode, a leg can be in an account that is not read."""
-    side = GroupSide([leg_state(group, leg, accounts.get(leg.account)) for leg in legs])
+    price = _position_price(group, accounts) if any(leg.spot for leg in legs) else ZERO
+    side = GroupSide([leg_state(group, leg, accounts.get(leg.account), price) for leg in legs])
     last, states = Decimal(group.matched_ppm) / PPM, []
     for state in side.legs:
         leg, mode = state.leg, _account_mode(state.leg, accounts)

@@ -10,7 +10,8 @@
    shrinks with a change of its account's mode, because it may have moved to another account.
 4. If a side has only grown, the guard reports the open delta and sends no order. It records the
    new scales once they are confirmed, or when it reduces a leg on the strength of them.
-5. A group that is being closed is reduced by one slice whenever it is matched.
+5. A group that is being closed is reduced by one slice whenever it is matched. A side that has
+   grown is first reduced to the other, also in slices.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -46,6 +47,7 @@ GROWTH_BANDS = 2
 the band at a lower price."""
 SLICES = 20
 """A slice is a side divided by this, unless the owner states its size."""
+REVERSED = "a leg has changed its direction; close it yourself, or declare the group again"
 WAITING = "it waits for the other side"
 """Starts the reason of a reduction that is unusable only because the other side cannot follow."""
 
@@ -188,9 +190,9 @@ def _band(group: HedgeGroup, legs: Sequence[LegState], price: Decimal) -> int:
 
 def _grown_scale(group: HedgeGroup, side: GroupSide, band: int) -> Decimal:
     """Return a side's recorded scale, or its present one if it has grown since."""
-    recorded = group.recorded_scale(side)
-    has_grown = side.value(side.scale - recorded, side.price) > GROWTH_BANDS * band
-    return side.scale if has_grown else recorded
+    recorded, scale = group.recorded_scale(side), side.scale - side.surplus
+    has_grown = side.value(scale - recorded, side.price) > GROWTH_BANDS * band
+    return scale if has_grown else recorded
 
 
 def _excess(group: HedgeGroup, follower: GroupSide, leader: GroupSide, band: int) -> Decimal:
@@ -306,7 +308,7 @@ class _Match:
             legs = tuple(structs.replace(leg, size=-leg.size) for leg in reversed(group.legs))
             group, scale = structs.replace(group, legs=legs), -scale
         if self.fresh or self._plans_reduction(self.legs):
-            group = self._recorded(group, max(scale, ZERO), max(scale, ZERO))
+            group = self._recorded(group.without_surplus(), max(scale, ZERO), max(scale, ZERO))
         reason = "; ".join(
             text
             for state in self.legs
@@ -349,6 +351,8 @@ class _Match:
         seen_s, lowest_long, lowest_short = self.previous.unconfirmed or (now_s, long, short)
         long, short = min(long, lowest_long), min(short, lowest_short)
         if self._is_confirmed(seen_s):
+            if large.value(large.scale - high, self.price) <= self.band:
+                group = group.without_surplus()
             return replace(status, group=self._recorded(group, long, short))
         return replace(status, unconfirmed=(seen_s, long, short))
 
@@ -359,15 +363,30 @@ class _Match:
             state
             for state in self.legs
             if state.value > (self.band if state.is_loan else MIN_ORDER * state.leg.spot)
+            and abs(state.size) >= state.lot * state.leg.spot
         ]
         if not left:
             sighting = self.previous.sighting or (self.inputs.now_s, ZERO)
             return replace(status, sighting=sighting, closed=self._is_confirmed(sighting[0]))
         if not any(state.obstacle for state in left) and not self._is_busy(self.keys):
             own = [state for state in left if state in self.large.legs] or left
-            amount = self.inputs.slices[self.group.id]
-            self._reduce(own, amount, f"the group {self.group.name} is being closed", "as a slice")
+            self._close_slice(own, self.inputs.slices[self.group.id])
         return status
+
+    def _close_slice(self, legs: Sequence[LegState], most: int) -> None:
+        amount = min(self.inputs.slices[self.group.id], most)
+        self._reduce(legs, amount, f"the group {self.group.name} is being closed", "as a slice")
+
+    def _closes_growth(self, usable: Sequence[LegState]) -> bool:
+        """Reduce the grown side of a group that is being closed; return whether that goes on."""
+        gap = self.large.value(self.large.scale - max(self.small.scale, ZERO), self.price)
+        if not (self.group.id in self.inputs.slices and self.fresh and usable and gap > self.band):
+            return False
+        if any(state.may_have_moved for state in self.legs):
+            return False
+        if not self._is_busy(self.keys):
+            self._close_slice(usable, gap)
+        return True
 
     def _open(self, delta: int, net: Decimal) -> GroupStatus:
         group, small, large, now_s = self.group, self.small, self.large, self.inputs.now_s
@@ -392,6 +411,12 @@ class _Match:
             or (excess and large.value(hedging - max(small.scale, ZERO), self.price) <= self.band)
         ):
             cause = "it has grown, and the guard never changes a position for that"
+            if self._closes_growth(usable):
+                text = f"{text}; {venues} is being reduced"
+                return replace(self._grown(status, excess), text=text, is_rebalancing=True)
+            if group.id in self.inputs.slices:
+                obstacles = (_obstacle(leg, self.inputs.fresh) for leg in self.legs if leg.size)
+                cause = next(filter(None, obstacles), small.mode_change or REVERSED)
             # No order will be sent that could end a stall.
             status = self._grown(replace(status, stall=None), excess)
         elif not self.fresh:

@@ -4,7 +4,9 @@ import random
 from decimal import Decimal
 
 import pytest
+from msgspec import structs
 
+from keeper.cli.guard.groups import _aimed_at
 from keeper.common.units import PPM
 from keeper.guard.formatting import USD
 from keeper.guard.history import Usage
@@ -27,6 +29,7 @@ class Pair:
         legs = GroupLeg(LONG, "a", Decimal(10)), GroupLeg(SHORT, "b", Decimal(-10))
         self.group = HedgeGroup(b"g", "ETH", legs, 100 * USD, max_reduce_ppm, one_sided=False)
         self.sizes, self.now_s, self.rescues, self.previous = {LONG: 10, SHORT: 10}, 1_000, [], {}
+        self.slices = {}
 
     @property
     def delta(self):
@@ -46,7 +49,9 @@ class Pair:
                 own = state.reductions()
                 accounts[key] = PlannedAccount(GuardSettings(0, AUTO, 0), state, own, Usage())
                 readings[key] = AccountReading(state, (), own)
-            inputs = HedgeInputs(self.now_s, readings, accounts, self.rescues, self.previous)
+            inputs = HedgeInputs(
+                self.now_s, readings, accounts, self.rescues, self.previous, slices=self.slices
+            )
             _, decisions, (status,) = plan_hedged(accounts, {}, [self.group], inputs)
             self.group, self.previous = status.group, {b"g": status}
             for key, decision in decisions.items():
@@ -107,3 +112,26 @@ def test_the_guards_orders_add_no_open_delta_and_follow_only_what_shrank(seed):
         for key, other in ((LONG, SHORT), (SHORT, LONG)):
             shrunk = max(old[other], changed[other]) - pair.sizes[other]
             assert key == endangered or changed[key] - pair.sizes[key] <= shrunk + 2 * BAND
+    for key in pair.sizes:
+        pair.sizes[key] *= rng.choice((1, 1, 0, 1.006, 1.02, 2))
+    one_slice = max(*pair.sizes.values(), 1) / 4
+    pair.slices, most = {b"g": int(one_slice * PRICE * USD)}, max(pair.delta, one_slice)
+    for _ in range(24):
+        pair.run(1)
+        assert pair.delta <= most + BAND
+    assert pair.sizes == pytest.approx({LONG: 0, SHORT: 0}, abs=1e-6)
+    assert pair.previous[b"g"].closed
+
+
+@pytest.mark.parametrize("added", [0, 3])
+def test_a_surplus_over_the_declared_target_is_closed_but_additions_stay(added):
+    pair = Pair()
+    long, short = pair.group.legs
+    legs = _aimed_at([structs.replace(long, size=Decimal(12)), short], Decimal(0))
+    pair.group, pair.sizes[LONG] = structs.replace(pair.group, legs=tuple(legs)), 12
+    for kept in (added, 2 * added):
+        pair.sizes[LONG] += added
+        pair.run(4)
+        pair.sizes[SHORT] -= 5
+        pair.run(8)
+        assert pair.delta == pytest.approx(kept, abs=BAND)
