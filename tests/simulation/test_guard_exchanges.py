@@ -5,7 +5,7 @@ from contextlib import suppress
 from copy import deepcopy
 from decimal import Decimal
 from email.utils import formatdate
-from itertools import pairwise
+from itertools import pairwise, product
 
 import msgspec
 import pytest
@@ -26,7 +26,7 @@ from keeper.node.dashboard.guard_alerts import GuardAlerts, remedy_of
 from keeper.node.dashboard.portfolio import carry_alerts, portfolio_section
 from keeper.node.monitoring.alerts import Urgency
 from keeper.transactions.request import Mode
-from tests.support import guard_pairs
+from tests.support import guard_pairs, hyperliquid
 from tests.support.cached_packages import CCXT, installed
 from tests.support.guard_pairs import SHORT, PairEnv, alerts
 from tests.support.hyperliquid import now
@@ -1593,3 +1593,123 @@ async def test_a_market_that_bybits_pre_check_bars_holds_back_the_other_side(aut
         await trio.sleep(7)
         assert "10029" in status_at(guard, "hyperliquid").protection.reason
     assert env.size(SHORT) == -50
+
+
+async def within(seconds, condition):
+    with trio.fail_after(seconds):
+        while not condition():  # noqa: ASYNC110 the stand-ins raise no events
+            await trio.sleep(0.5)
+
+
+async def long_in_mode(env, kind, mode, spot):
+    """Guard 50 ETH, and return the leg and a function for its size. No `kind` is Hyperliquid."""
+    if kind is None:
+        owner = SHORT if spot and mode != "portfolioMargin" else guard_pairs.LONG
+        trader = env.exchange.traders[owner]
+        trader.mode, trader.ether = mode, Decimal(50 * spot)
+        if not spot:
+            env.exchange.deposit(owner, 50_000)
+            env.exchange.open(owner, "ETH", 50)
+        await env.approve(owner)
+        account = env.guard(owner, "hyperliquid" + "/spot" * (owner == SHORT))
+        leg = GroupLeg(account.key, account.venue, Decimal(50), spot=spot)
+        return leg, lambda: trader.ether if spot else env.size(owner)
+    pooled, in_wallet = mode in ("pooled", "portfolio"), kind is StandInBinance
+    if mode == "isolated":
+        name = "/ETHUSDT" if kind is StandInBinance else "/ETH-USDT-SWAP"
+        exchange, leg = long_at(env, kind, 80_000, name=name, margin=40_000)
+    else:
+        exchange, leg = long_at(env, kind, name="/spot" * (spot and (in_wallet or not pooled)))
+    exchange.pooled, exchange.portfolio = pooled, mode == "portfolio"
+    exchange.coins["ETH"] = Decimal(pooled)
+    if not spot:
+        return leg, lambda: exchange.size("ETH")
+    balances = exchange.wallet if in_wallet else exchange.coins
+    balances["ETH"] = Decimal(50)
+    return structs.replace(leg, spot=True), lambda: balances["ETH"]
+
+
+@pytest.mark.parametrize("latency_s", [1, 2.5, 5])
+@pytest.mark.parametrize(
+    ("kind", "mode", "spot"),
+    [
+        *product(KINDS, ("single", "pooled", "portfolio"), (False, True)),
+        *product((StandInBinance, StandInOkx), ["isolated"], [False]),
+        *product([None], ("disabled", "unifiedAccount", "portfolioMargin"), (False, True)),
+    ],
+)
+async def test_slow_venues_reduce_and_match(
+    autojump_clock, env, monkeypatch, kind, mode, spot, latency_s
+):
+    for wires in (guard_pairs, hyperliquid):
+        monkeypatch.setattr(wires, "LATENCY_S", latency_s)
+    leg, size = await long_in_mode(env, kind, mode, spot)
+    await hedge(env, leg, margin=10_000)
+    async with env.running() as guard:
+        await trio.sleep(55)  # the mode and the wallet become due during the reduction
+        assert not any(status.error for status in guard.statuses())
+        env.set_mark("ETH", 2_100)
+        await within(3 + 3 * latency_s, lambda: env.size(SHORT) != -50)
+        await within(5 + 7 * latency_s, lambda: abs(size() + env.size(SHORT)) < 0.25)
+        await within(5 + 12 * latency_s, lambda: not guard.journal.open())
+        assert {rescue.state.value for rescue in guard.journal.rescues.values()} == {"done"}
+    assert abs(size() + env.size(SHORT)) < 0.25 < size() < 30
+    assert not {rule for each in env.others for rule in each.refusals} & {"timestamp", "deadline"}
+
+
+@pytest.mark.parametrize(("symbol", "namesakes"), [("", "0.001"), ("UETH", "100")])
+async def test_a_namesake_token_neither_prices_a_leg_nor_counts(
+    autojump_clock, env, symbol, namesakes
+):
+    leg, size = await long_in_mode(env, None, "disabled", True)
+    await hedge(env, leg.with_baseline(symbol=symbol))
+    handle = env.exchange.handle
+
+    def with_namesake(path, body):
+        status, answer = deepcopy(handle(path, body))
+        if body.get("type") == "spotClearinghouseState":
+            row = {"coin": "ETH", "token": 26, "total": namesakes, "hold": "0"}
+            answer["balances"].insert(0, row)
+        elif body.get("type") == "spotMeta":
+            answer["tokens"].append({"index": 26, "szDecimals": 0, "name": "ETH"})
+            answer["universe"].append({"name": "@20", "index": 20, "tokens": [26, 0]})
+        elif body.get("type") == "allMids":
+            answer["@20"] = "66"
+        return status, answer
+
+    env.exchange.handle = with_namesake
+    async with env.running() as guard:
+        for closed in (7, 43):
+            env.exchange.deleverage(SHORT, "ETH", closed)
+            await trio.sleep(25)
+            assert size() == -env.size(SHORT)
+        assert len(guard.journal.rescues) == 2
+
+
+async def test_closing_leaves_coins_below_one_lot(autojump_clock, env):
+    leg, size = await long_in_mode(env, None, "disabled", True)
+    env.margin.set_slice(await hedge(env, leg), 200_000 * USD)
+    env.exchange.traders[SHORT].ether += Decimal("0.4")
+    handle = env.exchange.handle
+
+    def with_whole_lots(path, body):
+        status, answer = deepcopy(handle(path, body))
+        for token in answer["tokens"] if body.get("type") == "spotMeta" else ():
+            token["szDecimals"] = 0
+        return status, answer
+
+    env.exchange.handle = with_whole_lots
+    async with env.running():
+        await trio.sleep(40)
+    assert (size(), env.size(SHORT), env.margin.groups()) == (Decimal("0.4"), 0, [])
+
+
+async def test_a_rate_limit_is_not_taken_for_portfolio_margin_pro(autojump_clock, env):
+    exchange, _ = long_at(env, StandInBinance)
+    exchange.pooled = exchange.portfolio = True
+    exchange.intercept = lambda request: {
+        "/fapi/v1/accountConfig": (200, {}, {"multiAssetsMargin": True}),
+        "/papi/v1/account": (429, {}, None),
+    }.get(request.path)
+    with pytest.raises(RemoteFault, match="rate limit"):
+        await env.exchange_venue(exchange).account_names(b"")

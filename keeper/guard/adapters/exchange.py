@@ -7,7 +7,6 @@ needed. A source is usable only if the key's permissions, the market's state and
 tests of an order allow it.
 """
 
-import math
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import astuple, replace
@@ -47,19 +46,16 @@ from keeper.venues.exchanges.base import (
     cross_name,
     settlement_currency,
 )
-from keeper.venues.exchanges.client import ExchangeRefusal, Send
+from keeper.venues.exchanges.client import TIMEOUT_S, ExchangeRefusal, Send
 from keeper.venues.margin_account import ONE, ZERO, MarginAccount, MarginHolding
+from keeper.venues.renewals import Renewal
 
 POLL_S, ACTION_S, WALLET_S, RIGHTS_S = 3.0, 3, 30, 120
 """`ACTION_S` is an action's expected duration. The others are the intervals between requests."""
-COINS_S = 4
-"""How long the reading of the positions may wait for coins that another service lists."""
-URGENT_RETRY_S = 1.5
-"""How long an urgent reading waits for a deposit wallet whose last read failed."""
 STORED_RIGHTS_S = 86_400
 """If a key cannot be checked after a start, its last check counts for this long."""
 EXPIRY_S = 9
-"""An action without a confirmation ends after this time. Its order was valid for 5 s."""
+"""An action without a confirmation ends after this time. Its order was valid for 6 s."""
 WARN_S = 7 * 86_400
 """How long before a key expires its owner is asked to renew it."""
 MIN_ORDER = Decimal(6)
@@ -98,8 +94,10 @@ class ExchangeVenue(base.MarginVenue):
         self._answers = True
 
     async def run_in_background(self) -> None:
-        """Run the tests of the legs' orders."""
-        await self._tests.run()
+        """Run the tests of the legs' orders, and the renewals of what rarely changes."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._exchange.renewals.run)
+            await self._tests.run()
 
     async def check_keys(self, accounts: Sequence[GuardedAccount]) -> list[KeyCheck]:
         """Check that the key can trade and transfer, and withdraws only for `move_profit`."""
@@ -144,42 +142,33 @@ class ExchangeVenue(base.MarginVenue):
             accounts = await self._exchange.accounts()
         return [account.name for account in accounts if account.exposure]
 
-    def _is_due(self, name: str, interval_s: float) -> bool:
-        if trio.current_time() - self._asked_at.get(name, float("-inf")) < interval_s:
-            return False
-        self._asked_at[name] = trio.current_time()
-        return True
+    async def _renew(self, name: str, interval_s: float, read: Renewal) -> None:
+        """Repeat a read that is due. Wait for it only after a start, a transfer or a refusal."""
+        asked_at = self._asked_at.get(name)
+
+        async def renew() -> None:
+            self._asked_at[name] = trio.current_time()
+            await read()
+
+        if asked_at is None or trio.current_time() - asked_at >= interval_s:
+            await self._exchange.renewals.renew(name, renew, needed=asked_at is None)
 
     async def _read_rights(self) -> None:
-        if self._is_due("rights", RETRY_S if self._key_obstacle("trade", "transfer") else RIGHTS_S):
-            store = self.context.store
-            try:
-                self._rights = await self._exchange.rights()
-                store.cache_response(self._rights_key, self.clock(), astuple(self._rights))
-            except RemoteFault as fault:
-                self._rights_error = str(fault)
-                stored = None if self._rights else store.cached_response(self._rights_key)
-                if stored and abs(self.clock() - stored[0]) < STORED_RIGHTS_S:
-                    self._rights = KeyRights(*stored[1])
-
-    async def _read_wallet(self, urgent: bool) -> None:
-        if self._is_due("wallet", RETRY_S if self._wallet_error else WALLET_S):
-            limit_s = URGENT_RETRY_S if urgent and self._wallet_error else math.inf
-            try:
-                with trio.move_on_after(limit_s):
-                    self._wallet, self._wallet_error = await self._exchange.deposits(), ""
-            except RemoteFault as fault:
-                self._wallet_error = f"it cannot be read: {fault}"
-
-    async def _read_coins(self) -> tuple[list[MarginAccount], str]:
-        """Return the coins that another service lists, or why they are unknown."""
+        store = self.context.store
         try:
-            with trio.fail_after(COINS_S):
-                return await self._exchange.separate_accounts(), ""
+            self._rights = await self._exchange.rights()
+            store.cache_response(self._rights_key, self.clock(), astuple(self._rights))
         except RemoteFault as fault:
-            return [], str(fault)
-        except trio.TooSlowError:
-            return [], f"{self.name} did not list the coins within {COINS_S} s"
+            self._rights_error = str(fault)
+            stored = None if self._rights else store.cached_response(self._rights_key)
+            if stored and abs(self.clock() - stored[0]) < STORED_RIGHTS_S:
+                self._rights = KeyRights(*stored[1])
+
+    async def _read_wallet(self) -> None:
+        try:
+            self._wallet, self._wallet_error = await self._exchange.deposits(), ""
+        except RemoteFault as fault:
+            self._wallet_error = f"it cannot be read: {fault}"
 
     async def read_accounts(
         self, accounts: Sequence[GuardedAccount], *, urgent: bool
@@ -187,20 +176,34 @@ class ExchangeVenue(base.MarginVenue):
         """Read the positions, and now and then the deposit wallet and the key's permissions."""
         answered, self._answers = self._answers, False
         spot, fault = any(account_name(account) == SPOT for account in accounts), None
-        coins_error = ""
+        coins, coins_error = list[MarginAccount](), ""
+
+        async def read_coins() -> None:  # another service lists them, which can fail on its own
+            nonlocal coins, coins_error
+            try:
+                with trio.fail_after(TIMEOUT_S):
+                    coins = await self._exchange.separate_accounts() if spot else []
+            except RemoteFault as raised:
+                coins_error = str(raised)
+            except trio.TooSlowError:
+                coins_error = f"{self.name} did not list the coins within {TIMEOUT_S:.0f} s"
+
         async with trio.open_nursery() as nursery:
             if answered:  # while the exchange fails, only the positions are requested
-                nursery.start_soon(self._read_rights)
-                nursery.start_soon(self._read_wallet, urgent)
+                rights_s = RETRY_S if self._key_obstacle("trade", "transfer") else RIGHTS_S
+                wallet_s = RETRY_S if self._wallet_error else WALLET_S
+                nursery.start_soon(self._renew, "rights", rights_s, self._read_rights)
+                nursery.start_soon(self._renew, "wallet", wallet_s, self._read_wallet)
+                nursery.start_soon(read_coins)
             try:
                 margins = await self._exchange.accounts()
-                coins, coins_error = await self._read_coins() if spot else ([], "")
-                self._accounts = {margin.name: margin for margin in margins + coins}
-                self._answers = True
             except RemoteFault as raised:
                 fault = raised
         if fault is not None:
             raise fault
+        if not answered:
+            await read_coins()
+        self._accounts, self._answers = {margin.name: margin for margin in margins + coins}, True
         reserves: dict[str, Reserve] = {}
         readings = {
             account.key: self._reading(account_name(account), reserves)

@@ -131,8 +131,10 @@ class HyperliquidVenue(base.MarginVenue):
         self._balance_at, self._balance_error = float("-inf"), ""
 
     async def run_in_background(self) -> None:
-        """Find out whether the venue has closed the positions that shrank."""
-        await self._users.watch_fills()
+        """Find out whether the venue has closed the positions that shrank, and renew answers."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._users.renewals.run)
+            await self._users.watch_fills()
 
     async def _open_keys(self) -> None:
         if self._operator_key:
@@ -418,6 +420,8 @@ class HyperliquidVenue(base.MarginVenue):
             multiple, minimum = underlying_of(holding.symbol)[1], MIN_ORDER * Decimal("1.2")
             holding = replace(holding, lot=market.lot * multiple)
             order = base.reduce_order(self.section, holding, draft.amount, minimum, multiple)
+            if not order.size:
+                raise ValueError(f"the {holding.symbol} is less than the smallest order")
             size, limit = order.size / multiple, market.limit_price(order.limit, buy=order.buy)
             action = signing.reduce_order(
                 market.asset, size, limit, "0x" + draft.id[:16].hex(), buy=order.buy

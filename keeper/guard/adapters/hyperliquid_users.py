@@ -15,10 +15,12 @@ malformed answer into a `RemoteFault`.
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
+from functools import partial
 from typing import Any
 
 import trio
 
+from keeper.chain.concurrent import gather
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.guard.margin.store import MarginStore
@@ -34,6 +36,7 @@ from keeper.venues.hyperliquid.markets import (
     spot_markets_of,
 )
 from keeper.venues.margin_account import MarginAccount, decimal_of
+from keeper.venues.renewals import Renewals
 
 POLL_S, MAX_READS = 3.0, 15
 MODE_S, APPROVAL_S, MARKETS_S, FILLS_S = 300, 300, 900, 30
@@ -73,6 +76,7 @@ class HyperliquidUsers:
         self._store, self._scope = store, scope
         self._client, self._venue, self._clock = client, venue, clock
         self._cache: dict[tuple[str, str], tuple[float, Any]] = {}
+        self.renewals = Renewals()
         self._metas: Any = None
         self.markets = PerpMarkets({}, {})
         self.users: dict[str, HyperliquidUser] = {}
@@ -102,7 +106,9 @@ class HyperliquidUsers:
                 self._cache[kind, user] = stored
         at, answer = self._cache.get((kind, user), (None, None))
         due = at is None or self._clock() - at >= max_age_s
-        if due and ((at is None and needed) or self._client.has_headroom(kind)):
+
+        async def renew() -> None:
+            nonlocal answer
             try:
                 fetched = await self._client.info(kind, **({"user": user} if user else {}))
                 if not fetched and (kind != "extraAgents" or fetched is None):
@@ -114,6 +120,9 @@ class HyperliquidUsers:
                 answer = fetched
                 self._cache[kind, user] = self._clock(), answer
                 self._store.cache_response(f"{self._scope} {kind} {user}", self._clock(), answer)
+
+        if due and ((at is None and needed) or self._client.has_headroom(kind)):
+            await self.renewals.renew(f"{kind} {user}", renew, needed=at is None)
         return answer
 
     def forget(self, kind: str, user: str) -> None:
@@ -183,16 +192,27 @@ class HyperliquidUsers:
     async def read(self, user: str, mode: str, dexes: Sequence[str]) -> HyperliquidUser:
         """Read an address, and have `watch_fills` read its fills if a position has shrunk."""
         coins = user in self._holds_coins
-        state = await accounts.read_user(
-            self._client, user, mode, dexes, spot=coins or mode not in STANDARD_MODES
-        )
+        spot = coins or mode not in STANDARD_MODES
+
+        async def read_state() -> tuple[UserState, int]:
+            """A time later than the state's arrival would make every order expire earlier."""
+            answer = await accounts.read_user(self._client, user, mode, dexes, spot=spot)
+            return answer, int(self._clock() * 1000)
+
+        reads: list[Any] = [read_state]
         if coins:
-            meta, mids = (
-                await self.cached("spotMeta", MARKETS_S),
-                await self._client.info("allMids"),
+            reads += (
+                partial(self.cached, "spotMeta", MARKETS_S),
+                partial(self._client.info, "allMids"),
             )
+        answers: list[Any] = await gather(reads)
+        state, arrived_ms = answers[0]
+        if coins:
+            _, meta, mids = answers
             with parsing():
-                state = replace(state, prices=accounts.spot_prices(meta, dict(mids.items())))
+                prices = accounts.spot_prices(meta, dict(mids.items()))
+                lots = {token: market.lot for token, market in spot_markets_of(meta).items()}
+            state = replace(state, prices=prices, lots=lots)
         with parsing():
             margins = accounts.margin_accounts(self._venue, state, self.markets)
             margins += [accounts.spot_account(self._venue, state, self.markets)] if coins else []
@@ -219,7 +239,7 @@ class HyperliquidUsers:
             )
         if times and max(times) >= self.time_ms:
             self.time_ms = max(times)
-            self._offset_ms = max(times) - int(self._clock() * 1000)
+            self._offset_ms = self.time_ms - arrived_ms
         return current
 
     async def watch_fills(self) -> None:

@@ -21,11 +21,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from decimal import ROUND_CEILING, Decimal
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import trio
 
+from keeper.chain.concurrent import gather
 from keeper.common.errors import RemoteFault
 from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT
@@ -221,7 +223,11 @@ class MarginVenue(ABC):
         self, accounts: Sequence[GuardedAccount], rescues: Sequence[Rescue], *, urgent: bool
     ) -> VenueReading:
         """Look up the open rescues, and then read the accounts."""
-        progress = {rescue.id: await self._progress(rescue) for rescue in rescues}
+        # Deposits claim ledger entries in their order, so only orders are looked up together.
+        orders = [rescue for rescue in rescues if rescue.method is RescueMethod.UNWIND]
+        outcomes = await gather([partial(self._progress, rescue) for rescue in orders])
+        outcomes += [await self._progress(rescue) for rescue in rescues if rescue not in orders]
+        progress = {outcome.rescue.id: outcome for outcome in outcomes}
         for closed in self._responses.keys() - progress.keys():
             del self._responses[closed]
         # If the reading fails, the rescues stay open, and the next look-up can change an outcome.

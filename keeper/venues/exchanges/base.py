@@ -1,13 +1,16 @@
 """Define what the guard needs from an exchange, and build accounts from its positions."""
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence, Sized
 from dataclasses import dataclass, replace
 from decimal import ROUND_CEILING, ROUND_FLOOR, Decimal
+from functools import partial
 from typing import Any, ClassVar, TypeVar
 
 import trio
 
+from keeper.chain.concurrent import gather
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
@@ -27,6 +30,7 @@ from keeper.venues.margin_account import (
     Tiers,
     decimal_of,
 )
+from keeper.venues.renewals import Renewals
 from keeper.venues.underlyings import underlying_of
 
 T = TypeVar("T")
@@ -35,6 +39,8 @@ MODE_S, MARKETS_S, RETRY_S = 60, 900, 10
 """How long an account's mode and a market's rules are kept, and how soon either is asked again
 after a failure, an unknown symbol or a refused order."""
 FUNDING_TIMEOUT_S = 5
+STAGGER_S = 0.25
+"""How long independent requests wait for the first answer, which may be a rate limit error."""
 BAND_USED = Decimal("0.8")
 """The part of a price band that an order uses. The mark price moves until the order arrives."""
 HOURS_A_YEAR, ACCRUED_DAYS = 8_760, 7
@@ -253,6 +259,9 @@ class Exchange(ABC):
         self._usdt_price = ONE
         """The price of USDT in the currency in which the last reading valued coins."""
         self._kept: dict[str, tuple[float, Any]] = {}
+        self.renewals = Renewals()
+        self._failing = False
+        """The last reading failed."""
 
     @abstractmethod
     async def rights(self) -> KeyRights:
@@ -332,8 +341,13 @@ class Exchange(ABC):
 
     async def accounts(self, *, spot: bool = False) -> list[MarginAccount]:
         """Return the cross accounts and the isolated positions, and if asked the other coins."""
-        with parsing(self.venue):
-            accounts = [account.reconciled() for account in await self._read()]
+        try:
+            with parsing(self.venue):
+                accounts = [account.reconciled() for account in await self._read()]
+        except RemoteFault:
+            self._failing = True
+            raise
+        self._failing = False
         if any(account.mismatch for account in accounts):  # the mode or a bracket may be outdated
             self.doubt("mode", "brackets")
         return accounts + (await self.separate_accounts() if spot else [])
@@ -376,20 +390,53 @@ class Exchange(ABC):
             result.append(account.with_caveats(*(caveat for _, caveat in rows)))
         return result
 
-    async def kept(self, name: str, max_age_s: float, read: Callable[[], Awaitable[T]]) -> T:
-        """Return a fact that rarely changes. If renewing it fails, the old value is used."""
-        now = trio.current_time()
-        due_at, value = self._kept.get(name, (now, None))
-        if due_at <= now:
+    async def together(self, *reads: Callable[[], Awaitable[Any]]) -> list[Any]:
+        """Make independent reads concurrently, unless the first fails within `STAGGER_S`.
+
+        After a failed reading, the first must succeed before the others start. A failure cancels
+        no other read, whose answer may carry a `Retry-After`.
+        """
+        answered, faults = trio.Event(), list[RemoteFault]()
+
+        async def attempt(index: int) -> Any:
+            if index:
+                with trio.move_on_after(math.inf if self._failing else STAGGER_S):
+                    await answered.wait()
             try:
                 with parsing(self.venue):
-                    due_at, value = now + max_age_s, await read()
+                    return None if faults else await reads[index]()
+            except RemoteFault as fault:
+                faults.append(fault)
+                return None
+            finally:
+                answered.set()
+
+        results = await gather([partial(attempt, index) for index in range(len(reads))])
+        if faults:
+            raise faults[0]
+        return results
+
+    async def kept(
+        self, name: str, max_age_s: float, read: Callable[[], Awaitable[T]], *, wait: bool = False
+    ) -> T:
+        """Return a fact that rarely changes.
+
+        The old value is used if renewing it fails, and without `wait` also while that is slow.
+        """
+        now = trio.current_time()
+
+        async def renew() -> None:
+            try:
+                with parsing(self.venue):
+                    self._kept[name] = now + max_age_s, await read()
             except RemoteFault:
                 if name not in self._kept:
                     raise
-                due_at = now + RETRY_S
-            self._kept[name] = due_at, value
-        fact: T = value
+                self._kept[name] = now + RETRY_S, self._kept[name][1]
+
+        if name not in self._kept or self._kept[name][0] <= now:
+            await self.renewals.renew(name, renew, needed=wait or name not in self._kept)
+        fact: T = self._kept[name][1]
         return fact
 
     def doubt(self, *prefixes: str) -> None:

@@ -1,12 +1,14 @@
 """Binance's USDⓈ-M futures in single-asset, multi-assets and portfolio margin mode, and spot."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from decimal import Decimal
 from enum import StrEnum
 from functools import partial
 from typing import Any
+
+import trio
 
 from keeper.common.errors import RemoteFault
 from keeper.venues.exchanges import base
@@ -20,6 +22,7 @@ from keeper.venues.exchanges.base import (
     plain,
 )
 from keeper.venues.exchanges.client import (
+    TIMEOUT_S,
     Call,
     ExchangeApi,
     ExchangeClient,
@@ -78,6 +81,9 @@ class Binance(base.Exchange):
     def __init__(self, client: ExchangeClient) -> None:
         super().__init__(client)
         self._mode = BinanceMode.SINGLE_ASSET
+        self._listing_lock = trio.Lock()
+        self._only_stablecoins: dict[str, bool] = {}
+        """By account, whether its last reading needed no prices."""
 
     async def _restrictions(self) -> Mapping[str, Any]:
         answer = await self.client.call("sapiGetAccountApiRestrictions")
@@ -114,7 +120,10 @@ class Binance(base.Exchange):
         if pro:
             try:
                 await self.client.call("papiGetAccount")
-            except ExchangeRefusal:
+            except ExchangeRefusal as refusal:
+                # A rate limit and a firewall give no code. Like a late request, they show no mode.
+                if not refusal.code or refusal.code in self.api.clock_errors:
+                    raise
                 return BinanceMode.PORTFOLIO_PRO
             return BinanceMode.PORTFOLIO
         return BinanceMode.MULTI_ASSETS if config["multiAssetsMargin"] else BinanceMode.SINGLE_ASSET
@@ -125,7 +134,8 @@ class Binance(base.Exchange):
 
     async def _read_market(self, market: ExchangeMarket) -> ExchangeMarket:
         # One answer lists all markets, so the positions of one reading share it.
-        listing = await self.kept("listing", base.RETRY_S / 2, self._listing)
+        async with self._listing_lock:
+            listing = await self.kept("listing", TIMEOUT_S, self._listing, wait=True)
         return _with_rules(market, listing[market.id])
 
     async def _read_brackets(self, symbol: str) -> Tiers:
@@ -140,16 +150,28 @@ class Binance(base.Exchange):
             )
         )
 
+    async def _brackets(self, symbol: str) -> Tiers:
+        try:
+            read = partial(self._read_brackets, symbol)
+            return await self.kept(f"brackets {symbol}", base.MARKETS_S, read)
+        except RemoteFault:  # the position's own margin gives the rate of its present bracket
+            return ()
+
+    async def _listed(self, method: str) -> Any:
+        try:
+            return await self.client.call(method)
+        except ExchangeRefusal:
+            self.doubt("mode")
+            raise
+
     async def _position(self, row: Mapping[str, Any], name: re.Match[str]) -> LinearPosition:
         unlisted = ExchangeMarket(
             row["symbol"], name["base"], name["settle"], expiry=name["expiry"] or ""
         )
-        market = await self.market(partial(self._read_market, unlisted), unlisted)
-        try:
-            read = partial(self._read_brackets, market.id)
-            tiers = await self.kept(f"brackets {market.id}", base.MARKETS_S, read)
-        except RemoteFault:  # the position's own margin gives the rate of its present bracket
-            tiers = ()
+        market, tiers = await self.together(
+            partial(self.market, partial(self._read_market, unlisted), unlisted),
+            partial(self._brackets, unlisted.id),
+        )
         holding = base.perp_holding(
             market, decimal_of(row["positionAmt"]), decimal_of(row["markPrice"]),
             margin=number(row.get("maintMargin")), liquidation=decimal_of(row["liquidationPrice"]),
@@ -164,14 +186,18 @@ class Binance(base.Exchange):
         if self._mode is BinanceMode.PORTFOLIO_PRO:
             raise self.unsupported(self._mode)
         portfolio, call = self._mode is BinanceMode.PORTFOLIO, self.client.call
-        try:
-            listed = await call(
-                "papiGetUmPositionRisk" if portfolio else "fapiPrivateV3GetPositionRisk"
+        if portfolio:
+            listed, totals, overall, coins = await self.together(
+                partial(self._listed, "papiGetUmPositionRisk"),
+                partial(call, "papiV2GetUmAccount"),
+                partial(call, "papiGetAccount"),
+                partial(self._coins, base.CROSS, self._collateral_sizes),
             )
-        except ExchangeRefusal:
-            self.doubt("mode")
-            raise
-        totals = await call("papiV2GetUmAccount" if portfolio else "fapiPrivateV3GetAccount")
+        else:
+            listed, totals = await self.together(
+                partial(self._listed, "fapiPrivateV3GetPositionRisk"),
+                partial(call, "fapiPrivateV3GetAccount"),
+            )
         rows = [row for row in listed if decimal_of(row["positionAmt"])]
         held = {row["symbol"] for row in totals["positions"] if decimal_of(row["positionAmt"])}
         if held - {row["symbol"] for row in rows}:
@@ -181,7 +207,7 @@ class Binance(base.Exchange):
         others = [row for row, name in names if not name]
         cross = [position for position in positions if position.equity is None]
         if portfolio:
-            accounts = [await self._portfolio_account(cross, others)]
+            accounts = [self._portfolio_account(cross, others, overall, coins)]
         elif self._mode is BinanceMode.MULTI_ASSETS:
             pooled = await self._multi_assets_account(cross, others, totals)
             accounts = base.checked_against(totals["assets"], [pooled])
@@ -231,17 +257,22 @@ class Binance(base.Exchange):
             number(totals.get("maxWithdrawAmount")), others=[row["symbol"] for row in others],
         )  # fmt: skip
 
-    async def _portfolio_account(
-        self, cross: Sequence[LinearPosition], others: Sequence[Any]
-    ) -> MarginAccount:
-        totals = await self.client.call("papiGetAccount")
-        sizes = {
+    async def _collateral_sizes(self) -> dict[str, Decimal]:
+        return {
             row["asset"]: decimal_of(row["totalWalletBalance"]) - number(row["crossMarginBorrowed"])
             for row in await self.client.call("papiGetBalance")
         }
-        if not sizes and decimal_of(totals["actualEquity"]):
+
+    def _portfolio_account(
+        self,
+        cross: Sequence[LinearPosition],
+        others: Sequence[Any],
+        totals: Mapping[str, Any],
+        balances: MarginAccount,
+    ) -> MarginAccount:
+        if balances.no_balances and decimal_of(totals["actualEquity"]):
             raise ValueError("equity, but no balances")
-        coins = [coin for coin in await self._priced(sizes) if coin.underlying]
+        coins = [coin for coin in balances.holdings if coin.underlying]
         # The exchange states the equity with and without haircuts, which gives their average.
         equity, value = decimal_of(totals["accountEquity"]), sum(max(c.value, ZERO) for c in coins)
         haircut = (decimal_of(totals["actualEquity"]) - equity) / value if value else ZERO
@@ -256,9 +287,29 @@ class Binance(base.Exchange):
             others=[row["symbol"] for row in others], portfolio=True,
         )  # fmt: skip
 
-    async def _priced(self, sizes: Mapping[str, Decimal]) -> list[MarginHolding]:
+    async def _tickers(self) -> Any:
+        """Return all prices, or the fault, which matters only to an account that needs them."""
+        try:
+            return await self.client.call("publicGetTickerPrice")
+        except RemoteFault as fault:
+            return fault
+
+    async def _coins(
+        self, account: str, read_sizes: Callable[[], Awaitable[dict[str, Decimal]]]
+    ) -> MarginAccount:
+        """Read balances with their prices, in one round trip unless their first coin is new."""
+        if self._only_stablecoins.get(account):
+            sizes, tickers = await read_sizes(), None
+        else:
+            sizes, tickers = await self.together(read_sizes, self._tickers)
         volatile = {coin for coin, size in sizes.items() if size and underlying_of(coin)[0]}
-        tickers = await self.client.call("publicGetTickerPrice") if volatile else ()
+        self._only_stablecoins[account] = not volatile
+        if not volatile:
+            tickers = ()
+        elif tickers is None:
+            tickers = await self._tickers()
+        if isinstance(tickers, RemoteFault):
+            raise tickers
         prices = {row["symbol"]: row["price"] for row in tickers}
         if volatile and not prices:
             raise ValueError("no prices")
@@ -267,25 +318,28 @@ class Binance(base.Exchange):
             market = f"{coin}USDT"
             return number(prices.get(market) or prices.get(market.removeprefix(EARN_PREFIX)))
 
-        return [
+        coins = [
             base.coin_holding(coin, size, price_of(coin) if coin in volatile else ONE)
             for coin, size in sizes.items()
             if size
         ]
+        return replace(self.spot_account(coins), no_balances=not sizes)
 
     async def _balances(self) -> Any:
         return (await self.client.call("privateGetAccount", {"omitZeroBalances": "true"}))[
             "balances"
         ]
 
+    async def _spot_sizes(self) -> dict[str, Decimal]:
+        return {
+            row["asset"]: decimal_of(row["free"]) + decimal_of(row["locked"])
+            for row in await self._balances()
+        }
+
     async def separate_accounts(self) -> list[MarginAccount]:
         """Read the spot wallet."""
         with parsing(self.venue):
-            sizes = {
-                row["asset"]: decimal_of(row["free"]) + decimal_of(row["locked"])
-                for row in await self._balances()
-            }
-            return [replace(self.spot_account(await self._priced(sizes)), no_balances=not sizes)]
+            return [await self._coins(base.SPOT, self._spot_sizes)]
 
     async def deposits(self) -> Mapping[str, Decimal]:
         """Read the spot wallet."""

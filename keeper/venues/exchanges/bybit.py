@@ -137,12 +137,13 @@ class Bybit(base.Exchange):
         return LinearPosition(market, holding, number(row["unrealisedPnl"]))
 
     async def _listed(self) -> list[Any]:
+        currencies = "USDT", "USDC"
+        read = partial(self._rows, "privateGetV5PositionList", category="linear", limit=200)
+        lists = await self.together(*(partial(read, settleCoin=name) for name in currencies))
         return [
             row | {"settleCoin": currency}
-            for currency in ("USDT", "USDC")
-            for row in await self._rows(
-                "privateGetV5PositionList", category="linear", settleCoin=currency, limit=200
-            )
+            for currency, rows in zip(currencies, lists, strict=True)
+            for row in rows
             if number(row["size"])
         ]
 

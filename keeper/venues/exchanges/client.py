@@ -24,7 +24,8 @@ from keeper.web.client import HttpResponse, request
 TIMEOUT_S = 6.0
 MAX_BYTES = 16 << 20
 """Binance's list of all futures markets has more than a megabyte."""
-RECEIVE_WINDOW_MS = 5_000
+RECEIVE_WINDOW_MS = 6_000
+"""A request is valid for as long as its answer is awaited."""
 FIRST_PAUSE_S, MAX_PAUSE_S, MAX_RETRY_AFTER_S = 3.0, 20.0, 3_600.0
 """Without a `Retry-After`, the pause after a rate limit error doubles between the first two."""
 Call = tuple[str, Mapping[str, Any]]
@@ -199,7 +200,9 @@ class ExchangeClient:
                 pause_s = min(asked_s, MAX_RETRY_AFTER_S)
             else:
                 pause_s = min(max(2 * pause_s, FIRST_PAUSE_S), MAX_PAUSE_S)
-            self._pauses[limit] = trio.current_time() + pause_s, pause_s
+            # A concurrent request may have been told to wait for longer.
+            pause = trio.current_time() + pause_s, pause_s
+            self._pauses[limit] = max(pause, self._pauses.get(limit, pause))
             raise self._refusal(f"its rate limit was reached ({detail})")
         answered = code and response.status < 500 and response.status != 408
         if (answered and code not in self._api.uncertain_errors) or response.status in (401, 403):

@@ -58,13 +58,14 @@ def parsing() -> Iterator[None]:
 class UserState:
     """The raw answers about one address: its mode, its states by dex, and its spot state.
 
-    `prices` are those of the spot tokens, by index.
+    `prices` and `lots` are those of the spot tokens, by index.
     """
 
     mode: str
     dexes: Mapping[str, Any]
     spot: Any = None
     prices: Mapping[int, Decimal] = field(default_factory=dict)
+    lots: Mapping[int, Decimal] = field(default_factory=dict)
 
     def balance(self, token: int) -> tuple[Decimal, Decimal]:
         """Return (total, free) of a spot token."""
@@ -153,7 +154,8 @@ def _coin(row: Mapping[str, Any], user: UserState) -> MarginHolding:
     underlying, multiple = underlying_of(row["coin"])
     price = user.prices.get(row.get("token", -1), ZERO if underlying else ONE)
     size = decimal_of(row["total"]) * multiple
-    return MarginHolding(printable(row["coin"]), underlying, size, price / multiple, SPOT)
+    lot = user.lots.get(row.get("token", -1), ZERO) * multiple
+    return MarginHolding(printable(row["coin"]), underlying, size, price / multiple, SPOT, lot=lot)
 
 
 def _is_collateral(row: Mapping[str, Any]) -> bool:
