@@ -236,7 +236,7 @@ def _set_levels(
         if source.reserve in counted:
             continue
         counted.add(source.reserve)
-        if draft.share < min(_full_rescue(draft), draft.remaining_limit):
+        if by_bound.get(NO_DEBT, 0) < min(_full_rescue(draft), draft.remaining_limit):
             seconds = source.seconds + REACTION_S
             draft.trigger, draft.target = state.rule.trigger_and_target(settings, seconds)
         share = reserves[source.reserve] * state.debt // max(exposure[source.reserve], 1)
@@ -247,8 +247,7 @@ def _set_levels(
         for key, _ in source.shared_limits:
             left[key] -= share * PPM // max(price_ppm, 1)
         repayment = _as_repayment(draft, source, share)
-        is_late = source.below_ppm < state.rule.level(source.seconds + REACTION_S)
-        by_bound[source.below_ppm if is_late else NO_DEBT] += repayment
+        by_bound[source.below_ppm if _is_late(state, source) else NO_DEBT] += repayment
         draft.share += repayment
     if draft.ranked:
         draft.trigger = min(draft.trigger, max(source.below_ppm for source in draft.ranked))
@@ -259,6 +258,16 @@ def _set_levels(
             f"its orders act only below {ratio(bound)}, and funds that take"
             f" {duration(seconds)} need {ratio(needed)}"
         )
+
+
+def _is_late(state: AccountState, source: FundingSource) -> bool:
+    """Return whether a source's order applies only below the level that its funds need."""
+    return source.below_ppm < state.rule.level(source.seconds + REACTION_S)
+
+
+def _is_barred(state: AccountState, source: FundingSource) -> bool:
+    """Return whether a source is late and cannot act yet. Other sources do not wait for it."""
+    return state.health_ppm >= source.below_ppm and _is_late(state, source)
 
 
 def _bound_of_funds(draft: _PlanInProgress, by_bound: Mapping[int, int]) -> int:
@@ -408,7 +417,9 @@ def _claim(draft: _PlanInProgress, source: FundingSource, reserves: Mapping[str,
     unpaid = _unpaid(draft.account.state, source, draft.repaid)
     shortfall = min(_shortfall(draft, source, draft.target), max(unpaid, 0))
     if source.destination and any(
-        other.unusable and other.reserve == source.destination for other in draft.account.sources
+        other.reserve == source.destination
+        and (other.unusable or _is_barred(draft.account.state, other))
+        for other in draft.account.sources
     ):  # more funds do not help while those that are there cannot be used
         shortfall = max(shortfall - reserves.get(source.destination, 0), 0)
     if allowed < min(shortfall, max(USD, MIN_COST_MULTIPLE * source.fixed_cost)):
@@ -457,6 +468,8 @@ def _grant(draft: _PlanInProgress, source: FundingSource, amount: int) -> int:
         if draft.account.state.health_ppm >= source.below_ppm:
             text = f"{source.name} is used only below {ratio(source.below_ppm)}"
             draft.obstacles.append((Shortage.FUNDS, text))
+            if _is_barred(draft.account.state, source):
+                return 0
         # A second repayment waits for the next reading, which shows the effect of the first.
         elif source.method is RescueMethod.TRANSFER or not draft.actions:
             draft.actions.append(_action(draft, source, amount))

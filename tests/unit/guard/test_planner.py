@@ -88,6 +88,16 @@ def test_a_late_order_is_reported_unless_other_funds_cover_a_rescue(own_dollars,
     assert any("act only below 1.050" in text for text in decision.warnings) is warns
 
 
+def test_timely_funds_do_not_wait_for_a_late_order():
+    late = replace(HERE, id="a", reserve="slow", below_ppm=1_030_000)
+    for timely in (HERE, FAR):
+        assert actions(decide(1_200_000, [late, timely])) == [(timely.id, 2_500)]
+    assert not decide(1_200_000, [late, replace(FAR, destination="slow")]).actions
+    sources = [replace(late, reserve="here"), SLOW], [SLOW]
+    both, alone = (decide(1_500_000, some, settings=AUTOMATIC) for some in sources)
+    assert both.trigger_ppm == alone.trigger_ppm
+
+
 def test_local_funds_and_a_transfer_share_one_need():
     decision = decide(1_200_000, [HERE, FAR], reserves=RICH | {"here": 1_000 * USD})
     assert actions(decision) == [("here", 1_000), ("far", 1_500)]
