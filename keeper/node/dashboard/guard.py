@@ -27,6 +27,7 @@ from keeper.guard.formatting import USD, approx_dollars, percent
 from keeper.guard.gas_reserve import GasNeed
 from keeper.guard.history import phase_of
 from keeper.guard.margin.directory import lending_of
+from keeper.guard.planner import PlannedAccount
 from keeper.guard.port import Phase, Reserve
 from keeper.guard.position import Position
 from keeper.guard.protection import ProtectionState, coverage_text, rise_of, rising_token
@@ -62,6 +63,7 @@ TOTAL_LABELS: dict[str, str] = {
     RescueMethod.REPAY: "Repaid with the keeper's funds",
     RescueMethod.TRANSFER: "Transferred over bridges",
     RescueMethod.UNWIND: "Repaid by selling collateral",
+    "order": "Repaid under protection orders",
     "collateral": "Collateral added to loans",
     "margin": "Margin added at exchanges",
     "close": "Positions closed at exchanges",
@@ -411,6 +413,8 @@ def total_kind(rescue: Rescue) -> str:
         return "withdraw"
     if rescue.adds_collateral and rescue.method is RescueMethod.REPAY:
         return "collateral"
+    if rescue.order and rescue.method is RescueMethod.REPAY:
+        return "order"
     if not rescue.venue or rescue.method is RescueMethod.TRANSFER:
         return rescue.method
     return "close" if rescue.method is RescueMethod.UNWIND else "margin"
@@ -437,6 +441,16 @@ def _limit_text(status: AccountStatus) -> str:
     return f"{truncated_dollars(left)} of the daily limit of {truncated_dollars(limit)} is left"
 
 
+def can_sell_out(account: PlannedAccount) -> bool:
+    """Return whether one sale can repay a loan, apart from 1 %, which covers any gradual fall."""
+    loan = account.state
+    return isinstance(loan, Position) and any(
+        sale.capacity_at(loan.price_at(sale.asset, PPM)) >= loan.debt * 99 // 100
+        for sale in account.sources
+        if sale.method is RescueMethod.UNWIND and not sale.unusable and sale.below_ppm > PPM
+    )
+
+
 def _fall_scenario(status: AccountStatus, fall_ppm: int) -> Json[PriceFallRow]:
     """Return the effect of a gradual price fall on an account."""
     assert status.planned is not None
@@ -447,6 +461,8 @@ def _fall_scenario(status: AccountStatus, fall_ppm: int) -> Json[PriceFallRow]:
         state, text = Urgency.FINE, "fine"
     elif fall_ppm <= status.protection.covered_fall_ppm and can_act:
         state, text = Urgency.SOON, "guard acts" + ", if gradual" * (shocked_ppm < PPM)
+    elif status.protection.state is ProtectionState.PROTECTED and can_sell_out(status.planned):
+        state, text = Urgency.SOON, "guard sells" + ", if gradual" * (shocked_ppm < PPM)
     else:
         state, text = Urgency.ACT, "not covered"
     row = PriceFallRow(fall_ppm, _clamped_health(shocked_ppm), state, text)
