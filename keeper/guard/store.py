@@ -39,6 +39,8 @@ _ENDED_UNWIND_TABLE = """CREATE TABLE guard_ended_unwind (
     body BLOB NOT NULL, PRIMARY KEY (owner, chain, helper))"""
 MAX_ENDED = 64
 """The ended orders that are kept for one owner. Each adds a call to a renewal's reading."""
+UNCANCELLED = 0
+"""The block of an ended order whose account was removed without a cancellation."""
 _SAVE_SIGNED = "INSERT OR REPLACE INTO guard_signed (account, digest, body) VALUES (?, ?, ?)"
 MAX_SIGNED = 16
 """The protection orders and bridge orders of one account. Each adds calls to every reading."""
@@ -225,7 +227,7 @@ class GuardStore:
         query = "SELECT body, block FROM guard_ended WHERE owner = ? ORDER BY number"
         return {loads(body).order: block for body, block in self._store.read(query, (owner,))}
 
-    def all_ended(self) -> list["EndedOrder"]:
+    def all_ended(self, *, with_uncancelled: bool = False) -> list["EndedOrder"]:
         """Return the ended orders of all kinds and owners, except those that are stored again."""
         signed = self._store.read(
             "SELECT body, block FROM guard_ended"
@@ -244,7 +246,7 @@ class GuardStore:
         for body, chain, block in unwinds:
             unwind = msgspec.msgpack.decode(body, type=SignedOrder, strict=False)
             ended.append(EndedOrder(unwind, unwind.order.owner, chain, unwind.order.until, block))
-        return ended
+        return [one for one in ended if with_uncancelled or one.block != UNCANCELLED]
 
     def save(self, rescues: Iterable[Rescue], delete: Iterable[bytes] = ()) -> None:
         """Write new or changed rescues and delete others by id, in one durable transaction."""

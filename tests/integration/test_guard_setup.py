@@ -14,8 +14,10 @@ from keeper.devnet.hyperliquid.server import serve
 from keeper.devnet.scenarios import guarded_basis_trade
 from keeper.guard.orders import calls, reads
 from keeper.guard.orders.model import OrderAction, Source
+from keeper.guard.unwind_order import helper_data, helper_of
 from keeper.settings import config
 from keeper.venues import morpho_api
+from keeper.venues.close_contract import CREATE2_DEPLOYER
 from keeper.venues.deployments import section_of
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.browser import chromium
@@ -37,6 +39,7 @@ async def borrower(anvil_binary, tmp_path, monkeypatch, *more_endpoints):
     for name, value in (("KEEPER_PASSWORD", "secret"), ("COLUMNS", "400")):
         monkeypatch.setenv(name, value)
     monkeypatch.setenv("KEEPER_HOME", str(tmp_path / "home"))
+    monkeypatch.setattr(morpho_api, "MORPHO_API", f"http://127.0.0.1:{free_port()}")
     async with staged(anvil_binary, mined=False) as stage:
         await create_home(stage, tmp_path / "home", *more_endpoints)
         (tmp_path / "key").write_text(stage.harnesses[BASE].anvil.key(OWNER).hex())
@@ -200,7 +203,7 @@ async def test_orders_are_printed_signed_copied_replaced_and_cancelled(
         assert "leave it out" not in renewal
         renewal = await keeper(*add[:5], "--funds", "base:USDC", "--executor", stranger)
         assert f"to keep it, repeat with --executor {standby}" in renewal.lower()
-        await keeper(*add[:5], *key, "--funds", "base:WETH", "--publish")
+        await keeper(*add[:5], *key, "--funds", "base:WETH", "--publish", "--max", "40000")
         (order,) = stored(home)
         assert (order.action, order.terms.executors) == (OrderAction.SUPPLY, ())
         assert order.terms.limits.fee_ppm == 3_000
@@ -211,6 +214,7 @@ async def test_orders_are_printed_signed_copied_replaced_and_cancelled(
         copy.write_text(await keeper("guard", "export", owner))
         await keeper(*take, tmp_path / "standby")
         assert stored(tmp_path / "standby") == [order]
+        assert "$40,000" in await keeper("guard", "list", "--home", tmp_path / "standby")
 
         # A revocation from another home also ends the options, which may name a stolen keeper.
         assert "keep the earlier --publish" in await keeper(*add[:5], "--funds", "base:WETH")
@@ -223,6 +227,50 @@ async def test_orders_are_printed_signed_copied_replaced_and_cancelled(
         (order,) = stored(home)
         assert order.terms.executors
         assert calls.cancel_call(order).data.hex() in await keeper("guard", "remove", owner)
+        assert "cancel 1 earlier order" in await keeper("guard", "remove", owner, *key)
+
+        # A home without orders also cancels unwind orders, and goes on after a chain without gas.
+        pool = stage.aave.pool.raw
+        creation = {"to": "0x" + CREATE2_DEPLOYER.hex(), "data": "0x" + helper_data(pool).hex()}
+        await send_as(stage, owner, BASE, creation | {"value": "0x0"})
+        revoke = ("guard", "revoke", owner, *key, "--home", tmp_path / "stranger")
+        assert "cancel any unwind orders" in await keeper(*revoke)
+        query = {"fromBlock": "0x0", "address": "0x" + helper_of(pool).hex()}
+        assert len(await harness.anvil.rpc.call("eth_getLogs", [query])) == 1
+        await harness.anvil.rpc.call("anvil_setBalance", [owner, "0x1"])
+        sent = partial(stage.harnesses[ARBITRUM].anvil.rpc.call, "eth_getTransactionCount")
+        before = await sent([owner, "latest"])
+        assert "are not revoked: Base" in await keeper(*revoke)
+        assert await sent([owner, "latest"]) != before
+
+
+async def test_a_safe_without_ether_renews_in_several_runs(anvil_binary, tmp_path, monkeypatch):
+    async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
+        harness, home = stage.harnesses[BASE], tmp_path / "home"
+        safe, rpc = (await deploy_safe(harness, (2, 3))).address, harness.anvil.rpc
+        await stage.aave.borrow(safe, stage.weth, 10 * ETHER, stage.usdc[BASE], 12_000 * USD)
+        add = ("guard", "add", safe, "--venue", "aave_v3@base", "--funds", "base:USDC")
+
+        async def follow(*options):
+            """Send what the command prints, and return the verb of each request."""
+            await rpc.call("anvil_setBalance", [safe, "0x0"])
+            requests = printed_json(await keeper(*add, *options))["requests"]
+            await rpc.call("anvil_setBalance", [safe, hex(100 * ETHER)])
+            for request in requests:
+                await send_as(stage, safe, BASE, request["transaction"])
+            await harness.anvil.mine()
+            return [request["text"].split()[2] for request in requests]
+
+        assert await follow("--total=9000", "--days=8") == ["deploy", "let", "accept"]
+        assert await follow("--total=9000", "--days=8") == ["send"]
+        assert await follow("--total=5000") == ["accept"]
+        assert await follow("--total=5000") == ["cancel"]
+        assert len(stored(home)) == 2
+        await rpc.call("evm_increaseTime", [9 * 86_400])
+        await harness.anvil.mine()
+        assert await follow("--days=180") == ["accept"]
+        await keeper(*add, "--days=180")
+        assert [order.terms.limits.total for order in stored(home)] == [5_000 * USD]
 
 
 async def test_a_safe_with_two_owners_confirms_later(anvil_binary, tmp_path, monkeypatch):

@@ -3,7 +3,6 @@
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from functools import partial
-from itertools import product
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -35,6 +34,7 @@ from keeper.cli.guard.order_renewal import (
     forget_revoked_options,
     kept_options,
     option_of,
+    save_options,
 )
 from keeper.cli.guard.order_setup import draft_file, forget_draft, grant_orders, plan_orders
 from keeper.cli.guard.owner_wallet import DEFAULT_PORT, PANEL, Browser, KeyFile, OwnerWallet, Port
@@ -233,6 +233,11 @@ def add(
     terms |= kept
     fitted = () if copied or is_given("daily_limit") else new
     plan = plan_orders(guard, accounts, options_of(terms), fitted) if searches else None
+    if plan and kept and forget_revoked_options(guard, accounts, plan.planners[0].epochs):
+        raise UnreachableError(
+            "a later reading shows that the earlier orders are revoked, so no option is kept",
+            remedy="repeat the command with all options that the new orders need",
+        )
     planned = [planner.account for planner in plan.planners] if plan else []
     raised = {one.key: one for one in planned if one not in accounts}
     accounts = [raised.get(one.key, one) for one in accounts]
@@ -247,16 +252,11 @@ def add(
         for account, orders in zip(accounts, copies, strict=True):
             store.save_account(account)
             save_copies(store, account, orders)
-    if plan and not grant_orders(guard, plan, wallet, publish=bool(terms["publish"])):
-        return
-    with guard.open_database() as store:
-        for account, purpose in product(accounts, purposes):
-            chosen = {
-                name: value
-                for name, value in (kept | given).items()
-                if name != "funds" or purpose == FOR_FUNDS
-            }
-            store.save_order_options(account, purpose, chosen)
+    if plan:
+        granted = [one.order for one in plan.orders]
+        save = partial(save_options, guard, accounts, purposes, kept | given, granted)
+        if not grant_orders(guard, plan, wallet, publish=bool(terms["publish"]), on_stored=save):
+            return
     if signs or keeper_funds or copied:
         try:
             reports = report.explain_accounts(guard, accounts)
@@ -368,7 +368,7 @@ def _account(
         venue: its `--venue`.
         limits: the floor, the target and the daily limit; None keeps a stored value.
         sources: the texts of `--from`.
-        defaults: the settings of a new account.
+        defaults: the settings in a copy of orders, which replace the stored ones.
         fit_limit: raise a new account's default limit, so that it allows a full rescue.
     """
     is_exchange = guard.is_exchange(venue)
@@ -377,7 +377,7 @@ def _account(
         stored = {(one.owner, one.venue): one for one in store.guarded_accounts()}.get(
             (owner, name)
         )
-    earlier = stored.settings if stored else defaults
+    earlier = defaults or (stored.settings if stored else None)
     floor, target, daily_limit = limits
     settings = settings_of(
         floor, target, daily_limit, earlier or (margin.DEFAULTS if is_exchange else None)

@@ -1,7 +1,8 @@
 """Keep the options with which an owner signed orders, so that a renewal need not repeat them."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
+from itertools import product
 from typing import Any
 
 from keeper.chain.evm.client import EvmChain
@@ -10,6 +11,7 @@ from keeper.common.units import ChainId
 from keeper.guard.discovery.search import on_each_chain
 from keeper.guard.market import read_outputs
 from keeper.guard.orders import reads
+from keeper.guard.orders.model import Order
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.store import GuardStore
 
@@ -17,38 +19,61 @@ FOR_FUNDS, FOR_SALES = "funds", "sales"
 """Orders for funds and orders that sell collateral have their own options."""
 _EXECUTION = {"executors", "publish"}
 """Both options define who may execute an order, so giving one replaces both."""
+_EPOCHS = "epochs"
+"""Stored among the options: (chain, epoch) of their orders. Only a revocation raises an epoch."""
 
 
-def forget_revoked_options(guard: GuardContext, accounts: Sequence[GuardedAccount]) -> None:
-    """Forget the options of accounts whose orders were revoked, from this home or from another.
+def save_options(
+    guard: GuardContext,
+    accounts: Sequence[GuardedAccount],
+    purposes: Sequence[str],
+    options: Mapping[str, Any],
+    orders: Sequence[Order],
+) -> None:
+    """Store the options with which some orders were signed. They outlast the orders' expiry."""
+    epochs = sorted({(order.terms.chain, order.terms.epoch) for order in orders})
+    with guard.open_database() as store:
+        for account, purpose in product(accounts, purposes):
+            chosen = {k: one for k, one in options.items() if k != "funds" or purpose == FOR_FUNDS}
+            store.save_order_options(account, purpose, chosen | {_EPOCHS: epochs})
 
-    They may name a keeper that was stolen.
+
+def forget_revoked_options(
+    guard: GuardContext,
+    accounts: Sequence[GuardedAccount],
+    epochs: Mapping[ChainId, int] | None = None,
+) -> bool:
+    """Forget the options of one owner's revoked orders, which may name a keeper that was stolen.
+
+    Return whether there were any. The owner's `epochs` are read unless they are given.
     """
     with guard.open_database() as store:
-        orders = store.signed_orders()
-        for account in accounts:
-            if not any(store.order_options(account, one) for one in (FOR_FUNDS, FOR_SALES)):
-                continue
-            epochs: dict[ChainId, int] = {}
-            for terms in (signed.order.terms for signed in orders.get(account.key, ())):
-                if terms.owner == account.owner:
-                    epochs[terms.chain] = max(epochs.get(terms.chain, 0), terms.epoch)
-            if not epochs or guard.on_chains(partial(_is_revoked, account.owner, epochs)):
-                for purpose in (FOR_FUNDS, FOR_SALES):
-                    store.save_order_options(account, purpose, {})
+        signed = [
+            (account, chain, epoch)
+            for account, purpose in product(accounts, (FOR_FUNDS, FOR_SALES))
+            for chain, epoch in store.order_options(account, purpose).get(_EPOCHS, ())
+        ]
+        if not signed:
+            return False
+        used = {chain for _, chain, _ in signed}
+        current = epochs or guard.on_chains(partial(_read_epochs, accounts[0].owner, used))
+        revoked = {account for account, chain, epoch in signed if current.get(chain, 0) > epoch}
+        for account, purpose in product(revoked, (FOR_FUNDS, FOR_SALES)):
+            store.save_order_options(account, purpose, {})
+    return bool(revoked)
 
 
-async def _is_revoked(
-    owner: bytes, epochs: Mapping[ChainId, int], chains: Mapping[ChainId, EvmChain]
-) -> bool:
-    revoked = []
+async def _read_epochs(
+    owner: bytes, used: Collection[ChainId], chains: Mapping[ChainId, EvmChain]
+) -> Mapping[ChainId, int]:
+    epochs: dict[ChainId, int] = {}
 
     async def read(chain: EvmChain) -> None:
         (output,) = await read_outputs(chain, [reads.epoch_read(owner)])
-        revoked.append(reads.epoch_of(output) > epochs[chain.id])
+        epochs[chain.id] = reads.epoch_of(output)
 
-    await on_each_chain({id_: chains[id_] for id_ in epochs.keys() & chains.keys()}, read, {})
-    return any(revoked)
+    await on_each_chain({id_: chains[id_] for id_ in chains if id_ in used}, read, {})
+    return epochs
 
 
 def kept_options(
@@ -56,14 +81,10 @@ def kept_options(
 ) -> dict[str, Any]:
     """Return the options of the accounts' earlier orders that are not given anew, by name.
 
-    An option is kept only if all accounts with orders have the same value.
+    An option is kept only if all accounts with stored options have the same value.
     """
-    orders = store.signed_orders()
-    earlier = [
-        store.order_options(account, purpose)
-        for account in accounts
-        if any(one.order.terms.owner == account.owner for one in orders.get(account.key, ()))
-    ]
+    stored = [store.order_options(account, purpose) for account in accounts]
+    earlier = [options for options in stored if options.pop(_EPOCHS, None)]
     replaced = given.keys() | (_EXECUTION if _EXECUTION & given.keys() else set())
     return {
         name: value

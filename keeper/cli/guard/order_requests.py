@@ -30,6 +30,7 @@ from keeper.guard import unwind_order
 from keeper.guard.discovery.funds import FundsKind
 from keeper.guard.formatting import round_up
 from keeper.guard.gas_reserve import GasNeed, rescue_gas, transfer_gas
+from keeper.guard.market import read_outputs
 from keeper.guard.orders import calls, reads
 from keeper.guard.orders.ended import (
     EndedOrder,
@@ -48,12 +49,14 @@ from keeper.guard.orders.model import (
     Source,
 )
 from keeper.guard.orders.typed_data import typed_data
-from keeper.guard.store import GuardStore
+from keeper.guard.store import UNCANCELLED, GuardStore
 from keeper.guard.unwind_signing import verified_signature
 from keeper.venues.aave_v3.calls import first_word
 
 ENDED = (OrderProblem.EXPIRED, OrderProblem.CANCELLED, OrderProblem.TOTAL_LIMIT)
 """An order with one of these problems can never be used again."""
+_NONCE_WINDOW = 2**32
+"""`UnwindV2.cancel` adds this to the owner's nonce. The use of an order adds less."""
 _GAS_STEP = 10**14
 """Gas is asked for in multiples of 0.0001, the precision in which it is shown."""
 
@@ -262,7 +265,7 @@ class OwnerRequests:
         self._store.end_signed([order for order in ended if order in stored], block)
         # A node that lags behind a cancellation also shows its order as valid.
         unused = [order for order in orders if order not in ended and order not in stored]
-        return [order for order in unused if block >= earlier[order]]
+        return [order for order in unused if UNCANCELLED < earlier[order] <= block]
 
     async def repeated_cancellations(
         self, chain: ChainId, ended: Sequence[EndedOrder]
@@ -351,6 +354,26 @@ class OwnerRequests:
             then=partial(self._store.end_unwind, chain, signed),
         )
         return self._transaction("cancel your unwind orders.", call, effect)
+
+    async def unwind_revocations(
+        self, chain: ChainId, pools: Collection[bytes], known: Sequence[unwind_order.SignedOrder]
+    ) -> list[WalletRequest]:
+        """Return the requests that end known unwind orders, and all for the pools' `UnwindV2`."""
+        requests = [self.unwind_cancellation(chain, signed) for signed in known]
+        requests = [request for request in requests if not await request.check(None)]
+        data = calldata("nonces(address)", self._owner)
+        nonces = [Call(unwind_order.helper_of(pool), data) for pool in sorted(pools)]
+        outputs = await read_outputs(self._chains[chain], nonces) if nonces else []
+        for nonce, output in zip(nonces, outputs, strict=True):
+            call = BridgeCall(chain, nonce.to, encode_call("UnwindV2", "cancel"))
+            if output and all(request.content != call for request in requests):
+                effect = _Effect([nonce], partial(_reaches, first_word(output) + _NONCE_WINDOW))
+                requests.append(self._transaction("cancel any unwind orders.", call, effect))
+        return requests
+
+
+def _reaches(value: int, outputs: Sequence[bytes]) -> bool:
+    return first_word(outputs[0]) >= value
 
 
 def unwind_cancel_call(chain: ChainId, signed: unwind_order.SignedOrder) -> BridgeCall:

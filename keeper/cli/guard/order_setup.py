@@ -9,7 +9,7 @@ options therefore asks for the same orders, for which a Safe's other owners may 
 import json
 import time
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -18,6 +18,7 @@ from pathlib import Path
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges import known
+from keeper.bridges.port import BridgeCall
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
 from keeper.cli.common.amounts import chain_id
@@ -60,6 +61,7 @@ KEEPER_ORDER_DAYS = 3_650
 PUBLISH_GAS = 200_000
 """A node that lags behind the contract's deployment estimates only the gas of a plain transfer."""
 _PUBLISHED = "published "
+_STORED = "Your keeper has stored the new orders."
 Chains = Mapping[ChainId, EvmChain]
 
 
@@ -70,6 +72,11 @@ class OrderPlan:
     planners: Sequence[OrderPlanner]
     orders: Sequence[PlannedOrder]
     keeper_orders: Sequence[PlannedOrder]
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether the owner is a contract wallet, whose other owners may confirm later."""
+        return any(self.planners[0].found.is_contract[one.order.terms.chain] for one in self.orders)
 
     def funds_rows(self) -> order_text.Rows:
         """Return the owner's funds, and what could not be searched."""
@@ -117,7 +124,9 @@ def plan_orders(
             for signed in store.signed_orders().get(account.key, ())
             if signed.order.terms.owner == owner
         ]
-    planners = guard.on_chains(partial(_planners, guard, accounts, owner, options, earlier))
+    # The first run of a renewal moves expired orders out of use. The draft still has their vaults.
+    seen = [*earlier, *_read_draft(draft_file(guard, owner)).values()]
+    planners = guard.on_chains(partial(_planners, guard, accounts, owner, options, seen))
     unread = {order.terms.chain for order in earlier} - planners[0].epochs.keys()
     if unread and AUTO_FUNDS in (text.strip().lower() for text in options.funds):
         raise UnreachableError(
@@ -286,9 +295,17 @@ async def _epochs(chains: Chains, found: FoundFunds, payer: bytes) -> dict[Chain
 
 
 def grant_orders(
-    guard: GuardContext, plan: OrderPlan, wallet: OwnerWallet, *, publish: bool
+    guard: GuardContext,
+    plan: OrderPlan,
+    wallet: OwnerWallet,
+    *,
+    publish: bool,
+    on_stored: Callable[[], None] = lambda: None,
 ) -> bool:
     """Get a plan's orders signed, approved and stored. Return False if requests were only printed.
+
+    Replaced orders are cancelled only after the new ones are stored. A Safe's requests and printed
+    ones may be sent when no command runs, so their cancellations are asked for separately.
 
     Raises:
         LocalError: the wallet did not do a request.
@@ -305,20 +322,57 @@ def grant_orders(
         draft = draft_file(guard, plan.planners[0].payer)
         plan = replace(plan, orders=_drafted(draft, plan))
 
+        owner, postponed = plan.planners[0].payer, list[Order]()
+
         async def grant(chains: Chains) -> bool:
-            requests, changes = await _requests(guard, plan, chains, store)
+            ask = OwnerRequests(chains, store, owner)
+            requests, ending, changes = await _requests(guard, plan, ask, store)
             for name, text in changes:
                 console(err=True).print(printable(f"warning: {name}: {text}"), markup=False)
-            page = _page(plan, guard.address, requests, changes)
-            return await wallet.fulfil(page, chains, guard.settings)
+            if wallet.is_present and not plan.is_queued:
+                requests += ask.cancellations(ending, {o.order.terms.chain for o in plan.orders})
+            else:
+                postponed.extend(ending)
+            unpaid = await _unaffordable(requests, chains, owner) if plan.is_queued else []
+            page = _page(plan, guard.address, [r for r in requests if r not in unpaid], changes)
+            if not await wallet.fulfil(page, chains, guard.settings):
+                return False
+            on_stored()
+            advice = " Your contract wallet holds too little, so use another account."
+            unpaid = [replace(request, text=request.text + advice) for request in unpaid]
+            page = WalletPage("Send gas to your keeper", _STORED, [], unpaid, page.account)
+            return await replace(wallet, signatures=()).fulfil(page, chains, guard.settings)
+
+        async def cancel(chains: Chains) -> bool:
+            requests = OwnerRequests(chains, store, owner).cancellations(postponed)
+            console(err=True).print("note: the new orders are stored")
+            page = WalletPage(
+                "Cancel your earlier orders", _STORED, [], requests, to_checksum_address(owner),
+                plan.is_queued,
+            )  # fmt: skip
+            return await replace(wallet, signatures=()).fulfil(page, chains, guard.settings)
 
         if not guard.on_chains(grant):
             return False
-        for account, order in _replaced(plan, store):  # it is not cancelled: another loan uses it
-            store.remove_signed(account, digest(order))
+        for account, order in _replaced(plan, store):
+            if order not in postponed:  # it is not cancelled, because another loan uses it
+                store.remove_signed(account, digest(order))
         if publish:
             _publish(guard, store, draft, [planned.order for planned in plan.orders])
-    return True
+        return not postponed or guard.on_chains(cancel)
+
+
+async def _unaffordable(
+    requests: Sequence[WalletRequest], chains: Chains, owner: bytes
+) -> list[WalletRequest]:
+    """Return the payments above an owner's balance. One of them would revert a Safe's batch."""
+    return [
+        request
+        for request in requests
+        if isinstance(call := request.content, BridgeCall)
+        and call.value
+        and call.value > (await chains[call.chain].balances([owner]))[0]
+    ]
 
 
 def draft_file(guard: GuardContext, owner: bytes) -> Path:
@@ -398,14 +452,13 @@ def _replaced(plan: OrderPlan, store: GuardStore) -> list[tuple[GuardedAccount, 
 
 
 async def _requests(
-    guard: GuardContext, plan: OrderPlan, chains: Chains, store: GuardStore
-) -> tuple[list[WalletRequest], order_text.Rows]:
-    """Return all requests, chain by chain, and what the owner loses with its earlier orders.
+    guard: GuardContext, plan: OrderPlan, ask: OwnerRequests, store: GuardStore
+) -> tuple[list[WalletRequest], list[Order], order_text.Rows]:
+    """Return the new orders' requests, the orders to cancel, and what the owner loses with those.
 
-    Those are cancelled once the new ones work, with any whose cancellation a reorg has undone.
+    The orders to cancel include any whose cancellation a reorg has undone.
     """
-    owner, found = plan.planners[0].payer, plan.planners[0].found
-    ask, new = OwnerRequests(chains, store, owner), [planned.order for planned in plan.orders]
+    found, new = plan.planners[0].found, [planned.order for planned in plan.orders]
     undone = [one for chain in plan.planners[0].epochs for one in await ask.review_orders(chain)]
     replaced = _replaced(plan, store)
     kept = new + [held[1] for held in _stored_orders(plan, store) if held not in replaced]
@@ -424,9 +477,8 @@ async def _requests(
         requests.append(await ask.gas(chain, guard.address, kept, estimates))
     ending = list(dict.fromkeys(order for _, order in replaced if order not in kept))
     undone = [order for order in undone if order not in kept]
-    requests += ask.cancellations(ending + undone, deploying={order.terms.chain for order in new})
     sales = [one for one in kept if one not in new and purpose_of(one) != "funds"]
-    return requests, order_text.renewal_rows(new, ending, sales, found.funds)
+    return requests, ending + undone, order_text.renewal_rows(new, ending, sales, found.funds)
 
 
 def _page(
@@ -462,7 +514,7 @@ def _page(
         ],
         requests,
         to_checksum_address(first.payer),
-        queued=any(first.found.is_contract[planned.order.terms.chain] for planned in distinct),
+        queued=plan.is_queued,
     )
 
 

@@ -1,6 +1,7 @@
 """`keeper guard revoke`, `remove` and `serve`: end an owner's orders, or execute other people's."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -24,18 +25,23 @@ from keeper.cli.guard.owner_wallet import DEFAULT_PORT, Browser, KeyFile, OwnerW
 from keeper.cli.wallet.addresses import account_addresses
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.formatting import chain_name
+from keeper.common.hex_input import read_address
 from keeper.common.text import printable
 from keeper.common.units import ChainId
 from keeper.guard.discovery.funds import is_contract_wallet
-from keeper.guard.discovery.search import on_each_chain
+from keeper.guard.discovery.search import noting, on_each_chain
 from keeper.guard.market import read_outputs
 from keeper.guard.orders import calls, reads
 from keeper.guard.orders.model import Order, SignedProtectOrder
 from keeper.guard.protocols import BUILT_IN
 from keeper.guard.rescue import GuardedAccount
-from keeper.guard.store import GuardStore
+from keeper.guard.store import UNCANCELLED, GuardStore
 from keeper.guard.unwind_order import SignedOrder
 from keeper.transactions.request import SenderRole
+from keeper.venues.deployments import known_deployments, section_of
+
+REVOCATION_GAS = 100_000
+"""About twice the gas of a revocation, because wallets offer more than the current fee."""
 
 
 def owners_orders(
@@ -57,6 +63,37 @@ def _chain_of(guard: GuardContext, account: GuardedAccount) -> ChainId:
     return ChainId(int(guard.venue(account.venue)["chain"]))
 
 
+def _aave_pools(guard: GuardContext, chain: ChainId) -> set[bytes]:
+    """Return a chain's configured and built-in pools."""
+    return {
+        read_address(row["pool"])
+        for row in (*guard.settings.venues.values(), *map(section_of, known_deployments()))
+        if (row.get("kind"), row.get("chain")) == ("aave_v3", chain)
+    }
+
+
+def _known_unwinds(
+    guard: GuardContext, store: GuardStore, owner: bytes, chain: ChainId
+) -> list[SignedOrder]:
+    """Return an owner's unwind orders on a chain, with the ended ones, which may be valid."""
+    return [
+        unwind
+        for account in store.guarded_accounts()
+        if account.owner == owner
+        and (unwind := store.order(account))
+        and _chain_of(guard, account) == chain
+    ] + [
+        one.order
+        for one in store.all_ended(with_uncancelled=True)
+        if isinstance(one.order, SignedOrder) and (one.owner, one.chain) == (owner, chain)
+    ]
+
+
+def _sent_on(request: WalletRequest) -> ChainId:
+    assert isinstance(request.content, BridgeCall)
+    return request.content.chain
+
+
 def revoke(
     address: Address,
     browser: Browser = False,
@@ -71,26 +108,40 @@ def revoke(
     """
     guard, owner = GuardContext(home), parse_address_option(address, "ADDRESS")
     wallet, failures = OwnerWallet.of(owner, browser, port, key), dict[str, str]()
-    covered = set(guard.settings.endpoints)
+    covered, allowances = set(guard.settings.endpoints), dict[str, str]()
 
     async def run(chains: Chains, store: GuardStore) -> bool:
         accounts = [account for account in store.guarded_accounts() if account.owner == owner]
         ask = OwnerRequests(chains, store, owner)
         facts: dict[ChainId, tuple[bytes, bool, int]] = {}
+        unwinds: dict[ChainId, list[WalletRequest]] = {}
+        lacking_gas: set[ChainId] = set()
 
         async def read(chain: EvmChain) -> None:
             (epoch,) = await read_outputs(chain, [reads.epoch_read(owner)])
             (balance,) = await chain.balances([owner])
             if not wallet.is_present:  # a printed transaction may have been sent since
                 await ask.review_orders(chain.id)
-            facts[chain.id] = epoch, await is_contract_wallet(chain, owner), balance
+            unwinds[chain.id] = await ask.unwind_revocations(
+                chain.id,
+                _aave_pools(guard, chain.id),
+                _known_unwinds(guard, store, owner, chain.id),
+            )
+            is_contract = await is_contract_wallet(chain, owner)
+            if wallet.port and not is_contract:
+                fees = await chain.fees()
+                if balance < REVOCATION_GAS * (fees.base + fees.tip):
+                    lacking_gas.add(chain.id)
+            facts[chain.id] = epoch, is_contract, balance
 
         await on_each_chain(chains, read, failures)
         stored = [signed.order for signed in owners_orders(store, accounts)]
         queued = any(is_contract for _, is_contract, _ in facts.values())
         requests: list[WalletRequest] = []
         removals: list[WalletRequest] = []
-        used, ended = {order.terms.chain for order in stored}, store.ended_orders(owner)
+        ended = store.ended_orders(owner)
+        stored += [order for order, block in ended.items() if block == UNCANCELLED]
+        used = {order.terms.chain for order in stored}
         for chain in sorted(facts, key=lambda chain: (chain not in used, chain)):
             output, is_contract, balance = facts[chain]
             local = [order for order in stored if order.terms.chain == chain]
@@ -102,11 +153,15 @@ def revoke(
                     f"note: the orders that this keeper had on {chain_name(chain)} are revoked."
                     " Revoke again there only if you have signed others since, from another home."
                 )
-            if not known and not (reads.is_deployed(output) and (is_contract or not queued)):
+            has_unwinds = bool(unwinds[chain] and _known_unwinds(guard, store, owner, chain))
+            has_contracts = reads.is_deployed(output) or unwinds[chain]
+            if not (known or has_unwinds or (has_contracts and (is_contract or not queued))):
                 continue
-            if local or is_contract or balance:
-                requests += [] if reads.is_deployed(output) else [ask.deployment(chain)]
-                requests.append(ask.revocation(chain, epoch, local))
+            if local or has_unwinds or is_contract or balance:
+                if known or reads.is_deployed(output):
+                    requests += [] if reads.is_deployed(output) else [ask.deployment(chain)]
+                    requests.append(ask.revocation(chain, epoch, local))
+                requests += unwinds[chain]
                 removals += map(ask.disapproval, by_allowance(known).values())
             else:
                 covered.discard(chain)
@@ -114,32 +169,48 @@ def revoke(
                     f"warning: nothing is revoked on {chain_name(chain)}, where the address has no"
                     " gas and this keeper has none of its orders"
                 )
-        for account in accounts:
-            if (unwind := store.order(account)) and _chain_of(guard, account) in facts:
-                requests.append(ask.unwind_cancellation(_chain_of(guard, account), unwind))
-        requests += [  # a reorg may have undone these; the wallet is asked only then
-            ask.unwind_cancellation(one.chain, one.order)
-            for one in store.all_ended()
-            if isinstance(one.order, SignedOrder) and one.owner == owner and one.chain in facts
+        # The page stops at a request that the wallet cannot send, so those come last.
+        requests = sorted(requests + removals, key=lambda one: _sent_on(one) in lacking_gas)
+        rows = [
+            (chain_name(chain), "Your orders there stay valid until you can pay for the gas.")
+            for chain in sorted(lacking_gas.intersection(map(_sent_on, requests)))
         ]
         page = WalletPage(
             "Revoke your orders",
-            "One transaction on each chain ends all your orders there. The others remove the"
+            "One transaction for each contract ends all your orders there. The others remove the"
             " allowances, which no order can use afterwards.",
-            [], requests + removals, to_checksum_address(owner), queued,
+            [("Too little gas", rows)] if rows else [], requests, to_checksum_address(owner),
+            queued,
         )  # fmt: skip
-        return await wallet.fulfil(page, chains, guard.settings)
+        if not wallet.secret:
+            return await wallet.fulfil(page, chains, guard.settings)
+        for request in requests:  # a failure ends only the requests of its own chain
+            if (name := chain_name(_sent_on(request))) not in failures | allowances:
+                with noting(allowances if request in removals else failures, name):
+                    await wallet.fulfil(replace(page, requests=[request]), chains, guard.settings)
+        return True
 
     with guard.open_database() as store:
         is_done = guard.on_chains(lambda chains: run(chains, store))
-    if failures:
-        causes = "; ".join(f"{chain}: {cause}" for chain, cause in failures.items())
-        raise UnreachableError(
-            f"orders on these chains are not revoked: {causes}", remedy="repeat the command"
-        )
+    if failures or allowances:
+        left = {
+            "orders on these chains are not revoked": failures,
+            "allowances on these chains are not removed": allowances,
+        }
+        texts = [
+            f"{what}: " + "; ".join(f"{chain}: {cause}" for chain, cause in causes.items())
+            for what, causes in left.items()
+            if causes
+        ]
+        raise UnreachableError("; ".join(texts), remedy="repeat the command")
     if is_done:
         places = ", ".join(map(chain_name, sorted(covered))) or "no chain"
         console().print(f"the orders of {to_checksum_address(owner)} are revoked on {places}")
+        console(err=True).print(
+            "note: another home's unwind orders stay valid if they are for the first helper"
+            " contract, or for a pool that this home does not know; see"
+            " docs/how-to/unwind-orders.md"
+        )
 
 
 def remove(
@@ -188,6 +259,10 @@ def remove(
 
         if wallet.is_present:
             guard.on_chains(cancel)
+        else:  # a repeated command can still cancel them
+            store.end_signed(orders, UNCANCELLED)
+            if unwind and account.venue in guard.settings.venues:
+                store.end_unwind(_chain_of(guard, account), unwind, UNCANCELLED)
         store.remove_account(account)
         forget_draft(draft_file(guard, account.owner), [account.venue])
         groups.drop_groups(store, lambda pair: any(leg.account == account.key for leg in pair.legs))
@@ -213,7 +288,7 @@ def _was_removed(guard: GuardContext, store: GuardStore, owner: bytes, venue: st
     """
     venues = [account.venue for account in store.guarded_accounts() if account.owner == owner]
     is_guarded = venue in venues if venue else bool(venues)
-    if is_guarded or all(one.owner != owner for one in store.all_ended()):
+    if is_guarded or all(one.owner != owner for one in store.all_ended(with_uncancelled=True)):
         return False
     if venue and not guard.is_exchange(venue):
         guard.venue(venue)
@@ -221,10 +296,11 @@ def _was_removed(guard: GuardContext, store: GuardStore, owner: bytes, venue: st
 
 
 async def _undone(
-    chains: Chains, store: GuardStore, owner: bytes
+    chains: Chains, store: GuardStore, owner: bytes, *, with_uncancelled: bool = False
 ) -> tuple[list[WalletRequest], str]:
     """Return the cancellations that a reorg has undone, and which chains could not be checked."""
-    ask, ended = OwnerRequests(chains, store, owner), store.all_ended()
+    ask = OwnerRequests(chains, store, owner)
+    ended = store.all_ended(with_uncancelled=with_uncancelled)
     requests, failures = list[WalletRequest](), dict[str, str]()
 
     async def check(chain: EvmChain) -> None:
@@ -240,11 +316,15 @@ async def _undone(
 async def _cancel_again(
     guard: GuardContext, store: GuardStore, owner: bytes, wallet: OwnerWallet, chains: Chains
 ) -> None:
-    """Repeat the cancellations of a removed account that a reorg has undone."""
+    """Cancel the orders of removed accounts that are still valid, or valid again after a reorg."""
     address = to_checksum_address(owner)
-    requests, unchecked = await _undone(chains, store, owner)
+    requests, unchecked = await _undone(chains, store, owner, with_uncancelled=True)
     page = WalletPage(
-        "Cancel your orders", "A reorg has undone their cancellation.", [], requests, address
+        "Cancel your orders",
+        "This keeper no longer uses them, but they are valid.",
+        [],
+        requests,
+        address,
     )
     is_done = await wallet.fulfil(page, chains, guard.settings)
     if unchecked:

@@ -53,7 +53,7 @@ class TetherChain:
 
 
 @pytest.mark.parametrize(
-    ("allowance", "approved"), [(0, [30_000]), (5_000, [0, 30_000]), (30_000, [])]
+    ("allowance", "approved"), [(0, [30_000]), (5_000, [0, 30_000]), (30_000, []), (90_000, [])]
 )
 async def test_an_allowance_of_usdt_is_reset_before_it_is_raised(allowance, approved):
     funds = held("USDT", 40_000)
