@@ -206,7 +206,15 @@ class EvmChain:
 
     def warnings(self) -> list[str]:
         """Return one sentence for each problem that does not stop the chain from being read."""
-        return [*self.endpoints.warnings(), *filter(None, [self._headers.warning])]
+        return [
+            *self.endpoints.warnings(),
+            *filter(None, [self._headers.warning]),
+            *self.log_warnings(),
+        ]
+
+    def log_warnings(self) -> list[str]:
+        """Return one sentence for each endpoint whose logs are used unconfirmed."""
+        return self._logs.warnings()
 
     def bottleneck(self) -> str:
         """Describe the endpoints' limits and faults that slow down reading; empty if none."""

@@ -1,22 +1,122 @@
-"""Find a log without an endpoint's log index, and build the query that must return it.
+"""Find a log without an endpoint's log index, and test whether a query returns it.
 
 Receipts do not depend on that index. The query has a block range and an address, like those that
-it tests, and all topics of the log, so that its answer is small.
+it tests, and all topics of the log, so that its answer is usually small.
+
+    the log, or "too many results" ─▶ passed
+    an empty answer ────────────────▶ the endpoint does not count
+    any other error ────────────────▶ the same, but only for `HOLD_S`
+
+Outsiders choose a block's logs, and can cause errors with their size. After a failure, every second
+test therefore uses another later block: an index that has reached it has the earlier ones too.
 """
 
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
+
+import structlog
+import trio
 
 from keeper.chain.evm import codec
 from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise
 from keeper.chain.port import BlockRef, Log
-from keeper.chain.rpc import Request, Rpc
+from keeper.chain.provider_limits import NEEDS_COOLDOWN, EndpointRefusal
+from keeper.chain.rpc import HttpStatusError, Request, Rpc, RpcError
+from keeper.common.errors import RemoteFault
 
+log = structlog.get_logger(__name__)
+
+HOLD_S, _MIN_FAILURES = 90.0, 4
+"""After errors for this long and in this many tests, an endpoint's logs are accepted untested."""
 _RECEIPT_BATCHES = slice(0, 2), slice(2, 6), slice(6, 16)
 """The transactions that are searched. A rollup's first has no log, and most others have one."""
 
 
-async def first_logs(rpc: Rpc, at: BlockRef, block: Any = None) -> tuple[Log, ...]:
+@dataclass(slots=True)
+class LogControl:
+    """The tests of one endpoint's log index, with their failures since the last one that passed."""
+
+    warning: str = ""
+    _failures: int = 0
+    _errors_since: float = math.inf
+
+    async def run(
+        self, rpc: Rpc, at: BlockRef, block: Any, newest: int, requests: Sequence[Request]
+    ) -> tuple[tuple[Log, ...], list[Any]]:
+        """Send requests that end with a log query, in one batch with a control query for `at`.
+
+        `block` is that block's JSON, if it is known, and `newest` is the number of the head.
+
+        Returns:
+            The first logs of that block, and the answers. Either is empty after a tolerated error.
+
+        Raises:
+            RemoteFault: the endpoint's logs must not be used now.
+        """
+        known: tuple[Log, ...] = ()
+        answers: list[Any] = []
+        retry, moves_on = self._failures // 2, self._failures % 2 and newest > at.number
+        try:
+            try:
+                wanted = known = await _first_logs(rpc, at, block)
+            except RemoteFault as fault:
+                if not moves_on or _has_retry_after(fault):
+                    raise
+            if moves_on:
+                wanted = await _later_logs(rpc, at, at.number + 1 + retry % (newest - at.number))
+            if not wanted:
+                return (), await rpc.batch(requests)
+            *checks, query = requests
+            *blocks, control, logs = await rpc.batch([*checks, _control_query(wanted[0]), query])
+            answers = [*blocks, logs]
+            is_indexed = _shows_logs(rpc, at, control)
+        except RemoteFault as fault:
+            self._hold(rpc, at, fault)
+            return known, answers
+        self._failures = 0 if is_indexed else self._failures + 1
+        self._errors_since, self.warning = math.inf, ""
+        if not is_indexed:
+            raise missing_block(rpc, f"the endpoint omits a log of {wanted[0].block}")
+        return known, answers
+
+    def _hold(self, rpc: Rpc, at: BlockRef, fault: RemoteFault) -> None:
+        """Raise for a test that ended in an error, or only warn once errors have lasted long."""
+        if _has_retry_after(fault):
+            raise fault
+        now = trio.current_time()
+        self._failures, self._errors_since = self._failures + 1, min(self._errors_since, now)
+        if now - self._errors_since < HOLD_S or self._failures < _MIN_FAILURES:
+            if isinstance(fault, RpcError) and fault.refusal in NEEDS_COOLDOWN:
+                raise fault
+            # Unlike the cause, a missing block does not narrow the span.
+            raise missing_block(rpc, f"the endpoint cannot confirm the logs of {at}") from fault
+        if not self.warning:
+            log.warning("logs_unconfirmed", endpoint=rpc.name, error=str(fault))
+        self.warning = f"the logs of endpoint {rpc.name} are used unconfirmed: {fault.detail}"
+
+
+def _has_retry_after(fault: RemoteFault) -> bool:
+    return isinstance(fault, RpcError | HttpStatusError) and bool(fault.retry_after_s)
+
+
+def _shows_logs(rpc: Rpc, at: BlockRef, answer: Any) -> bool:
+    if isinstance(answer, RpcError) and answer.refusal is EndpointRefusal.RESULTS:
+        return True
+    return bool(decoded(rpc, partial(codec.logs, at.chain, result_or_raise(answer))))
+
+
+async def _later_logs(rpc: Rpc, at: BlockRef, number: int) -> tuple[Log, ...]:
+    """Return the first logs of a block after `at`. A block without any is an error."""
+    block = await rpc.call("eth_getBlockByNumber", [hex(number), False])
+    if block and (logs := await _first_logs(rpc, at, block)):
+        return logs
+    raise missing_block(rpc, f"the endpoint returns no log of block {number}")
+
+
+async def _first_logs(rpc: Rpc, at: BlockRef, block: Any) -> tuple[Log, ...]:
     """Return the logs of a block's first transactions. `block` is its JSON, if that is known."""
     block = block or await rpc.call("eth_getBlockByHash", [codec.to_hex(at.hash), False])
     hashes = _list_in(rpc, at, block, "transactions")
@@ -29,11 +129,11 @@ async def first_logs(rpc: Rpc, at: BlockRef, block: Any = None) -> tuple[Log, ..
     return ()
 
 
-def control_query(log: Log) -> Request:
+def _control_query(known: Log) -> Request:
     """Return the narrowest range query that matches a log."""
-    number, topics = hex(log.block.number), [[codec.to_hex(topic)] for topic in log.topics]
+    number, topics = hex(known.block.number), [[codec.to_hex(topic)] for topic in known.topics]
     where = {"fromBlock": number, "toBlock": number, "topics": topics}
-    return "eth_getLogs", [codec.log_filter([log.address], ()) | where]
+    return "eth_getLogs", [codec.log_filter([known.address], ()) | where]
 
 
 def _list_in(rpc: Rpc, at: BlockRef, answer: Any, field: str) -> list[Any]:

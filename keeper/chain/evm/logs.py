@@ -13,12 +13,13 @@ With proven logs, a block's receipts are verified against its header's root (`re
 covers the new blocks that the event index follows; older history relies on the endpoints' quorum.
 """
 
+from collections import defaultdict
 from collections.abc import Sequence
 
 from keeper.chain.endpoints import HEAVY_TIMEOUT_S, Endpoints, TooFewAnswers
 from keeper.chain.evm import codec, mpt, receipts
 from keeper.chain.evm.bloom import control_block
-from keeper.chain.evm.control_logs import control_query, first_logs
+from keeper.chain.evm.control_logs import LogControl
 from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise
 from keeper.chain.evm.headers import HeaderCache
 from keeper.chain.log_ranges import LogSpan
@@ -52,6 +53,11 @@ class Logs:
     ) -> None:
         self._chain, self._endpoints, self._headers, self._prove = chain, endpoints, headers, prove
         self._span = LogSpan(FIRST_SPAN)
+        self._controls = defaultdict[Rpc, LogControl](LogControl)
+
+    def warnings(self) -> list[str]:
+        """Return one sentence for each endpoint whose logs are used without a control query."""
+        return [control.warning for control in self._controls.values() if control.warning]
 
     @property
     def blocks_per_query(self) -> int:
@@ -142,16 +148,17 @@ class Logs:
             if control is None:
                 return logs
             known: tuple[Log, ...] = ()
-            if self._endpoints.newest_block - control.number <= _CONTROL_BLOCKS:
-                known = await first_logs(rpc, control, blocks[0] if control == at else None)
-            *answers, result = await rpc.batch([*check, *map(control_query, known[:1]), query])
-            # Either answer can come from a node that lags, which only omits logs.
-            logs = max(logs, checked(rpc, answers[: len(check)], result), key=len)
-            if known:
-                shown = decoded(rpc, lambda: codec.logs(self._chain, result_or_raise(answers[-1])))
-                own = {log.transaction for log in known if log.address in addresses}
-                if not shown or not own <= {log.transaction for log in logs}:
-                    raise missing_block(rpc, f"the endpoint omits a log of {control}")
+            newest, repeat = self._endpoints.newest_block, [*check, query]
+            if newest - control.number <= _CONTROL_BLOCKS:
+                block = blocks[0] if control == at else None
+                known, answers = await self._controls[rpc].run(rpc, control, block, newest, repeat)
+            else:
+                answers = await rpc.batch(repeat)
+            if answers:  # either answer can come from a node that lags, which only omits logs
+                logs = max(logs, checked(rpc, answers[:-1], answers[-1]), key=len)
+            own = {log.transaction for log in known if log.address in addresses}
+            if not own <= {log.transaction for log in logs}:
+                raise missing_block(rpc, f"the endpoint omits a log of {control}")
             return logs
 
         def checked(rpc: Rpc, blocks: Sequence[object], result: object) -> tuple[Log, ...]:

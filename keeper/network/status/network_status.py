@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from keeper.chain.evm.client import EvmChain
 from keeper.chain.light_client.service import LightClientService
 from keeper.common import hashing
 from keeper.common.json_object import Json
@@ -101,6 +102,12 @@ class NetworkStatus:
             for chain, watcher in self._parts.watchers.items()
             if watcher.waiting
         ]
+        unconfirmed = [
+            ("logs_unconfirmed", f"chain {chain}: {text}")
+            for chain, watcher in self._parts.watchers.items()
+            if isinstance(watcher.chain, EvmChain)
+            for text in watcher.chain.log_warnings()
+        ]
         votes = [("votes_missing", text) for text in self.missing_votes().values()]
         lags = [
             ("chain_behind", f"chain {chain}: {lag}")
@@ -116,6 +123,7 @@ class NetworkStatus:
                 *health.notes,
                 *(note for note in notes.items() if note[1]),
                 *waits,
+                *unconfirmed,
                 *votes,
                 *self._breaker_notes(),
                 *failed,

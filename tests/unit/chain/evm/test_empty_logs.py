@@ -2,15 +2,20 @@
 
 import math
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 import pytest
+import trio
 
 from keeper.chain.evm import codec
 from keeper.chain.evm.bloom import bloom_bits
 from keeper.chain.evm.client import EvmChain
+from keeper.chain.evm.control_logs import HOLD_S
+from keeper.chain.evm.logs import FIRST_SPAN
 from keeper.chain.index.watcher import Watcher
-from keeper.chain.rpc import Request, RpcError
+from keeper.chain.rpc import Request, RpcError, endpoint_down
+from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.settings.network import ChainSpec
@@ -171,3 +176,57 @@ async def test_a_truly_empty_answer_costs_at_most_two_more_queries(
     node = Node([], bloom)
     assert await follow(await started(node), node) == (LAST, 0)
     assert node.queries == queries
+
+
+class OddNode(Node):
+    """A node that gives one answer to the receipts or the control queries of some blocks."""
+
+    def __init__(self, method: str, answer: object, odd: Sequence[int]) -> None:
+        super().__init__([], FULL_BLOOM)
+        self.method, self.answer, self.odd = method, answer, odd
+        self.chain = EvmChain(CHAIN, [self], attempt_s=5)
+        self.chain.endpoints.newest_block = LAST
+
+    async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
+        number = None
+        if method == "eth_getTransactionReceipt":
+            number = int(params[0], 16) // 100
+        elif method == "eth_getLogs" and params[0].get("topics"):
+            number = int(params[0]["fromBlock"], 16)
+        if method != self.method or number not in self.odd:
+            return await super().call(method, params)
+        if self.answer == "oversized":
+            raise endpoint_down(self.name, "the response is too large")
+        return self.answer
+
+    async def delay_s(self) -> float:
+        """Return how long the logs up to block 12 cannot be read, with an attempt every 10 s."""
+        for delay_s in range(0, 600, 10):
+            with suppress(RemoteFault):
+                await self.chain.span([VAULT], 1, codec.header(CHAIN, self.blocks[12]).ref)
+                return delay_s
+            assert self.chain._logs.blocks_per_query == FIRST_SPAN
+            await trio.sleep(10)
+        return math.inf
+
+
+@pytest.mark.parametrize(
+    ("method", "answer", "one_s", "all_s"),
+    [
+        ("eth_getLogs", RpcError("node", -32005, "query returned more than 10000 results"), 0, 0),
+        ("eth_getLogs", RpcError("node", -32000, "it failed"), 10, HOLD_S),
+        ("eth_getLogs", "oversized", 10, HOLD_S),
+        ("eth_getLogs", [], 10, math.inf),
+        ("eth_getTransactionReceipt", "oversized", 10, HOLD_S),
+        ("eth_getTransactionReceipt", None, 10, HOLD_S),
+    ],
+)
+async def test_only_omitted_logs_in_all_blocks_hold_the_index_for_long(
+    autojump_clock: trio.abc.Clock, method: str, answer: object, one_s: float, all_s: float
+) -> None:
+    assert await OddNode(method, answer, [12]).delay_s() == one_s
+    node = OddNode(method, answer, range(LAST))
+    assert await node.delay_s() == all_s
+    assert bool(node.chain.warnings()) == (all_s == HOLD_S)
+    node.odd = []
+    assert (await node.delay_s(), node.chain.warnings()) == (0, [])
