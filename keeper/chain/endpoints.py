@@ -155,7 +155,7 @@ class Endpoints:
 
     @property
     def quorum_latency_s(self) -> float:
-        """Return the median time in which a quorum answered the latest polls, or 0."""
+        """Return the median time for which the latest polls waited for a quorum, or 0."""
         return median_low(self._quorum_latencies or [0.0])
 
     @property
@@ -572,6 +572,8 @@ class Endpoints:
                 for endpoint in self.health:
                     requests.start_soon(ask, endpoint)
             outer.cancel_scope.cancel()
+        if enough == self.quorum and not has_enough.is_set():
+            self._quorum_latencies.append(trio.current_time() - now)
         for endpoint in self.health:
             if id(endpoint) not in pending:
                 continue

@@ -64,6 +64,8 @@ class QuorumHeads:
         if self._endpoints.failover and len(heads) > 1:
             heads = self._latest.without_stale(answers, heads)
             quorum = min(quorum, len(heads))
+        elif level is Level.UNSAFE and not self._endpoints.failover:
+            self._latest.clear_lags(answers, heads)
         common = heads[quorum - 1]
         if sum(header.ref.hash == common.ref.hash for header in heads) >= quorum:
             return common

@@ -139,6 +139,15 @@ class LatestBlock:
             self._endpoints.record_lag(endpoint, self._lag_s(head.timestamp, reference))
         return [head for head in heads if not self._lag_s(head.timestamp, reference)]
 
+    def clear_lags(
+        self, answers: Sequence[tuple[EndpointHealth, Header]], heads: Sequence[Header]
+    ) -> None:
+        """Clear the lag of endpoints that have reached the upper median and the last read."""
+        reference = max(heads[(len(heads) - 1) // 2].timestamp, self.timestamp)
+        for endpoint, head in answers:
+            if not self._lag_s(head.timestamp, reference):
+                self._endpoints.record_lag(endpoint, 0)
+
     def _lag_s(self, timestamp: int, reference: int) -> int:
         """Return how far a block is behind another endpoint's, or 0 if that is usual."""
         return reference - timestamp if reference - timestamp > self._max_lag_s else 0

@@ -355,3 +355,12 @@ async def test_a_quorums_latency_is_that_of_its_slowest_endpoint_in_most_polls(
     for second.delay in (0.4, 0.4, 1.5):
         await endpoints.poll(lambda rpc: rpc.call("eth_blockNumber"), endpoints.quorum)
         assert endpoints.quorum_latency_s == pytest.approx(0.4)
+
+
+async def test_a_poll_without_enough_current_answers_counts_with_its_whole_time(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    endpoints = Endpoints([Fake("lagging"), Fake("current"), Fake("silent", delay=1e6)])
+    endpoints.record_lag(endpoints.health[0], 20)
+    await endpoints.poll(lambda rpc: rpc.call("eth_blockNumber"), endpoints.quorum)
+    assert endpoints.quorum_latency_s == trio.current_time() >= 2

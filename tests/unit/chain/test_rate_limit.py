@@ -240,3 +240,13 @@ async def test_a_slow_spare_endpoint_is_fine_and_a_dead_one_is_noticed(autojump_
         await trio.sleep(1300)
         assert len(chain.endpoints.warnings()) == 1
         nursery.cancel_scope.cancel()
+
+
+async def test_a_members_head_poll_clears_the_lag_of_an_endpoint_that_caught_up(autojump_clock):
+    lagging = provider()
+    chain = EvmChain(1, [InProcess(one) for one in (lagging, provider(), provider())])
+    await trio.sleep(120)
+    chain.endpoints.record_lag(chain.endpoints.health[0], 60)
+    for lagging.chain.speed, warnings in ((0.5, 1), (1, 0)):
+        await chain.head()
+        assert len(chain.endpoints.warnings()) == warnings
