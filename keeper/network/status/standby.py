@@ -204,6 +204,11 @@ class StandbyReport:
                 yield f"it bids for no duty on {chain_name(at)}, because {refusal}"
             elif could_bid and need.is_short:
                 yield f"it bids for no new duty, because {_gas_text(need, held + 1)}"
+            elif unplaced := service.unplaced[at]:
+                yield (
+                    f"it does not bid for {count(unplaced, 'order')} on {chain_name(at)}, because"
+                    f" it cannot fill more duties in time at a latency of {chain.latency_s:.1f} s"
+                )
 
     # history
 

@@ -77,12 +77,12 @@ def share_funds(
     """Show each user of the settlement account the tokens that the others count on.
 
     The filler and the duty bidder also get the routing policy's bridge routes. The routing policy
-    gets the duties themselves, because it may move inventory towards them.
+    gets the duties and the open bids themselves, because it may move inventory towards them.
     """
     filler, duties = auction.filler, auction.duty_bidder
     outflows = [] if routing is None else [routing.tracker.pending_outflows]
     if routing is not None:
-        routing.duties = standby.held
+        routing.duties = standby.held if duties is None else duties.held
     if filler is not None:
         bids = [] if duties is None else [duties.reserved_tokens]
         filler.reserved_elsewhere = partial(_total, [*outflows, standby.reserved_tokens, *bids])

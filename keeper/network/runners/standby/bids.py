@@ -9,15 +9,19 @@ the same round.
 An owner can request for all its orders in one transaction. Whatever the policy wants, a keeper
 therefore takes no more duties on a chain than it can send fills within their shortest window,
 and pay their gas at a crash's fee. It takes none where endpoints refuse a fill at that fee.
+
+A bid that finds no place keeps one free from much less profitable bids, including renewals. Small
+orders therefore hold a keeper's places only until their duties end.
 """
 
 from collections import Counter
 from collections.abc import Callable, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import msgspec
 import trio
 
+from keeper.common.standby import DUTY_S, RENEWAL_S
 from keeper.common.units import ChainId
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
 from keeper.network.runners.auction.market_view import ExecutionCosts, market_view
@@ -34,8 +38,26 @@ MAX_OFFERS = 3
 """Bids for one duty per period. A bid can miss its round."""
 MAX_BIDS = 24
 """Bids per round, which leaves places in the keeper's one commitment for liquidations."""
-FRESH_S, READ_S = 10.0, 0.8
+FRESH_S, READ_S = 10.0, 5.0
 """The age up to which the inventory is not read again for a bid, and how long that may take."""
+UNPLACED_S = 600.0
+"""A bid without a place is remembered for this long, because the orders in auction rotate."""
+BETTER_FACTOR = 2
+"""A duty gives up its place only for more than this multiple of its profit."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Unplaced:
+    """A bid that the cap on duties has refused. `until` is on trio's clock."""
+
+    task: DutyTask
+    window_s: int
+    daily_profit: int
+    until: float
+
+
+def _daily_profit(task: DutyTask, act: api.Act | None) -> int:
+    return max(0, act.profit) * DUTY_S // (task.end - task.start) if act else 0
 
 
 class DutyBidder(PolicyLoop):
@@ -68,6 +90,7 @@ class DutyBidder(PolicyLoop):
         self._bids: dict[bytes, DesiredBid] = {}
         self._bid_for: dict[bytes, DutyTask] = {}
         """The tasks of the bids that may still win."""
+        self._unplaced: dict[bytes, _Unplaced] = {}
         self._offers = Counter[bytes]()
         self._offered_in: object = None
 
@@ -83,12 +106,23 @@ class DutyBidder(PolicyLoop):
             reserved[order.terms.loan_chain, order.token.asset] += order.terms.budget - order.filled
         return reserved
 
+    def held(self) -> tuple[api.Duty, ...]:
+        """Return a policy's rows for this keeper's duties, and for its bids that may still win."""
+        service = self._service
+        rows = {row.order: row for row in service.held()}
+        for key, task in self._open_bids().items():
+            if key not in rows and (order := service.known.get(key)):
+                row = service.row(order, task, held=True)
+                rows[key] = msgspec.structs.replace(row, auctioned=False)
+        return tuple(rows.values())
+
     def _open_bids(self) -> dict[bytes, DutyTask]:
         subjects = self._bidder.subjects() | self._bids.keys()
         return {order: task for order, task in self._bid_for.items() if order in subjects}
 
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
         service, known = self._service, self._service.known
+        self._update_unplaced()
         if not known.state.tasks and not self._policy.follows_every_view:
             return
         known.update()
@@ -106,33 +140,67 @@ class DutyBidder(PolicyLoop):
         }
         if not offered and not self._policy.follows_every_view:
             return
-        await self._read_inventory({task.chain for _, task in offered.values()})
+        fresh = await self._read_inventory({task.chain for _, task in offered.values()})
         outcome = await self._policy.decide(self._view(snapshot, offered))
         acts = {act.task: act for act in outcome.decisions if isinstance(act, api.Act)}
-        for key, (order, task) in offered.items():
-            act = acts.get(key)
-            if act is None or act.price < 0 or not (service.is_live and self._can_send(order)):
+        profits = {key: _daily_profit(task, acts.get(key)) for key, (_, task) in offered.items()}
+        for key in sorted(offered, key=lambda key: -profits[key]):
+            (order, task), act = offered[key], acts.get(key)
+            self._unplaced.pop(key, None)
+            can_bid = service.is_live and task.chain in fresh
+            if (
+                act is None
+                or act.price < 0
+                or not (can_bid and self._admit(order, task, profits[key]))
+            ):
                 self._offers[key] = MAX_OFFERS
             elif len(self._bids) < MAX_BIDS:
                 self._offers[key] += 1
                 self._bids[key], self._bid_for[key] = self._bid(order, task, act), task
                 known.vaults.add((order.terms.funding_chain, order.terms.token))
+        self._update_unplaced()
 
-    def _can_send(self, order: KnownOrder) -> bool:
-        """Return whether this order and all that it has or bids for could be filled at once."""
-        service, chain = self._service, order.terms.loan_chain
-        held = [one for one, _ in service.duties(chain)]
-        orders = (order, *held, *filter(None, map(service.known.get, self._bid_for)))
-        windows = {one.id: one.terms.window for one in orders if one.terms.loan_chain == chain}
-        inventory = service.chains[chain].inventory
-        if inventory.endpoint_refusal() or inventory.gas(len(windows)).is_short:
+    def _update_unplaced(self) -> None:
+        """Forget the refused bids that are old or whose orders need no keeper; report the rest."""
+        self._unplaced = {
+            key: bid
+            for key, bid in self._unplaced.items()
+            if trio.current_time() < bid.until
+            if (order := self._service.known.get(key)) and not order.duty_at(bid.task.start)
+        }
+        self._service.unplaced = Counter(bid.task.chain for bid in self._unplaced.values())
+
+    def _admit(self, order: KnownOrder, task: DutyTask, daily_profit: int) -> bool:
+        """Return whether a duty could be filled with all others. Record it if it lacks a place."""
+        chain, windows = self._service.chains[task.chain], self._windows(order)
+        if chain.inventory.endpoint_refusal() or chain.inventory.gas(len(windows)).is_short:
             return False
-        if any(one.id == order.id for one in held):
+        # A better bid counts with its window, so that small orders with long windows cannot exclude
+        # it. One whose window allows no fill at all keeps no place.
+        windows |= {
+            key: bid.window_s
+            for key, bid in self._unplaced.items()
+            if bid.task.chain == task.chain and bid.daily_profit > BETTER_FACTOR * daily_profit
+            if max_duties(task.chain, bid.window_s, chain.latency_s)
+        }
+        if len(windows) <= max_duties(task.chain, min(windows.values()), chain.latency_s):
+            return True
+        until = trio.current_time() + UNPLACED_S
+        self._unplaced[order.id] = _Unplaced(task, order.terms.window, daily_profit, until)
+        return False
+
+    def _windows(self, order: KnownOrder) -> dict[bytes, int]:
+        """Return the windows of an order, and of this keeper's duties and bids on its chain."""
+        service, chain = self._service, order.terms.loan_chain
+        held = service.duties(chain)
+        if any(one.id == order.id for one, _ in held):
             # Duties that end without a bid do not count, so that only the excess is not renewed.
-            ending = {task.order for task in service.known.state.tasks} - {order.id, *self._bid_for}
-            windows = {key: window for key, window in windows.items() if key not in ending}
-        latency_s = service.chains[chain].latency_s
-        return len(windows) <= max_duties(chain, min(windows.values()), latency_s)
+            # A view lists only some of them as tasks.
+            horizon = service.chains[chain].funds.timestamp + RENEWAL_S
+            held = [(one, duty) for one, duty in held if duty.end > horizon]
+        bids = filter(None, map(service.known.get, self._bid_for))
+        orders = (order, *(one for one, _ in held), *bids)
+        return {one.id: one.terms.window for one in orders if one.terms.loan_chain == chain}
 
     def _bid(self, order: KnownOrder, task: DutyTask, act: api.Act) -> DesiredBid:
         me = self._bidder.address
@@ -140,14 +208,15 @@ class DutyBidder(PolicyLoop):
         bid = DesiredBid(order.id, min(act.price, task.premium), value=0, profit=act.profit)
         return replace(bid, payee=self._service.account, lock=max(task.lock - locked, 0))
 
-    async def _read_inventory(self, chains: set[ChainId]) -> None:
-        """Read the chains that no poll has read lately. One that fails keeps an error."""
+    async def _read_inventory(self, chains: set[ChainId]) -> set[ChainId]:
+        """Read the chains that no poll has read lately, and return those with a recent reading."""
+        works, oldest = self._service.chains, trio.current_time() - FRESH_S
         with trio.move_on_after(READ_S):
             async with trio.open_nursery() as nursery:
                 for chain in chains:
-                    inventory = self._service.chains[chain].inventory
-                    if trio.current_time() - inventory.funds.read_at > FRESH_S:
-                        nursery.start_soon(inventory.read)
+                    if works[chain].funds.read_at < oldest:
+                        nursery.start_soon(works[chain].inventory.read)
+        return {chain for chain in chains if works[chain].funds.read_at >= oldest}
 
     def _inventory(self) -> tuple[api.Holding, ...]:
         """Return the tokens that could fill now. With too little gas for a crash, none could."""
@@ -164,12 +233,7 @@ class DutyBidder(PolicyLoop):
     def _view(
         self, snapshot: Snapshot, offered: Mapping[bytes, tuple[KnownOrder, DutyTask]]
     ) -> api.MarketView:
-        service = self._service
-        rows = {row.order: row for row in service.held()}
-        for key, task in self._open_bids().items():
-            if key not in rows and (order := service.known.get(key)):
-                row = service.row(order, task, held=True)
-                rows[key] = msgspec.structs.replace(row, auctioned=False)
+        service, rows = self._service, {row.order: row for row in self.held()}
         for key, (order, task) in offered.items():
             rows[key] = service.row(order, task, held=key in rows)
         gas = tuple(

@@ -65,6 +65,8 @@ class StandbyService:
         """This keeper's index in the committee and its size; None outside the committee."""
         self.has_policy = KIND in config.policies and config.mode_of(KIND) != Mode.OFF
         self.is_live = self.has_policy and config.mode_of(KIND) == Mode.LIVE
+        self.unplaced = Counter[ChainId]()
+        """The number of the policy's recent bids that the cap on duties has refused."""
         self.on_sent: Callable[[KnownOrder, int | None, TaskOutcome], None] = lambda *_: None
         self.on_result: Callable[[DutyResult], None] = lambda _: None
         self.chains: dict[ChainId, LoanChain] = {}

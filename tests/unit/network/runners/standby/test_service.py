@@ -22,12 +22,13 @@ from keeper.common.chain_facts import FACTS, crash_fee, crash_refusal
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
-from keeper.common.standby import request_amount
+from keeper.common.standby import DUTY_S, request_amount
 from keeper.common.store import Store
 from keeper.contracts import selector, standby
 from keeper.contracts.standby import FILL_GAS, StandbyProgress, StandbyTerms
 from keeper.guard.position import Position, TokenPosition
 from keeper.network.runners.auction.bidder import Bidder
+from keeper.network.runners.filling.wiring import share_funds
 from keeper.network.runners.standby.bids import MAX_OFFERS, PERIOD_MS, DutyBidder
 from keeper.network.runners.standby.capacity import max_duties, max_fills
 from keeper.network.runners.standby.loan_chain import POLL_S
@@ -664,6 +665,59 @@ async def test_a_keeper_renews_only_the_duties_that_it_can_fill(
     async with rig.running():
         assert len(rig.env.standby.tasks) == len(rig.service.duties(B)) == 3
         assert len(await round_()) == renewed
+
+
+async def test_a_keeper_over_its_cap_renews_although_a_view_lists_few_renewals(
+    autojump_clock, three_duties, monkeypatch
+):
+    monkeypatch.setattr("keeper.snapshot.competition.duties.PLACES", 1)
+    rig = three_duties
+    rig.latency_s, (round_, _, _) = 0.8, duty_bidder(rig)
+    rig.env.wait(DUTY_S - 1_800)
+    async with rig.running():
+        assert len(await round_()) == len(rig.env.standby.tasks) == 1
+
+
+async def test_a_small_duty_lapses_for_a_better_order(autojump_clock, monkeypatch):
+    monkeypatch.setattr("keeper.network.runners.standby.capacity.MAX_IN_FLIGHT", 2)
+    rig = Rig(policy=True)
+    for _ in range(2):
+        rig.duty(rig.me, budget=USD, minimum=USD, premium=20_000, penalty=0)
+    rig.env.wait(DUTY_S - 1_800)
+    better, (round_, _, _) = rig.env.lock(), duty_bidder(rig)
+    rig.env.view()
+    async with rig.running():
+        (renewal,) = await round_()
+        assert "does not bid for 2 orders" in rig.report.health().notes[0][1]
+        rig.env.bid([renewal.subject], {rig.me: 0})
+        rig.env.wait_for_notice()
+        rig.env.wait(1_900)
+        assert [bid.subject for bid in await round_()] == [better]
+
+
+async def test_routing_sees_a_bid_that_may_still_win(autojump_clock):
+    rig, routing = Rig(policy=True), Mock()
+    order = rig.env.lock()
+    rig.env.view()
+    costs, bidder = Mock(native_price=lambda *_: 3_000 * E8), Mock(subjects=set)
+    bids = DutyBidder(rig.service, InlinePolicy(), rig.env.setting, costs, bidder, lambda: 10**20)
+    async with rig.running():
+        bids.on_final(rig.env.snapshot)
+        await bids.step(None)
+        share_funds(Mock(filler=None, duty_bidder=bids), routing, rig.service)
+        assert [(row.order, row.held) for row in routing.duties()] == [(order, True)]
+
+
+@pytest.mark.parametrize(("latency_s", "left", "bids"), [(1, BUDGET, 1), (1, 0, 0), (60, 0, 0)])
+async def test_a_bid_needs_a_recent_balance(autojump_clock, latency_s, left, bids):
+    rig = Rig(policy=True)
+    round_, _, _ = duty_bidder(rig)
+    async with rig.running():
+        rig.env.lock()
+        rig.env.view()
+    await trio.sleep(60)
+    rig.latency_s, rig.inventory = latency_s, left
+    assert len(await round_()) == bids
 
 
 async def test_a_fills_fee_comes_from_the_senders_receipt(autojump_clock):
