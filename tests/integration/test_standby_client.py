@@ -94,6 +94,7 @@ def borrow(world):
     order = check_commands(world, client)
     check_states(order)
     check_shares_and_escape(world, client)
+    check_replaced_transactions(world)
 
 
 def without(chain):
@@ -259,3 +260,23 @@ def check_shares_and_escape(world, client):
     assert client.standby.show() == []
     assert client.show().balances[0].wallet == 100_000 * USD
     assert client.standby.claim() == 0
+
+
+def check_replaced_transactions(world):
+    def wallet(request, _):
+        """Return a hash that is never mined, as after a speed-up."""
+        chain = request.pop("chainId")
+        connection.request(chain, "anvil_impersonateAccount", world.owner)
+        sent.append(connection.request(chain, "eth_sendTransaction", request))
+        return bytes(32)
+
+    client = Client(world.folder, address=world.owner, wallet=wallet, api=[world.api], timeout=1)
+    connection, sent = client.connection, []
+    quote = client.standby.quote(
+        500, venue=world.venue, vault=world.vault, source=LOANS, duration="1d"
+    )
+    assert client.standby.lock(quote, force=True) == sent[-1]
+    assert client.standby.cancel(quote.id, wait=False).transaction == sent[-1]
+    connection.request(LOANS, "evm_increaseTime", 10 * DAY)
+    connection.request(LOANS, "evm_mine")
+    assert client.standby.escape(quote.id).returned == quote.amount

@@ -12,7 +12,7 @@ from keeper.common.standby import owner_share
 from keeper.common.units import symbol_text
 from keeper.contracts.standby import StandbyProgress, StandbyTerms
 from keeper.flows.client import Client, LockedOrder, Release, StandbyQuote
-from keeper.flows.client.standby_quote import LoanReading
+from keeper.flows.client.standby_quote import MORPHO_NOTE, LoanReading
 from keeper.guard.formatting import duration, percent, ratio
 from keeper.settings.network import Token
 
@@ -100,6 +100,8 @@ def print_order(client: Client, order: LockedOrder) -> None:
     if not order.balance.closed:
         place = chain_name(terms.funding_chain)
         rows.append(("lock", f"{lock} on {place}, until {utc_time(terms.until)}"))
+    if order.is_active and any(terms.market):
+        rows.append(("note", MORPHO_NOTE))
     print_rows(f"Standby order {order.id[:10]}", rows)
 
 

@@ -14,6 +14,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Log
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError, LocalError, RemoteFault, UnreachableError
+from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.flows.client.chains import BlockingChain
@@ -42,14 +43,29 @@ _EXTRA_GAS = 50_000
 """Covers storage that is written anew because a transaction was mined after the estimate, such as
 an allowance that the previous call has set to 0."""
 _APPROVE = "approve(address,uint256)"
+_APPROVAL_TOPIC = keccak(b"Approval(address,address,uint256)")
+
+
+@dataclass(frozen=True, slots=True)
+class Effect:
+    """The log that shows a call as done: its contract, its first topics and a test of its data."""
+
+    address: bytes
+    topics: tuple[bytes, ...]
+    accepts: Callable[[bytes], bool] = lambda _: True
 
 
 @dataclass(frozen=True, slots=True)
 class ContractCall:
-    """A contract's address and the call data."""
+    """A contract's address and the call data.
+
+    With `effect`, a wallet's call is also found if the hash that the wallet returned is never
+    mined, as after a speed-up or from a Safe.
+    """
 
     to: bytes
     data: bytes
+    effect: Effect | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +153,13 @@ class Connection(NetworkReader):
         if allowed >= amount:
             return []
         amounts = (0, amount) if allowed else (amount,)  # USDT changes an allowance only from 0
-        return [ContractCall(token, calldata(_APPROVE, spender, value)) for value in amounts]
+        topics = _APPROVAL_TOPIC, self.owner.rjust(32, b"\0"), spender.rjust(32, b"\0")
+
+        def approve(value: int) -> ContractCall:
+            effect = Effect(token, topics, lambda data: int.from_bytes(data) == value)
+            return ContractCall(token, calldata(_APPROVE, spender, value), effect)
+
+        return [approve(value) for value in amounts]
 
     def send(
         self, chain: ChainId, calls: Sequence[ContractCall], description: str
@@ -249,12 +271,18 @@ class Connection(NetworkReader):
             "data": hex_of(call.data),
         }
         is_approval = call.data[:4] == calldata(_APPROVE, bytes(20), 0)[:4]
+        replacements = self._watch_effect(chain, call.effect) if call.effect else list[str]
         sent = wallet(
             request, f"set the token allowance to {description}" if is_approval else description
         )
         transaction = sent if isinstance(sent, str) else hex_of(bytes(sent))
         self.progress(f"sent: {transaction}")
-        return self.receipt(chain, transaction)
+        return self.receipt(chain, transaction, replacements)
+
+    def _watch_effect(self, chain: ChainId, effect: Effect) -> Callable[[], list[str]]:
+        """Return a function that lists the transactions with an effect from the next block on."""
+        logs = self.watch(chain, effect.address, effect.topics, self.head(chain).number + 1)
+        return lambda: [hex_of(log.transaction) for log in logs() if effect.accepts(log.data)]
 
     def has_unmined(self, chain: ChainId) -> bool:
         """Return whether the endpoints hold a transaction of the owner that is not mined."""
@@ -302,22 +330,29 @@ class Connection(NetworkReader):
                     return self.receipt(chain, transaction)
         return None
 
-    def receipt(self, chain: ChainId, transaction: str) -> MinedTransaction:
-        """Wait for a transaction's receipt.
+    def receipt(
+        self, chain: ChainId, transaction: str, replacements: Callable[[], list[str]] = list
+    ) -> MinedTransaction:
+        """Wait for the receipt of a transaction, or of the first of its `replacements`.
 
         Raises:
             RefusedError: the transaction reverted.
         """
 
-        def decode(row: Any) -> tuple[int, MinedTransaction] | None:
+        def decode(name: str, row: Any) -> tuple[int, MinedTransaction] | None:
             if row is None:
                 return None
             block, logs = codec.count(row["blockNumber"]), codec.logs(chain, row["logs"])
-            return codec.quantity(row["status"]), MinedTransaction(transaction, block, logs)
+            return codec.quantity(row["status"]), MinedTransaction(name, block, logs)
+
+        def read(name: str) -> tuple[int, MinedTransaction] | None:
+            return self.request(
+                chain, "eth_getTransactionReceipt", name, decode=partial(decode, name)
+            )
 
         status, mined = self.wait(
             f"transaction {transaction} to be mined",
-            lambda: self.request(chain, "eth_getTransactionReceipt", transaction, decode=decode),
+            lambda: read(transaction) or next(map(read, replacements()), None),
             "check the transaction before you try again",
             extra_s=_MINING_S,
         )

@@ -26,6 +26,7 @@ from keeper.flows.client.connection import (
     USDC,
     Connection,
     ContractCall,
+    Effect,
     MinedTransaction,
     find_token,
     hex_of,
@@ -51,6 +52,7 @@ BELOW, TARGET, FEE_PERCENT, DURATION = "1.12", "1.25", "0.3", "90d"
 ENDS_SOON_S = 3 * standby.DAY_S
 _FINALITY_POLL_S = 4.0
 """The first pause while a command waits for finality, which takes minutes on a real chain."""
+_CLAIMABLE_TOPIC = keccak(b"Claimable(address,uint256)")
 _TRANSFER_TOPIC = keccak(b"Transfer(address,address,uint256)")
 
 
@@ -203,9 +205,10 @@ class Standby:
                 raise RefusedError("; ".join(problems), remedy=remedy)
 
         def calls() -> list[ContractCall]:
+            effect = Effect(contract, (standby.LOCKED_TOPIC, terms.id(connection.spec.id)))
             return [
                 *connection.approval(chain.id, terms.token, contract, quote.amount),
-                ContractCall(contract, standby.lock_data(terms, quote.amount)),
+                ContractCall(contract, standby.lock_data(terms, quote.amount), effect),
             ]
 
         refuse(quote.problems)
@@ -286,7 +289,12 @@ class Standby:
         first = funding.start_block if balance.closed else connection.head(funding.id).number
         if not progress.cancelled_at or progress.held:  # the call also pays out the held tokens
             contract = connection.address(connection.chain(terms.loan_chain), CONTRACT)
-            call = ContractCall(contract, standby.cancel_data(terms))
+            effect = Effect(
+                contract,
+                (standby.UPDATED_TOPIC, terms.id(connection.spec.id)),
+                lambda data: any(data[6 * 32 : 7 * 32]),  # `StandbyProgress.cancelled_at`
+            )
+            call = ContractCall(contract, standby.cancel_data(terms), effect)
             sent = connection.send(terms.loan_chain, [call], "cancel the standby order")
         if not (wait or balance.closed):
             return self._release(terms, sent.transaction if sent else "", None)
@@ -332,12 +340,13 @@ class Standby:
 
         def paid_by(mined: MinedTransaction) -> int:
             """Read the receipt, because the endpoint's state may be older than it."""
-            topics = (_TRANSFER_TOPIC, contract.rjust(32, b"\0"), terms.owner.rjust(32, b"\0"))
+            topics = _payout(contract, terms).topics
             logs = (log for log in mined.logs if (log.address, log.topics) == (terms.token, topics))
             return sum(unsigned(log.data, 0) for log in logs)
 
         if not is_rest_unpaid(terms, balance):
-            call = ContractCall(contract, standby.escape_data(order_id))
+            effect = Effect(contract, (standby.UNLOCKED_TOPIC, order_id))
+            call = ContractCall(contract, standby.escape_data(order_id), effect)
             mined = connection.send(chain.id, [call], "take back the lock")
             if paid_by(mined) or not unsigned(mined.log(standby.UNLOCKED_TOPIC).data, 0):
                 return self._release(terms, mined.transaction, paid_by(mined))
@@ -348,7 +357,8 @@ class Standby:
         """Pay out a closed lock's shares, or what its token has refused."""
         connection = self._connection
         contract = connection.address(connection.chain(terms.funding_chain), CONTRACT)
-        call = ContractCall(contract, standby.pay_data(terms.id(connection.spec.id), terms.owner))
+        data = standby.pay_data(terms.id(connection.spec.id), terms.owner)
+        call = ContractCall(contract, data, _payout(contract, terms))
         return connection.send(terms.funding_chain, [call], "pay out the rest")
 
     def compensation(self) -> int:
@@ -364,7 +374,9 @@ class Standby:
         if wei:
             hub = connection.chain(connection.spec.hub)
             data = calldata("claim(address)", connection.owner)
-            call = ContractCall(connection.address(hub, "Bonds"), data)
+            bonds = connection.address(hub, "Bonds")
+            topics = _CLAIMABLE_TOPIC, connection.owner.rjust(32, b"\0")
+            call = ContractCall(bonds, data, Effect(bonds, topics, lambda left: not any(left)))
             connection.send(hub.id, [call], "claim the owner's part of the penalties")
         return wei
 
@@ -470,6 +482,12 @@ class Standby:
             return replace(order, loan=read_loan(self._connection, order.terms))
         except ConfigError as error:
             return replace(order, warnings=(error.what,))
+
+
+def _payout(contract: bytes, terms: standby.StandbyTerms) -> Effect:
+    """Return the transfer of a lock's token to its owner."""
+    parties = (address.rjust(32, b"\0") for address in (contract, terms.owner))
+    return Effect(terms.token, (_TRANSFER_TOPIC, *parties))
 
 
 def with_state(order: LockedOrder, duties: Duties | str, now: int) -> LockedOrder:

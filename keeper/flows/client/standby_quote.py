@@ -30,6 +30,10 @@ MIN_TRIGGER_PPM = 1_020_000
 _HOUR_S = 3_600
 _WAD = 10**18
 _CONTRACT_KEYS = {"aave_v3": "pool", "morpho_blue": "blue"}
+MORPHO_NOTE = (
+    "only keepers that list this Morpho market bid for the duty, or rescue; members enforce the"
+    " duty only if they list it too, so a keeper that fails may pay no penalty"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,7 +240,7 @@ def quote_of(
             f" crash: {cause}"
         )
     if any(terms.market):
-        notes.append("only keepers that list this Morpho market bid for the duty, or rescue")
+        notes.append(MORPHO_NOTE)
     if terms.holds_shares:
         notes.append("only keepers whose policy lists this vault bid for the duty")
     order = "0x" + terms.id(connection.spec.id).hex()
