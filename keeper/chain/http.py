@@ -25,6 +25,9 @@ from keeper.common import endpoint_url
 _JSON = "application/json"
 _MAX_CONNECTIONS = 64
 """Per endpoint: enough for 32 simulations, 16 broadcasts and a member's other reads at once."""
+_SILENT_S = 1.5
+"""If a kept connection is given up after this long, the idle ones are closed too. A NAT may have
+dropped them all, and each would cost a timeout."""
 
 _Connection = tuple[trio.abc.Stream, h11.Connection]
 RequestSigner = Callable[[bytes], tuple[str, str]]
@@ -125,8 +128,13 @@ class HttpRpc:
             await self._limit.acquire()
         try:
             if self._idle:
+                started = trio.current_time()
                 try:
                     return await self._use(self._idle.pop(), body, pooled=True)
+                except trio.Cancelled:
+                    if trio.current_time() - started >= _SILENT_S:
+                        await self.aclose()
+                    raise
                 except _StaleConnection as error:
                     if not retryable:
                         raise rpc.endpoint_down(self.name, "connection closed") from error

@@ -21,6 +21,7 @@ from cryptography.x509.oid import NameOID
 from keeper.chain import rpc as frames
 from keeper.chain import socket_rpc
 from keeper.chain.batching import AdaptiveBatcher
+from keeper.chain.concurrent import gather
 from keeper.chain.http import HttpRpc
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import RpcError
@@ -184,6 +185,31 @@ async def test_bytes_may_come_one_by_one() -> None:
 
     async with served(drip) as port, client(port) as rpc:
         assert await rpc.call("eth_x") == "eth_x"
+
+
+async def test_silently_dropped_connections_cost_one_timeout(autojump_clock, monkeypatch, nursery):
+    servers = []
+
+    async def serve(stream, scope):
+        with scope:
+            await echo(stream)
+
+    async def dial(*_):
+        near, far = trio.testing.memory_stream_pair()
+        servers.append(trio.CancelScope())
+        nursery.start_soon(serve, far, servers[-1])
+        return near
+
+    monkeypatch.setattr("keeper.chain.http.dial", dial)
+    endpoint = HttpRpc("http://127.0.0.1:9")
+    await gather([lambda: endpoint.call("eth_x")] * 8)
+    for server in servers:
+        server.cancel()
+    with pytest.raises(trio.TooSlowError), trio.fail_after(2):
+        await endpoint.call("eth_x")
+    with trio.fail_after(2):
+        await endpoint.call("eth_x")
+    assert len(servers) == 8 + 1
 
 
 async def test_a_kept_connection_that_died_is_replaced_once() -> None:
