@@ -89,7 +89,11 @@ class SourceFinder:
                 if offer.origin is None or not account.sources or offer.origin in account.sources:
                     origins.add(offer.origin)
                     capacity = min(offer.source.capacity, debt.value)
-                    sources.append(replace(offer.source, capacity=capacity, repays=debt.token))
+                    sources.append(
+                        replace(
+                            offer.source, capacity=capacity, repays=debt.token, asset=debt.symbol
+                        )
+                    )
         for chain, asset in account.sources if position.debts else ():
             if (chain, asset) not in origins and chain != self._chain:
                 name = f"{symbol_text(asset)} from {chain_name(chain)}"

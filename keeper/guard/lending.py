@@ -26,7 +26,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.timeouts import AdaptiveTimeout
 from keeper.common.units import ChainId, ceil_div
-from keeper.guard import funding, repay_helper
+from keeper.guard import funding, repay_helper, unwind_watch
 from keeper.guard.balances import NEVER, Balances, ChainFunds
 from keeper.guard.execution import RescueTracker, had_no_effect
 from keeper.guard.formatting import NO_DEBT, USD, duration
@@ -102,6 +102,7 @@ class LendingChain:
         self._last_final_repayment_block = 0
         self._positions: dict[bytes, tuple[LendingMarket, Position]] = {}
         self._allowances: dict[tuple[bytes, bytes], int] = {}
+        self._order_outputs: dict[Call, bytes] = {}
         self._not_yet_debited: list[Rescue] = []
         self._reverted: set[bytes] = set()
 
@@ -162,8 +163,9 @@ class LendingChain:
                 sources = [] if services.for_fee else finder.sources_for(account, position)
                 signed = orders.get(account.key)
                 if signed is not None and (position.debts or signed.order.max_sold):
+                    current = unwind_watch.conditions(signed, market, position, self._order_outputs)
                     quote = services.order_quotes.get(
-                        account.key, signed, market, position, self._funds.number
+                        account.key, signed, market, position, self._funds.number, current
                     )
                     sources.append(finder.unwind(position, quote))
                     pause_s = UNCHECKED_S if quote is None else pause_s
@@ -251,8 +253,15 @@ class LendingChain:
         }
         market_reads = [market.reads(owners[market]) for market in groups]
         arrival_reads = [self._services.tracker.arrival_reads(rescue) for rescue in rescues]
-        spenders = list(self._allowances)
-        calls = [repay_helper.deployed_read()]
+        spenders, orders = list(self._allowances), self._services.orders()
+        order_reads = dict.fromkeys(
+            call
+            for market, accounts in groups.items()
+            for account in accounts
+            if account.key in orders
+            for call in unwind_watch.reads(orders[account.key], market)
+        )
+        calls = [repay_helper.deployed_read(), *order_reads]
         calls += [
             Call(token, calldata("allowance(address,address)", balances.account, spender))
             for token, spender in spenders
@@ -266,6 +275,7 @@ class LendingChain:
             self._last_new_block_at = self._services.balances.now()
         self._funds, self._positions, outputs = funds, {}, iter(all_outputs)
         self.has_repay_helper = repay_helper.is_deployed(next(outputs))
+        self._order_outputs = {call: next(outputs) for call in order_reads}
         for spender in spenders:
             self._allowances[spender] = int.from_bytes(next(outputs)[:32], "big")
         for (market, accounts), reads in zip(groups.items(), market_reads, strict=True):

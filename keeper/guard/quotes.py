@@ -31,6 +31,8 @@ log = structlog.get_logger(__name__)
 ROUTE_IDLE_S, ROUTE_URGENT_S, ROUTE_RETRY_S = 1_800, 60, 10
 ROUTE_FAULTY_S = 900
 ORDER_IDLE_S, ORDER_FAULTY_S, ORDER_NEAR_S, ORDER_RETRY_S = 3_600, 600, 60, 4
+ORDER_CHANGED_S = 15
+"""The least age of a quote whose conditions have changed. Outsiders can move a pool's cash."""
 PREPARE_S, MAX_PREPARE_S = 14.0, 28.0
 """How long a rescue waits for its route's check or its swap's quote: usually, and on slow services.
 The accounts of its chain are not read meanwhile."""
@@ -175,6 +177,8 @@ class _Order:
     position: Position
     block: int = 0
     quote: UnwindQuote | None = None
+    conditions: tuple[object, ...] = ()
+    quoted_conditions: tuple[object, ...] = ()
     quoted_debt: int = 0
     quoted_health: int = 0
     quoted_collateral: int = 0
@@ -208,8 +212,9 @@ class OrderQuotes:
         market: LendingMarket,
         position: Position,
         block: int = 0,
+        conditions: tuple[object, ...] = (),
     ) -> UnwindQuote | None:
-        """Note an account's order and its position at a block, and return its last quote."""
+        """Note an order with its position and `unwind_watch.conditions`; return its last quote."""
         order = self._orders.get(key)
         if order is None or order.signed != signed:
             order = self._orders[key] = _Order(signed, market, position)
@@ -218,7 +223,7 @@ class OrderQuotes:
             order.quote = None
         if _sizes(position) != _sizes(order.position):
             order.attempts = 0
-        order.position, order.block = position, block
+        order.position, order.block, order.conditions = position, block, conditions
         return order.quote
 
     def use(self, key: bytes) -> UnwindQuote | None:
@@ -238,7 +243,7 @@ class OrderQuotes:
         due = [order for order in self._orders.values() if self._is_due(order)]
         for order in sorted(due, key=lambda entry: entry.position.health_ppm):
             market, position = order.market, order.position
-            order.used = False
+            order.used, order.quoted_conditions = False, order.conditions
             quote = await self._quote(
                 market.chain, order.signed, position, market.dex, self._sender, market.routes,
                 order.block,
@@ -259,6 +264,8 @@ class OrderQuotes:
     def _is_due(self, order: _Order) -> bool:
         position, age = order.position, self._clock() - order.checked_at
         if order.quote is None:
+            return True
+        if order.conditions != order.quoted_conditions and age >= ORDER_CHANGED_S:
             return True
         rule, faulty = position.rule, bool(order.quote.reason)
         # Pools move before oracles do, so a quote against the previous price looks too expensive.

@@ -49,7 +49,7 @@ from keeper.venues.tokens import decode_symbol, symbol_read
 from keeper.venues.uniswap_pools import read_pools
 from keeper.venues.uniswap_v3 import Dex, candidate_paths, quoted_amount, router_read
 
-_SIZE_DIVISORS = (1, 2, 4, 10, 30, 100)
+SIZE_DIVISORS = (1, 2, 4, 10, 30, 100)
 """The largest possible amount is quoted in these fractions."""
 _HOP_BYTES = 23
 """Bytes that each pool adds to a path: a fee and a token."""
@@ -57,6 +57,7 @@ _CAPACITY_TOLERANCE_DIVISOR = 10
 """A capacity is at the pools' prices, and a size at the oracle's. They may differ so much."""
 _MAX_EXCESS_PPM = 250_000
 """The share by which a sale may exceed a flash swap, so that it can be bound to its quote."""
+_SIMULATION_FAILED = "the simulated unwind failed"
 _REFUSALS = {
     "too late": "the order has expired",
     "expired": "the order has expired",
@@ -158,7 +159,27 @@ async def _quote(
         and not (second := await _checked(second, position, sold, reader)).reason
     ):
         return replace(second, unbound=f"a sale is not bound to its quote: {cause}")
+    for failed in (quote, second) if quote.reason else ():
+        if failed and (smaller := await _largest_that_works(failed, position, reader)):
+            unbound = "" if failed is quote else f"a sale is not bound to its quote: {quote.reason}"
+            return replace(smaller, unbound=unbound)
     return quote
+
+
+async def _largest_that_works(
+    failed: UnwindQuote, position: Position, reader: BlockReader
+) -> UnwindQuote | None:
+    """Return a quote without the offers whose simulation fails, as when the pool lacks cash."""
+    if failed.whole_only or not failed.reason.startswith(_SIMULATION_FAILED):
+        return None
+    best, warning = None, f"only a part sells at once, because {failed.reason}"
+    for count in range(1, len(failed.offers)):  # an order that never works costs one simulation
+        part = replace(failed, reason="", offers=failed.offers[:count], warning=warning)
+        part = await _simulated(reader.chain, part, position, reader.head.ref)
+        if part.reason:
+            break
+        best = part
+    return best
 
 
 def _drawback(
@@ -255,7 +276,7 @@ async def _with_offers(
     paths = candidate_paths(debt.token, sold.token, via)
     if order.version == 1 and not quote.router02:
         paths = [path for path in paths if len(path) == 20 + _HOP_BYTES]
-    sizes = sorted({largest // divisor for divisor in _SIZE_DIVISORS} - {0})
+    sizes = sorted({largest // divisor for divisor in SIZE_DIVISORS} - {0})
     direct, routed, premium_bps = await _uniswap_offers(
         chain, dex, permission.factory, paths, signed, debt, sold, sizes, at
     )
@@ -449,7 +470,8 @@ async def _simulated(
     result = await chain.simulate(Call(signed.helper, data, signed.order.owner), at)
     if result.ok:
         return replace(quote, gas=result.gas)
-    return replace(quote, reason=f"the simulated unwind failed: {result.reason}")
+    hint = "; the pool may lack the cash" if "underflow" in result.reason else ""
+    return replace(quote, reason=f"{_SIMULATION_FAILED}: {result.reason}{hint}")
 
 
 async def _shortlist(

@@ -6,10 +6,13 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from keeper.chain.port import Simulation
+from keeper.chain.port import Call, Simulation
 from keeper.common.abi import decode_output
+from keeper.guard import unwind_watch
+from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.funding import SourceFinder
 from keeper.guard.position import Position, TokenPosition
+from keeper.guard.quotes import OrderQuotes
 from keeper.guard.unwind_check import quote_unwind
 from keeper.guard.unwind_order import UNLIMITED, SignedOrder, UnwindOrder, order_data
 from keeper.guard.unwind_quote import UnwindQuote
@@ -70,6 +73,39 @@ async def test_a_sound_order_can_repay_the_debt_through_the_direct_pool(uniswap)
     assert (quoted.capacity, quoted.cost_ppm) == (DEBT.amount, 2_000)
     pool = uniswap.pool(USDC_TOKEN, WETH_TOKEN, 500)
     assert {(offer.venue, offer.path) for offer in quoted.offers} == {(pool, b"")}
+
+
+async def test_a_pool_with_little_cash_allows_smaller_sales(uniswap):
+    simulate = uniswap.chain.simulate
+
+    async def with_little_cash(call, *more):
+        result = await simulate(call, *more)
+        lacks_cash = result.gas == 555_000 and repaid([call])[0] > DEBT.amount // 3
+        return Simulation(False, b"", reason="arithmetic underflow") if lacks_cash else result
+
+    uniswap.chain.simulate = with_little_cash
+    quoted = await quote(uniswap)
+    assert (quoted.reason, quoted.capacity) == ("", DEBT.amount // 4)
+    assert quoted.warning.endswith("the pool may lack the cash")
+
+
+@pytest.mark.parametrize(
+    ("read", "value", "quotes"),
+    [(0, 0, 2), (1, 2**32, 2), (2, WAD, 2), (3, 0, 2), (2, 99 * WAD, 1)],
+    ids=["approval", "cancellation", "collateral's cash", "debt's cash", "enough cash"],
+)
+async def test_a_change_that_can_stop_an_order_renews_its_quote(read, value, quotes):
+    signed, now = SignedOrder(ORDER, b"", HELPER, SHARE), 0
+    market = Mock(AaveMarket, cash_reads=lambda token: [Call(token)], chain=0, dex=0, routes=0)
+    check = AsyncMock(return_value=UnwindQuote(CHAIN, signed))
+    orders, reads = OrderQuotes(KEEPER, lambda: now, check), unwind_watch.reads(signed, market)
+    outputs = dict.fromkeys(reads, (100 * WAD).to_bytes(32))
+    for _ in range(3):
+        conditions = unwind_watch.conditions(signed, market, POSITION, outputs)
+        orders.get(b"", signed, market, POSITION, 0, conditions)
+        await orders.refresh()
+        now, outputs[reads[read]] = now + 15, value.to_bytes(32)
+    assert check.await_count == quotes
 
 
 async def test_the_simulation_comes_from_the_owner_without_health_factor_limits(uniswap):
