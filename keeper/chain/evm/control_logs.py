@@ -61,10 +61,11 @@ class LogControl:
         retry, moves_on = self._failures // 2, self._failures % 2 and newest > at.number
         try:
             try:
-                wanted = known = await _first_logs(rpc, at, block)
+                known = await _first_logs(rpc, at, block)
             except RemoteFault as fault:
                 if not moves_on or _has_retry_after(fault):
                     raise
+            wanted = known
             if moves_on:
                 wanted = await _later_logs(rpc, at, at.number + 1 + retry % (newest - at.number))
             if not wanted:

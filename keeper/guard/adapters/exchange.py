@@ -188,6 +188,7 @@ class ExchangeVenue(base.MarginVenue):
             except trio.TooSlowError:
                 coins_error = f"{self.name} did not list the coins within {TIMEOUT_S:.0f} s"
 
+        margins: list[MarginAccount] = []
         async with trio.open_nursery() as nursery:
             if answered:  # while the exchange fails, only the positions are requested
                 rights_s = RETRY_S if self._key_obstacle("trade", "transfer") else RIGHTS_S

@@ -187,14 +187,14 @@ class Binance(base.Exchange):
             raise self.unsupported(self._mode)
         portfolio, call = self._mode is BinanceMode.PORTFOLIO, self.client.call
         if portfolio:
-            listed, totals, overall, coins = await self.together(
+            listed, totals, *pooled_parts = await self.together(
                 partial(self._listed, "papiGetUmPositionRisk"),
                 partial(call, "papiV2GetUmAccount"),
                 partial(call, "papiGetAccount"),
                 partial(self._coins, base.CROSS, self._collateral_sizes),
             )
         else:
-            listed, totals = await self.together(
+            listed, totals, *pooled_parts = await self.together(
                 partial(self._listed, "fapiPrivateV3GetPositionRisk"),
                 partial(call, "fapiPrivateV3GetAccount"),
             )
@@ -207,7 +207,7 @@ class Binance(base.Exchange):
         others = [row for row, name in names if not name]
         cross = [position for position in positions if position.equity is None]
         if portfolio:
-            accounts = [self._portfolio_account(cross, others, overall, coins)]
+            accounts = [self._portfolio_account(cross, others, *pooled_parts)]
         elif self._mode is BinanceMode.MULTI_ASSETS:
             pooled = await self._multi_assets_account(cross, others, totals)
             accounts = base.checked_against(totals["assets"], [pooled])
