@@ -34,6 +34,8 @@ NEEDS_SMALLER_RANGE = frozenset({EndpointRefusal.RANGE, EndpointRefusal.RESULTS}
 """A request for fewer blocks can succeed."""
 TRANSIENT_REFUSALS = frozenset({EndpointRefusal.RATE, EndpointRefusal.NO_BLOCK})
 """The same request can succeed a little later."""
+QUERY_TIMEOUT = re.compile(r"query (timeout|timed out)", re.IGNORECASE)
+"""It counts as `RESULTS`, because a smaller range helps, but does not show that any log matched."""
 
 _CODES = {
     401: EndpointRefusal.KEY,
@@ -53,7 +55,7 @@ _MESSAGE_PATTERNS = (
     (
         EndpointRefusal.RESULTS,
         r"more than [\d,]+ (results|logs)|(response|results?) (size|set|is|too)"
-        r"|exceeds? max results|too many (logs|results)|logs matched|query (timeout|timed out)",
+        rf"|exceeds? max results|too many (logs|results)|logs matched|{QUERY_TIMEOUT.pattern}",
     ),
     (
         EndpointRefusal.NO_BLOCK,

@@ -4,7 +4,7 @@ Receipts do not depend on that index. The query has a block range and an address
 it tests, and all topics of the log, so that its answer is usually small.
 
     the log, or "too many results" ─▶ passed
-    an empty answer ────────────────▶ the endpoint does not count
+    no log, or "unknown block" ─────▶ the endpoint does not count
     any other error ────────────────▶ the same, but only for `HOLD_S`
 
 Outsiders choose a block's logs, and can cause errors with their size. After a failure, every second
@@ -23,7 +23,7 @@ import trio
 from keeper.chain.evm import codec
 from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise
 from keeper.chain.port import BlockRef, Log
-from keeper.chain.provider_limits import NEEDS_COOLDOWN, EndpointRefusal
+from keeper.chain.provider_limits import NEEDS_COOLDOWN, QUERY_TIMEOUT, EndpointRefusal
 from keeper.chain.rpc import HttpStatusError, Request, Rpc, RpcError
 from keeper.common.errors import RemoteFault
 
@@ -104,8 +104,11 @@ def _has_retry_after(fault: RemoteFault) -> bool:
 
 
 def _shows_logs(rpc: Rpc, at: BlockRef, answer: Any) -> bool:
-    if isinstance(answer, RpcError) and answer.refusal is EndpointRefusal.RESULTS:
-        return True
+    if isinstance(answer, RpcError):
+        if answer.refusal is EndpointRefusal.NO_BLOCK:
+            return False
+        if answer.refusal is EndpointRefusal.RESULTS and not QUERY_TIMEOUT.search(answer.message):
+            return True
     return bool(decoded(rpc, partial(codec.logs, at.chain, result_or_raise(answer))))
 
 

@@ -216,6 +216,8 @@ class OddNode(Node):
         ("eth_getLogs", RpcError("node", -32005, "query returned more than 10000 results"), 0, 0),
         ("eth_getLogs", RpcError("node", -32000, "it failed"), 10, HOLD_S),
         ("eth_getLogs", "oversized", 10, HOLD_S),
+        ("eth_getLogs", RpcError("node", -32000, "query timeout exceeded"), 10, HOLD_S),
+        ("eth_getLogs", RpcError("node", -32000, "unknown block"), 10, math.inf),
         ("eth_getLogs", [], 10, math.inf),
         ("eth_getTransactionReceipt", "oversized", 10, HOLD_S),
         ("eth_getTransactionReceipt", None, 10, HOLD_S),
