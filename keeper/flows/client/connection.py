@@ -156,7 +156,10 @@ class Connection(NetworkReader):
         topics = _APPROVAL_TOPIC, self.owner.rjust(32, b"\0"), spender.rjust(32, b"\0")
 
         def approve(value: int) -> ContractCall:
-            effect = Effect(token, topics, lambda data: int.from_bytes(data) == value)
+            def accepts(data: bytes) -> bool:  # a wallet lets its user raise the amount
+                return int.from_bytes(data) >= value if value else not any(data)
+
+            effect = Effect(token, topics, accepts)
             return ContractCall(token, calldata(_APPROVE, spender, value), effect)
 
         return [approve(value) for value in amounts]
@@ -187,7 +190,7 @@ class Connection(NetworkReader):
     ) -> list[MinedTransaction]:
         if self.wallet is None and self.signer is None:
             raise ConfigError("this needs a signature", remedy="give --key FILE or --browser")
-        if not self.gas_balance(chain):
+        if not self.gas_balance(chain) and not self._is_contract_wallet(chain):
             raise RefusedError(
                 f"{to_checksum_address(self.owner)} has no native token to pay for gas",
                 where=f"chain {chain}",
@@ -197,6 +200,12 @@ class Connection(NetworkReader):
         if self.wallet is not None:
             return [self._send_by_wallet(self.wallet, chain, call, description) for call in calls]
         return self.run(chain, partial(self._send_by_key, calls))
+
+    def _is_contract_wallet(self, chain: ChainId) -> bool:
+        """Return whether the owner is a contract such as a Safe, whose gas another account pays."""
+        return self.wallet is not None and bool(
+            self.request(chain, "eth_getCode", hex_of(self.owner), "latest", decode=codec.data)
+        )
 
     def resumes(self, chain: ChainId, calls: Sequence[ContractCall]) -> bool:
         """Return whether `transact` would resume an earlier attempt of these calls.

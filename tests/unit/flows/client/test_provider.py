@@ -16,7 +16,7 @@ from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.store import Store
 from keeper.devnet.hyperliquid.server import serve
 from keeper.flows import certified_state
-from keeper.flows.client import OutcomeUnknownError
+from keeper.flows.client import OutcomeUnknownError, RefusedError
 from keeper.flows.client.connection import Connection
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import CutBlock
@@ -182,3 +182,20 @@ async def test_only_logs_that_the_index_lacks_are_read(
     network, cut = SimpleNamespace(chain=lambda _: SPEC), CutBlock(1, 100, bytes(32), root, 0)
     tables = await certified_state._rebuild_tables(settings, network, (cut,))
     assert (tables[1].root, read) == (root, first_read)
+
+
+def test_a_wallet_may_raise_an_approval_but_not_its_reset(monkeypatch):
+    monkeypatch.setattr(Connection, "allowance", lambda *_: 1)
+    calls = connection_to().approval(1, bytes(20), bytes(20), 5)
+    accepted = [[n for n in range(7) if call.effect.accepts(n.to_bytes(32))] for call in calls]
+    assert accepted == [[0], [5, 6]]
+
+
+def test_only_a_contract_wallet_needs_no_native_token(monkeypatch):
+    link, answers = connection_to(), {"eth_getBalance": "0x0", "eth_getCode": "0x60"}
+    link.wallet = lambda *_: ""
+    monkeypatch.setattr(Connection, "request", lambda *args, decode: decode(answers[args[2]]))
+    assert link.transact(1, [], "lock") == []
+    answers["eth_getCode"] = "0x"
+    with pytest.raises(RefusedError, match="no native token"):
+        link.transact(1, [], "lock")
