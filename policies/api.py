@@ -301,6 +301,8 @@ class Duty(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The loan's largest collateral; empty: unknown."""
     gas_units: int = 0
     """The keeper's estimate of the gas of a request and its fill; 0: unknown."""
+    whole_debt: Wide = Wide(0)
+    """The value of the loan's debts in all assets, in `asset`; 0: the same as `debt`."""
 
 
 class Venue(msgspec.Struct, frozen=True, array_like=True):

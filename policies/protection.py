@@ -16,7 +16,7 @@ from typing import Annotated, ClassVar
 
 import msgspec
 
-from keeper.common.standby import fill_fee, request_amount
+from keeper.common.standby import RENEWAL_S, fill_fee, request_amount
 from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol_text
 from policies.api import Act, Decision, Duty, Kind, Manifest, MarketView, Skip, Wide
 from policies.lib import sizing
@@ -91,9 +91,12 @@ class Protection:
         # Renewals come first, because they need no further funds or bond. Then the best return.
         bids.sort(key=lambda pair: (not pair[0].held, -_yield_of(pair[1]), pair[0].order))
         committed, bond = held_needs(view.duties, self.config.crash_ppm), view.bond_free
-        # If the funds have shrunk, as many duties are renewed as they still cover.
+        # If the funds have shrunk, as many duties are renewed as they still cover. A view offers
+        # only some renewals, so the other duties that are about to end do not count.
+        horizon_ms = view.now_ms + RENEWAL_S * 1000
         renewed = held_needs(
-            (duty for duty in view.duties if not duty.auctioned), self.config.crash_ppm
+            (duty for duty in view.duties if not duty.auctioned and duty.end_ms > horizon_ms),
+            self.config.crash_ppm,
         )
         for duty, bid in bids:
             key = (duty.chain, duty.asset)

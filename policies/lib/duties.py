@@ -1,7 +1,7 @@
 """The funds that a keeper needs for its duties in a crash, and its bid for one.
 
     health after a fall f:   HF' = HF × (1 − f)
-    rescues until then:      debt × (1 − HF' / target)        if HF' is below the trigger
+    rescues until then:      whole debt × (1 − HF' / target)    if HF' is below the trigger
 
 Several rescues during the fall add up to no more than that, because each restores the same target.
 The last one may be raised to the order's minimum, which is therefore added.
@@ -25,8 +25,9 @@ def crash_need(duty: Duty, fall_ppm: int = PPM) -> int:
     health_ppm = duty.health_ppm * (PPM - fall_ppm) // PPM
     if health_ppm >= duty.below_ppm:
         return 0
+    whole_debt = max(duty.debt, duty.whole_debt)
     rescues = request_amount(
-        duty.debt, duty.debt, health_ppm, duty.target_ppm, minimum=0, unspent=duty.budget
+        duty.debt, whole_debt, health_ppm, duty.target_ppm, minimum=0, unspent=duty.budget
     )
     return min(duty.budget, rescues + duty.minimum)
 

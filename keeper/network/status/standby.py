@@ -189,6 +189,9 @@ class StandbyReport:
             yield "the protection policy gets no duties, because the network has no standby orders"
         elif service.has_policy and not service.known.markets:
             yield "the protection policy gets no duties, because no lending market is configured"
+        if service.beyond_bond:
+            orders = count(len(service.beyond_bond), "order")
+            yield f"it does not bid for {orders}, because its bond is too small"
         if refused := service.payouts.refused:
             order, cause = next(iter(refused.items()))
             payouts = count(len(refused), "claimed payout is", "claimed payouts are")

@@ -98,6 +98,23 @@ def duty_lock(
     return max(least, min(terms.penalty, max_penalty(network, terms.loan_chain, parameters)))
 
 
+def bond_covers(task: DutyTask | None, *, locked: int, free: int, guarded: int, bond: int) -> bool:
+    """Return whether a keeper's bond allows it a further duty, or a renewal if `task` is None.
+
+    Half of the free bond stays free for liquidations. A keeper guards no more than its bond's
+    value, or it could use up the cap with the shares of a false vault.
+
+    Args:
+        task: the further duty.
+        locked: the bond that the keeper's duties lock, in the bond's unit.
+        free: its free bond, in that unit.
+        guarded: the value of its orders' locks, in µUSD.
+        bond: the value of its whole bond, in µUSD.
+    """
+    lock, value = (task.lock, task.value) if task else (0, 0)
+    return locked + 2 * lock <= free and guarded + value <= bond
+
+
 class DutyStep:
     """The duties of one view: call `judge`, then `auction`.
 
@@ -287,12 +304,13 @@ class DutyStep:
         holders = {duty.keeper for duty in self.roster.of(order.id)}
 
         def is_eligible(keeper: bytes) -> bool:
-            # Half of the free bond stays free for liquidations. A keeper guards no more than its
-            # bond's value, or it could use up the cap with the shares of a false vault.
-            lock, value = (0, 0) if keeper in holders else (task.lock, task.value)
-            guarded = (usage.guarded[keeper] + value) * self._rules.bond_per_unit
-            has_bond = usage.locked[keeper] + 2 * lock <= free_bonds.free.get(keeper, -1)
-            return has_bond and guarded <= self._bonds[keeper]
+            return bond_covers(
+                None if keeper in holders else task,
+                locked=usage.locked[keeper],
+                free=free_bonds.free.get(keeper, -1),
+                guarded=usage.guarded[keeper],
+                bond=self._bonds.get(keeper, 0) // self._rules.bond_per_unit,
+            )
 
         bids = [
             replace(bid, price=min(bid.price, task.premium))

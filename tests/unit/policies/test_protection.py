@@ -79,3 +79,8 @@ def test_shares_are_accepted_only_from_listed_vaults():
 def test_a_crash_takes_what_restores_the_target_up_to_the_budget(fall_ppm, need):
     assert crash_need(DUTY, fall_ppm) // USD == need
     assert crash_need(duty(b"unread", health_ppm=0), fall_ppm) == DUTY.budget
+
+
+def test_a_crash_takes_more_from_a_loan_with_a_second_debt():
+    loan = duty(b"a", debt=Wide(25_000 * USD), whole_debt=DUTY.debt)
+    assert crash_need(loan, 300_000) == crash_need(DUTY, 300_000)

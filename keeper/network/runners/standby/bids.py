@@ -3,8 +3,12 @@
     final view ─▶ duties in auction, own duties, inventory ─▶ policy ─▶ Act ─▶ the auction runner
 
 A duty that no keeper wants stays in auction, so the policy sees it again only in the next period,
-or when the inventory has changed. The periods are equal for all keepers, which therefore bid in
-the same round.
+or when the inventory has changed or a bid has ended. The periods are equal for all keepers, which
+therefore bid in the same round.
+
+A policy assigns its inventory to the best orders that it sees. It is therefore not shown those that
+the bond excludes. An order that it wanted and did not get, for whatever reason, is deferred: the
+policy sees it only after it has decided on the others.
 
 An owner can request for all its orders in one transaction. Whatever the policy wants, a keeper
 therefore takes no more duties on a chain than it can send fills within their shortest window,
@@ -35,7 +39,9 @@ from policies import api
 
 PERIOD_MS = 30_000
 MAX_OFFERS = 3
-"""Bids for one duty per period. A bid can miss its round."""
+"""Bids for one duty per period, and before its order is deferred. A bid can miss its round."""
+DEFERRED_S = 600.0
+"""The attempts for an order are forgotten this long after the last one."""
 MAX_BIDS = 24
 """Bids per round, which leaves places in the keeper's one commitment for liquidations."""
 FRESH_S, READ_S = 10.0, 5.0
@@ -43,7 +49,7 @@ FRESH_S, READ_S = 10.0, 5.0
 UNPLACED_S = 600.0
 """A bid without a place is remembered for this long, because the orders in auction rotate."""
 BETTER_FACTOR = 2
-"""A duty gives up its place only for more than this multiple of its profit."""
+"""Duties give up their places only for more than this multiple of their summed profit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +98,10 @@ class DutyBidder(PolicyLoop):
         """The tasks of the bids that may still win."""
         self._unplaced: dict[bytes, _Unplaced] = {}
         self._offers = Counter[bytes]()
+        self._declined: set[bytes] = set()
         self._offered_in: object = None
+        self._attempts: dict[bytes, tuple[int, float]] = {}
+        """The number of recent attempts to get each order, and when they are forgotten."""
 
     def take_bids(self) -> list[DesiredBid]:
         """Return the policy's new bids, once."""
@@ -111,7 +120,7 @@ class DutyBidder(PolicyLoop):
         service = self._service
         rows = {row.order: row for row in service.held()}
         for key, task in self._open_bids().items():
-            if key not in rows and (order := service.known.get(key)):
+            if order := service.known.get(key):
                 row = service.row(order, task, held=True)
                 rows[key] = msgspec.structs.replace(row, auctioned=False)
         return tuple(rows.values())
@@ -123,42 +132,65 @@ class DutyBidder(PolicyLoop):
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
         service, known = self._service, self._service.known
         self._update_unplaced()
+        if service.is_live:
+            per_unit = snapshot.parameters(self._setting).competition.bond_per_unit
+            service.beyond_bond = known.beyond_bond(per_unit)
         if not known.state.tasks and not self._policy.follows_every_view:
             return
         known.update()
-        self._bid_for = self._open_bids()
+        if (open_bids := self._open_bids()) != self._bid_for:
+            self._bid_for = open_bids
+            self._declined.clear()
         period = snapshot.header.tick * self._setting.network.tick_ms // PERIOD_MS
         situation = period, [row.available for row in self._inventory()]
         if situation != self._offered_in:
             self._offers.clear()
+            self._declined.clear()
             self._offered_in = situation
-        offered = {
-            task.order: (order, task)
-            for task in known.state.tasks
-            if task.order not in self._bid_for and self._offers[task.order] < MAX_OFFERS
-            if (order := known.get(task.order)) and order.market
-        }
+        offered = self._next_offers()
         if not offered and not self._policy.follows_every_view:
             return
         fresh = await self._read_inventory({task.chain for _, task in offered.values()})
         outcome = await self._policy.decide(self._view(snapshot, offered))
         acts = {act.task: act for act in outcome.decisions if isinstance(act, api.Act)}
+        self._declined |= offered.keys() - acts.keys()
         profits = {key: _daily_profit(task, acts.get(key)) for key, (_, task) in offered.items()}
         for key in sorted(offered, key=lambda key: -profits[key]):
             (order, task), act = offered[key], acts.get(key)
             self._unplaced.pop(key, None)
-            can_bid = service.is_live and task.chain in fresh
-            if (
-                act is None
-                or act.price < 0
-                or not (can_bid and self._admit(order, task, profits[key]))
-            ):
+            if act is None:
+                continue
+            if act.price < 0 or not service.is_live:
                 self._offers[key] = MAX_OFFERS
+            elif task.chain not in fresh or not self._admit(order, task, profits[key]):
+                self._count_attempts(key, MAX_OFFERS)
+                self._declined.clear()  # the funds that the policy assigned to it are free
             elif len(self._bids) < MAX_BIDS:
-                self._offers[key] += 1
+                self._count_attempts(key, 1)
                 self._bids[key], self._bid_for[key] = self._bid(order, task, act), task
                 known.vaults.add((order.terms.funding_chain, order.terms.token))
         self._update_unplaced()
+
+    def _next_offers(self) -> dict[bytes, tuple[KnownOrder, DutyTask]]:
+        """Return the tasks to show to the policy: the deferred ones only if there is no other."""
+        known, now = self._service.known, trio.current_time()
+        self._attempts = {key: row for key, row in self._attempts.items() if now < row[1]}
+        deferred = {key for key, (count, _) in self._attempts.items() if count >= MAX_OFFERS}
+        excluded = self._bid_for.keys() | self._declined | self._service.beyond_bond
+        if not deferred.isdisjoint(self._bid_for):
+            excluded |= deferred  # overlapping bids would never leave the whole inventory free
+        offers = {
+            task.order: (order, task)
+            for task in known.state.tasks
+            if task.order not in excluded and self._offers[task.order] < MAX_OFFERS
+            if (order := known.get(task.order)) and order.market
+        }
+        return {key: offer for key, offer in offers.items() if key not in deferred} or offers
+
+    def _count_attempts(self, order: bytes, count: int) -> None:
+        self._offers[order] += count
+        before, _ = self._attempts.get(order, (0, 0.0))
+        self._attempts[order] = before + count, trio.current_time() + DEFERRED_S
 
     def _update_unplaced(self) -> None:
         """Forget the refused bids that are old or whose orders need no keeper; report the rest."""
@@ -176,12 +208,15 @@ class DutyBidder(PolicyLoop):
         if chain.inventory.endpoint_refusal() or chain.inventory.gas(len(windows)).is_short:
             return False
         # A better bid counts with its window, so that small orders with long windows cannot exclude
-        # it. One whose window allows no fill at all keeps no place.
+        # it. One whose window allows no fill at all keeps no place. Each of the duties that it
+        # displaces is compared with an equal share of its profit.
+        wanted = 1 + len(windows.keys() | {one.id for one, _ in self._service.duties(task.chain)})
         windows |= {
             key: bid.window_s
             for key, bid in self._unplaced.items()
-            if bid.task.chain == task.chain and bid.daily_profit > BETTER_FACTOR * daily_profit
-            if max_duties(task.chain, bid.window_s, chain.latency_s)
+            if bid.task.chain == task.chain
+            if (places := max_duties(task.chain, bid.window_s, chain.latency_s))
+            if bid.daily_profit > BETTER_FACTOR * daily_profit * max(1, wanted - places)
         }
         if len(windows) <= max_duties(task.chain, min(windows.values()), chain.latency_s):
             return True

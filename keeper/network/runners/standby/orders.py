@@ -10,12 +10,14 @@ import msgspec
 
 from keeper.chain.index.watcher import Watcher
 from keeper.common.units import ChainId
+from keeper.contracts.records.bonds import bonds
 from keeper.contracts.standby import StandbyTerms
 from keeper.guard.market import LendingMarket
 from keeper.guard.wiring import Markets
 from keeper.network.runners.standby.loans import LoanKey
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec, Token
+from keeper.snapshot.competition.duties import bond_covers
 from keeper.snapshot.competition.duty_state import DutyAward, StandbyState
 from keeper.snapshot.competition.state import decode
 from keeper.snapshot.decisions import AgreedPrice
@@ -114,6 +116,25 @@ class KnownOrders:
     def own_duties(self) -> list[DutyAward]:
         """Return this keeper's duties that the newest snapshot lists, also those that are over."""
         return [duty for duty in self.state.roster.duties if duty.keeper == self.me]
+
+    def beyond_bond(self, bond_per_unit: int) -> set[bytes]:
+        """Return the orders in auction that this keeper's bond excludes, even without awards."""
+        hub, roster = self._network.chain(self._network.hub), self.state.roster
+        if not self.state.tasks or (block := self._watchers[hub.id].index.newest) is None:
+            return set()
+        record = bonds(hub, block.table).get(self.me)
+        bond, locked = record.free if record else 0, roster.locks.get(self.me, 0)
+        return {
+            task.order
+            for task in self.state.tasks
+            if not bond_covers(
+                None if any(duty.keeper == self.me for duty in roster.of(task.order)) else task,
+                locked=locked,
+                free=bond - locked,
+                guarded=roster.guarded.get(self.me, 0),
+                bond=bond // bond_per_unit,
+            )
+        }
 
     def get(self, order_id: bytes) -> KnownOrder | None:
         """Return an order that can still be filled, or None."""

@@ -67,6 +67,8 @@ class StandbyService:
         self.is_live = self.has_policy and config.mode_of(KIND) == Mode.LIVE
         self.unplaced = Counter[ChainId]()
         """The number of the policy's recent bids that the cap on duties has refused."""
+        self.beyond_bond: set[bytes] = set()
+        """The orders in auction that the policy is not offered, because the bond is too small."""
         self.on_sent: Callable[[KnownOrder, int | None, TaskOutcome], None] = lambda *_: None
         self.on_result: Callable[[DutyResult], None] = lambda _: None
         self.chains: dict[ChainId, LoanChain] = {}
@@ -204,13 +206,14 @@ class StandbyService:
         position = work.loans.positions.get(order.loan) if order.loan else None
         is_task = isinstance(period, DutyTask)
         premium = period.premium if is_task else self.known.uusd(order.token, period.premium)
+        debt, whole_debt = work.debts(order)
         return api.Duty(
             order=order.id,
             chain=terms.loan_chain,
             asset=order.token.asset,
             funding_chain=terms.funding_chain,
             budget=wide(work.unspent(order)),
-            debt=wide(work.debts(order)[0]),
+            debt=wide(debt),
             health_ppm=min(work.health_ppm(order), _MAX_INT64),
             below_ppm=terms.below_ppm,
             target_ppm=terms.target_ppm,
@@ -228,6 +231,7 @@ class StandbyService:
             if position and position.collaterals
             else b"",
             gas_units=TYPICAL_GAS,
+            whole_debt=wide(whole_debt),
         )
 
     def required(self, chain: ChainId) -> Counter[bytes]:

@@ -695,6 +695,69 @@ async def test_a_small_duty_lapses_for_a_better_order(autojump_clock, monkeypatc
         assert [bid.subject for bid in await round_()] == [better]
 
 
+@pytest.mark.parametrize(("premium", "renewed"), [(5 * USD, 4), (20 * USD, 1)])
+async def test_an_order_with_a_short_window_must_outweigh_all_duties_that_it_displaces(
+    autojump_clock, monkeypatch, premium, renewed
+):
+    monkeypatch.setattr("keeper.network.runners.standby.capacity.MAX_IN_FLIGHT", 1)
+    rig, dust = Rig(policy=True), {"budget": USD, "minimum": USD, "penalty": 0}
+    for _ in range(4):
+        rig.duty(rig.me, window=60, premium=2 * USD, **dust)
+    rig.env.wait(DUTY_S - 1_800)
+    rig.env.lock(window=36, premium=premium, **dust)
+    rig.env.view()
+    round_, _, _ = duty_bidder(rig)
+    async with rig.running():
+        assert len(await round_()) == renewed
+
+
+async def test_a_keeper_renews_what_its_inventory_covers_although_a_view_lists_few_renewals(
+    autojump_clock, three_duties, monkeypatch
+):
+    monkeypatch.setattr("keeper.snapshot.competition.duties.PLACES", 1)
+    monkeypatch.setattr("keeper.snapshot.competition.duties.PAGE_VIEWS", 1)
+    rig = three_duties
+    rig.inventory, (round_, bidder, _) = 2 * BUDGET, duty_bidder(rig)
+    rig.env.wait(DUTY_S - 1_800)
+    async with rig.running():
+        for view in range(1, 6):
+            bidder.commit(view, await round_(), 10**20, bytes(32), lambda _: bytes(64))
+            rig.env.view()
+    assert len(bidder.subjects()) == 2
+
+
+async def test_the_policy_is_not_offered_an_order_that_the_bond_excludes(autojump_clock):
+    rig = Rig(policy=True)
+    rig.env.bond(rig.me, rig.env.wei(2 * BUDGET))
+    rig.env.lock(budget=3 * BUDGET, minimum=BUDGET, premium=50 * USD)
+    small, (round_, _, _) = rig.env.lock(), duty_bidder(rig)
+    rig.env.view()
+    async with rig.running():
+        assert [bid.subject for bid in await round_()] == [small]
+        assert "1 order, because its bond is too small" in rig.report.health().notes[0][1]
+
+
+@pytest.mark.parametrize("pause_s", [1, PERIOD_MS // 1000])
+@pytest.mark.parametrize(
+    ("latency_s", "attempts"), [(0.1, MAX_OFFERS), (2, 1)], ids=["lost", "cap"]
+)
+async def test_orders_that_the_keeper_does_not_get_leave_the_inventory_to_others(
+    autojump_clock, latency_s, attempts, pause_s
+):
+    rig = Rig(policy=True)
+    rig.inventory, rig.latency_s = BUDGET, latency_s
+    for _ in range(2):
+        rig.env.lock(premium=50 * USD)
+    other, (round_, _, _) = rig.env.lock(window=300), duty_bidder(rig)
+    rig.env.view()
+    async with rig.running():
+        await trio.sleep(30)
+        for _ in range(2 * attempts):
+            assert other not in [bid.subject for bid in await round_()]
+            rig.env.wait(pause_s)
+        assert [bid.subject for bid in await round_()] == [other]
+
+
 async def test_routing_sees_a_bid_that_may_still_win(autojump_clock):
     rig, routing = Rig(policy=True), Mock()
     order = rig.env.lock()
