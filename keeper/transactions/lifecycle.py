@@ -58,6 +58,7 @@ class ChainObservation:
             show pending transactions: it may balance several nodes, and rollups have no mempool.
         would_revert: why it would now revert, if a private relay holds it; otherwise empty.
         held_nonces: the nonces of the account's open tasks, except those offered to other tasks.
+        blocked_cap: the largest fee cap among the later tasks whose offers reach the base fee.
         rejection: why the last broadcast of the newest attempt failed, if it did.
         spendable: the balance less the cost of the account's earlier unmined transactions, or None
             if it was not read.
@@ -75,6 +76,7 @@ class ChainObservation:
     accepted: bool = False
     would_revert: str = ""
     held_nonces: frozenset[int] = frozenset()
+    blocked_cap: int = 0
     rejection: Rejection | None = None
     spendable: int | None = None
 
@@ -174,6 +176,10 @@ def _mined(task: LedgerTask, receipt: Receipt, observed: ChainObservation) -> Ac
 def _pending(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -> Action:
     last = task.attempts[-1]
     if deadline_passed(task.request.deadline, observed.head, observed.time) and not last.cancels:
+        return _cancellation(task, observed, schedule)
+    # A task that is not worth the fee gives way to a much more valuable one behind it.
+    blocks_others = observed.blocked_cap > 2 * task.request.fee_cap
+    if blocks_others and fee_obstacle(task, observed, schedule) is Reason.OVER_CAP:
         return _cancellation(task, observed, schedule)
     is_below_base = last.offer.max_fee < observed.market.base
     if not observed.is_pending:

@@ -114,6 +114,7 @@ class SenderObserver:
         revert_reasons = await self._revert_reasons(relayed, nonce, head)
         # A released task would revert, and has offered its nonce to other tasks.
         held_nonces = {task.nonce or 0 for task in tasks if not task.released}
+        blocked_caps = _blocked_caps(pending, market)
         return [
             ChainObservation(
                 head=head.ref.number,
@@ -128,6 +129,7 @@ class SenderObserver:
                 accepted=task.attempts[-1].hash in accepted,
                 would_revert=revert_reasons.get(task.request.key, ""),
                 held_nonces=frozenset(held_nonces),
+                blocked_cap=blocked_caps.get(task.request.key, 0),
             )
             for task, receipt in zip(tasks, receipts, strict=True)
         ]
@@ -218,3 +220,13 @@ def _receipt(task: LedgerTask, receipt_by_hash: Mapping[bytes, Receipt | None]) 
     """Return the receipt of whichever attempt is mined."""
     mined = (receipt_by_hash.get(attempt.hash) for attempt in task.attempts)
     return next((receipt for receipt in mined if receipt is not None), None)
+
+
+def _blocked_caps(pending: Sequence[LedgerTask], market: Fees) -> dict[bytes, int]:
+    """Return each unmined task's `ChainObservation.blocked_cap`, by key."""
+    caps, largest = {}, 0
+    for task in sorted(pending, key=lambda task: task.nonce or 0, reverse=True):
+        caps[task.request.key], last = largest, task.attempts[-1]
+        if last.offer.max_fee >= market.base and not (last.cancels or task.released):
+            largest = max(largest, task.request.fee_cap)
+    return caps

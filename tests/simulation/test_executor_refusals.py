@@ -1,5 +1,7 @@
 """The executor in fee spikes, with little gas, and when nodes refuse its transactions."""
 
+from dataclasses import replace
+
 import pytest
 import trio
 
@@ -57,6 +59,22 @@ async def test_a_task_waits_out_a_spike_that_it_cannot_pay_without_taking_a_nonc
         await at.block(2)
         assert at.state(make_request(1)) is TaskState.MINED
         assert at.executor.obstacles() == {}
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("blocks_another", [False, True])
+async def test_a_task_above_its_cap_gives_way_to_a_more_valuable_one(blocks_another):
+    async with rig() as at, trio.open_nursery() as nursery:
+        balance, at.chain.base_fee = await fund(at, 1_000), GWEI
+        small = replace(make_request(1), fee_cap=balance // 100)
+        large = replace(make_request(2), fee_cap=balance)
+        for request in (small, large) if blocks_another else (small,):
+            nursery.start_soon(at.executor.submit, request)
+            await sent(at, request)
+        at.chain.base_fee = 50 * GWEI
+        await at.block(10)
+        assert at.ledger.task(small.key).attempts[-1].cancels is blocks_another
+        assert await at.chain.nonce(URGENT.address) == 2 * blocks_another
         nursery.cancel_scope.cancel()
 
 
