@@ -43,6 +43,8 @@ log = structlog.get_logger(__name__)
 
 LIFETIME_S = 300
 """A transaction that is not mined within this time is cancelled, and the guard decides again."""
+MIN_REPAYMENT_GAS = 160_000
+"""An estimate omits Morpho's accrual of interest if the market was used in the same block."""
 _KINDS = {
     RescueMethod.REPAY: CallKind.REPAYMENT,
     RescueMethod.TRANSFER: CallKind.BRIDGE_SEND,
@@ -441,4 +443,5 @@ def _request(
         key=rescue.key(index), chain=call.chain, role=role, to=call.to,
         data=call.data, deadline=rescue.deadline, fee_cap=Wei(rescue.fee_cap), value=call.value,
         why=rescue.why, kind=kind, bridge=rescue.bridge if rescue.crossing else b"", urgent=True,
+        min_gas=MIN_REPAYMENT_GAS if kind is CallKind.REPAYMENT else 0,
     )  # fmt: skip

@@ -231,7 +231,9 @@ class OrderQuotes:
         order = self._orders.get(key)
         if order is None:
             return None
-        order.used, order.checked_at, order.attempts = True, self._clock(), order.attempts + 1
+        if not order.used:  # a retry must not postpone the renewal
+            order.checked_at = self._clock()
+        order.used, order.attempts = True, order.attempts + 1
         return order.quote
 
     def failures(self, key: bytes) -> int:

@@ -108,6 +108,18 @@ async def test_a_change_that_can_stop_an_order_renews_its_quote(read, value, quo
     assert check.await_count == quotes
 
 
+async def test_quick_retries_do_not_postpone_the_new_quote():
+    signed, now = SignedOrder(ORDER, b"", HELPER, SHARE), 0
+    check = AsyncMock(return_value=UnwindQuote(CHAIN, signed))
+    orders = OrderQuotes(KEEPER, lambda: now, check)
+    orders.get(b"", signed, Mock(), POSITION)
+    for _ in range(3):
+        await orders.refresh()
+        orders.use(b"")
+        now += 2
+    assert check.await_count == 2
+
+
 async def test_the_simulation_comes_from_the_owner_without_health_factor_limits(uniswap):
     await quote(uniswap)
     simulation = uniswap.chain.asked[-1]
