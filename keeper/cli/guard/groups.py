@@ -42,7 +42,7 @@ from keeper.guard.margin.store import MarginStore
 from keeper.guard.portfolio.view import micro, size_text
 from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
-from keeper.venues.margin_account import ONE, ZERO, price_text
+from keeper.venues.margin_account import ONE, ZERO, MarginAccount, price_text
 from keeper.venues.underlyings import underlying_of
 
 BAND_DIVISOR = 200
@@ -80,6 +80,7 @@ class _Found:
 
     leg: GroupLeg
     price: Decimal
+    account: MarginAccount
     stated: bool = False
     read_only: bool = False
 
@@ -108,7 +109,7 @@ def _held(running: Guard, key: bytes) -> list[_Found]:
         leg = GroupLeg(key, account.venue, size, asset, ONE, spot).with_baseline(account_mode=mode)
         if spot:
             leg = leg.with_baseline(in_earn=earn_balance(margin, asset)[0], symbol=largest.symbol)
-        found.append(_Found(leg, largest.price, read_only=read_only))
+        found.append(_Found(leg, largest.price, margin, read_only=read_only))
     return [each for each in found if each.leg.asset and each.leg.size and each.price]
 
 
@@ -187,6 +188,16 @@ def _check_hedge(legs: Sequence[_Found], main: _Found) -> None:
                 prices = f"${price_text(found.price)} and ${price_text(main.price)}"
                 remedy = f"their prices are {prices}; check that both are the same asset"
             raise ConfigError(problem, remedy=remedy)
+
+
+def _check_loans(group: HedgeGroup, legs: Sequence[_Found]) -> None:
+    """Refuse a loan whose collateral and debt both follow the group's asset."""
+    for found in legs:
+        if cause := group.loop_obstacle(found.account):
+            raise ConfigError(
+                f"{group.leg_name(found.leg)} cannot be a leg: {cause}",
+                remedy="guard the loan without a group",
+            )
 
 
 def _aimed_at(legs: Sequence[GroupLeg], target: Decimal) -> list[GroupLeg]:
@@ -280,6 +291,7 @@ def pair(
         secrets.token_bytes(8), asset, tuple(legs), band_uusd, micro(limit), one_sided=one_sided,
         carry_alert_s=carry_alert,
     )  # fmt: skip
+    _check_loans(group, found)
     with guard.open_database() as store:
         closing = MarginStore(store.database).slices()
         drop_groups(store, lambda old: old.id in {each.id for each in replaced}, group)

@@ -102,6 +102,8 @@ class AaveMarket:
         self._account_reads: dict[bytes, tuple[Call, Call]] = {}
         self._outdated: set[bytes] = set()
         self._mismatches: dict[bytes, int] = {}
+        self._matched: set[bytes] = set()
+        """The owners whose holdings have added up to the pool's totals since the hourly reload."""
 
     def cash_reads(self, token: bytes) -> list[Call]:
         """Return the reads whose lowest answer the pool can lend. The first needs Aave 3.1."""
@@ -144,6 +146,7 @@ class AaveMarket:
         if expired:
             self._all_reserves, self._reserves_loaded_s = pool, now_s
             self._holdings, self._account_reads, self._mismatches = {}, {}, {}
+            self._matched.clear()
         self._holdings.update(zip(due, loaded, strict=True))
         self._outdated.difference_update(due)
         reserve_ids = sum(
@@ -260,7 +263,7 @@ class AaveMarket:
             # Donated dust does not change the totals, but it decides how collateral can be sold.
             if configuration not in (b"", holdings.configuration):
                 self._outdated.add(owner)
-            if owner in self._outdated:
+            if owner in self._outdated or (owner in self._mismatches and owner in self._matched):
                 position = replace(position, is_reloading=True)
             positions.append(position)
         return positions
@@ -268,6 +271,7 @@ class AaveMarket:
     def _record_match(self, owner: bytes, *, matches: bool) -> None:
         if matches:
             self._mismatches.pop(owner, None)
+            self._matched.add(owner)
             return
         count = self._mismatches[owner] = self._mismatches.get(owner, 0) + 1
         if count <= QUICK_RELOADS or count.bit_count() == 1:

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
+from itertools import permutations
 
 import msgspec
 from msgspec import structs
@@ -135,6 +136,23 @@ class HedgeGroup(msgspec.Struct, frozen=True):
         prices = {coin.symbol: coin.price for coin in held}
         return priced_like(held, prices.get(symbol, price * leg.ratio))
 
+    def loop_obstacle(self, account: MarginAccount) -> str:
+        """Return a clause if a loan owes one of the group's assets against another of them."""
+        assets = {self.underlying, *map(self.asset_of, self.legs)}
+        held = [
+            one
+            for one in account.holdings
+            if one.underlying in assets and micro(abs(one.value)) > self.band
+        ]
+        for debt, collateral in permutations(held, 2):
+            is_loan = (debt.kind, collateral.kind) == ("debt", "collateral")
+            if is_loan and debt.underlying != collateral.underlying:
+                return (
+                    f"the loan owes {debt.symbol} against {collateral.symbol},"
+                    " so a sale that repays it leaves the delta unchanged"
+                )
+        return ""
+
     def without_surplus(self) -> "HedgeGroup":
         """Return the group after the size beyond its declared target delta is gone."""
         legs = tuple(leg.with_baseline(surplus=ZERO) for leg in self.legs)
@@ -161,7 +179,7 @@ class LegState:
     `source` reduces it, and `obstacle` is why that is not possible now. `no_balances` is set for
     a spot leg whose venue lists no balance at all, so that its size may be wrong. `may_have_moved`
     is set if it has shrunk with a change of its account's mode, and `has_moved` if it was found in
-    another place.
+    another place. `is_loop` is set for a loan with a `loop_obstacle`.
     """
 
     leg: GroupLeg
@@ -173,6 +191,7 @@ class LegState:
     no_balances: bool = False
     may_have_moved: bool = False
     has_moved: bool = False
+    is_loop: bool = False
 
     @property
     def value(self) -> int:
@@ -183,6 +202,12 @@ class LegState:
     def is_loan(self) -> bool:
         """Whether it is reduced by a sale of collateral."""
         return self.source is not None and bool(self.source.threshold_ppm)
+
+    @property
+    def unsellable(self) -> Decimal:
+        """The size that is left after the largest reduction that its source allows now."""
+        capacity = self.source.capacity if self.source else 0
+        return self.size * max(self.value - capacity, 0) / max(self.value, 1)
 
     @property
     def loan_limit(self) -> str:
@@ -220,6 +245,11 @@ class GroupSide:
     def mode_change(self) -> str:
         """Why its size is unknown after a change of an account's mode, or an empty string."""
         return "; ".join(state.obstacle for state in self.legs if state.may_have_moved)
+
+    @property
+    def loop(self) -> str:
+        """Why a loan's size does not measure its delta, or an empty string."""
+        return next((state.obstacle for state in self.legs if state.is_loop), "")
 
     def value(self, scale: Decimal, price: Decimal) -> int:
         """Return the µUSD that a change of scale amounts to."""
@@ -330,7 +360,11 @@ def leg_state(
         ),
         None,
     )
-    if source is None:
+    if loop := group.loop_obstacle(account):
+        obstacle = f"{loop}; run `keeper guard unpair`"
+    elif leg.size < 0 and any(holding.kind == "debt" for holding in holdings):
+        obstacle = "the guard cannot reduce a loan on the short side"
+    elif source is None:
         no_order = "it has no unwind order; see `keeper guard order --hedge`"
         obstacle = "the guard cannot trade these coins" if leg.spot else no_order
     elif (
@@ -349,7 +383,7 @@ def leg_state(
         leg, sum((holding.size for holding in holdings), ZERO) * leg.ratio,
         holdings[0].price / leg.ratio if holdings else ZERO,
         max((holding.lot for holding in holdings), default=ZERO) * leg.ratio, source, obstacle,
-        no_balances=leg.spot and account.no_balances,
+        no_balances=leg.spot and account.no_balances, is_loop=bool(loop),
     )  # fmt: skip
 
 

@@ -12,6 +12,8 @@
    new scales once they are confirmed, or when it reduces a leg on the strength of them.
 5. A group that is being closed is reduced by one slice whenever it is matched. A side that has
    grown is first reduced to the other, also in slices.
+6. Nothing follows while a loan's holdings are being loaded again, or while it owes one of the
+   group's assets against another.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -29,6 +31,7 @@ from keeper.guard.margin.profit import profit_withdrawal
 from keeper.guard.planner import AccountPlan, Action, PlannedAccount, plan
 from keeper.guard.port import AccountReading, FundingSource
 from keeper.guard.portfolio.view import micro, size_text
+from keeper.guard.position import Position
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.venues.margin_account import ONE, ZERO
 
@@ -133,6 +136,12 @@ def plan_hedged(
     The `sources` of `accounts` include their reductions. The planner gets only those of perpetuals
     that are legs. `reserves` are the keeper's balances that the accounts share, in µUSD.
     """
+    reloading = {
+        key
+        for key, account in accounts.items()
+        if isinstance(account.state, Position) and account.state.is_reloading
+    }
+    hedge_inputs = replace(hedge_inputs, fresh=set(hedge_inputs.fresh) - reloading)
     inputs, all_sides = dict(accounts), [sides_of(group, accounts) for group in groups]
     allowed = {
         (state.leg.account, state.source.id): _limited(
@@ -250,8 +259,16 @@ def _limited(
         kept = sum(leg.size for leg in doubted) / other.declared - _excess(group, other, side, band)
         causes = "; ".join(_follow_problem(leg, inputs.fresh) for leg in untested)
         headrooms.append((side.scale - kept + one_slice, f"{WAITING}: {causes}"))
-    if (change := other.mode_change or side.mode_change) and not group.one_sided:
-        headrooms.append((ZERO, f"{WAITING}: {change}"))
+    loans = [leg for leg in other.legs if leg.loan_limit and not _obstacle(leg, inputs.fresh)]
+    if loans and not group.one_sided:
+        band = _band(group, [*side.legs, *other.legs], state.price)
+        sizes = {leg.leg: leg.unsellable for leg in loans} | {leg.leg: leg.size for leg, _ in stuck}
+        kept = sum(sizes.values(), ZERO) / other.declared - _excess(group, other, side, band)
+        causes = "; ".join(_follow_problem(leg, inputs.fresh) for leg in loans)
+        headrooms.append((side.scale - kept, f"{WAITING}: {causes}"))
+    doubt = other.mode_change or side.mode_change or other.loop or side.loop
+    if doubt and not group.one_sided:
+        headrooms.append((ZERO, f"{WAITING}: {doubt}"))
     headroom, reason = min(headrooms)
     capacity = side.value(headroom, state.price)
     if capacity < min(MIN_ORDER, source.capacity):
@@ -281,7 +298,8 @@ class _Match:
         self.small, self.large = sorted(sides, key=lambda side: side.scale)
         self.price = self.large.price or self.small.price
         self.keys = self.small.keys | self.large.keys
-        self.fresh = all(key in inputs.fresh for key in self.keys)
+        self.loop = self.small.loop or self.large.loop
+        self.fresh = not self.loop and all(key in inputs.fresh for key in self.keys)
         self.previous = inputs.previous.get(group.id, GroupStatus(group)).until(inputs.now_s)
         self.band = _band(group, self.legs, self.price)
         self.reductions = [
@@ -420,7 +438,7 @@ class _Match:
             # No order will be sent that could end a stall.
             status = self._grown(replace(status, stall=None), excess)
         elif not self.fresh:
-            cause = "a leg has no current reading"
+            cause = self.loop or "a leg has no current reading"
         elif small.mode_change and not self._is_explained():
             cause = small.mode_change
         elif any(state.no_balances for state in small.legs) and not self._is_explained():

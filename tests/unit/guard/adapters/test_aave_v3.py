@@ -103,7 +103,8 @@ async def test_holdings_are_loaded_again_after_a_lagging_node_has_answered_sever
         await market.refresh([ALICE], START_S)
         aave.borrow(ALICE, 10, 15_000)
         results = await market.chain.calls(market.reads([ALICE]), market.chain.header.ref)
-        market.positions([ALICE], [result.output for result in results], START_S)
+        (loan,) = market.positions([ALICE], [result.output for result in results], START_S)
+        assert loan.is_reloading
     debts = [(await position(market)).debt for _ in range(4)]
     assert debts[-1] == 15_000 * 10**6
 

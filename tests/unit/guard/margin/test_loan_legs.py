@@ -1,0 +1,86 @@
+"""A loan as a leg: debt in the group's asset, outdated holdings, and small sales."""
+
+from dataclasses import replace
+from decimal import Decimal
+
+import pytest
+from msgspec import structs
+
+from keeper.cli.guard.groups import _check_loans, _Found
+from keeper.common.errors import ConfigError
+from keeper.guard.formatting import USD
+from keeper.guard.margin.groups import GroupLeg, HedgeGroup, leg_state
+from keeper.guard.margin.matching import HedgeInputs, plan_hedged
+from keeper.guard.margin.state import MarginState, margin_account_of
+from keeper.guard.planner import PlannedAccount
+from keeper.guard.port import AccountReading, FundingSource
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.rescue import AUTO, GuardSettings, RescueMethod
+from keeper.venues.margin_account import MarginAccount, MarginHolding
+
+LONG = GroupLeg(b"l", "aave", Decimal(50), "wstETH", Decimal("1.2"))
+SHORT = GroupLeg(b"s", "perps", Decimal(-60))
+PAIR = HedgeGroup(b"p", "ETH", (LONG, SHORT), 600 * USD, one_sided=False)
+USDC = TokenPosition(b"u", "USDC", 6, 20_000 * USD, 10**8)
+WETH = TokenPosition(b"e", "WETH", 18, 10**19, 2_000 * 10**8)
+SETTINGS = GuardSettings(0, AUTO, 0)
+
+
+def loan(debt, size=50):
+    collateral = TokenPosition(b"w", "wstETH", 18, size * 10**18, 2_400 * 10**8, 800_000)
+    return Position(bytes(20), 1, 2_000_000, (debt,), (collateral,))
+
+
+def plan(position, size=60, equity=50_000, capacity=120_000, group=PAIR, closing=False):
+    """Return the dollars closed of the loan and of the short in a second plan, and the status."""
+    order = FundingSource(
+        RescueMethod.UNWIND, "unwind", "", capacity * USD, 4, threshold_ppm=800_000,
+        underlying="wstETH",
+    )  # fmt: skip
+    holding = MarginHolding("ETH", "ETH", Decimal(-size), Decimal(2_000))
+    short = MarginState(MarginAccount("perps", "cross", (holding,), Decimal(equity)))
+    accounts = {
+        b"l": PlannedAccount(SETTINGS, position, (order,)),
+        b"s": PlannedAccount(SETTINGS, short, short.reductions()),
+    }
+    readings = {
+        b"l": AccountReading(position, ()),
+        b"s": AccountReading(short, (), short.reductions()),
+    }
+    previous, slices = {}, {group.id: 5_000 * USD} if closing else {}
+    for now_s in (100, 110):
+        inputs = HedgeInputs(now_s, readings, accounts, previous=previous, slices=slices)
+        _, decisions, (status,) = plan_hedged(accounts, {}, [group], inputs)
+        previous = {group.id: status}
+    closed = [round(sum(one.amount for one in decisions[key].actions) / USD) for key in accounts]
+    return closed, status
+
+
+@pytest.mark.parametrize(
+    ("size", "change"),
+    [(50, {"size": 30}), (25, {}), (50, {"closing": True}), (50, {"equity": 1_500})],
+)
+def test_nothing_is_closed_for_a_loop_or_for_outdated_holdings(size, change):
+    assert any(plan(loan(USDC, size), **change)[0])
+    assert any(plan(loan(replace(WETH, amount=10**15), size), **change)[0])
+    assert not any(plan(replace(loan(USDC, size), is_reloading=True), **change)[0])
+    closed, status = plan(loan(WETH, size), **change)
+    assert not any(closed)
+    assert "owes WETH against wstETH" in (status.text or status.cannot_reduce_reason)
+
+
+def test_a_loop_is_refused_by_name():
+    with pytest.raises(ConfigError, match="aave:wstETH cannot be a leg: the loan owes WETH"):
+        _check_loans(PAIR, [_Found(LONG, Decimal(2_400), margin_account_of(loan(WETH)))])
+
+
+def test_a_short_is_reduced_by_no_more_than_the_loan_can_sell():
+    thin = {"equity": 1_500, "capacity": 6_000}
+    assert plan(loan(USDC), **thin)[0] == [0, 6_000]
+    assert plan(loan(USDC), size=57, **thin)[0] == [6_000, 0]
+    assert plan(loan(USDC), group=structs.replace(PAIR, one_sided=True), **thin)[0][1] > 6_000
+
+
+def test_a_loan_on_the_short_side_is_not_told_to_sign_an_order():
+    planned = PlannedAccount(SETTINGS, replace(loan(WETH), collaterals=(USDC,)), ())
+    assert leg_state(PAIR, SHORT, planned).obstacle.endswith("a loan on the short side")
