@@ -1629,7 +1629,9 @@ async def long_in_mode(env, kind, mode, spot):
     return structs.replace(leg, spot=True), lambda: balances["ETH"]
 
 
-@pytest.mark.parametrize("latency_s", [1, 2.5, 5])
+@pytest.mark.parametrize(
+    "latency_s", [*(pytest.param(s, marks=pytest.mark.long) for s in (1, 2.5)), 5]
+)
 @pytest.mark.parametrize(
     ("kind", "mode", "spot"),
     [
