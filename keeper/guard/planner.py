@@ -425,10 +425,9 @@ def _claim(draft: _PlanInProgress, source: FundingSource, reserves: Mapping[str,
     if allowed < min(shortfall, max(USD, MIN_COST_MULTIPLE * source.fixed_cost)):
         draft.obstacles.append((Shortage.LIMIT, _limit_text(draft)))
         return 0
-    is_loan = not isinstance(draft.account.state, MarginState)
     is_too_small = source.method is RescueMethod.TRANSFER and 0 < shortfall < source.minimum
-    # A rest is not rounded up if other funds already lift the loan above its trigger.
-    if is_loan and is_too_small and _shortfall(draft, source, draft.trigger):
+    # A rest is not rounded up if other funds already lift the account above its trigger.
+    if is_too_small and _shortfall(draft, source, draft.trigger):
         shortfall = source.minimum * ROUNDED_UP_PERCENT // 100
     return min(shortfall, source.capacity, allowed)
 

@@ -21,6 +21,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chains
 from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import Call, Fees
+from keeper.cli.guard.order_routes import routes_to_exchange
 from keeper.common.abi import balance_of, calldata, decode_output
 from keeper.common.chain_facts import FACTS, crash_fee
 from keeper.common.errors import ConfigError, RemoteFault
@@ -112,6 +113,8 @@ class _GuardUse:
     venues: set[str] = field(default_factory=set)
     with_orders: set[str] = field(default_factory=set)
     order_chains: set[ChainId] = field(default_factory=set)
+    deposit_tokens: set[tuple[ChainId, bytes]] = field(default_factory=set)
+    """The tokens that the guard can deposit at an exchange."""
     incoming: Counter[ChainId] = field(default_factory=Counter)
     unsent: Counter[ChainId] = field(default_factory=Counter)
 
@@ -191,6 +194,9 @@ def _read_guard(settings: Config) -> _GuardUse:
         use.order_chains = {one.order.terms.chain for group in signed.values() for one in group}
         for account in store.guarded_accounts():
             use.venues.add(account.venue)
+            with suppress(ConfigError, ValueError):  # `keeper doctor` reports a malformed section
+                routes = routes_to_exchange(settings, account)
+                use.deposit_tokens |= {(route.origin, route.token) for route in routes}
             if account.key in orders or account.key in signed:
                 use.with_orders.add(account.venue)
     return use
@@ -248,6 +254,7 @@ async def _read_chain(
     estimates: GasEstimates,
 ) -> list[AccountBalances]:
     at = (await client.head()).ref
+    tokens = [*tokens, *(token for chain, token in guard.deposit_tokens if chain == client.id)]
     tokens = list(dict.fromkeys([*tokens, *await _venue_tokens(settings, client, guard.venues)]))
     queries = [calldata("symbol()"), calldata("decimals()"), *map(balance_of, accounts.values())]
     reads = [Call(token, data) for token in tokens for data in queries]
@@ -332,7 +339,8 @@ def _gas_need(
             )
             return "rescues", max(in_a_crash(units, prepaid), minimum)
         ordered = chain in guard.order_chains
-        if ordered or any(crossing.origin == chain for crossing in crossings):
+        deposits = any((chain, one.address) in guard.deposit_tokens for one, _ in holding.tokens)
+        if ordered or deposits or any(crossing.origin == chain for crossing in crossings):
             units = transfer_gas(estimates, chain, ordered=ordered)
             return "sending funds over a bridge", max(in_a_crash(units, prepaid), minimum)
     if holding.incoming:

@@ -81,6 +81,8 @@ from keeper.venues.underlyings import underlying_of
 
 ACTION_S, BALANCE_S, URGENT_BALANCE_S = 2, 60, 10
 """An action's expected duration, and the intervals between reads of the keeper's balance."""
+CLOCK_SKEW_S = 10
+"""The ledger is searched from this long before another keeper's burn, because clocks differ."""
 ISOLATED = "isolated margin"
 MODE_NAMES = {UNIFIED: "unified", PORTFOLIO: "portfolio margin"}
 """Any other mode divides an address into accounts as the standard mode does."""
@@ -134,6 +136,7 @@ class HyperliquidVenue(base.MarginVenue):
         """Find out whether the venue has closed the positions that shrank, and renew answers."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._users.renewals.run)
+            nursery.start_soon(self._deposits.renewals.run)
             await self._users.watch_fills()
 
     async def _open_keys(self) -> None:
@@ -210,6 +213,39 @@ class HyperliquidVenue(base.MarginVenue):
             self._balance_at, self._balance_error = self.clock(), ""
         except RemoteFault as fault:
             self._balance_error = f"its balance cannot be read: {fault}"
+
+    async def read(
+        self, accounts: Sequence[GuardedAccount], rescues: Sequence[Rescue], *, urgent: bool
+    ) -> VenueReading:
+        """Read as every exchange does, and again with each new deposit of another keeper."""
+        reading = await super().read(accounts, rescues, urgent=urgent)
+        while foreign := self._foreign_deposit(reading):
+            self._liquidated |= dict.fromkeys(reading.liquidations)
+            rescues = [*(one for one in rescues if one.id != foreign.id), foreign]
+            reading = await super().read(accounts, rescues, urgent=urgent)
+        if ordered := self._deposits.orders():
+            ordered.note_arrivals(reading.progress.values())
+        return reading
+
+    def _foreign_deposit(self, reading: VenueReading) -> Rescue | None:
+        """Return a deposit that has no record, for the weakest account that its order serves."""
+        ordered, found = self._deposits.orders(), []
+        for deposit in ordered.unrecorded(reading.progress.values()) if ordered else ():
+            if (key := deposit.rescue.account) not in self.latest:
+                continue
+            user = _user(self.latest[key][0])
+            sent_s = min(deposit.sent_s, self._users.time_ms // 1000 - deposit.age_s)
+            details = {
+                "user": user,
+                "since_ms": (sent_s - CLOCK_SKEW_S) * 1000,
+                "standard": self._users.users[user].state.mode in STANDARD_MODES,
+            }
+            rescue = base.with_action(
+                deposit.rescue, details, venue=self.name, health_ppm=self.state_of(key).health_ppm,
+                began_s=int(self.clock()) - deposit.age_s,
+            )  # fmt: skip
+            found.append(rescue)
+        return min(found, key=lambda rescue: rescue.health_ppm, default=None)
 
     async def read_accounts(
         self, accounts: Sequence[GuardedAccount], *, urgent: bool
@@ -362,6 +398,7 @@ class HyperliquidVenue(base.MarginVenue):
         return AccountReading(
             state, tuple(sources), state.reductions(blocked) + state.sales(blocked), withdrawals,
             orders=self._deposits.order_statuses(account),
+            gas=self._deposits.gas_needs(account) if cross_account.name == "cross" else (),
         )  # fmt: skip
 
     def _keeper_key(self) -> signing.TransferSigner:
@@ -493,7 +530,8 @@ class HyperliquidVenue(base.MarginVenue):
 
     async def execute(self, rescue: Rescue) -> None:
         """Send a stored request or deposit. Only a deposit has `sends`, its EVM transactions."""
-        await (self._deposits.execute(rescue) if rescue.sends else super().execute(rescue))
+        if not rescue.foreign:
+            await (self._deposits.execute(rescue) if rescue.sends else super().execute(rescue))
 
     async def send(self, action: SignedAction) -> str:
         """Send a signed request. If the signer is unknown, the next reading checks its approval."""
@@ -506,7 +544,7 @@ class HyperliquidVenue(base.MarginVenue):
 
     async def look_up(self, rescue: Rescue, response: ActionResponse | None) -> RescueProgress:
         """Find the outcome in the order's status or in the ledger."""
-        if rescue.sends:
+        if rescue.sends or rescue.foreign:
             return await self._outcomes.deposit_progress(await self._deposits.burn_progress(rescue))
         return await self._outcomes.request_progress(rescue, response)
 

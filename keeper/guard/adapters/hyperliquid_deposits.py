@@ -10,9 +10,10 @@ in github.com/circlefin/hyperevm-circle-contracts.
 """
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 from decimal import Decimal
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -27,10 +28,12 @@ from keeper.common.abi import calldata, word
 from keeper.common.hex_input import read_address
 from keeper.common.units import ChainId, ppm_ceil, symbol
 from keeper.guard.formatting import USD
+from keeper.guard.gas_reserve import GasNeed, transfer_gas
 from keeper.guard.lending_directory import LendingVenues
 from keeper.guard.margin.settings import StrictSection
 from keeper.guard.port import FundingSource, Phase, RescueProgress, Reserve, SignedOrderStatus
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, reserve_id
+from keeper.venues.renewals import Renewals
 
 if TYPE_CHECKING:
     from keeper.guard.order_funding.deposits import OrderedDeposits
@@ -43,7 +46,11 @@ DEPOSIT_S = 40
 """An estimate: a fast transfer and its forwarding. Observed times replace it if they are longer."""
 FORWARDING_S = 20
 """An estimate of the forwarding alone, which follows a standard transfer too."""
-QUOTE_S, RETRY_S, QUOTE_TIMEOUT_S = 120, 15, 2
+QUOTE_S, RETRY_S = 120, 15
+FIRST_TIMEOUT_S, RENEWAL_TIMEOUT_S = 2, 10
+"""A reading waits for the first request to Circle. Later ones run in the background."""
+QUOTE_KEPT_S = 5 * QUOTE_S
+"""A fee outlasts failed requests up to this age, because no deposit is possible without one."""
 ALLOWANCE_KEPT_S = 2 * QUOTE_S
 """An allowance outlasts failed requests up to this age, because a slow route raises the trigger."""
 MAX_FEE_PPM, MAX_FORWARD_FEE, MIN_DEPOSIT = 2_000, 5 * USD, 10 * USD
@@ -80,6 +87,11 @@ def hook_data(recipient: bytes) -> bytes:
     )
 
 
+def _may_use(account: GuardedAccount, chain: ChainId) -> bool:
+    """Return whether an account may use the keeper's USDC on a chain."""
+    return not account.sources or (chain, symbol("USDC")) in account.sources
+
+
 @dataclass(frozen=True, slots=True)
 class _Quote:
     at: float = -math.inf
@@ -106,6 +118,8 @@ class HookDeposits:
         self._origins = {chain: origin for chain, origin in origins.items() if chain in evm.chains}
         self._service, self._evm, self._clock, self._fetch = service.rstrip("/"), evm, clock, fetch
         self._quotes = dict.fromkeys(self._origins, _Quote())
+        self._quote_asked_at = dict.fromkeys(self._origins, -math.inf)
+        self.renewals = Renewals()
         self._allowance = FastAllowance(error="it has not been read yet")
         self._allowance_asked_at = self._allowance_read_at = -math.inf
         self._tokens = {
@@ -115,7 +129,7 @@ class HookDeposits:
             evm.balances.track(chain, token)
         self._ordered: OrderedDeposits | None = None
 
-    def _orders(self) -> "OrderedDeposits | None":
+    def orders(self) -> "OrderedDeposits | None":
         """Return the owners' bridge orders; None if the keeper has never had any order."""
         if (funding := self._evm.order_funding()) and self._ordered is None:
             from keeper.guard.order_funding.deposits import OrderedDeposits
@@ -138,7 +152,7 @@ class HookDeposits:
 
     def reserves(self) -> dict[str, Reserve]:
         """Return the keeper's USDC by chain, and that of the owners' bridge orders."""
-        ordered = self._orders()
+        ordered = self.orders()
         return (ordered.reserves() if ordered else {}) | {
             reserve_id(chain, token): Reserve(
                 f"USDC on {known.chain_name(chain)}", self._usdc_balance(chain)
@@ -152,21 +166,30 @@ class HookDeposits:
             self._evm.balances.poll_faster()
         async with trio.open_nursery() as nursery:
             for chain, quote in self._quotes.items():
-                if self._has_funds(chain) and self._clock() - quote.at >= (
-                    RETRY_S if quote.error else QUOTE_S
-                ):
-                    nursery.start_soon(self._fetch_quote, chain)
+                asked_at = self._quote_asked_at[chain]
+                is_due = quote.error or self._clock() - quote.at >= QUOTE_S
+                if is_due and self._clock() - asked_at >= RETRY_S and self._has_funds(chain):
+                    fetch = partial(self._fetch_quote, chain)
+                    nursery.start_soon(self._renew, f"fee {chain}", fetch, asked_at)
             if (
                 self._clock() - self._allowance_asked_at >= RETRY_S
                 and (urgent or self._clock() - self._allowance_read_at >= QUOTE_S)
                 and any(map(self._has_funds, self._origins))
             ):
-                nursery.start_soon(self._fetch_allowance)
+                asked_at = self._allowance_asked_at
+                nursery.start_soon(self._renew, "allowance", self._fetch_allowance, asked_at)
 
-    async def _fetch_allowance(self) -> None:
+    async def _renew(
+        self, name: str, fetch: Callable[[float], Awaitable[None]], asked_at: float
+    ) -> None:
+        needed = self._clock() - asked_at >= QUOTE_KEPT_S
+        timeout_s = FIRST_TIMEOUT_S if needed else RENEWAL_TIMEOUT_S
+        await self.renewals.renew(name, partial(fetch, timeout_s), needed=needed)
+
+    async def _fetch_allowance(self, timeout_s: float) -> None:
         now = self._allowance_asked_at = self._clock()
         allowance = FastAllowance(error="Circle's service does not answer")
-        with trio.move_on_after(QUOTE_TIMEOUT_S):
+        with trio.move_on_after(timeout_s):
             allowance = await read_allowance(self._service, self._fetch)
         if not allowance.error:
             self._allowance, self._allowance_read_at = allowance, now
@@ -187,11 +210,12 @@ class HookDeposits:
             funds += (funding.view(one).funds for one in orders)
         return max(funds)
 
-    async def _fetch_quote(self, chain: ChainId) -> None:
+    async def _fetch_quote(self, chain: ChainId, timeout_s: float) -> None:
         route = f"{self._origins[chain].domain}/{HYPEREVM_DOMAIN}"
         url = f"{self._service}/v2/burn/USDC/fees/{route}?forward=true&hyperCoreDeposit=true"
-        self._quotes[chain] = _Quote(self._clock(), error="Circle's fee service does not answer")
-        with trio.move_on_after(QUOTE_TIMEOUT_S):
+        now = self._quote_asked_at[chain] = self._clock()
+        error = "Circle's fee service does not answer"
+        with trio.move_on_after(timeout_s):
             answer = await self._fetch("GET", url)
             try:
                 (fast,) = (row for row in answer.body if row["finalityThreshold"] == FAST_THRESHOLD)
@@ -202,19 +226,30 @@ class HookDeposits:
                     quote = _Quote(self._clock(), error="Circle's fee is above 0.2 % plus $5")
             except (LookupError, TypeError, ValueError, ArithmeticError):
                 cause = answer.error or "it offers no fast transfer with forwarding"
-                quote = _Quote(self._clock(), error=f"Circle's fee service gave no quote: {cause}")
-            self._quotes[chain] = quote
+                error = f"Circle's fee service gave no quote: {cause}"
+            else:
+                self._quotes[chain] = quote
+                return
+        if now - self._quotes[chain].at >= QUOTE_KEPT_S:
+            self._quotes[chain] = _Quote(error=error)
+
+    def gas_needs(self, account: GuardedAccount) -> tuple[GasNeed, ...]:
+        """Return what a deposit needs on each origin that has funds or an order for an account."""
+        balances, funding = self._evm.balances, self._evm.order_funding()
+        orders = funding.bridge_orders(account) if funding else ()
+        ordered = {one.order.terms.chain for one in orders}
+        return tuple(
+            balances.gas_need(chain, transfer_gas(balances.gas, chain, ordered=chain in ordered))
+            for chain in self._origins
+            if (chain in ordered and balances.funds[chain].timestamp)  # the chain has been read
+            or (_may_use(account, chain) and self._usdc_balance(chain) >= MIN_DEPOSIT)
+        )
 
     def sources(self, account: GuardedAccount, *, direct: bool) -> list[FundingSource]:
         """Return the routes that an account may use; `direct` if a deposit adds to its margin."""
         routes = self._routes(direct=direct)
-        # `account.sources` are the (chain, asset) pairs that it may use; empty allows all.
-        sources = [
-            source
-            for chain, source in routes.items()
-            if not account.sources or (chain, symbol("USDC")) in account.sources
-        ]
-        if (ordered := self._orders()) is None:
+        sources = [source for chain, source in routes.items() if _may_use(account, chain)]
+        if (ordered := self.orders()) is None:
             return sources
 
         def is_deposit(order: "BridgeOrder") -> bool:
@@ -249,6 +284,7 @@ class HookDeposits:
                 seconds=transfer.seconds,
                 reserve=reserve_id(chain, self._tokens[chain]),
                 fixed_cost=quote.forward_fee + balances.gas_cost(chain, gas),
+                crash_surcharge=balances.crash_surcharge(chain, gas),
                 cost_ppm=quote.fee_ppm,
                 unusable=quote.error,
                 minimum=MIN_DEPOSIT,
@@ -320,6 +356,9 @@ class HookDeposits:
 
     async def burn_progress(self, rescue: Rescue) -> RescueProgress:
         """Return the progress of the burn on its origin chain."""
+        if rescue.foreign:
+            burn = RescueProgress(rescue, Phase.IN_TRANSIT, debited=True)
+            return self._ordered.followed(burn) if self._ordered else burn
         if rescue.departure:  # the burn is final, and the keeper may have pruned its transaction
             return RescueProgress(rescue, Phase.DONE, True, "0x" + rescue.departure.hex())
         tracker, funds = self._evm.tracker, self._evm.balances.funds.get(rescue.sends[-1].chain)

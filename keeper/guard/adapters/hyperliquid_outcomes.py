@@ -165,7 +165,8 @@ class HyperliquidOutcomes:
                 )
             if not burn.debited:
                 break  # the origin's balance is older than the burn, so the amount stays reserved
-            is_timely = self._clock() - rescue.began_s < SLOW_AFTER_S
+            # The start of a foreign deposit is only an estimate.
+            is_timely = not rescue.foreign and self._clock() - rescue.began_s < SLOW_AFTER_S
             arrived_s = int(self._clock()) if is_timely and rescue.id not in self._held_up else 0
             return RescueProgress(
                 rescue.changed(delivered=True, arrived_s=arrived_s),

@@ -96,10 +96,10 @@ class OrderFunding:
         self._watched: dict[bytes, list[WatchedOrder[Any]]] = {}
         self._latest: dict[tuple[bytes, bytes], LoanOrder | RouteOrder] = {}
         """By account and digest, each order at the last reading of its loan."""
-        self._recorded = {
+        self.recorded = {
             (rescue.order, rescue.number)
             for rescue in past
-            if rescue.state is RescueState.DONE or rescue.returned
+            if rescue.state is RescueState.DONE or rescue.returned or rescue.missing
         }
         """The transfers that have a record, so that they are not recorded again."""
         self._searches: dict[bytes, tuple[Rescue, int]] = {}
@@ -346,7 +346,7 @@ class OrderFunding:
                     searches = self._searches, self._search_times, self._departures
                     for known in (*searches, self._left_before):
                         known.pop(rescue_id, None)
-        # Another loan's attempt with the same number may have failed, and cleared `_recorded`.
+        # Another loan's attempt with the same number may have failed, and cleared `recorded`.
         live = [one for one in progress.values() if one.phase not in (Phase.REVERTED, Phase.FAILED)]
         sending = {(o.rescue.account, o.rescue.order) for o in live if o.phase is Phase.SENDING}
         self._in_use = {key for key in self._in_use if key in sending or key[0] not in positions}
@@ -367,10 +367,10 @@ class OrderFunding:
             if rescue is None or last is None or (rescue.order, rescue.number) in followed:
                 continue
             age_s = self._balances.funds[rescue.chain].timestamp - last.time
-            if (rescue.order, rescue.number) not in self._recorded and age_s < DAY_S:
+            if (rescue.order, rescue.number) not in self.recorded and age_s < DAY_S:
                 # Like the keeper's own transfer, it begins a rescue that continues to the target.
                 rescue = rescue.changed(partial=age_s < SEARCH_S)
-                self._recorded.add((rescue.order, rescue.number))
+                self.recorded.add((rescue.order, rescue.number))
                 self._searches[rescue.id] = rescue, last.time
                 progress[rescue.id] = RescueProgress(rescue, Phase.IN_TRANSIT, debited=True)
 
@@ -381,7 +381,7 @@ class OrderFunding:
         superseded = RescueProgress(rescue, Phase.FAILED, detail=SUPERSEDED, superseded=True)
         if entry.phase in (Phase.REVERTED, Phase.FAILED) and not rescue.returned:
             if rescue.method is RescueMethod.TRANSFER:
-                self._recorded.discard((rescue.order, rescue.number))
+                self.recorded.discard((rescue.order, rescue.number))
                 was_used = last is not None and last.count >= rescue.number
             else:
                 left = current.view.total_left if current and current.view.total_left else None
@@ -398,11 +398,11 @@ class OrderFunding:
                 current.watched.rehearsed_view = OrderView("")
             return entry
         if rescue.method is RescueMethod.TRANSFER and entry.phase is not Phase.SENDING:
-            self._recorded.add((rescue.order, rescue.number))
+            self.recorded.add((rescue.order, rescue.number))
         if not rescue.foreign or rescue.delivered:
             return entry
         if last is not None and last.count < rescue.number:
-            self._recorded.discard((rescue.order, rescue.number))
+            self.recorded.discard((rescue.order, rescue.number))
             return replace(superseded, detail="a reorg has undone the other keeper's transfer")
         if rescue.departure or rescue.id in self._departures:
             departure = rescue.departure or self._departures[rescue.id]

@@ -10,7 +10,7 @@ from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Fees
 from keeper.cli.wallet import holdings
 from keeper.cli.wallet.holdings import _GuardUse, _read_chain
-from keeper.guard.gas_reserve import GasNeed, rescue_gas
+from keeper.guard.gas_reserve import GasNeed, rescue_gas, transfer_gas
 
 GWEI = 10**9
 
@@ -53,3 +53,12 @@ async def test_gas_that_is_advised_on_a_calm_day_pays_for_rescues_in_a_crash(mon
     units = rescue_gas(estimates, 8453, unwinds=True)
     assert not GasNeed(8453, holding.recommended // 3, units, 5 * GWEI).is_short
     assert GasNeed(8453, 21 * 10**13, units, calm.base).is_short
+
+
+def test_a_chain_with_usdc_for_an_exchange_is_advised_gas_for_a_crash(monkeypatch):
+    monkeypatch.setattr(holdings, "bridges_of_home", lambda _: [])
+    usdc, estimates = holdings.WalletToken(bytes(20), "USDC", 6), GasEstimates()
+    holding = holdings.AccountBalances("guard", bytes(20), 8453, 0, ((usdc, 10**9),))
+    use = _GuardUse({"hyperliquid"}, deposit_tokens={(8453, usdc.address)})
+    _, wei = holdings._gas_need(SimpleNamespace(venues={}), holding, use, estimates, Fees(1, 0))
+    assert wei == GasNeed(8453, 0, transfer_gas(estimates, 8453), 1).advised_wei

@@ -131,7 +131,9 @@ async def test_the_fee_is_read_every_two_minutes_and_sooner_after_a_failure(auto
     for stage.now, requests in ((119, 1), (120, 2), (134, 2), (135, 3)):
         source = await stage.source()
         assert len(stage.urls) == requests
-    assert (source.unusable, trio.current_time()) == ("Circle's fee service does not answer", 4)
+        assert (source.unusable, source.cost_ppm) == ("", 120)
+    stage.now = 600
+    assert (await stage.source()).unusable == "Circle's fee service does not answer"
     with pytest.raises(ValueError, match="does not answer"):
         stage.deposits.prepare(DRAFT, ALICE, USD)
 
@@ -362,12 +364,12 @@ def words(*numbers):
 class OrderEnv(DepositEnv):
     """The guard has no USDC, and the owner has 5,000 on Base under a bridge order."""
 
-    def __init__(self, recipient=ALICE):
+    def __init__(self, recipient=ALICE, minimum=USD):
         super().__init__()
         limits = OrderLimits(10**10, 10**10, fee_fixed=USD, fee_ppm=200)
         terms = Terms(BASE, ALICE, (KEEPER,), Funds(Source.TOKEN, USDC_TOKEN), limits, 2**40)
         order = BridgeOrder(
-            terms, BridgeKind.CCTP, ROUTER, 999, USD, 19, forwarder=FORWARDER,
+            terms, BridgeKind.CCTP, ROUTER, 999, minimum, 19, forwarder=FORWARDER,
             hook=hook_data(recipient),
         )  # fmt: skip
         funding = OrderFunding(self.balances, None, None, (), lambda: self.now)
@@ -375,12 +377,12 @@ class OrderEnv(DepositEnv):
         (self.watched,) = funding.bridge_orders(ACCOUNT)
         self.deposits._evm.order_funding = lambda: funding
 
-    async def ordered(self, transfers=0, age_s=0):
-        last = words(transfers, 1_000 - age_s, 900 * USD) + self.watched.digest
+    async def ordered(self, transfers=0, age_s=0, now_s=1_000):
+        last = words(transfers, now_s - age_s, 900 * USD) + self.watched.digest
         standing, funds = words(0, 1, 0, 0), words(5_000 * USD)
         outputs = standing, b"USDC", last, funds, funds
         views = dict(zip(self.watched.calls, (Simulation(True, o) for o in outputs), strict=True))
-        self.balances.funds[BASE] = replace(FUNDS, tokens={}, timestamp=1_000, views=views)
+        self.balances.funds[BASE] = replace(FUNDS, tokens={}, timestamp=now_s, views=views)
         await self.deposits.refresh(urgent=False)
         return self.deposits.sources(ACCOUNT, direct=True)[-1]
 
@@ -395,11 +397,75 @@ async def test_a_bridge_order_deposits_the_owners_funds_once_among_keepers():
     rescue = stage.deposits.prepare(draft, ALICE, USD)
     assert [call.to for call in rescue.sends] == [contract_address()]
     assert (rescue.amount, rescue.reserve, rescue.number) == (999_580_000, source.reserve, 1)
-    assert (await stage.ordered(transfers=1)).unusable == "", "that deposit is this keeper's"
-    lost = stage.deposits._ordered.followed(RescueProgress(rescue, Phase.REVERTED))
+    assert [amount for _, amount in source.shared_limits] == [10**10, 5_000 * USD]
+    await stage.ordered(transfers=1)
+    orders = stage.deposits.orders()
+    assert not orders.unrecorded([RescueProgress(rescue, Phase.SENDING)])
+    lost = orders.followed(RescueProgress(rescue, Phase.REVERTED))
     assert lost.superseded
-    assert "another keeper's deposit of $900" in (await stage.ordered(transfers=1)).unusable
-    assert (await stage.ordered(transfers=1, age_s=61)).unusable == ""
+    (foreign,) = orders.unrecorded([lost])
+    assert (await stage.deposits.burn_progress(foreign.rescue)).phase is Phase.IN_TRANSIT
+    await stage.ordered(transfers=0)
+    assert "a reorg" in (await stage.deposits.burn_progress(foreign.rescue)).detail
+
+
+async def endangered_venue(env, stage, size):
+    env.exchange.deposit(USER, 200 * size)
+    env.exchange.open(USER, "ETH", size)
+    env.set_mark("ETH", 1_920)
+    env.guard(USER)
+    venue = HyperliquidVenue(env.context(), env.wire.client())
+    await venue.agent(b"")
+    venue._deposits, stage.deposits.execute = stage.deposits, AsyncMock()
+    return venue
+
+
+async def test_another_keepers_deposit_is_awaited_until_the_ledger_shows_it(autojump_clock):
+    env, stage, entries = PairEnv(), OrderEnv(), []
+    venue = await endangered_venue(env, stage, 50)
+    venue._outcomes = outcomes_of(entries)
+    await stage.ordered(transfers=1, age_s=100, now_s=int(now()))
+    async with env.running(venue=venue) as guard:
+        for seconds, state in ((5, "rescuing"), (30, "overdue")):
+            await trio.sleep(seconds)
+            assert guard.status_of(ACCOUNT.key).protection.state.value == state
+        env.exchange.deposit(USER, 50_000)  # the account then needs no further deposit
+        entries += ledger(type="deposit", usdc="899.6")
+        await trio.sleep(10)
+        (rescue,) = guard.journal.rescues.values()
+        assert (rescue.foreign, rescue.state.value) == (True, "done")
+        assert not stage.deposits.orders().unrecorded([])
+    stage.deposits.execute.assert_not_called()
+    env.store.database.close()
+
+
+async def test_a_small_need_is_rounded_up_to_the_orders_minimum(autojump_clock):
+    env, stage = PairEnv(), OrderEnv(minimum=280 * USD)
+    venue = await endangered_venue(env, stage, 1)
+    await stage.ordered()
+    stage.balances.funds[BASE] = replace(stage.balances.funds[BASE], base_fee=GWEI // 100)
+    async with env.running(venue=venue) as guard:
+        await trio.sleep(1)
+        (rescue,) = guard.journal.rescues.values()
+        assert rescue.amount + rescue.fee - rescue.earned == 350 * USD
+        assert [need.chain for need in guard.status_of(ACCOUNT.key).gas] == [BASE]
+    env.store.database.close()
+
+
+@pytest.mark.parametrize(("held", "short"), [(10, [True]), (9, [])])
+async def test_an_origin_with_funds_needs_gas_for_a_crash(held, short):
+    stage = DepositEnv()
+    source = await stage.source(base_fee=10**7, native=2 * 10**13, tokens={USDC_TOKEN: held * USD})
+    assert (source.unusable, source.crash_surcharge > 0) == ("", True)
+    assert [need.is_short for need in stage.deposits.gas_needs(ACCOUNT)] == short
+
+
+async def test_a_slow_fee_service_does_not_delay_a_reading(autojump_clock, nursery):
+    stage = DepositEnv()
+    nursery.start_soon(stage.deposits.renewals.run)
+    await stage.source()
+    stage.now, stage.fast, stage.allowance = 120, None, None
+    assert ((await stage.source()).unusable, trio.current_time()) == ("", 0.5)
 
 
 async def test_a_bridge_order_for_more_than_the_allowance_has_the_standard_time():
@@ -409,14 +475,12 @@ async def test_a_bridge_order_for_more_than_the_allowance_has_the_standard_time(
     assert (source.seconds, source.unusable) == (1_160, "")
 
 
-@pytest.mark.parametrize(("allowance", "age_s", "waits"), [(899, 900, True), (900, 61, False)])
-async def test_another_keepers_deposit_is_awaited_for_the_time_of_its_own_amount(
-    allowance, age_s, waits
-):
+@pytest.mark.parametrize(("allowance", "seconds"), [(899, 1_160), (900, 40)])
+async def test_another_keepers_deposit_has_the_time_of_its_own_amount(allowance, seconds):
     stage = OrderEnv()
     stage.allowance = allowance
-    source = await stage.ordered(transfers=1, age_s=age_s)
-    assert ("another keeper's deposit of $900" in source.unusable) is waits
+    await stage.ordered(transfers=1)
+    assert [one.rescue.seconds for one in stage.deposits.orders().unrecorded([])] == [seconds]
 
 
 async def test_a_bridge_order_for_another_account_is_not_used():
