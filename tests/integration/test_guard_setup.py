@@ -264,13 +264,18 @@ async def test_a_safe_without_ether_renews_in_several_runs(anvil_binary, tmp_pat
         assert await follow("--total=9000", "--days=8") == ["deploy", "let", "accept"]
         assert await follow("--total=9000", "--days=8") == ["send"]
         assert await follow("--total=5000") == ["accept"]
+        guard = "0x" + stored(home)[0].terms.executors[0].hex()
+        await rpc.call("anvil_setBalance", [guard, "0x0"])  # unpaid gas delays no cancellation
         assert await follow("--total=5000") == ["cancel"]
+        await rpc.call("anvil_setBalance", [guard, hex(ETHER)])
         assert len(stored(home)) == 2
         await rpc.call("evm_increaseTime", [9 * 86_400])
         await harness.anvil.mine()
         assert await follow("--days=180") == ["accept"]
         await keeper(*add, "--days=180")
         assert [order.terms.limits.total for order in stored(home)] == [5_000 * USD]
+        await keeper("guard", "remove", safe)
+        assert printed_json(await keeper("guard", "remove", safe))["safe_batches"]
 
 
 async def test_a_safe_with_two_owners_confirms_later(anvil_binary, tmp_path, monkeypatch):

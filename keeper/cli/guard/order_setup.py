@@ -39,7 +39,9 @@ from keeper.common.units import ChainId
 from keeper.guard.discovery.funds import FoundFunds, FundsKind, OwnerFunds, find_funds
 from keeper.guard.discovery.search import noting, unsearched
 from keeper.guard.formatting import approx_dollars
+from keeper.guard.history import DAY_S
 from keeper.guard.market import read_outputs, read_position
+from keeper.guard.order_funding.published import LOOKBACK_S
 from keeper.guard.orders import calls, reads
 from keeper.guard.orders.model import Loan, Order, ProtectionOrder, SignedProtectOrder, Source
 from keeper.guard.orders.typed_data import digest, dumps, loads
@@ -340,6 +342,14 @@ def grant_orders(
             on_stored()
             advice = " Your contract wallet holds too little, so use another account."
             unpaid = [replace(request, text=request.text + advice) for request in unpaid]
+            for request in unpaid:
+                text = f"warning: the keeper's account {to_checksum_address(guard.address)} needs"
+                text += f" gas{', also to publish the orders' * publish}. {request.text}"
+                console(err=True).print(printable(text), markup=False)
+            if unpaid and postponed:  # the cancellations do not wait for the keeper's gas
+                if not await cancel(chains):
+                    return False
+                postponed.clear()
             page = WalletPage("Send gas to your keeper", _STORED, [], unpaid, page.account)
             return await replace(wallet, signatures=()).fulfil(page, chains, guard.settings)
 
@@ -533,3 +543,8 @@ def _publish(guard: GuardContext, store: GuardStore, draft: Path, orders: Sequen
         send(guard.settings, chain, sender, batch)
         drafted |= {key: one for key, one in by_key.items() if one.terms.chain == chain}
         _write_draft(draft, drafted)
+    if batches:
+        console(err=True).print(
+            f"note: a keeper that starts serving more than {LOOKBACK_S // DAY_S} days from now will"
+            " not find these orders. Renew them by then to publish them again."
+        )

@@ -319,12 +319,15 @@ async def _cancel_again(
     """Cancel the orders of removed accounts that are still valid, or valid again after a reorg."""
     address = to_checksum_address(owner)
     requests, unchecked = await _undone(chains, store, owner, with_uncancelled=True)
+    used = sorted(set(map(_sent_on, requests)))
+    are_contracts = [await is_contract_wallet(chains[chain], owner) for chain in used]
     page = WalletPage(
         "Cancel your orders",
         "This keeper no longer uses them, but they are valid.",
         [],
         requests,
         address,
+        queued=any(are_contracts),
     )
     is_done = await wallet.fulfil(page, chains, guard.settings)
     if unchecked:
