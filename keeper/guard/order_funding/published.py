@@ -250,8 +250,10 @@ class PublishedOrderService:
         positions = market.positions(owners, outputs, funds.timestamp)
         balances.native_prices[chain] = market.native_price
         for one, watched, position in zip(candidates, orders, positions, strict=True):
-            one.debt, one.value, one.pays, one.ranked_at = 0, 0, False, trio.current_time()
-            if not isinstance(position, str):
+            one.ranked_at = trio.current_time()
+            if isinstance(position, str):  # it keeps its rank, and the next scan reads it again
+                one.ranked_at -= RANK_S - SCAN_S / 2
+            else:
                 view = watched.view(funds)
                 loan = rescues.loan_order(watched, view, one.account, market, position)
                 source = rescues.source_of(loan, balances, 0, for_fee=True)
