@@ -72,6 +72,19 @@ class QuotingBridge(Protocol):
         ...
 
 
+@runtime_checkable
+class FilledBridge(Protocol):
+    """A bridge whose relayers fill a deposit only if its fee covers their gas."""
+
+    def fill_gas(self, *, with_calls: bool = False) -> int:
+        """Return the gas that a fill is assumed to use."""
+        ...
+
+    def smallest_deposit(self, terms: LaneTerms, gas_fee: int, /) -> int:
+        """Return the least amount whose fee ceiling covers a gas fee, both in token units."""
+        ...
+
+
 async def fetch_json(
     method: str, url: str, headers: Mapping[str, str] | None = None, body: Any = None
 ) -> ServiceAnswer:

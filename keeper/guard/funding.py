@@ -12,11 +12,10 @@ marks an unwind that repays all of the debt or nothing.
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from keeper.bridges.across.fees import CALL_GAS_FACTOR, FILL_GAS
-from keeper.bridges.across.lane import Across
 from keeper.bridges.known import chain_name
 from keeper.bridges.port import BridgeCall, amount_after_fees, build_lane
 from keeper.bridges.quotes import RouteQuote, token_mismatch
+from keeper.bridges.services import FilledBridge
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata
 from keeper.common.units import PPM, ChainId, ceil_div, symbol_text
@@ -174,7 +173,7 @@ class SourceFinder:
         surcharge = balances.crash_surcharge(crossing.origin, send_gas)
         surcharge += 0 if repays else balances.crash_surcharge(self._chain, delivery_gas)
         lacks_gas, minimum = self._missing_gas_reason(self._repay_gas), quote.min_amount
-        if isinstance(route.bridge, Across):
+        if isinstance(route.bridge, FilledBridge):
             source = with_relayer_gas(source, route.bridge, quote, debt, balances)
             if quote.plain and not lacks_gas:  # `transfer` omits calls that the fee cannot pay
                 minimum = quote.plain.min_amount
@@ -245,23 +244,24 @@ def crash_fee_rise(quote: RouteQuote, balances: Balances) -> int:
     return balances.to_wei(origin, balances.crash_surcharge(destination, gas))
 
 
-def crash_fill_fee(chain: ChainId, token: TokenPosition, balances: Balances) -> int:
+def crash_fill_fee(
+    bridge: FilledBridge, chain: ChainId, token: TokenPosition, balances: Balances
+) -> int:
     """Return the token units that Across's relayers ask for a plain fill's gas in a crash."""
-    return token.units(
-        balances.gas_cost(chain, FILL_GAS) + balances.crash_surcharge(chain, FILL_GAS)
-    )
+    gas = bridge.fill_gas()
+    return token.units(balances.gas_cost(chain, gas) + balances.crash_surcharge(chain, gas))
 
 
 def with_relayer_gas(
     source: FundingSource,
-    bridge: Across,
+    bridge: FilledBridge,
     quote: RouteQuote,
     token: TokenPosition,
     balances: Balances,
 ) -> FundingSource:
     """Add the effect of a crash on Across, whose fee ceiling must cover the gas of the fill."""
-    chain, gas = quote.crossing.destination, FILL_GAS * (CALL_GAS_FACTOR if quote.can_call else 1)
-    fee = crash_fill_fee(chain, token, balances)
+    chain, gas = quote.crossing.destination, bridge.fill_gas(with_calls=quote.can_call)
+    fee = crash_fill_fee(bridge, chain, token, balances)
     return replace(
         source,
         crash_surcharge=balances.crash_surcharge(chain, gas),

@@ -172,6 +172,10 @@ class Across(DeployedBridge[AcrossDeployment]):
         """Return the ppm of a quote that cannot pay for gas; 0 if no service reports them."""
         return terms.fee_ppm if self._api.url else 0
 
+    def fill_gas(self, *, with_calls: bool = False) -> int:
+        """Return the gas that a fill is assumed to use."""
+        return fees.FILL_GAS * (fees.CALL_GAS_FACTOR if with_calls else 1)
+
     def smallest_deposit(self, terms: LaneTerms, gas_fee: int) -> int:
         """Return the smallest deposit at a quote's rate, if relayers ask a fee for gas."""
         (fixed, ppm), rate_ppm = self._fee, self.relayer_rate(terms)

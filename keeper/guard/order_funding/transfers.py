@@ -156,7 +156,7 @@ def source_of(
     surcharge = sum(balances.crash_surcharge(*step) for step in steps)
     if isinstance(route.bridge, Across):
         source = with_relayer_gas(source, route.bridge, quote, asset, balances)
-        fee = crash_fill_fee(destination, asset, balances)
+        fee = crash_fill_fee(route.bridge, destination, asset, balances)
         signed = asset.value_of(smallest_amount(order, fee, route.bridge.relayer_rate(terms)))
         source = replace(
             source,
