@@ -35,6 +35,7 @@ class Hints:
         gas: the gas limit of a task with `after`; 0 to estimate it once that task is mined.
         assumed_nonce: its nonce was not read just now. If the chain refuses it as used, the
             submitter learns that at once, and not when the other transaction is final.
+        gives_way: it may be cancelled before its deadline, for a more valuable task.
     """
 
     schedule: Schedule
@@ -42,6 +43,7 @@ class Hints:
     after: bytes = b""
     gas: int = 0
     assumed_nonce: bool = False
+    gives_way: bool = False
 
 
 class TaskBroadcaster:

@@ -265,10 +265,11 @@ class Executor:
                 schedule = replace(schedule, tip_floor=Wei(floor), gas_floor=submitted.min_gas)
                 gas = dependent_gas(schedule, prepared.sequence_gas if prepared else 0)
                 # Hints are not stored. `after` is the task that must be mined first.
+                hints = Hints(schedule, gives_way=submitted.urgent)
                 worker.hints[submitted.key] = (
-                    Hints(schedule, after=requests[index - 1].key, gas=gas)
+                    replace(hints, after=requests[index - 1].key, gas=gas)
                     if index
-                    else Hints(schedule, prepared, assumed_nonce=assumed is not None)
+                    else replace(hints, prepared=prepared, assumed_nonce=assumed is not None)
                 )
         is_race = prepared is not None and first.kind is CallKind.LIQUIDATION
         await self._journal.write(

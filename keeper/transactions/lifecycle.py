@@ -13,7 +13,7 @@
 An unknown outcome is not a failure: a task without a receipt is closed only by a final block.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from keeper.chain.port import Fees, Receipt
 from keeper.chain.rejections import Rejection
@@ -177,11 +177,15 @@ def _pending(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -
     last = task.attempts[-1]
     if deadline_passed(task.request.deadline, observed.head, observed.time) and not last.cancels:
         return _cancellation(task, observed, schedule)
-    # A task that is not worth the fee gives way to a much more valuable one behind it.
-    blocks_others = observed.blocked_cap > 2 * task.request.fee_cap
-    if blocks_others and fee_obstacle(task, observed, schedule) is Reason.OVER_CAP:
-        return _cancellation(task, observed, schedule)
     is_below_base = last.offer.max_fee < observed.market.base
+    # A task that is not worth the fee gives way to a much more valuable one behind it.
+    blocks_others = is_below_base and observed.blocked_cap > 2 * task.request.fee_cap
+    if (
+        blocks_others
+        and not last.cancels
+        and _outbid(task, replace(observed, spendable=None), schedule) is None
+    ):
+        return _cancellation(task, observed, schedule)
     if not observed.is_pending:
         if signed_again := _after_refusal(task, observed, schedule):
             return signed_again

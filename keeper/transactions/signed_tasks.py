@@ -105,13 +105,15 @@ class SignedTasks:
         reclaimed, actions = frozenset[int](), []
         for task, observation in pairs:
             fault = self._broadcaster.rejections.get(task.attempts[-1].hash)
+            hints = self._broadcaster.hints_of(task)
             current = replace(
                 observation,
+                blocked_cap=observation.blocked_cap if hints.gives_way else 0,
                 held_nonces=observation.held_nonces | reclaimed,
                 rejection=None if fault is None else rejection_of(fault.detail),
                 spendable=self._spendable(task, observation, balance),
             )
-            action = lifecycle.decide(task, current, self._broadcaster.hints_of(task).schedule)
+            action = lifecycle.decide(task, current, hints.schedule)
             if isinstance(action, lifecycle.Cancel):
                 reclaimed |= {task.nonce or 0}
             if balance is not None and isinstance(action, lifecycle.Replace):

@@ -62,19 +62,19 @@ async def test_a_task_waits_out_a_spike_that_it_cannot_pay_without_taking_a_nonc
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize("blocks_another", [False, True])
-async def test_a_task_above_its_cap_gives_way_to_a_more_valuable_one(blocks_another):
+@pytest.mark.parametrize(("blocks_another", "urgent"), [(False, True), (True, False), (True, True)])
+async def test_a_task_above_its_cap_gives_way_to_a_more_valuable_one(blocks_another, urgent):
     async with rig() as at, trio.open_nursery() as nursery:
         balance, at.chain.base_fee = await fund(at, 1_000), GWEI
-        small = replace(make_request(1), fee_cap=balance // 100)
+        small = replace(make_request(1), fee_cap=balance // 100, urgent=urgent)
         large = replace(make_request(2), fee_cap=balance)
         for request in (small, large) if blocks_another else (small,):
             nursery.start_soon(at.executor.submit, request)
             await sent(at, request)
         at.chain.base_fee = 50 * GWEI
         await at.block(10)
-        assert at.ledger.task(small.key).attempts[-1].cancels is blocks_another
-        assert await at.chain.nonce(URGENT.address) == 2 * blocks_another
+        assert at.ledger.task(small.key).attempts[-1].cancels is (blocks_another and urgent)
+        assert await at.chain.nonce(URGENT.address) == 2 * (blocks_another and urgent)
         nursery.cancel_scope.cancel()
 
 
