@@ -215,6 +215,7 @@ def check_states(order):
         return with_state(changed, Duties("", now - age_s, 0, 1, (duty,), ()), now)
 
     assert not at(duty.start).needs_attention
+    assert "`cancel` pays them out" in at(terms.until, held=1, cancelled_at=1).warnings[0]
     assert [at(now).state for now in (duty.start - 1, duty.end, terms.until)] == [
         "no_duty", "no_duty", "ended"
     ]  # fmt: skip

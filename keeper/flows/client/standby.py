@@ -410,7 +410,12 @@ class Standby:
 
     def _is_open(self, terms: standby.StandbyTerms) -> bool:
         balance = self._balance(terms)
-        return any(balance.owner) and (not balance.closed or is_rest_unpaid(terms, balance))
+        if not balance.closed or is_rest_unpaid(terms, balance):
+            return any(balance.owner)
+        try:
+            return self._progress(terms).held > 0
+        except FlowkeeperError:  # an old order's chain must not hide the open orders
+            return False
 
     def _locks(self, *, only_open: bool) -> tuple[list[standby.StandbyTerms], list[str]]:
         """Return the owner's locks, and an error for each chain that is unreadable or stale."""
@@ -524,6 +529,9 @@ def with_state(order: LockedOrder, duties: Duties | str, now: int) -> LockedOrde
         name = keeper_name(read_bytes(duty.keeper, 20))
         state, detail = "on_duty", f"{name} is on duty until {utc_time(duty.end)}"
     order = replace(order, state=state, detail=detail)
+    if progress.held:
+        held = "the contract holds tokens that the venue refused; `cancel` pays them out"
+        order = replace(order, warnings=(*order.warnings, held))
     if not order.is_active:
         return order
     warnings = list(order.warnings)
