@@ -167,10 +167,14 @@ class AccountState(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ProfitRoute:
-    """A way to move an account's profit to a pair's other leg, with the daily limit in µUSD."""
+    """A way to move an account's profit to a pair's other leg, with the daily limit in µUSD.
+
+    `recipient` is the address whose margin it adds to, if it stays within the venue.
+    """
 
     source: FundingSource
     daily_limit: int
+    recipient: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,6 +216,8 @@ class AccountReading:
         withdrawals: by the venue of a pair's other leg.
         gas: what a rescue needs on each chain that it may use.
         orders: the state of its protection orders and bridge orders.
+        profit_obstacle: why no profit is withdrawn for it, or an empty string. With None, its
+            sources decide that.
     """
 
     state: AccountState
@@ -220,6 +226,7 @@ class AccountReading:
     withdrawals: Mapping[str, ProfitRoute] = field(default_factory=dict)
     gas: tuple[GasNeed, ...] = ()
     orders: tuple[SignedOrderStatus, ...] = ()
+    profit_obstacle: str | None = None
 
 
 class Phase(StrEnum):

@@ -875,6 +875,17 @@ async def test_profit_goes_to_the_listed_address_and_counts_once_it_left(
     assert all("ARBI" in to.upper() and SHORT in to for _, to, _ in withdrawals)
 
 
+@pytest.mark.parametrize(
+    ("position", "cause"),
+    [({}, "it takes USDT"), ({"name": "/ETHUSDT", "margin": 10_000}, "an isolated position")],
+)
+async def test_a_leg_that_cannot_use_deposited_usdc_says_so(autojump_clock, env, position, cause):
+    _, leg = long_at(env, StandInBinance, **position)
+    async with env.running() as guard:
+        await trio.sleep(5)
+        assert cause in guard.hedging.reading(leg.account).profit_obstacle
+
+
 async def test_a_group_is_closed_in_slices_across_kills_with_a_bounded_delta(autojump_clock, env):
     (binance, first), (okx, second) = (
         long_at(env, StandInBinance),

@@ -270,7 +270,18 @@ class ExchangeVenue(base.MarginVenue):
         withdrawals = base.withdrawals_of(
             self.name, self.section.move_profit, state, cannot_withdraw
         )
-        return AccountReading(state, (source,), reductions, withdrawals)
+        return AccountReading(
+            state, (source,), reductions, withdrawals, profit_obstacle=self._profit_obstacle(margin)
+        )
+
+    def _profit_obstacle(self, margin: MarginAccount) -> str | None:
+        """Return why USDC in the deposit wallet cannot become an account's margin."""
+        if margin.isolated:
+            return "an isolated position gets nothing from the deposit wallet"
+        if self._exchange.transfer_obstacle():  # the owner makes every transfer in this mode
+            return ""
+        currency = settlement_currency(margin)
+        return None if currency == "USDC" else f"it takes {currency}, and only USDC is withdrawn"
 
     async def _tested(
         self, readings: Mapping[bytes, AccountReading]

@@ -27,7 +27,7 @@ from keeper.common.units import PPM
 from keeper.guard.formatting import USD, approx_dollars, percent
 from keeper.guard.history import due_s
 from keeper.guard.margin.groups import GroupSide, HedgeGroup, LegState, sides_of, with_account_modes
-from keeper.guard.margin.profit import profit_withdrawal
+from keeper.guard.margin.profit import ProfitPlanner
 from keeper.guard.planner import AccountPlan, Action, PlannedAccount, plan
 from keeper.guard.port import AccountReading, FundingSource
 from keeper.guard.portfolio.view import micro, size_text
@@ -64,7 +64,7 @@ class GroupStatus:
         delta: the value of the unmatched size in µUSD; positive if it is long.
         open_since_s: since when the delta has been outside the band; None while it is inside.
         text: a clause about the open delta, or an empty string.
-        cannot_reduce_reason: why a leg could not or might not follow, or an empty string.
+        cannot_reduce_reason: why a leg could not or might not follow, or gets no profit; or empty.
         is_rebalancing: the guard is closing the delta, or is about to.
         matched_at_s: when it was last seen matched.
         sighting: since when readings have shown the smaller side at or below some scale.
@@ -161,18 +161,23 @@ def plan_hedged(
             ]
             inputs[key] = replace(account, sources=sources)
     decisions = dict(zip(inputs, plan(list(inputs.values()), reserves), strict=True))
+    profit = ProfitPlanner(
+        accounts, hedge_inputs.readings, reserves, decisions,
+        [leg for group in groups for leg in group.legs], hedge_inputs.rescues, hedge_inputs.now_s,
+    )  # fmt: skip
     statuses = []
     for group, (long, short) in zip(groups, all_sides, strict=True):
         match = _Match(group, (long, short), accounts, decisions, hedge_inputs)
-        statuses.append(match.status())
+        status = match.status()
+        problems = [status.cannot_reduce_reason]
         for one, other in product(long.legs, short.legs) if match.fresh else ():
             for winner, loser in ((one.leg, other.leg), (other.leg, one.leg)):
-                offers = hedge_inputs.readings[winner.account].withdrawals
-                if action := profit_withdrawal(
-                    winner, loser, offers, accounts[loser.account], decisions,
-                    hedge_inputs.rescues, hedge_inputs.now_s,
-                ):  # fmt: skip
+                action, problem = profit.withdrawal(winner, loser)
+                problems.append(problem)
+                if action:
                     _prepend_action(decisions, winner.account, action)
+        reason = "; ".join(dict.fromkeys(filter(None, problems)))
+        statuses.append(replace(status, cannot_reduce_reason=reason))
     return inputs, decisions, statuses
 
 

@@ -29,6 +29,7 @@ import trio
 
 from keeper.chain.concurrent import gather
 from keeper.common.errors import RemoteFault
+from keeper.common.hex_input import read_address
 from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.lending_directory import LendingVenues
@@ -494,8 +495,9 @@ def withdrawals_of(
                 state.spare_margin(), WITHDRAWAL_S, unusable=unusable,
             ),
             move_profit.daily_limit * PPM,
+            read_address(address) if partner == venue else b"",
         )
-        for partner in move_profit.destinations
+        for partner, address in move_profit.destinations.items()
     }  # fmt: skip
 
 

@@ -21,18 +21,19 @@ PAIR = HedgeGroup(
     b"p", "ETH", (GroupLeg(b"l", "a", Decimal(50)), GroupLeg(b"s", "b", Decimal(-50))), 0
 )
 PROFIT = FundingSource(RescueMethod.TRANSFER, "profit a b", "profit at a", 50_000 * USD, 360)
+WALLET = FundingSource(RescueMethod.REPAY, "transfer", "", 0, 3, "wallet")
 
 
-def plan(size, rescues=(), cap=1_000 * USD, sources=()):
+def plan(size, rescues=(), cap=1_000 * USD, sources=(WALLET,), limit=10**12, to="b"):
     """Plan for a winning long leg, and a short leg that needs more than $1,000."""
     accounts, readings = {}, {}
     for leg, equity in zip(PAIR.legs, (60_000, 8_000), strict=True):
         holding = MarginHolding("ETH", "ETH", Decimal(size).copy_sign(leg.size), Decimal(2_000))
         state = MarginState(MarginAccount(leg.venue, "", (holding,) * bool(size), Decimal(equity)))
         own = sources if leg.account == b"s" else ()
-        accounts[leg.account] = PlannedAccount(GuardSettings(0, AUTO, 10**12), state, own, Usage())
+        accounts[leg.account] = PlannedAccount(GuardSettings(0, AUTO, limit), state, own, Usage())
         readings[leg.account] = AccountReading(state, ())
-    readings[b"l"] = replace(readings[b"l"], withdrawals={"b": ProfitRoute(PROFIT, cap)})
+    readings[b"l"] = replace(readings[b"l"], withdrawals={to: ProfitRoute(PROFIT, cap)})
     reserves = {source.reserve: source.capacity for source in sources}
     return plan_hedged(accounts, reserves, [PAIR], HedgeInputs(NOW_S, readings, accounts, rescues))
 
@@ -53,6 +54,34 @@ def test_the_cap_counts_withdrawals_of_the_last_day_including_unconfirmed_ones(
     earlier = earlier.changed(venue="a", outgoing=True, missing=missing)
     _, decisions, _ = plan(50, [earlier.ended(state, earlier.began_s + 60, "")])
     assert [action.amount for action in decisions[b"l"].actions] == [dollars * USD]
+
+
+@pytest.mark.parametrize(
+    ("change", "dollars", "problem"),
+    [
+        ({"limit": 400 * USD}, 400, ""),
+        ({"limit": 0}, 0, "its daily limit is used up"),
+        ({"sources": ()}, 0, "it has no route"),
+        ({"sources": (replace(WALLET, unusable="no gas"),)}, 0, "for b: no gas"),
+        ({"to": "c"}, 0, "lists c, where no leg is, and not b"),
+    ],
+)
+def test_only_profit_that_the_loser_can_use_is_withdrawn(change, dollars, problem):
+    _, decisions, (status,) = plan(50, **change)
+    assert sum(action.amount for action in decisions[b"l"].actions) == dollars * USD
+    assert problem in status.cannot_reduce_reason
+
+
+@pytest.mark.parametrize("was_used", [False, True])
+def test_profit_that_never_appeared_is_reported_and_not_withdrawn_again(was_used):
+    (action,) = plan(50, cap=10**12)[1][b"l"].actions
+    done = Rescue(b"id", b"l", PROFIT.method, action.amount, 0, "", NOW_S - 600, 360)
+    done = done.ended(RescueState.DONE, NOW_S - 100, "")
+    sent = done.changed(venue="a", outgoing=True, source=PROFIT.id)
+    used = done.changed(account=b"s", paid_from=WALLET.reserve, began_s=NOW_S - 200)
+    _, decisions, (status,) = plan(50, [sent, used] if was_used else [sent], cap=10**12)
+    assert bool(decisions[b"l"].actions) is was_used
+    assert ("has not appeared" in status.cannot_reduce_reason) is not was_used
 
 
 @pytest.mark.parametrize(("size", "weak_legs"), [(50, 2), (0, 0)])
