@@ -10,7 +10,7 @@ from unittest.mock import patch
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.standby import DUTY_S
-from keeper.common.units import PPM
+from keeper.common.units import PPM, ChainId
 from keeper.network.epoch.member import rules
 from keeper.settings.network import RULE_SETS
 from keeper.snapshot.competition.bids import PAYEE_PREFIX, BidVector
@@ -49,6 +49,8 @@ DEVIATIONS = (
 GIVES, ASKS = 1_000 * USD, 990 * USD
 EARLY_PRICE = 20 * USD
 BUDGETS = (5_000 * USD, 40_000 * USD, 1_000_000 * USD)
+POSITIONS = ((500, 6_200 * USD), (500, 4_900 * USD), (450, 4_000 * USD), (0, 60_000 * USD))
+"""(short in ETH, collateral) of unhealthy accounts with a long of 500 ETH."""
 DAYS_PER_REQUEST = 180
 """The rules see inventory only through requests, so the property needs a loan that makes some."""
 
@@ -178,6 +180,36 @@ def liquidation_earnings(play: str, rival_percent: int) -> int:
     return bonuses - task.bonus * (owner in OWN_ACCOUNTS) - _penalties(env)
 
 
+def position_earnings(short: int, collateral: int, halved: ChainId | None) -> int:
+    """Return the cheat's µUSD from all liquidations of a long of 500 ETH and a `short`.
+
+    It wins each for half of the bonus, and closes only half of its first award on chain `halved`.
+    """
+    env, owner = _env(), trader(1)
+    env.deposit(owner, A, collateral)
+    for chain, size in ((A, 500 * UNIT), (B, -short * UNIT)):
+        env.chains[chain].set_position(owner, ETH, size, -env.value(ETH, size))
+    env.view()
+    assert env.competition.tasks
+    while tasks := env.competition.tasks:
+        assert env.number < 30, "the liquidation does not end"
+        earlier = len(env.made("Award"))
+        env.auction(
+            {
+                keeper: {task.target.subject: task.bonus // divisor for task in tasks}
+                for keeper, divisor in ((CHEAT, 1), (RIVAL, 2))
+            }
+        )
+        for model in env.chains.values():
+            model.elapse(4)
+        for award in env.made("Award")[earlier:]:
+            size, _, ranks = fields(award)[4:7]
+            is_halved = award.chain == halved and not earlier
+            env.execute(award, ranks[0], -(-size // 2) if is_halved else None)
+        env.view()
+    return sum(model.realised.get(NETWORK.account(CHEAT), 0) for model in env.chains.values())
+
+
 def duty_earnings(play: str, rival_percent: int) -> int:
     """Return the cheat's µUSD from a duty with one request. The rival bids a share of the premium.
 
@@ -250,6 +282,13 @@ def violations(rival_percents: range) -> Iterator[str]:
                         f"{name} auction, rival at {percent} %: {play} earns {earned / USD:.2f}"
                         f" dollars, and honest play {honest / USD:.2f}"
                     )
+    for short, collateral in POSITIONS:
+        honest, *halves = (position_earnings(short, collateral, chain) for chain in (None, A, B))
+        if max(halves) > honest:
+            yield (
+                f"a long of 500 ETH and a short of {short}: closing half of one side earns"
+                f" {max(halves) / USD:.2f} dollars, and honest play {honest / USD:.2f}"
+            )
     for budget in BUDGETS:
         honest, earned = (inventory_earnings(budget, is_funded=funded) for funded in (True, False))
         if earned > honest:

@@ -155,6 +155,7 @@ class CompetitionStep:
             excused=penalties.excused,
             orders=order_step.state,
             standby=duty_step.state,
+            rates=self.sizer.awarded_rates(awards),
         )
         return state, self.decisions
 

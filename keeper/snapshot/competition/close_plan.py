@@ -7,7 +7,8 @@
 An underlying's net exposure is its long less its short notional over all venues. Closing more than
 that, or closing the smaller side, usually raises the requirement. Every bonus follows from the
 account's actual health, and is deducted before the next step. A hedge requires less margin than two
-such bonuses, so step 3 caps them. Values are in µUSD, and an `index` names a leg.
+such bonuses, so step 3 caps them. Closing one side lowers the health, so the rate of an earlier
+award caps the later ones in its underlying. Values are in µUSD, and an `index` names a leg.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -74,6 +75,7 @@ class ClosePlan:
         awarded: index → the close of an open award.
         caps_bonus: whether the venues pay the bonus that an award names.
         gas_doublings: how often the least bonus for gas is doubled, because no keeper has bid.
+        awarded_rates: underlying → the bonus in ppm of an earlier award.
     """
 
     def __init__(
@@ -86,6 +88,7 @@ class ClosePlan:
         *,
         caps_bonus: bool = True,
         gas_doublings: int = 0,
+        awarded_rates: Mapping[int, int] | None = None,
     ) -> None:
         self._caps_bonus, self._gas_doublings = caps_bonus, gas_doublings
         self._engine, self._rules, self._actual = engine, rules, margin
@@ -99,14 +102,7 @@ class ClosePlan:
             for index, leg in enumerate(self._legs)
             if leg.kind is LegKind.PERP and notional_of(engine, leg) > 0
         }
-        # The cap of step 3 must also hold for a side that is awarded later than the other.
-        self._opposite_bonuses = {
-            index: close.bonus_ppm
-            for other, close in (awarded.items() if caps_bonus and not gas_doublings else ())
-            for index, underlying in self._underlyings.items()
-            if legs[index].size * legs[other].size < 0
-            and underlying == engine.marks.rate(legs[other]).underlying
-        }
+        self._awarded_rates = awarded_rates or {}
         self._has_both_sides = len({legs[index].size > 0 for index in self._underlyings}) > 1
         self._sizes: dict[int, int] = {}
         self._paid: dict[int, int] = {}  # the sum of size · bonus over the steps
@@ -248,8 +244,9 @@ class ClosePlan:
         if not (side := self._hedged_value(pair)):
             return
         freed = max(0, self._freed({index: self._size_for(index, side) for index in pair}))
-        usual = max(map(self._bonus, pair))
-        bonus = min(usual, self._hedge_cap(freed, 2 * side)) if self._caps_bonus else usual
+        bonus, usual = max(map(self._bonus, pair)), max(map(self._usual_bonus, pair))
+        if self._caps_bonus:
+            bonus = min(bonus, self._hedge_cap(freed, 2 * side))
         both = size_position(
             2 * side,
             self._margin.equity,
@@ -279,12 +276,13 @@ class ClosePlan:
 
     # --- the effects of closing
 
-    def _close(self, sizes: Mapping[int, int], max_bonus: int = PPM) -> None:
-        self._legs = self._after(sizes, max_bonus)
+    def _close(self, sizes: Mapping[int, int], hedge_bonus: int | None = None) -> None:
+        self._legs = self._after(sizes, hedge_bonus)
         self._margin = self._evaluate(self._legs)
         for index, size in sizes.items():
+            bonus = self._paid_bonus(index, size, hedge_bonus)
             self._sizes[index] = self._sizes.get(index, 0) + size
-            self._paid[index] = self._paid.get(index, 0) + size * self._bonus(index, max_bonus)
+            self._paid[index] = self._paid.get(index, 0) + size * bonus
             self._allowed[index] -= size
 
     def _freed(self, sizes: Mapping[int, int]) -> int:
@@ -294,20 +292,33 @@ class ClosePlan:
             return before.mmr - after.mmr
         return before.requirement - after.requirement
 
-    def _after(self, sizes: Mapping[int, int], max_bonus: int = PPM) -> list[Leg]:
+    def _after(self, sizes: Mapping[int, int], hedge_bonus: int | None = None) -> list[Leg]:
         legs = list(self._legs)
         for index, size in sizes.items():
             legs[index] = after_close(
-                self._engine, legs[index], size, self._bonus(index, max_bonus)
+                self._engine, legs[index], size, self._paid_bonus(index, size, hedge_bonus)
             )
         return legs
 
     def _evaluate(self, legs: Sequence[Leg]) -> AccountMargin:
         return self._engine.margin(self._engine.rows(legs))
 
-    def _bonus(self, index: int, max_bonus: int = PPM) -> int:
-        usual = bonus_ppm(*shortfall_basis(self._actual, self._legs[index]), self._rules)
-        return min(usual, max_bonus, self._opposite_bonuses.get(index, PPM))
+    def _usual_bonus(self, index: int) -> int:
+        return bonus_ppm(*shortfall_basis(self._actual, self._legs[index]), self._rules)
+
+    def _bonus(self, index: int) -> int:
+        cap = self._awarded_rates.get(self._underlyings[index], PPM)
+        return min(self._usual_bonus(index), max(MIN_HEDGE_BONUS_PPM, cap))
+
+    def _paid_bonus(self, index: int, size: int, hedge_bonus: int | None) -> int:
+        """Return a step's bonus in ppm. A capped task pays for its gas, so that it finds bids."""
+        usual = self._usual_bonus(index)
+        if hedge_bonus is not None:
+            return min(usual, hedge_bonus)
+        if (bonus := self._bonus(index)) == usual:
+            return usual
+        value = notional_of(self._engine, self._legs[index], self._sizes.get(index, 0) + size)
+        return min(usual, max(bonus, ceil_div(self._least_bonus(index) * PPM, max(1, value))))
 
     def _size_for(self, index: int, value: int) -> int:
         """Return the size that is worth `value`, rounded up, as far as it may be closed."""

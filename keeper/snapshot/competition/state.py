@@ -19,7 +19,7 @@ from keeper.common.units import ChainId
 from keeper.snapshot.competition.duty_state import StandbyState
 from keeper.snapshot.competition.missed_turns import MissedTurns
 from keeper.snapshot.competition.order_state import NO_ORDERS, OrderAuctions
-from keeper.snapshot.competition.task import LiquidationTask
+from keeper.snapshot.competition.task import AwardedRates, LiquidationTask
 
 MAX_CHARGES = 1024
 """Penalties that may wait for a place in a view: 31 keepers failing for half a minute."""
@@ -130,6 +130,7 @@ class AwardState:
         excused: blocks whose signers are not slashed, as after a finality failure (false_heads.py).
         orders: the auctions of cross-chain orders, which share the rounds (orders.py).
         standby: the duties for standby orders, which share them too (duties.py).
+        rates: the caps on the bonuses of hedged accounts, from rule set 3 on (task_size.py).
     """
 
     collecting: int = 0
@@ -147,6 +148,7 @@ class AwardState:
     excused: OmitDefault[Excused] = field(default_factory=dict)
     orders: OmitDefault[OrderAuctions] = NO_ORDERS
     standby: OmitDefault[StandbyState] = field(default_factory=StandbyState)
+    rates: OmitDefault[AwardedRates] = field(default_factory=dict)
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import Annotated
 
-from keeper.common.codec import BigInt, Grouped, OmitDefault
+from keeper.common.codec import BigInt, Grouped, Inline, OmitDefault
 from keeper.common.hashing import abi_hash, type_hash
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ceil_div
@@ -50,6 +50,8 @@ MAX_TASKS = 256
 """Maximum tasks that are not yet awarded: as many as eight keepers cover with 32 bids each."""
 Market = tuple[ChainId, bytes, bytes]
 """(chain, venue, market)."""
+AwardedRates = Mapping[Inline[tuple[bytes, bytes]], int]
+"""(account, underlying) → the lowest bonus in ppm of the awards since the account was healthy."""
 
 _TASK = type_hash("Task(bytes32 network,uint32 epoch,uint64 view,bytes32 subject,uint8 kind)")
 _SUBJECT = type_hash("Subject(uint64 chain,bytes32 account,address venue,bytes32 market)")
@@ -140,6 +142,7 @@ def required_closes(
     awarded: Mapping[Target, PositionClose],
     max_value: Callable[[Target], int | None],
     gas_doublings: Mapping[bytes, int],
+    rates: AwardedRates,
 ) -> list[RequiredClose]:
     """Return the parts of positions that must be closed now, riskiest first.
 
@@ -154,6 +157,7 @@ def required_closes(
         awarded: the closes of the open awards, which use no further capacity.
         max_value: a task's maximum µUSD, since no keeper can win a task that no bond covers.
         gas_doublings: by account, the argument of `ClosePlan`.
+        rates: the caps on the bonuses of hedged accounts.
     """
     system = system_accounts(context.network)
     liquidatable = {
@@ -185,7 +189,7 @@ def required_closes(
     for account in largest:
         inputs = (context, engine, account, markets, capacity_left, awarded, max_value)
         if context.rule_set >= 3:
-            closes += _account_closes(*inputs, gas_doublings.get(account, 0))
+            closes += _account_closes(*inputs, gas_doublings.get(account, 0), rates)
         else:
             closes += _closes_before_rule_set_3(*inputs)
         if len(closes) >= MAX_TASKS:
@@ -227,11 +231,19 @@ def _account_closes(
     awarded: Mapping[Target, PositionClose],
     max_value: Callable[[Target], int | None],
     gas_doublings: int,
+    rates: AwardedRates,
 ) -> Iterator[RequiredClose]:
     """Yield the closes that make one account healthy, and deduct them from `capacity_left`."""
     legs, margin = context.legs[account], context.exposed_margins[account]
     targets = {at: _target(account, leg) for at, leg in enumerate(legs) if leg.kind is LegKind.PERP}
     pending = {at: awarded[target] for at, target in targets.items() if target in awarded}
+    markets_by_symbol = context.parameters.margin.market_of
+    awarded_rates = {
+        engine.marks.rate(legs[at]).underlying: rates[key]
+        for at, target in targets.items()
+        if (market := markets_by_symbol.get(target.market))
+        and (key := (account, market.underlying)) in rates
+    }
     plan = ClosePlan(
         engine,
         context.parameters.liquidation,
@@ -240,6 +252,7 @@ def _account_closes(
         pending,
         caps_bonus=context.network.generation == GENERATION_2,
         gas_doublings=gas_doublings,
+        awarded_rates=awarded_rates,
     )
     limits = {
         at: _capacity(target, capacity_left, max_value)

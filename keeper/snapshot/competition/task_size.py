@@ -3,20 +3,29 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
+from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId
 from keeper.margin.breaker import RestrictedAction
+from keeper.settings.network import GENERATION_2
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots
 from keeper.snapshot.breaker_levels import slowed
 from keeper.snapshot.competition.bond import FreeBonds
 from keeper.snapshot.competition.close_plan import PositionClose
 from keeper.snapshot.competition.state import AwardState, OpenAward
-from keeper.snapshot.competition.task import LiquidationTask, make_task, required_closes
+from keeper.snapshot.competition.task import (
+    AwardedRates,
+    LiquidationTask,
+    make_task,
+    required_closes,
+)
 from keeper.snapshot.decisions import Context
 
 HALVING_VIEWS, MAX_HALVINGS = 8, 7
 """A task's limit halves after the views of a slow round. It starts again after the last halving, so
 that a task does not stay too small to pay its gas."""
+MAX_RATES = 1024
+"""Four times the open tasks. Small accounts can stay unhealthy for ever, so the largest stay."""
 
 
 class TaskSizer:
@@ -52,6 +61,7 @@ class TaskSizer:
             awarded,
             lambda target: self._max_task_value(free_bonds, previous.get(target)),
             gas_doublings,
+            self.before.rates,
         ):
             old = previous.get(part.target)
             view = self.context.view if old is None else old.view
@@ -60,6 +70,35 @@ class TaskSizer:
                 task = replace(task, reserve=min(task.reserve, old.reserve), age=old.age + ages)
             tasks.append(task)
         return tasks
+
+    def awarded_rates(self, awards: Sequence[OpenAward]) -> AwardedRates:
+        """Return the rates of hedged accounts' awards, until they are healthy and have no award.
+
+        A winner could otherwise raise the next bonus by closing only half of one side.
+        """
+        context = self.context
+        if context.rule_set < 3 or context.network.generation != GENERATION_2:
+            return {}
+        rates, margins = dict(self.before.rates), context.exposed_margins
+        for award in awards:
+            target = award.task.target
+            if len(self._sides(target.account)) > 1:
+                key = target.account, context.parameters.margin.market_of[target.market].underlying
+                rates[key] = min(rates.get(key, PPM), award.task.bonus_ppm)
+        awarded = {award.task.target.account for award in awards}
+        kept = sorted(
+            (-margin.mmr, (account, underlying))
+            for account, underlying in rates
+            if (margin := margins.get(account)) is not None
+            and (account in awarded or not margin.healthy)
+            and self._sides(account)
+        )
+        return {key: rates[key] for _, key in kept[:MAX_RATES]}
+
+    def _sides(self, account: bytes) -> set[bool]:
+        """Return True for an account's long positions and False for its short ones."""
+        legs = self.context.legs.get(account, ())
+        return {leg.size > 0 for leg in legs if leg.kind is LegKind.PERP and leg.size}
 
     def _is_saturated(self, free_bonds: FreeBonds) -> bool:
         """Return whether tasks wait for open awards to end, so that shrinking them would not help.

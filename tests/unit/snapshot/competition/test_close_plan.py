@@ -90,7 +90,12 @@ class Account:
         return self.engine.margin(self.engine.rows(legs))
 
     def closes(self, limits=None, awarded=None) -> dict[int, PositionClose]:
-        plan = ClosePlan(self.engine, RULES, self.legs, self.margin, awarded or {})
+        awarded = awarded or {}
+        rates = {
+            self.engine.marks.rate(self.legs[at]).underlying: close.bonus_ppm
+            for at, close in awarded.items()
+        }
+        plan = ClosePlan(self.engine, RULES, self.legs, self.margin, awarded, awarded_rates=rates)
         return plan.closes(limits or self.limits, 4)
 
     def value(self, closes) -> int:
@@ -215,6 +220,25 @@ def test_the_built_in_policy_closes_a_solvent_hedge_without_bad_debt(thousands, 
         assert not env.competition.tasks
     assert after.healthy
     assert after.equity > 0.4 * before.equity
+
+
+@pytest.mark.parametrize("owner_closes", [False, True])
+def test_the_side_without_an_award_keeps_the_rate_and_finds_bids(owner_closes):
+    env = network_with([1_000, -1_000], 0.89)
+    first = env.competition.tasks[0]
+    env.auction({member: {first.target.subject: first.bonus // 2} for member in env.addresses})
+    (award,) = (decision for decision in env.sealed if decision.kind == "Award")
+    env.chains[award.chain].elapse(4)
+    env.execute(award, fields(award)[6][0])
+    if owner_closes:
+        env.close(OWNER, chain=award.chain)
+    for _ in range(HALVING_VIEWS + 1):
+        env.view()
+        assert [task.bonus_ppm for task in env.competition.tasks] == [first.bonus_ppm]
+    assert policy_bids(env)
+    env.deposit(OWNER, A, 200_000 * USD)
+    env.view()
+    assert not env.competition.rates
 
 
 def test_a_capped_bonus_grows_until_it_pays_for_gas():
