@@ -140,7 +140,7 @@ def home(
             assert to == test_home.net.envs[chain - FIRST].at[name]
             return test_home.net.envs[chain - FIRST].call(name, function, *args).values
 
-        def client_call(client, chain, to, data):
+        def client_call(client, chain, to, data, _block="latest"):
             boa_env = test_home.net.envs[chain - FIRST].boa_env
             with boa_env.anchor():
                 ran = boa_env.execute_code(

@@ -54,6 +54,11 @@ def sizes(client):
     return {position.chain: position.size for position in client.show().positions}
 
 
+def finalize(client, *chains):
+    for chain in chains:
+        client.connection.request(chain, "anvil_mine", 3, decode=str)
+
+
 def test_an_order_gets_its_credit_and_a_withdrawal_gives_it_back(net):
     client, keeper = net
     trade = client.order("ETH-USD", 2, chain=VENUE)
@@ -122,18 +127,56 @@ def test_a_hedge_is_closed_only_in_steps_that_one_side_alone_can_bear(net):
 
     def protect():
         detail = client.execute(client.plan_protection(9, duration=0, reduce=True)).detail
-        assert "until the earlier trades are final" in detail
+        assert "until earlier deposits and trades are final" in detail
         assert sum(sizes(client).values()) == 0
         return sizes(client)[VENUE]
 
     assert protect() == 4 * ETH
-    for venue in (VENUE, OTHER_VENUE):
-        client.connection.request(venue, "anvil_mine", 3, decode=str)
+    finalize(client, VENUE, OTHER_VENUE)
+    assert protect() == 4 * ETH
+    finalize(client, HUB)
     assert 3 * ETH < protect() == protect() < 4 * ETH
     lines = []
     client.connection.progress = lines.append
     client.order("ETH-USD", 3, chain=OTHER_VENUE, close=True, wait=False)
     assert "liquidate the other side" in lines[0]
+
+
+def test_a_close_counts_only_on_final_deposits_and_trades(net):
+    client, keeper = net
+    client.deposit(500, chain=HUB)
+    client.order("ETH-USD", 4, chain=VENUE)
+    client.order("ETH-USD", 4, chain=OTHER_VENUE, short=True)
+    for venue in (VENUE, OTHER_VENUE):
+        keeper.publish(venue, 20_000)
+    finalize(client, HUB, VENUE, OTHER_VENUE)
+    client.deposit(7_000, chain=HUB)
+    with pytest.raises(RefusedError, match=r"liquidate the other side; wait until"):
+        client.plan_position("ETH-USD", 0)
+    finalize(client, HUB)
+    assert len(client.plan_position("ETH-USD", 0).steps) == 2
+    for venue in (VENUE, OTHER_VENUE):
+        keeper.publish(venue, 60_000)
+    client.order("ETH-USD", 4, chain=OTHER_VENUE, close=True)
+    lines = []
+    client.connection.progress = lines.append
+    client.order("ETH-USD", 4, chain=VENUE, close=True, wait=False)
+    assert "liquidate the other side; wait until" in lines[0]
+
+
+def test_a_realised_loss_counts_before_and_after_it_is_final_until_it_is_paid(net):
+    client, keeper = net
+    client.order("ETH-USD", 4, chain=VENUE)
+    for venue in (VENUE, OTHER_VENUE):
+        keeper.publish(venue, 2_700)
+    before = client.show().equity_uusd
+    client.order("ETH-USD", 2, chain=VENUE, close=True)
+    after = client.show().equity_uusd
+    assert before - 5 * USD < after < before
+    finalize(client, VENUE)
+    assert client.show().equity_uusd == pytest.approx(after, abs=USD)  # funding accrues
+    keeper.collect_loss(VENUE, 600 * USD)
+    assert client.show().equity_uusd == pytest.approx(after, abs=10 * USD)  # less of a haircut
 
 
 def test_protection_does_not_reduce_again_while_its_order_is_not_mined(net, monkeypatch):

@@ -1,20 +1,21 @@
 """Read a margin account from the chains' heads, and estimate its margin.
 
 The estimate uses the keepers' margin engine with the parameters in `network.json`. It cannot see
-later governance changes, bitcoin collateral, or realised results that are not settled yet.
+later governance changes or bitcoin collateral. unsettled.py estimates the realised results.
 
 A `Leg` here is one collateral balance or position. An upgrade replaces a vault with a successor.
 """
 
-from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any
 
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, symbol_text
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.unsettled import Unsettled, read_unsettled
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
 from keeper.settings.network import ChainSpec
@@ -86,6 +87,11 @@ class MarginInputs:
     """(chain, venue address) → the credit limit in µUSD."""
     engine: Engine
     has_rule_set_3: bool = False
+    final_results: tuple[Leg, ...] = ()
+    """The legs of the unsettled results at the final blocks."""
+    vaults: Mapping[ChainId, Sequence[bytes]] = field(default_factory=dict)
+    has_results: bool = True
+    """Whether the events of realised results could be read at every venue."""
 
     def margin(self) -> AccountMargin | None:
         """Return the margin, or None where a price is missing."""
@@ -151,7 +157,10 @@ def parameters(connection: Connection) -> Parameters:
 def read_account(connection: Connection) -> MarginInputs:
     """Read the account on every chain."""
     account, price_of = connection.account, prices(connection)
-    legs: list[Leg] = []
+    legs, final_results, has_results = list[Leg](), list[Leg](), True
+    vaults_of = {
+        chain.id: vaults(connection, chain) if chain.vault else [] for chain in connection.chains
+    }
     balances, positions, venues = list[Balance](), list[PerpPosition](), list[VenueState]()
     limits, funding, ages = dict[Place, int](), dict[tuple[ChainId, bytes, bytes], int](), {}
     for chain in connection.chains:
@@ -159,10 +168,9 @@ def read_account(connection: Connection) -> MarginInputs:
         final = connection.head(chain.id, max(0, head.number - chain.finality_depth))
         # The margin requirement grows with the age of the final state that the keepers see.
         ages[chain.id] = head.timestamp - final.timestamp + 2
-        vault_addresses = vaults(connection, chain) if chain.vault else []
         for token in chain.tokens:
             total = 0
-            for vault in vault_addresses:
+            for vault in vaults_of[chain.id]:
                 (deposited,) = connection.read(
                     chain.id, vault, "Vault", "balance_of", account, token.address
                 )
@@ -181,9 +189,17 @@ def read_account(connection: Connection) -> MarginInputs:
         limit = limits.get((chain.id, venue), 0)
         pending = pending_orders(connection, chain)
         venues.append(VenueState(chain.id, limit, expiry if limit else 0, pending))
-        for at, market in enumerate(
-            read_venue(connection, chain, "markets")[0] if held_markets else ()
-        ):
+        try:
+            unsettled = read_unsettled(connection, chain, vaults_of, price_of)
+        except UnreachableError:  # an endpoint that refuses logs must not prevent a deposit
+            unsettled, has_results = Unsettled(0, 0), False
+        has_legs = held_markets or any(unsettled)
+        markets = read_venue(connection, chain, "markets")[0] if has_legs else ()
+        if any(unsettled):  # as for the keepers, it is a position of size 0 at the vault
+            result = Leg(chain.id, chain.vault, markets[0], LegKind.PERP, 0, unsettled.head)
+            legs.append(result)
+            final_results.append(replace(result, quote=unsettled.final))
+        for at, market in enumerate(markets):
             if not held_markets >> at & 1:  # one bit for each market with a position
                 continue
             # `quote` is the position's µUSD balance, and `index` its last funding index.
@@ -206,8 +222,16 @@ def read_account(connection: Connection) -> MarginInputs:
     state = MarginAccountState(
         account, tuple(balances), tuple(positions), tuple(venues), None, None, None, None
     )
+    legs.sort(key=lambda leg: leg.key)
     inputs = MarginInputs(
-        state, tuple(sorted(legs, key=lambda leg: leg.key)), limits, engine, has_rule_set_3
+        state,
+        tuple(legs),
+        limits,
+        engine,
+        has_rule_set_3,
+        tuple(final_results),
+        vaults_of,
+        has_results,
     )
     margin = inputs.margin()
     if margin is None:

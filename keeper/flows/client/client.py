@@ -169,7 +169,8 @@ class Client:
 
     def _warn_of_liquidation(self, market: perps.Market, size: int) -> None:
         try:
-            warning = closing.liquidation_warning(read_account(self.connection), [(market, size)])
+            inputs = read_account(self.connection)
+            warning = closing.liquidation_warning(self.connection, inputs, [(market, size)])
         except FlowkeeperError as error:  # another chain's outage must not prevent a close
             warning = f"the health after this close is unknown: {error}"
         if warning:

@@ -1,21 +1,31 @@
 """Check a trader's closing orders against the margins that keepers may see until they are final."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import combinations
 
+from keeper.chain.port import Log
 from keeper.common.errors import FlowkeeperError
-from keeper.common.legs import LegKind
-from keeper.common.units import PPM, symbol
-from keeper.contracts import topic
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM, ChainId, symbol
+from keeper.contracts.records.events import address
+from keeper.contracts.records.perps import POSITION_TOPIC
+from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.flows.client.account import MarginInputs
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.perps import Market
-from keeper.flows.deleverage import Reducer
+from keeper.flows.deleverage import Closes, Reducer
+from keeper.margin.engine import AccountMargin, Engine
+from keeper.margin.marks import Marks, Unpriced
+from keeper.settings.network import ChainSpec
+
+_WAIT = "wait until the account's latest deposits and trades are final"
 
 
-def liquidation_warning(inputs: MarginInputs, orders: Iterable[tuple[Market, int]]) -> str:
-    """Return a warning if closing these sizes can make a healthy account liquidatable, or ""."""
-    margin = inputs.margin()
-    if margin is None or not margin.healthy:
+def liquidation_warning(
+    connection: Connection, inputs: MarginInputs, orders: Iterable[tuple[Market, int]]
+) -> str:
+    """Return a warning if closing these sizes can make keepers liquidate the account, or ""."""
+    if inputs.margin() is None:
         return ""
     sizes, fees = {}, {}
     for market, size in orders:
@@ -24,9 +34,27 @@ def liquidation_warning(inputs: MarginInputs, orders: Iterable[tuple[Market, int
     closes = tuple(
         (leg, min(abs(leg.size), sizes[leg.chain, leg.market]))
         for leg in inputs.legs
-        if leg.kind is LegKind.PERP and (leg.chain, leg.market) in sizes
+        if leg.kind is LegKind.PERP and leg.size and (leg.chain, leg.market) in sizes
     )
-    margins = Reducer(inputs.engine, inputs.legs, fees).interim_margins(closes)
+    at_heads = list(_worse_margins(Reducer(inputs.engine, inputs.legs, fees), closes))
+    if (warning := _warning(at_heads)) or not closes:
+        return warning
+    try:
+        warning = _warning(_lagging_margins(connection, inputs, closes, fees))
+    except (FlowkeeperError, Unpriced):  # an endpoint may have pruned the final block's state
+        warning = "the health that keepers see after this close is unknown" if at_heads else ""
+    return warning and f"{warning}; {_WAIT}"
+
+
+def changes_are_final(connection: Connection, inputs: MarginInputs) -> bool:
+    """Return whether every change of the account's positions and balances is known to be final."""
+    try:
+        return not any(_recent_changes(connection, inputs, chain) for chain in connection.chains)
+    except FlowkeeperError:
+        return False
+
+
+def _warning(margins: Iterable[AccountMargin]) -> str:
     lowest = min((margin.health_ppm for margin in margins if not margin.healthy), default=None)
     if lowest is None:
         return ""
@@ -36,14 +64,70 @@ def liquidation_warning(inputs: MarginInputs, orders: Iterable[tuple[Market, int
     )
 
 
-def trades_are_final(connection: Connection) -> bool:
-    """Return whether every change of the account's positions is known to be in a final block."""
-    topics = (topic("Perps", "Position"), connection.account)
-    try:
-        for chain in connection.venues:
-            first = connection.final_head(chain.id).number + 1
-            if connection.watch(chain.id, connection.address(chain, "Perps"), topics, first)():
-                return False
-    except FlowkeeperError:
-        return False
-    return True
+def _worse_margins(reducer: Reducer, closes: Closes) -> Iterator[AccountMargin]:
+    """Yield the interim margins in which the closes have raised the requirement or ended health."""
+    before = reducer.before
+    for margin in reducer.interim_margins(closes):
+        if margin.requirement > before.requirement or (before.healthy and not margin.healthy):
+            yield margin
+
+
+def _lagging_margins(
+    connection: Connection,
+    inputs: MarginInputs,
+    closes: Closes,
+    fees: Mapping[tuple[ChainId, bytes], int],
+) -> Iterator[AccountMargin]:
+    """Yield the worse margins while keepers see any set of chains at its present final block."""
+    finals = {
+        chain.id: _final_legs(connection, inputs, chain, changes)
+        for chain in connection.chains
+        if (changes := _recent_changes(connection, inputs, chain))
+    }
+    # A position that is closed at the head has no funding index in `inputs`.
+    marks = inputs.engine.marks
+    funding = {
+        (leg.chain, leg.venue, leg.market): leg.funding for legs in finals.values() for leg in legs
+    }
+    funding.update(marks.funding)
+    engine = Engine(Marks(marks.prices, funding, marks.parameters, marks.ages, marks.fixed_latency))
+    for count in range(1, len(finals) + 1):
+        for lagging in combinations(finals, count):
+            legs = [leg for leg in inputs.legs if leg.chain not in lagging]
+            legs += (leg for chain in lagging for leg in finals[chain])
+            legs.sort(key=lambda leg: leg.key)
+            seen = tuple(close for close in closes if close[0].chain not in lagging)
+            yield from _worse_margins(Reducer(engine, legs, fees), seen)
+
+
+def _recent_changes(connection: Connection, inputs: MarginInputs, chain: ChainSpec) -> list[Log]:
+    """Return the events of the account's balances and positions on a chain that are not final."""
+    first = connection.final_head(chain.id).number + 1
+    sources = dict.fromkeys(inputs.vaults[chain.id], BALANCE_TOPIC)
+    if venue := chain.contract("Perps"):
+        sources[venue] = POSITION_TOPIC
+    return [
+        log
+        for contract, topic in sources.items()
+        for log in connection.watch(chain.id, contract, (topic, connection.account), first)()
+    ]
+
+
+def _final_legs(
+    connection: Connection, inputs: MarginInputs, chain: ChainSpec, changes: Sequence[Log]
+) -> list[Leg]:
+    """Return a chain's legs at its final block. A balance that has fallen since stays lower."""
+    legs = {leg.key: leg for leg in (*inputs.legs, *inputs.final_results) if leg.chain == chain.id}
+    assets = {token.address: token.asset for token in chain.tokens}
+    for contract, (topic, account, subject) in {(log.address, log.topics) for log in changes}:
+        at = "finalized", chain.id, contract
+        if topic == POSITION_TOPIC:
+            (position,) = connection.read_at(*at, "Perps", "position", account, subject)
+            leg = Leg(chain.id, contract, subject, LegKind.PERP, *position)
+            legs[leg.key] = leg
+        elif asset := assets.get(address(subject)):
+            (balance,) = connection.read_at(*at, "Vault", "balance_of", account, address(subject))
+            leg = Leg(chain.id, contract, asset, LegKind.COLLATERAL, balance)
+            if leg.key in legs and balance < legs[leg.key].size:
+                legs[leg.key] = leg
+    return [leg for leg in legs.values() if leg.size or leg.quote]

@@ -285,12 +285,12 @@ class Planner:
             if closed:
                 self._add_trade(market, closed, slippage_ppm, buys=position < 0, close=True)
                 closes.append((market, closed))
-        if warning := closing.liquidation_warning(inputs, closes):
+        if warning := closing.liquidation_warning(self.connection, inputs, closes):
             if self.check:
                 raise RefusedError(
                     warning,
-                    remedy="deposit collateral, or first reduce in steps with"
-                    " `keeper trade intent protect --reduce`",
+                    remedy="deposit collateral and wait until it is final, or first reduce in"
+                    " steps with `keeper trade intent protect --reduce`",
                 )
             self.notes.append(warning)
         if retained < abs(target):

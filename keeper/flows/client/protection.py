@@ -16,7 +16,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div, symbol_text
 from keeper.flows.client import perps, vault
 from keeper.flows.client.account import MarginInputs, read_account
-from keeper.flows.client.closing import trades_are_final
+from keeper.flows.client.closing import changes_are_final, liquidation_warning
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.intent import IntentStep
@@ -73,7 +73,7 @@ def _round(connection: Connection, step: IntentStep, report: Callable[[str], Non
         return "the health is unknown because a price is missing"
     health = inputs.state.health_ppm
     if health is None or health >= floor:
-        return ""
+        return "" if inputs.has_results else "the endpoints did not return the realised losses"
     problems = _deposit(connection, step, inputs, report)
     # Asked before the account is read, so that an order that is mined meanwhile is seen.
     is_unmined = step.terms["reduce"] and _has_unmined_order(connection, inputs)
@@ -158,16 +158,19 @@ def _reduce(connection: Connection, step: IntentStep, inputs: MarginInputs) -> l
     fees = {(leg.chain, leg.market): market.fee_ppm for leg, market in markets.items()}
     reducer, target = Reducer(inputs.engine, inputs.legs, fees), step.terms["target_ppm"]
     reduction = reducer.next_step(list(markets), target, is_final=False)
-    if is_final := not reduction.reaches_target and trades_are_final(connection):
+    if is_final := not reduction.reaches_target and changes_are_final(connection, inputs):
         reduction = reducer.next_step(list(markets), target)
     problems, trades = [], []
     if not reduction.reaches_target:
-        problems.append("the next reduction waits until the earlier trades are final")
+        problems.append("the next reduction waits until earlier deposits and trades are final")
         if reduction.gain <= sum(markets[leg].fill_fee or 0 for leg, _ in reduction.closes):
             return ["no reduction is safe without more collateral"] if is_final else problems
-    for leg, size in reduction.closes:  # placed before any wait, so that hedges shrink together
+    orders = [(markets[leg], size) for leg, size in reduction.closes]
+    if not is_final and (warning := liquidation_warning(connection, inputs, orders)):
+        return [warning]
+    for market, size in orders:  # placed before any wait, so that hedges shrink together
         try:
-            trades.append(perps.place_order(connection, markets[leg], size, close=True))
+            trades.append(perps.place_order(connection, market, size, close=True))
         except FlowkeeperError as error:
             problems.append(str(error))
     for trade in trades:

@@ -70,6 +70,8 @@ class NetworkReader(ABC):
     owner: bytes
     _: KW_ONLY
     chain_names: Mapping[str, ChainId] = field(default_factory=dict)
+    realised_before: dict[ChainId, dict[Log, int]] = field(default_factory=dict, init=False)
+    """The total before each recent `Realised` event, kept because endpoints prune old state."""
     _web3: dict[ChainId, "Web3"] = field(default_factory=dict)
     _feed_decimals: dict[tuple[ChainId, bytes], int] = field(default_factory=dict)
 
@@ -182,10 +184,10 @@ class NetworkReader(ABC):
         result: T = response["result"]
         return result
 
-    def call(self, chain: ChainId, to: bytes, data: bytes) -> bytes:
-        """Simulate a call from the owner at the chain's head."""
+    def call(self, chain: ChainId, to: bytes, data: bytes, block: str = "latest") -> bytes:
+        """Simulate a call from the owner, by default at the chain's head."""
         call = {"from": to_hex(self.owner), "to": to_hex(to), "data": to_hex(data)}
-        return self.request(chain, "eth_call", call, "latest", decode=codec.data)
+        return self.request(chain, "eth_call", call, block, decode=codec.data)
 
     def read_struct(
         self, chain: ChainId, to: bytes, data: bytes, decode: Callable[[bytes], T]
@@ -209,7 +211,13 @@ class NetworkReader(ABC):
         Raises:
             ConfigError: the address does not hold such a contract.
         """
-        raw = self.call(chain, to, call_data(contract, function, *args))
+        return self.read_at("latest", chain, to, contract, function, *args)
+
+    def read_at(
+        self, block: str, chain: ChainId, to: bytes, contract: str, function: str, *args: object
+    ) -> tuple[Any, ...]:
+        """Like `read`, at a block's tag or hexadecimal number."""
+        raw = self.call(chain, to, call_data(contract, function, *args), block)
         try:
             return decode_call_result(contract, function, raw)
         except DecodingError:
