@@ -13,6 +13,7 @@ from keeper.chain.index.table import Table
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import (
     COMMITTEE_CHANGE,
+    FLOW_OUTCOME,
     HEARTBEAT_LEAF,
     PENALTY_LEAF,
     REVOCATION_LEAF,
@@ -88,19 +89,24 @@ def decisions_to_repeat(context: Context) -> list[Decision]:
     """Return the outstanding decisions of this epoch that this view contains again.
 
     A view that is finalized only by a descendant has no finality votes. Without repetition, its
-    decisions of the kinds in `KINDS_NEEDING_VOTES` could not be relayed until they expired.
+    decisions of the kinds in `KINDS_NEEDING_VOTES` could not be relayed until they expired. From
+    rule set 3 on, flows' outcomes are repeated too, because one that opens a position needs votes.
     """
     if context.rule_set < 2 or context.view % REPEAT_VIEWS:
         return []
     network, epoch = context.network.id, context.epoch
+    kinds = KINDS_NEEDING_VOTES | (
+        {FLOW_OUTCOME.name: FLOW_OUTCOME} if context.rule_set >= 3 else {}
+    )
     repeats = (
         decision
         for decision in context.outstanding
-        if decision.kind in KINDS_NEEDING_VOTES
+        if decision.kind in kinds
         and decision.leaf
-        == KINDS_NEEDING_VOTES[decision.kind].leaf(
+        == kinds[decision.kind].leaf(
             network, epoch, decision.chain, decision.contract, *decision.fields
         )
     )
-    # A full view cuts off the last ones, and anyone can cause the decisions of standby orders.
-    return sorted(repeats, key=lambda d: d.kind in (STANDBY_CLAIM.name, STANDBY_WITHDRAWAL.name))
+    # A full view cuts off the last ones, and anyone can cause the decisions of these kinds.
+    last = (STANDBY_CLAIM.name, STANDBY_WITHDRAWAL.name, FLOW_OUTCOME.name)
+    return sorted(repeats, key=lambda d: d.kind in last)

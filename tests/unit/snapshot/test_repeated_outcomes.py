@@ -1,0 +1,23 @@
+"""A flow's outcome can need votes, so later views repeat it."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.contracts.leaves import FLOW_OUTCOME
+from keeper.snapshot.decisions import Decision
+from keeper.snapshot.outstanding import REPEAT_VIEWS, decisions_to_repeat
+from tests.support.clearing_model import NETWORK, A
+
+
+@pytest.mark.parametrize(("rule_set", "count"), [(2, 0), (3, 1)])
+def test_rule_set_3_repeats_an_outstanding_outcome(rule_set, count):
+    fields = (bytes(32), 1, 0)
+    leaf = FLOW_OUTCOME.leaf(NETWORK.id, 1, A, bytes(20), *fields)
+    outcome = Decision(
+        kind="FlowOutcome", chain=A, contract=bytes(20), key=b"", leaf=leaf, fields=fields, expiry=9
+    )
+    context = SimpleNamespace(
+        network=NETWORK, epoch=1, rule_set=rule_set, view=REPEAT_VIEWS, outstanding=(outcome,)
+    )
+    assert decisions_to_repeat(context) == [outcome] * count
