@@ -76,7 +76,7 @@ BONDS: immutable(IBonds)
 state: public(HashMap[bytes32, uint8])
 alive_until: public(uint64)  # the keepers count as running until this time
 deployer: address  # may bind the venue once; empty afterwards
-venue: public(address)  # empty on a chain without a venue, where no award can be executed
+venue: public(address)  # this contract on a chain without a venue, so that every award reverts
 active_task: transient(bytes32)
 
 

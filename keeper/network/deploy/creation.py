@@ -267,7 +267,10 @@ def chain_creations(
             need_vault.append(insurance)
         times = (UNBONDING_S, JAIL_S, LOCK_LIFE_S)
         bonds = made.add("Bonds", snapshots, insurance, arguments.min_bond, *times, REPORTER_PPM)
-    awards = made.add("Awards", snapshots, bonds, bindings=[(bonds, _NEW)] if hub else [])
+    bindings = [(bonds, _NEW)] if hub else []
+    if not arguments.venue:  # bound to itself, so that the founder cannot add a venue later
+        bindings.append((_NEW, _NEW))
+    awards = made.add("Awards", snapshots, bonds, bindings=bindings)
     escrow = made.add("Escrow", snapshots, delays.escape)
     venues = []
     if arguments.venue:

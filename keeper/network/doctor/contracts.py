@@ -5,17 +5,23 @@ The checks also cover the circuit breaker, the price feeds, the tokens and, on t
 taking over the committee.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm import codec
-from keeper.common.units import ChainId
+from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records.bonds import BondStatus
-from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction
+from keeper.margin.breaker import (
+    GLOBAL_SCOPE,
+    BreakerLevel,
+    RestrictedAction,
+    chain_scope,
+    scope_text,
+)
 from keeper.network.deploy.creation import Arguments
 from keeper.network.deploy.provenance import UNPROVEN, creation_fault, vault_in_use
 from keeper.network.doctor.feeds import check_feeds, check_tokens
@@ -25,6 +31,7 @@ from keeper.network.epoch.waits import date_text
 from keeper.network.posted_bonds import Bonds
 from keeper.node.doctor.finding import EndpointCall, Finding, failure, ok, warning
 from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.snapshot.clearing.outflow import token_scope
 
 POSTED_BONDS_TIMEOUT_S = 30.0
 """The time limit for the logs since the deployment, which can take hours on a free plan."""
@@ -61,19 +68,14 @@ async def check_contracts(
         vault, codes["Vault"] = await vault_in_use(call, chain.vault, now_s)
         if (breaker := chain.contract("Breaker")) and sizes["Breaker"]:
             (is_guard,) = await _read(call, breaker, "Breaker", "guards", vault)
-            findings.append(grade_guard(chain.id, vault, is_guard))
+            unlimited = await unlimited_assets(call, chain, breaker)
+            findings.append(grade_guard(chain.id, vault, is_guard, unlimited))
     findings += check_releases(chain.id, codes, amsterdam=codec.is_amsterdam(head))
     if codes and all(sizes.values()):
         findings.append(await _check_creation(call, spec, chain))
     contract = chain.contract("Breaker")
     if contract is not None and sizes["Breaker"]:
-        levels = {}
-        for action in RestrictedAction:
-            (levels[action],) = await _read(
-                call, contract, "Breaker", "level", GLOBAL_SCOPE, int(action)
-            )
-        (paused,) = await _read(call, contract, "Breaker", "paused", GLOBAL_SCOPE)
-        findings.append(grade_breaker(chain.id, levels, paused))
+        findings.append(await check_breaker(call, spec, chain, contract))
     if chain.contracts:
         findings += await check_feeds(spec, chain, partial(_read, call))
         findings += await check_tokens(spec, chain, partial(_read, call))
@@ -121,9 +123,27 @@ def grade_code(chain: ChainId, sizes: Mapping[str, int]) -> Finding:
     return ok(f"chain_{chain}_contracts", f"{len(sizes)} contracts")
 
 
-def grade_guard(chain: ChainId, vault: bytes, is_guard: bool) -> Finding:
+async def unlimited_assets(call: EndpointCall, chain: ChainSpec, breaker: bytes) -> list[str]:
+    """Return the assets for which the breaker has neither a rate limit nor an outflow limit."""
+    unlimited = []
+    for token in chain.tokens:
+        scope = token_scope(token.address)
+        ((capacity, *_),) = await _read(call, breaker, "Breaker", "lanes", scope, False)
+        ((window, *_),) = await _read(call, breaker, "Breaker", "outflows", scope)
+        if not (capacity or window):
+            unlimited.append(symbol_text(token.asset))
+    return unlimited
+
+
+def grade_guard(chain: ChainId, vault: bytes, is_guard: bool, unlimited: Sequence[str]) -> Finding:
     """Check that the circuit breaker limits the vault in use."""
     check = f"chain_{chain}_vault"
+    if is_guard and unlimited:
+        return warning(
+            check,
+            f"the breaker has no limit for {', '.join(unlimited)}",
+            "the governor calls its set_lane and set_outflow; see docs/reference/vault.md",
+        )
     if is_guard:
         return ok(check, "the breaker limits the vault in use")
     return warning(
@@ -134,18 +154,50 @@ def grade_guard(chain: ChainId, vault: bytes, is_guard: bool) -> Finding:
     )
 
 
-def grade_breaker(chain: ChainId, levels: Mapping[RestrictedAction, int], paused: bool) -> Finding:
-    """Report the chain-wide restrictions of the circuit breaker."""
+async def check_breaker(
+    call: EndpointCall, spec: NetworkSpec, chain: ChainSpec, breaker: bytes
+) -> Finding:
+    """Read the restrictions of the global scope, the chain, its tokens and all markets."""
+
+    async def levels_in(scope: bytes) -> dict[RestrictedAction, int]:
+        return {
+            action: (await _read(call, breaker, "Breaker", "level", scope, int(action)))[0]
+            for action in RestrictedAction
+        }
+
+    markets = sorted({feed.market for other in spec.chains for feed in other.feeds})
+    names = {scope: scope_text(scope) for scope in (chain_scope(chain.id), *markets)}
+    names |= {token_scope(at.address): f"token {symbol_text(at.asset)}" for at in chain.tokens}
+    scoped = [(name, await levels_in(scope)) for scope, name in names.items()]
+    (paused,) = await _read(call, breaker, "Breaker", "paused", GLOBAL_SCOPE)
+    return grade_breaker(chain.id, await levels_in(GLOBAL_SCOPE), paused, scoped)
+
+
+def grade_breaker(
+    chain: ChainId,
+    levels: Mapping[RestrictedAction, int],
+    paused: bool,
+    scoped: Sequence[tuple[str, Mapping[RestrictedAction, int]]] = (),
+) -> Finding:
+    """Report the breaker's global restrictions, and the stricter ones of named scopes."""
+    found = [("", action, level) for action, level in sorted(levels.items())]
+    found += [
+        (f" for {name}", action, level)
+        for name, own in scoped
+        for action, level in sorted(own.items())
+        if level > levels.get(action, 0)
+    ]
     restrictions = [
-        f"{action.name.lower()} {BreakerLevel(level).name.lower()}"
-        for action, level in sorted(levels.items())
+        f"{action.name.lower()} {BreakerLevel(level).name.lower()}{place}"
+        for place, action, level in found
         if 0 < level <= BreakerLevel.CURSED  # the highest level
     ]
     text = "; ".join((["paused by governance"] if paused else []) + restrictions)
     if text:
-        return warning(
-            f"chain_{chain}_breaker", text, "see why: keeper audit breaker list HOME/tick"
-        )
+        remedy = "see why: keeper audit breaker list HOME/tick"
+        if any(level == BreakerLevel.CURSED for _, _, level in found):
+            remedy += "; a curse lasts until the governor lifts it"
+        return warning(f"chain_{chain}_breaker", text, remedy)
     return ok(f"chain_{chain}_breaker", "no action is restricted")
 
 
