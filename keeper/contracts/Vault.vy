@@ -16,8 +16,9 @@
     Otherwise the amount is debited and queued for a delay. The second half of the delay starts with
     the first call of `finish`, so members also have time to react after a chain halt. A queued
     amount returns to its account if a sealed decision stops it, if anyone proves that its snapshot
-    names a block that this chain does not contain, or if the owner cancels a release. A stolen
-    threshold key can therefore take one bucket plus what drains until the members revoke the key.
+    names a block that this chain does not contain, if the owner cancels a release, or if the key
+    that sealed it is revoked. A stolen threshold key can therefore take one bucket plus what drains
+    until the members revoke the key.
 
     Exit. An exit expires, so an owner cannot keep one ready indefinitely. A challenge applies to
     one exit only, so an old leaf cannot block a later one. An exit pays only what the account has
@@ -85,6 +86,9 @@ interface IVault:
 interface IBreaker:
     def guards(guard: address) -> bool: view
 
+interface IGroupKeys:
+    def group_key(epoch: uint32) -> uint256: view  # 0 once revoked; a rotation keeps it
+
 struct Rule:
     token: address
     big: uint256  # hourly limit for releases, and separately for transfers; 0: unlimited
@@ -97,6 +101,7 @@ struct Pending:
     amount: uint256
     receiver: address  # address to pay; empty for a transfer
     called: bool  # whether `finish` was called, which starts the second half of the delay
+    epoch: uint32  # of the key that sealed it; 0 if the members voted for it
 
 RELEASE_TYPE: constant(bytes32) = keccak256("Release(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 account,address token,uint256 amount,address to,uint64 nonce,uint64 expiry)")
 TRANSFER_TYPE: constant(bytes32) = keccak256("Transfer(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 from,bytes32 to,address token,uint256 amount,uint64 nonce,uint64 expiry)")
@@ -314,6 +319,7 @@ def release(
                 amount=amount,
                 receiver=to,
                 called=False,
+                epoch=seal.epoch if seal.s != 0 else 0,
             ),
         )
     else:
@@ -367,6 +373,7 @@ def transfer(
                 amount=amount,
                 receiver=empty(address),
                 called=False,
+                epoch=seal.epoch if seal.s != 0 else 0,
             ),
         )
     else:
@@ -378,12 +385,15 @@ def transfer(
 def finish(leaf: bytes32):
     """
     @notice Complete a queued decision in two calls: the first after half of the delay, the second
-        after the other half.
+        after the other half. If the key that sealed it was revoked, cancel it at once instead.
     @dev The second half starts with the first call, because members cannot stop a decision while
         the chain is halted.
     """
     pending: Pending = self.queued[leaf]
     assert pending.ready != 0, "vault: nothing queued"
+    if pending.epoch != 0 and staticcall IGroupKeys(sealing.COMMITTEE.address).group_key(pending.epoch) == 0:
+        self._cancel_queued(leaf, pending)  # a thief can queue more than the members can stop
+        return
     assert convert(block.timestamp, uint64) >= pending.ready, "vault: delay not over"
     if not pending.called:
         pending.called = True

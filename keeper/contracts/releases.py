@@ -73,6 +73,8 @@ DEFECTS = (
     Defect("Vault", 4, False, "as a successor, it accepts deposits before keepers read it"),
     Defect("Awards", 4, True, "a stolen group key can invent a bonus that another account owes"),
     Defect("Escrow", 4, True, "a stolen group key can open positions beyond the pool's credit"),
+    Defect("Vault", 4, True, "a stolen group key can queue more payments than keepers can stop"),
+    Defect("Awards", 4, True, "a stolen group key can empty the pool through auction prices"),
 )
 
 

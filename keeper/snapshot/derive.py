@@ -328,8 +328,9 @@ def _context(
     legitimate = concatenate(
         (decision.leaf for decision in in_flight), forgery.unspent_leaves(unspent)
     )
+    queued = before.get(forgery.QUEUED_KEY, b"") if setting.rule_set >= 3 else None
     forged = forgery.advance(
-        before.get(forgery.STATE_KEY, b""), network, at_cut, legitimate, now_ms // 1000
+        before.get(forgery.STATE_KEY, b""), network, at_cut, legitimate, now_ms // 1000, queued
     )
     sources = LegSources(at_cut, before.get(LEDGER_STATE, b""))  # the ledger of settled PnL
     if setting.rule_set >= 2:
@@ -381,6 +382,7 @@ def _context(
         )
     optional = {
         forgery.STATE_KEY: forged.encode(),
+        forgery.QUEUED_KEY: forged.encode_queued(),
         forgery.UNSPENT_KEY: unspent,
         FIXED_LATENCY_KEY: b"\1" if fixed else b"",
     }

@@ -13,14 +13,17 @@ version of the contracts does not log `Given`. `Standby` accepts only the member
 leaves prove no theft. Anyone can leave more of them unspent than the state could remember.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
+from typing import TypeVar
 
 from keeper.chain.index.table import Table
-from keeper.common.codec import Codec
+from keeper.common.codec import BigInt, Codec
 from keeper.common.units import ChainId
 from keeper.contracts.records.events import GIVEN_TOPIC, WORD_BYTES, address_at, unsigned
+from keeper.contracts.records.vault import FINISHED_TOPIC, QUEUED_TOPIC, STOPPED_TOPIC
 from keeper.settings.network import NetworkSpec
 
 STATE_KEY = "forged"
@@ -32,6 +35,11 @@ RECOVERY_S = 3_600
 """The same for an account that received tokens. They are collected again in less time."""
 MAX_RECIPIENTS = 4_096
 """Maximum affected accounts that are tracked. Each costs the attacker a transaction."""
+QUEUED_KEY = "forged queue"
+"""Key in the agreed state of the forged transfers that wait in a vault's queue (rule set 3). Only
+`Given` names their receivers, and tables drop it after one view."""
+MAX_QUEUED = 1_024
+"""Queued forged transfers remembered, the largest first. They take about 170 kB of the state."""
 UNSPENT_KEY = "unspent"
 """Key in the agreed state of the unspent leaves: decisions that the rules stopped waiting for, but
 that a contract still accepts."""
@@ -47,6 +55,7 @@ _UNSPENT_CODEC = Codec[tuple[bytes, ...]](tuple[bytes, ...], blank=())
 unspent_leaves = lru_cache(maxsize=8)(_UNSPENT_CODEC.decode)
 _CODEC = Codec[Mapping[bytes, int]](Mapping[bytes, int], blank={})
 _ADDRESS_BYTES = 20
+Payment = TypeVar("Payment")
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +77,10 @@ class SealEffect:
     epoch: int
     source: bytes
     token: bytes
-    amount: int
+    amount: BigInt
+
+
+_QUEUED_CODEC = Codec[tuple[SealEffect, ...]](tuple[SealEffect, ...], blank=())
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,12 +88,20 @@ class Forgery:
     """The known forgeries.
 
     Args:
-        new_effects: those that this view sees first.
+        new_effects: those that this view sees first, and those in `finished`.
         recipients: account → unix second until which nothing is released to it.
+        queued: the transfers that still wait in a vault's queue.
+        finished: the leaves of the transfers that a queue has paid since the parent's cut.
     """
 
     new_effects: tuple[SealEffect, ...] = ()
     recipients: Mapping[bytes, int] = field(default_factory=dict)
+    queued: tuple[SealEffect, ...] = ()
+    finished: frozenset[bytes] = frozenset()
+
+    def has_arrived(self, effect: SealEffect, table: Table) -> bool:
+        """Return whether a new effect's tokens have reached its receiver."""
+        return effect.leaf in self.finished or not _was_queued(effect, table)
 
     def is_recent(self, account: bytes, now_s: int) -> bool:
         """Return whether an account received a forged decision within the last `RECOVERY_S`.
@@ -100,6 +120,10 @@ class Forgery:
         """Return the bytes for the agreed state; empty if no account is affected."""
         return _CODEC.encode(self.recipients) if self.recipients else b""
 
+    def encode_queued(self) -> bytes:
+        """Return the bytes of `queued` for the agreed state; empty if there is none."""
+        return _QUEUED_CODEC.encode(self.queued) if self.queued else b""
+
 
 def advance(
     state: bytes,
@@ -107,6 +131,7 @@ def advance(
     tables: Mapping[ChainId, Table],
     legitimate: Iterable[bytes],
     now_s: int,
+    queued_state: bytes | None = None,
 ) -> Forgery:
     """Return the known forgeries after a view.
 
@@ -117,15 +142,18 @@ def advance(
         legitimate: leaves that consensus decided and that contracts may still accept. Read only if
             needed.
         now_s: the view's time.
+        queued_state: the parent's state under `QUEUED_KEY`; None before rule set 3.
     """
     effects = [
         effect
         for chain, table in sorted(tables.items())
-        for effect in _logged_effects(chain, table)
+        for effect in logged_effects(chain, table)
         if effect.contract != network.chain(chain).contract("Standby")
     ]
     known = frozenset(legitimate if effects else ())
     forged = tuple(effect for effect in effects if effect.leaf not in known)
+    queued, finished = ((), ()) if queued_state is None else _queue(queued_state, forged, tables)
+    forged = tuple(dict.fromkeys((*forged, *finished)))
     recipients = {
         account: until for account, until in _CODEC.decode(state).items() if until > now_s
     }
@@ -133,7 +161,42 @@ def advance(
         until = now_s + (RECOVERY_S if effect.token.strip(b"\0") else BLOCK_RELEASES_S)
         recipients[effect.account] = max(until, recipients.get(effect.account, 0))
     latest = sorted(recipients.items(), key=lambda row: (-row[1], row[0]))[:MAX_RECIPIENTS]
-    return Forgery(forged, dict(sorted(latest)))
+    return Forgery(forged, dict(sorted(latest)), queued, frozenset(at.leaf for at in finished))
+
+
+def largest_first(
+    payments: Iterable[Payment], size: Callable[[Payment], tuple[Hashable, int]]
+) -> list[Payment]:
+    """Return each token's largest payment, then each token's second largest, and so on.
+
+    `size` gives a payment's token and amount. The order needs no price, and is stable.
+    """
+    counts, ranked = Counter[Hashable](), list[tuple[int, Payment]]()
+    for payment in sorted(payments, key=lambda payment: -size(payment)[1]):
+        token = size(payment)[0]
+        counts[token] += 1
+        ranked.append((counts[token], payment))
+    return [payment for _, payment in sorted(ranked, key=lambda row: row[0])]
+
+
+def _was_queued(effect: SealEffect, table: Table) -> bool:
+    return table.get(effect.contract, QUEUED_TOPIC, effect.leaf, effect.source) is not None
+
+
+def _queue(
+    state: bytes, forged: Iterable[SealEffect], tables: Mapping[ChainId, Table]
+) -> tuple[tuple[SealEffect, ...], tuple[SealEffect, ...]]:
+    """Return the forged transfers that wait in a queue, and those that it has just paid."""
+    new = [effect for effect in forged if _was_queued(effect, tables[effect.chain])]
+    waiting, finished = list[SealEffect](), list[SealEffect]()
+    for at in (*_QUEUED_CODEC.decode(state), *new):
+        table = tables.get(at.chain)
+        if table is not None and table.get(at.contract, FINISHED_TOPIC, at.leaf) is not None:
+            finished.append(at)
+        elif table is None or table.get(at.contract, STOPPED_TOPIC, at.leaf) is None:
+            waiting.append(at)
+    waiting = largest_first(waiting, lambda at: ((at.chain, at.token), at.amount))
+    return tuple(waiting[:MAX_QUEUED]), tuple(finished)
 
 
 def with_unspent(state: bytes, given_up: Sequence[bytes]) -> bytes:
@@ -145,7 +208,8 @@ def with_unspent(state: bytes, given_up: Sequence[bytes]) -> bytes:
     )
 
 
-def _logged_effects(chain: ChainId, table: Table) -> Iterator[SealEffect]:
+def logged_effects(chain: ChainId, table: Table) -> Iterator[SealEffect]:
+    """Yield the effects of all decisions since the parent's cut, forged or not."""
     for event, rows in sorted(table.finished.items()):
         if event[_ADDRESS_BYTES:] != GIVEN_TOPIC:
             continue

@@ -11,7 +11,7 @@ left the vault are a bad debt, which insurance pays; the vault's hourly limit bo
 
 An effect is what a contract logged for a forged decision: `source` paid `amount` to `account`. The
 source is zero if there is no payer. A large decision first waits in its vault's queue, where the
-committee can veto it.
+committee can veto it. From rule set 3 on, its receiver owes it if it finishes nevertheless.
 """
 
 from collections import Counter
@@ -20,19 +20,27 @@ from collections.abc import Iterator, Mapping, Sequence
 from keeper.chain.index.table import Table
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
+from keeper.contracts.records.awards import executions
 from keeper.contracts.records.ledger import Key, LossLedger
 from keeper.contracts.records.perps import realised_of
-from keeper.contracts.records.vault import QUEUED_TOPIC, queued_leaves, vaults
+from keeper.contracts.records.positions import SystemAccount, pot_account, system_account
+from keeper.contracts.records.vault import queued_leaves, vaults
 from keeper.margin.adl import pro_rata
-from keeper.settings.network import NetworkSpec, Token
+from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.snapshot.clearing.balances import PAR_E8
 from keeper.snapshot.clearing.outstanding import asset_of
 from keeper.snapshot.clearing.veto import legitimate_leaves
 from keeper.snapshot.decisions import Context
-from keeper.snapshot.forgery import Forgery, SealEffect
+from keeper.snapshot.forgery import Forgery, SealEffect, logged_effects
 
 _FIRST_BOUND_AWARDS = 4
 """The first contract version whose Awards calls only its own venue and logs what the payee got."""
+_SPLIT_PERCENT = {
+    SystemAccount.COMMITTEE: 15,
+    SystemAccount.CONSISTENCY: 15,
+    SystemAccount.PROTOCOL: 10,
+}
+"""The shares of `Perps.distribute`, which rounds them down and gives insurance the rest."""
 
 
 # The ledger is the agreed record of settled profits and losses. Its `Key` is (chain, venue,
@@ -54,10 +62,8 @@ def recovery_entries(context: Context, ledger: LossLedger) -> tuple[tuple[Key, i
             place = (spec.id, spec.vault, token.address)
             sums = Counter[bytes]()
             for effect in moved:
-                is_queued = (
-                    records.get(spec.vault, QUEUED_TOPIC, effect.leaf, effect.source) is not None
-                )
-                if (effect.chain, effect.contract, effect.token) == place and not is_queued:
+                has_arrived = context.forgery.has_arrived(effect, records)
+                if (effect.chain, effect.contract, effect.token) == place and has_arrived:
                     sums[effect.account] += effect.amount
                     sums[effect.source] -= effect.amount
             for account, value in _debts(context, token, sums):
@@ -94,6 +100,48 @@ def _bonus_entries(
             yield from ((payee, amount), (payer, -amount))
 
 
+def pot_entries(context: Context, ledger: LossLedger) -> Iterator[tuple[Key, int]]:
+    """Yield the entries that reverse the auction prices of forged awards (rule set 3).
+
+    The venue's pot owes them back. Anyone can split the pot with `Perps.distribute`, before or
+    after keepers book that debt, and the debt then passes to the accounts that got the shares.
+    """
+    for spec, records in context.chains_at_cut() if context.rule_set >= 3 else ():
+        if (venue := spec.contract("Perps")) is None:
+            continue
+        pot = pot_account(context.network, venue)
+        debt = ledger.settled.get((spec.id, venue, pot), 0) - realised_of(spec, records, pot)
+        for account, price in _forged_prices(context, spec).items():
+            debt += price
+            yield from (((spec.id, venue, pot), price), ((spec.id, venue, account), -price))
+        if debt > 0:
+            shares = {which: debt * percent // 100 for which, percent in _SPLIT_PERCENT.items()}
+            shares[SystemAccount.INSURANCE] = debt - sum(shares.values())
+            yield (spec.id, venue, pot), -debt
+            for which, share in shares.items():
+                yield (spec.id, venue, system_account(context.network, which)), share
+
+
+def _forged_prices(context: Context, spec: ChainSpec) -> Mapping[bytes, int]:
+    """Return account → µUSD that the pot got from it, if this view shows a forged award against it.
+
+    That is its bonuses less what their payees got. No event links a task to its leaf, so the
+    prices of honest awards against the same account in the same view are included.
+    """
+    awards, records = spec.contract("Awards"), context.tables[spec.id]
+    effects = context.forgery.new_effects
+    payers = {at.source for at in effects if (at.chain, at.contract) == (spec.id, awards)}
+    if not payers or spec.version < _FIRST_BOUND_AWARDS:
+        return {}
+    prices = Counter[bytes]()
+    for execution in executions(spec, records):
+        prices[execution.account] += execution.bonus
+    for effect in logged_effects(spec.id, records):
+        if effect.contract == awards:
+            prices[effect.source] -= effect.amount
+    return {account: prices[account] for account in sorted(payers) if prices[account] > 0}
+
+
 def collateral_corrections(
     network: NetworkSpec,
     tables: Mapping[ChainId, Table],
@@ -120,10 +168,8 @@ def collateral_corrections(
             moves = [row for leaf, row in queued.items() if leaf not in legitimate]
             for effect in forgery.new_effects:
                 in_this_vault = (effect.chain, effect.contract) == (chain, spec.vault)
-                is_queued = (
-                    records.get(spec.vault, QUEUED_TOPIC, effect.leaf, effect.source) is not None
-                )
-                if in_this_vault and effect.source.strip(b"\0") and not is_queued:
+                has_arrived = forgery.has_arrived(effect, records)
+                if in_this_vault and effect.source.strip(b"\0") and has_arrived:
                     moves.append((effect.source, effect.token, effect.amount))
                     moves.append((effect.account, effect.token, -effect.amount))
             for account, token, amount in moves:

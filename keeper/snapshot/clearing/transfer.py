@@ -53,7 +53,7 @@ from keeper.snapshot.clearing.balances import (
     paying_value,
 )
 from keeper.snapshot.clearing.outstanding import Limits, active_limits, reserved_tokens
-from keeper.snapshot.clearing.recovery import recovery_entries
+from keeper.snapshot.clearing.recovery import pot_entries, recovery_entries
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 96
@@ -117,7 +117,8 @@ class TransferRule(DecisionRule):
 def _advanced_ledger(context: Context, state: bytes) -> LossLedger:
     # Recovery entries make the receivers of forged transfers owe the tokens back.
     ledger = decode(state).advance(context.tables, context.clocks)
-    return ledger.book(recovery_entries(context, ledger))
+    ledger = ledger.book(recovery_entries(context, ledger))
+    return ledger.book(tuple(pot_entries(context, ledger)))
 
 
 class VenueClearing:

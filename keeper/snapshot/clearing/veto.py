@@ -24,10 +24,12 @@ from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
+from keeper.snapshot.forgery import largest_first
 
 STOP_TYPE_HASH = type_hash("Stop(bytes32 leaf)")
 MAX_PER_VIEW = 16
-"""Maximum vetoes per view. The rest follow in the next views, long before a queue delay ends."""
+"""Maximum vetoes per view. A thief can queue more than keepers can veto in time, so a vault of
+version 4 also pays nothing that a revoked key has queued."""
 DELIVERY_BLOCKS = 60
 """Lifetime on contracts that count blocks. An undelivered veto is then sealed again."""
 _CODEC = Codec[tuple[bytes, ...]](tuple[bytes, ...])
@@ -64,15 +66,21 @@ class VetoRule(DecisionRule):
         vaults = tuple(context.vaults_at_cut())
         if len({spec.id for spec, _ in vaults}) < len(context.network.chains):
             waiting |= legitimate  # a chain has no cut, so keep every leaf
-        for spec, records in vaults:
-            vault = spec.vault
-            for leaf in sorted(queued_leaves(records, vault)):
-                waiting.add(leaf)
-                if leaf in legitimate or len(vetoes) >= capacity:
-                    continue
-                decision = _stop(context, spec, vault, leaf)
-                if decision.leaf not in in_flight:
-                    vetoes.append(decision)
+        queued = [
+            (spec, leaf, ((spec.id, token), amount))
+            for spec, records in vaults
+            for leaf, (_, token, amount) in sorted(queued_leaves(records, spec.vault).items())
+        ]
+        waiting.update(leaf for _, leaf, _ in queued)
+        forged = [row for row in queued if row[1] not in legitimate]
+        if context.rule_set >= 3:
+            forged = largest_first(forged, lambda row: row[2])
+        for spec, leaf, _ in forged:
+            if len(vetoes) >= capacity:
+                break
+            decision = _stop(context, spec, spec.vault, leaf)
+            if decision.leaf not in in_flight:
+                vetoes.append(decision)
         sealed = {d.leaf for d in context.outstanding if d.kind in ("Release", "Transfer")}
         decisions = tuple(sorted(vetoes, key=lambda decision: decision.order))
         return _CODEC.encode(tuple(sorted(sealed | (legitimate & waiting)))), decisions

@@ -1,5 +1,7 @@
 """A queued decision that consensus never made is stopped, and a legitimate one is left alone."""
 
+from dataclasses import replace
+
 from keeper.common.hashing import keccak
 from keeper.snapshot.clearing.veto import VetoRule, legitimate_leaves
 from tests.support.clearing_model import USD, A, B, ClearingEnv, address, trader
@@ -12,10 +14,10 @@ def guarded_env():
     return ClearingEnv(rules=(*ClearingEnv().rules, VetoRule()))
 
 
-def queue(env, leaf, chain=A):
+def queue(env, leaf, chain=A, amount=1):
     signature = "Queued(bytes32,bytes32,address,uint256,uint64)"
     types = ["address", "uint256", "uint64"]
-    env.chains[chain].log("Vault", signature, [leaf, ALICE], types, env.token(chain), 1, 2**40)
+    env.chains[chain].log("Vault", signature, [leaf, ALICE], types, env.token(chain), amount, 2**40)
 
 
 def stops(env):
@@ -55,3 +57,12 @@ def test_a_release_of_the_network_waits_in_the_queue_for_as_long_as_it_takes():
     assert stopped == {FORGED}
     assert release.leaf in legitimate_leaves(env.snapshot.state.rules)
     assert legitimate_leaves({}) == frozenset()
+
+
+def test_rule_set_3_stops_the_largest_forgery_first():
+    env = guarded_env()
+    env.setting = replace(env.setting, rule_set=3)
+    for number in range(70):
+        queue(env, keccak(bytes([number])))
+    queue(env, b"\xff" * 32, amount=2)
+    assert (b"\xff" * 32,) in [decision.fields for decision in stops(env)]
