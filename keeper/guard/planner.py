@@ -42,7 +42,7 @@ MINOR_DIVISOR = 20
 CEILING_MARGIN_PPM = 5_000
 """An action aims this far below the highest health factor that its order allows (`above_ppm`)."""
 ROUNDED_UP_PERCENT = 125
-"""A loan's transfer is raised to this share of its route's minimum, which rises with gas prices."""
+"""A small transfer is raised to this share of its route's minimum, which rises with gas prices."""
 NO_FUNDS = "there are no funds"
 _ANY_AMOUNT = 2**256
 

@@ -129,11 +129,14 @@ class MarginState:
 
     def spare_margin(self) -> int:
         """Return the amount that can leave the account without bringing it near any trigger."""
+        return max(micro(min(self.excess_margin(), self.account.withdrawable)), 0)
+
+    def excess_margin(self) -> Decimal:
+        """Return the dollars beyond those that keep it clear of any trigger; negative if fewer."""
         # `levels` lists (seconds that funds need to arrive, trigger) in ascending order.
         # Keep the highest trigger, plus the step by which a rescue exceeds its trigger.
         keep = distance_at(self.rule.levels[-1][1] + self.rule.step_ppm)
-        surplus = self.account.surplus(self.account.adverse_moves(keep))
-        return max(micro(min(surplus, self.account.withdrawable)), 0)
+        return self.account.surplus(self.account.adverse_moves(keep))
 
     def needs(self, source: FundingSource, target_ppm: int) -> int:
         """Return the margin to add, or the value of the position to close, to reach a target."""
