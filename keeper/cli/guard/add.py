@@ -243,7 +243,8 @@ def add(
     accounts = [raised.get(one.key, one) for one in accounts]
     if plan is None and (signs or keeper_funds):
         raise ConfigError(
-            f"{accounts[0].venue} has no orders: they serve Aave v3, Morpho Blue and Hyperliquid",
+            f"{accounts[0].venue} has no orders: they serve Aave v3, Morpho Blue and"
+            " Hyperliquid's first dex",
             where="--venue",
             remedy="leave out the options for orders, and send funds to the guard's account",
         )

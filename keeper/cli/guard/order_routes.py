@@ -11,9 +11,11 @@ from keeper.guard.adapters import hyperliquid_deposits as deposits
 from keeper.guard.adapters.hyperliquid import HyperliquidSection
 from keeper.guard.margin import settings as margin_settings
 from keeper.guard.margin.directory import exchange_section
+from keeper.guard.margin.venue import account_name
 from keeper.guard.orders.model import ZERO, BridgeKind
 from keeper.guard.rescue import GuardedAccount
 from keeper.settings.config import Config
+from keeper.venues.hyperliquid.markets import dex_of
 from keeper.venues.underlyings import underlying_of
 
 HYPEREVM = ChainId(999)
@@ -75,6 +77,11 @@ def routes_to_chain(settings: Config, account: GuardedAccount, chain: ChainId) -
                 )  # fmt: skip
             routes.append(route)
     return sorted(routes, key=lambda route: route.kind is not BridgeKind.CCTP)
+
+
+def takes_deposit_orders(settings: Config, account: GuardedAccount) -> bool:
+    """Return whether an order's deposits, which go to the first dex, reach it in every mode."""
+    return bool(routes_to_exchange(settings, account)) and not dex_of(account_name(account))
 
 
 def routes_to_exchange(settings: Config, account: GuardedAccount) -> list[OrderRoute]:

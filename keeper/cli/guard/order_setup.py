@@ -29,7 +29,7 @@ from keeper.cli.guard import order_text
 from keeper.cli.guard.context import GuardContext
 from keeper.cli.guard.order_plan import AUTO_FUNDS, OrderOptions, OrderPlanner, PlannedOrder
 from keeper.cli.guard.order_requests import OwnerRequests, by_allowance
-from keeper.cli.guard.order_routes import routes_to_chain, routes_to_exchange
+from keeper.cli.guard.order_routes import routes_to_chain, routes_to_exchange, takes_deposit_orders
 from keeper.cli.guard.owner_wallet import OwnerWallet
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.formatting import chain_name
@@ -114,7 +114,7 @@ def plan_orders(
     accounts = [
         account
         for account in accounts
-        if loan_of(guard, account) or routes_to_exchange(guard.settings, account)
+        if loan_of(guard, account) or takes_deposit_orders(guard.settings, account)
     ]
     if not accounts:
         return None

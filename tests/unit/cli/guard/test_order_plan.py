@@ -9,7 +9,7 @@ import pytest
 
 from keeper.bridges import known
 from keeper.cli.guard.order_plan import OrderOptions, OrderPlanner
-from keeper.cli.guard.order_routes import routes_to_chain, routes_to_exchange
+from keeper.cli.guard.order_routes import routes_to_chain, routes_to_exchange, takes_deposit_orders
 from keeper.cli.guard.order_setup import OrderPlan, _drafted, forget_draft
 from keeper.cli.guard.order_text import funds_rows, order_rows, order_title, renewal_rows
 from keeper.common.errors import ConfigError
@@ -156,6 +156,14 @@ def test_a_hyperliquid_order_deposits_only_into_the_owners_account():
     plans.found.is_contract[ARBITRUM] = True
     with pytest.raises(ConfigError, match="contract wallet, which cannot sign at Hyperliquid"):
         plans.chosen("arbitrum:USDC")
+
+
+@pytest.mark.parametrize(
+    ("name", "offered"), [("", True), ("/ETH", True), ("/xyz:TSLA", False), ("/xyz:cross", False)]
+)
+def test_only_hyperliquids_first_dex_gets_orders(name, offered):
+    account = GuardedAccount(OWNER, "hyperliquid" + name, ACCOUNT.settings)
+    assert takes_deposit_orders(SETTINGS, account) is offered
 
 
 def test_a_renewal_names_the_keepers_that_lose_their_orders():
