@@ -502,7 +502,8 @@ def _add_unwind(draft: _PlanInProgress) -> None:
     # An order is the owner's permission to unwind, at health factors from `below_ppm` down,
     # and up to a resulting health factor of `above_ppm`.
     orders = [source for source in draft.account.sources if source.method is RescueMethod.UNWIND]
-    for source in sorted(orders, key=lambda order: order.cost(state.debt)):
+    # An account gets one sale for each reading, so the largest position goes first.
+    for source in sorted(orders, key=lambda order: (order.cost(state.debt), -order.capacity)):
         below = min(state.rule.unwind_below_ppm, source.below_ppm)
         if source.unusable or source.capacity <= 0 or not draft.endangered:
             continue

@@ -24,7 +24,7 @@ from keeper.common.units import PPM
 from keeper.guard.adapters.exchange_order_tests import Leg, LegVerdict, OrderTests
 from keeper.guard.margin import venue as base
 from keeper.guard.margin.settings import TradingSection, section_of
-from keeper.guard.margin.state import SELL, MarginState
+from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.venue import ActionResponse, KeyCheck, SignedAction, account_name
 from keeper.guard.port import (
     AccountReading,
@@ -287,11 +287,7 @@ class ExchangeVenue(base.MarginVenue):
         self, readings: Mapping[bytes, AccountReading]
     ) -> dict[bytes, AccountReading]:
         """Mark the reductions of legs with the verdict of their markets' rules and their tests."""
-        legs = {
-            (leg.account, (SELL if leg.spot else "reduce ") + group.asset_of(leg))
-            for group in self.context.store.groups()
-            for leg in group.legs
-        }
+        legs = {leg for group in self.context.store.groups() for leg in group.order_sources}
         orders: dict[Leg, ExchangeOrder] = {}
         verdicts: dict[Leg, LegVerdict] = {}
         for key, reading in readings.items():

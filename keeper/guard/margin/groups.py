@@ -116,6 +116,14 @@ class HedgeGroup(msgspec.Struct, frozen=True):
         """Return a leg's own asset."""
         return leg.asset or self.underlying
 
+    @property
+    def order_sources(self) -> set[tuple[bytes, str]]:
+        """Each leg's account, with the id of the source that reduces it on an exchange."""
+        return {
+            (leg.account, (SELL if leg.spot else "reduce ") + self.asset_of(leg))
+            for leg in self.legs
+        }
+
     def leg_name(self, leg: GroupLeg) -> str:
         """Return a leg as commands take it."""
         venue = f"{leg.venue.partition('/')[0]}/spot" if leg.spot else leg.venue

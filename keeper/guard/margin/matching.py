@@ -314,6 +314,7 @@ class _Match:
             and rescue.account in self.keys
             and rescue.state in (RescueState.OPEN, RescueState.DONE)
             and inputs.now_s - (rescue.ended_s or inputs.now_s) < RECENT_S
+            and (not rescue.venue or (rescue.account, rescue.source) in group.order_sources)
         ]
 
     def status(self) -> GroupStatus:

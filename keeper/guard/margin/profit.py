@@ -54,7 +54,7 @@ class ProfitPlanner:
                 return None, f"no profit is withdrawn for {loser.venue}: {cause}"
             unseen, overdue = self._unseen(loser)
             needed = min(needed, _remaining_limit(account) - available) - unseen
-            if overdue >= MIN_WITHDRAWAL:
+            if overdue >= MIN_WITHDRAWAL and not is_refused:  # else it was for another leg there
                 problem = (
                     f"{approx_dollars(overdue)} of profit was withdrawn for {loser.venue} and has"
                     " not appeared in its reserves; check the destination, and move it yourself"

@@ -98,6 +98,11 @@ def test_timely_funds_do_not_wait_for_a_late_order():
     assert both.trigger_ppm == alone.trigger_ppm
 
 
+def test_the_largest_of_equally_expensive_sales_goes_first():
+    small = replace(SELL, id="small", capacity=100 * USD)
+    assert actions(decide(1_090_000, [small, SELL])) == [("sell", 1_892)]
+
+
 def test_local_funds_and_a_transfer_share_one_need():
     decision = decide(1_200_000, [HERE, FAR], reserves=RICH | {"here": 1_000 * USD})
     assert actions(decision) == [("here", 1_000), ("far", 1_500)]
