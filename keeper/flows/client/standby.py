@@ -529,7 +529,7 @@ def with_state(order: LockedOrder, duties: Duties | str, now: int) -> LockedOrde
         name = keeper_name(read_bytes(duty.keeper, 20))
         state, detail = "on_duty", f"{name} is on duty until {utc_time(duty.end)}"
     order = replace(order, state=state, detail=detail)
-    if progress.held:
+    if progress.held and not order.is_active:  # an active order's next rescue uses them
         held = "the contract holds tokens that the venue refused; `cancel` pays them out"
         order = replace(order, warnings=(*order.warnings, held))
     if not order.is_active:
