@@ -164,19 +164,16 @@ def test_a_close_counts_only_on_final_deposits_and_trades(net):
     assert "liquidate the other side; wait until" in lines[0]
 
 
-def test_a_realised_loss_counts_before_and_after_it_is_final_until_it_is_paid(net):
+def test_a_realised_loss_counts_while_it_is_not_final(net):
     client, keeper = net
     client.order("ETH-USD", 4, chain=VENUE)
     for venue in (VENUE, OTHER_VENUE):
         keeper.publish(venue, 2_700)
+    finalize(client, VENUE)  # the opening fee is then omitted from both readings
     before = client.show().equity_uusd
     client.order("ETH-USD", 2, chain=VENUE, close=True)
     after = client.show().equity_uusd
     assert before - 5 * USD < after < before
-    finalize(client, VENUE)
-    assert client.show().equity_uusd == pytest.approx(after, abs=USD)  # funding accrues
-    keeper.collect_loss(VENUE, 600 * USD)
-    assert client.show().equity_uusd == pytest.approx(after, abs=10 * USD)  # less of a haircut
 
 
 def test_protection_does_not_reduce_again_while_its_order_is_not_mined(net, monkeypatch):

@@ -127,14 +127,6 @@ class ApprovingKeeper:
             pool = pool_account(self.link.spec, chain.id)
             self._decide(chain, "Perps", leaves.CREDIT_LEAF, pool, 10**6 * USD, 1, life_s=3_600)
 
-    def collect_loss(self, venue: ChainId, amount: int) -> None:
-        """Pay a venue's pool from the account's balance on the hub."""
-        hub, pool = self.link.chain(HUB), pool_account(self.link.spec, venue)
-        # `publish` moves only the venue's clock.
-        self.link.request(HUB, "evm_increaseTime", 60)
-        values = self.account, pool, hub.tokens[0].address, amount, 1
-        self._decide(hub, "Vault", leaves.TRANSFER_LEAF, *values)
-
     def publish(self, chain_id: ChainId, dollars: int) -> None:
         chain, self.prices[chain_id] = self.link.chain(chain_id), dollars
         self.link.request(chain_id, "evm_increaseTime", 2)

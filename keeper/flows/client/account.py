@@ -1,7 +1,7 @@
 """Read a margin account from the chains' heads, and estimate its margin.
 
 The estimate uses the keepers' margin engine with the parameters in `network.json`. It cannot see
-later governance changes or bitcoin collateral. unsettled.py estimates the realised results.
+later governance changes, bitcoin collateral, or final realised results that are not settled yet.
 
 A `Leg` here is one collateral balance or position. An upgrade replaces a vault with a successor.
 """
@@ -15,7 +15,6 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, symbol_text
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError
-from keeper.flows.client.unsettled import Unsettled, read_unsettled
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
 from keeper.settings.network import ChainSpec
@@ -87,11 +86,9 @@ class MarginInputs:
     """(chain, venue address) → the credit limit in µUSD."""
     engine: Engine
     has_rule_set_3: bool = False
-    final_results: tuple[Leg, ...] = ()
-    """The legs of the unsettled results at the final blocks."""
     vaults: Mapping[ChainId, Sequence[bytes]] = field(default_factory=dict)
-    has_results: bool = True
-    """Whether the events of realised results could be read at every venue."""
+    traded: frozenset[ChainId] = frozenset()
+    """The chains on which it has a position or has ever realised a result."""
 
     def margin(self) -> AccountMargin | None:
         """Return the margin, or None where a price is missing."""
@@ -154,10 +151,20 @@ def parameters(connection: Connection) -> Parameters:
     return Parameters.decode(connection.spec.parameters)
 
 
+def _realised_since_final(connection: Connection, chain: ChainSpec, total: int) -> int:
+    """Return the part of a realised total that is not final, and so is certainly not settled."""
+    at = "finalized", chain.id, connection.address(chain, "Perps")
+    try:
+        (final,) = connection.read_at(*at, "Perps", "realised", connection.account)
+    except (UnreachableError, ConfigError):  # that state is pruned, or older than the venue
+        return 0
+    return total - int(final)
+
+
 def read_account(connection: Connection) -> MarginInputs:
     """Read the account on every chain."""
     account, price_of = connection.account, prices(connection)
-    legs, final_results, has_results = list[Leg](), list[Leg](), True
+    legs, traded = list[Leg](), set[ChainId]()
     vaults_of = {
         chain.id: vaults(connection, chain) if chain.vault else [] for chain in connection.chains
     }
@@ -189,16 +196,12 @@ def read_account(connection: Connection) -> MarginInputs:
         limit = limits.get((chain.id, venue), 0)
         pending = pending_orders(connection, chain)
         venues.append(VenueState(chain.id, limit, expiry if limit else 0, pending))
-        try:
-            unsettled = read_unsettled(connection, chain, vaults_of, price_of)
-        except UnreachableError:  # an endpoint that refuses logs must not prevent a deposit
-            unsettled, has_results = Unsettled(0, 0), False
-        has_legs = held_markets or any(unsettled)
-        markets = read_venue(connection, chain, "markets")[0] if has_legs else ()
-        if any(unsettled):  # as for the keepers, it is a position of size 0 at the vault
-            result = Leg(chain.id, chain.vault, markets[0], LegKind.PERP, 0, unsettled.head)
-            legs.append(result)
-            final_results.append(replace(result, quote=unsettled.final))
+        (realised,) = read_venue(connection, chain, "realised", account)
+        recent = _realised_since_final(connection, chain, realised) if realised else 0
+        traded |= {chain.id} if held_markets or realised else set()
+        markets = read_venue(connection, chain, "markets")[0] if held_markets or recent else ()
+        if recent:  # as for the keepers, it is a position of size 0 at the vault
+            legs.append(Leg(chain.id, chain.vault, markets[0], LegKind.PERP, 0, recent))
         for at, market in enumerate(markets):
             if not held_markets >> at & 1:  # one bit for each market with a position
                 continue
@@ -224,14 +227,7 @@ def read_account(connection: Connection) -> MarginInputs:
     )
     legs.sort(key=lambda leg: leg.key)
     inputs = MarginInputs(
-        state,
-        tuple(legs),
-        limits,
-        engine,
-        has_rule_set_3,
-        tuple(final_results),
-        vaults_of,
-        has_results,
+        state, tuple(legs), limits, engine, has_rule_set_3, vaults_of, frozenset(traded)
     )
     margin = inputs.margin()
     if margin is None:

@@ -37,7 +37,9 @@ def liquidation_warning(
         if leg.kind is LegKind.PERP and leg.size and (leg.chain, leg.market) in sizes
     )
     at_heads = list(_worse_margins(Reducer(inputs.engine, inputs.legs, fees), closes))
-    if (warning := _warning(at_heads)) or not closes:
+    # Without a hedge, a close only helps, and must not wait for a scan of the logs.
+    may_hedge = at_heads or len(inputs.traded) > 1
+    if (warning := _warning(at_heads)) or not (closes and may_hedge):
         return warning
     try:
         warning = _warning(_lagging_margins(connection, inputs, closes, fees))
@@ -117,7 +119,7 @@ def _final_legs(
     connection: Connection, inputs: MarginInputs, chain: ChainSpec, changes: Sequence[Log]
 ) -> list[Leg]:
     """Return a chain's legs at its final block. A balance that has fallen since stays lower."""
-    legs = {leg.key: leg for leg in (*inputs.legs, *inputs.final_results) if leg.chain == chain.id}
+    legs = {leg.key: leg for leg in inputs.legs if leg.chain == chain.id and leg.size}
     assets = {token.address: token.asset for token in chain.tokens}
     for contract, (topic, account, subject) in {(log.address, log.topics) for log in changes}:
         at = "finalized", chain.id, contract

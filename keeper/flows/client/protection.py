@@ -73,7 +73,7 @@ def _round(connection: Connection, step: IntentStep, report: Callable[[str], Non
         return "the health is unknown because a price is missing"
     health = inputs.state.health_ppm
     if health is None or health >= floor:
-        return "" if inputs.has_results else "the endpoints did not return the realised losses"
+        return ""
     problems = _deposit(connection, step, inputs, report)
     # Asked before the account is read, so that an order that is mined meanwhile is seen.
     is_unmined = step.terms["reduce"] and _has_unmined_order(connection, inputs)

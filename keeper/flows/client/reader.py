@@ -70,8 +70,6 @@ class NetworkReader(ABC):
     owner: bytes
     _: KW_ONLY
     chain_names: Mapping[str, ChainId] = field(default_factory=dict)
-    realised_before: dict[ChainId, dict[Log, int]] = field(default_factory=dict, init=False)
-    """The total before each recent `Realised` event, kept because endpoints prune old state."""
     _web3: dict[ChainId, "Web3"] = field(default_factory=dict)
     _feed_decimals: dict[tuple[ChainId, bytes], int] = field(default_factory=dict)
 

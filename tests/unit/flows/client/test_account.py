@@ -8,7 +8,6 @@ from keeper.common.abi import calldata
 from keeper.common.units import ChainId, symbol
 from keeper.flows.client import account
 from keeper.flows.client.connection import Connection
-from keeper.flows.client.unsettled import still_due
 from tests.support.stub_lenders import words
 
 
@@ -32,10 +31,3 @@ def test_a_feeds_answer_is_scaled_and_its_decimals_are_read_once(monkeypatch, de
     for _ in range(2):
         assert account.prices(connection) == {symbol("WETH"): 2_000 * 10**8}
     assert calls == [0, 1, 1]
-
-
-@pytest.mark.parametrize(
-    ("paid", "received", "due"), [(0, 0, -50), (50, 0, 0), (0, 100, -150), (900, 100, 0)]
-)
-def test_transfers_settle_a_profit_and_a_loss_netted_or_separately(paid, received, due):
-    assert still_due([100, -150], paid, received) == due
