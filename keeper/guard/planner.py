@@ -348,6 +348,7 @@ def _ceiling(source: FundingSource) -> int:
 
 def _as_repayment(draft: _PlanInProgress, source: FundingSource, amount: int) -> int:
     """Return the repayment that does as much as an amount from a source, at the target."""
+    amount = max(amount - source.retained, 0)
     return amount * source.threshold_ppm // draft.target if source.threshold_ppm else amount
 
 
@@ -389,7 +390,8 @@ def _shortfall(draft: _PlanInProgress, source: FundingSource, level_ppm: int) ->
     provided = draft.covered + incoming
     if source.threshold_ppm:  # added collateral does less than a repayment of the same amount
         provided = provided * draft.target // source.threshold_ppm
-    return max(state.needs(source, min(level_ppm, _ceiling(source))) - provided, 0)
+    missing = state.needs(source, min(level_ppm, _ceiling(source))) - provided
+    return missing + source.retained if missing > 0 else 0
 
 
 def _is_optional(draft: _PlanInProgress, source: FundingSource) -> bool:

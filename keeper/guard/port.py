@@ -48,10 +48,11 @@ class FundingSource:
             those of other accounts, may draw on too.
         crash_surcharge: what the chains' crash fees add to `fixed_cost`.
         crash_minimum: the smallest amount that it accepts at those fees, if they raise `minimum`.
-        minimum_advice: how the owner can lower a minimum that fees cause.
+        minimum_advice: how the owner can lower its minimum.
         repays: the token of the only debt that it can repay. An account's sources share that debt.
         asset, backing: the symbol of the token that it sells or adds as collateral, and what its
             `capacity` would be with an unlimited debt.
+        retained: the first part of a transfer, which another account on its way keeps.
     """
 
     method: RescueMethod
@@ -84,6 +85,7 @@ class FundingSource:
     repays: bytes = b""
     asset: str = ""
     backing: int = 0
+    retained: int = 0
 
     def capacity_at(self, price_ppm: int) -> int:
         """Return its capacity once its `asset` has a fraction of today's price, rounded down."""

@@ -30,7 +30,7 @@ from keeper.common.units import ChainId
 from keeper.guard.adapters import hyperliquid_users as reads
 from keeper.guard.adapters.hyperliquid_agents import check_approval, derive_agent
 from keeper.guard.adapters.hyperliquid_deposits import DepositOrigin, HookDeposits, built_in_origins
-from keeper.guard.adapters.hyperliquid_isolated import transfer_obstacles
+from keeper.guard.adapters.hyperliquid_isolated import REMEDY, retained_by_cross
 from keeper.guard.adapters.hyperliquid_outcomes import EXPIRY_S, HyperliquidOutcomes
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.margin import venue as base
@@ -374,11 +374,14 @@ class HyperliquidVenue(base.MarginVenue):
             sources += self._deposits.sources(account, direct=not margin.isolated)
         sources = [replace(source, unusable=unusable or source.unusable) for source in sources]
         if margin.isolated:
-            obstacle, warning = transfer_obstacles(state, cross_account, user.state)
+            retained, warning = retained_by_cross(state, cross_account, user.state)
             sources = [
-                replace(one, unusable=one.unusable or obstacle, warning=one.warning or warning)
+                replace(
+                    one, retained=retained, minimum=max(one.minimum, retained),
+                    minimum_advice=REMEDY if retained else "", warning=one.warning or warning,
+                )
                 for one in sources
-            ]
+            ]  # fmt: skip
             reserve = f"{self.name}:{_user(account)}:{cross_account.name}"
             reserves[reserve] = Reserve(
                 f"free margin of {_user(account)[:8]}…", MarginState(cross_account).spare_margin()

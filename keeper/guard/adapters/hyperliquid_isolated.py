@@ -1,4 +1,4 @@
-"""Decide whether a transfer to Hyperliquid can reach an isolated position. No I/O.
+"""Compute how much of a transfer to Hyperliquid does not reach an isolated position. No I/O.
 
 A transfer arrives in the cross account, and only that account's spare margin is moved on. The
 transfer therefore first fills what the cross account lacks, by the guard's rule or by the venue's.
@@ -6,44 +6,46 @@ transfer therefore first fills what the cross account lacks, by the guard's rule
 
 from decimal import Decimal
 
+from keeper.guard.formatting import approx_dollars
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.trigger import TOP_UP_STEP, distance_at
+from keeper.guard.portfolio.view import micro
 from keeper.venues.hyperliquid.accounts import SPOT, UserState, parsing
 from keeper.venues.margin_account import ZERO, MarginAccount, decimal_of
 
 MAX_KEPT = Decimal(TOP_UP_STEP) / 2
-"""The cross account may keep this fraction of the position's value, which is half of a top-up."""
-_REMEDY = "add USDC to it, or reduce its positions or open orders"
+"""The status warns if the cross account keeps more of the position's value: half of a top-up."""
+REMEDY = "add USDC to the cross account, or reduce its positions or open orders"
 
 
-def transfer_obstacles(
+def retained_by_cross(
     position: MarginState, cross: MarginAccount, user: UserState
-) -> tuple[str, str]:
-    """Return why transfers are unusable now, and why they may be at the position's trigger."""
+) -> tuple[int, str]:
+    """Return the µUSD that the cross account keeps now, and a warning if it may keep much."""
     if (distance := position.account.distance) is None:
-        return "", ""
-    free, tolerated = _transferable(cross, user), position.account.exposure * MAX_KEPT
+        return 0, ""
+    free = _transferable(cross, user)
 
-    def keeps_too_much(account: MarginAccount) -> bool:
+    def shortage(account: MarginAccount) -> int:
         spare = min(MarginState(account).excess_margin(), free + _cash(account) - _cash(cross))
-        return spare < -tolerated
+        return max(-micro(spare), 0)
 
-    if keeps_too_much(cross):
-        return f"a transfer would stay in the cross account, which lacks margin; {_REMEDY}", ""
     fall = max(distance - distance_at(position.rule.levels[0][1]), ZERO)
-    if keeps_too_much(cross.moved(cross.adverse_moves(fall))):
-        return "", (
-            f"if prices also move {fall:.1%} against the cross account, a transfer for this"
-            f" position would stay there; {_REMEDY}"
+    at_trigger = shortage(cross.moved(cross.adverse_moves(fall)))
+    warning = ""
+    if at_trigger > micro(position.account.exposure * MAX_KEPT):
+        warning = (
+            f"the cross account may keep the first {approx_dollars(at_trigger)} of a transfer for"
+            f" this position; {REMEDY}"
         )
-    return "", ""
+    return shortage(cross), warning
 
 
 def _transferable(cross: MarginAccount, user: UserState) -> Decimal:
     """Return the dollars that the venue lets leave a cross account; negative if it lacks some.
 
     The venue keeps the initial margin, and at least a tenth of the positions' value. If it keeps
-    more, as for open orders, the shortage is unknown and is assumed to equal that excess.
+    more, as for open orders, a further shortage cannot be seen.
     """
     if cross.withdrawable > 0:
         return cross.withdrawable
@@ -53,7 +55,7 @@ def _transferable(cross: MarginAccount, user: UserState) -> Decimal:
         initial = sum(
             (decimal_of(row["marginUsed"]) for row in rows if row["coin"] in values), ZERO
         )
-    return -abs(_cash(cross) - max(initial, sum(values.values(), ZERO) / 10))
+    return min(_cash(cross) - max(initial, sum(values.values(), ZERO) / 10), ZERO)
 
 
 def _cash(cross: MarginAccount) -> Decimal:

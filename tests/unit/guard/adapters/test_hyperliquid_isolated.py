@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from keeper.guard.adapters.hyperliquid import HyperliquidVenue
-from keeper.guard.adapters.hyperliquid_isolated import transfer_obstacles
+from keeper.guard.adapters.hyperliquid_isolated import retained_by_cross
 from keeper.guard.margin.state import MarginState
 from keeper.venues.hyperliquid.accounts import PORTFOLIO, UNIFIED, UserState
 from keeper.venues.margin_account import MarginAccount, MarginHolding
@@ -18,7 +18,7 @@ from tests.support.guard_pairs import KEEPER, LONG, SHORT, PairEnv
 )
 @pytest.mark.parametrize(
     ("equity", "protected", "rescued"),
-    [(0, True, True), (35_000, False, False), (50_000, False, True)],
+    [(0, True, True), (35_000, False, False), (42_000, False, True), (50_000, False, True)],
 )
 async def test_a_transfer_leaves_only_if_the_cross_account_passes_it_on(
     autojump_clock, mode, master, equity, protected, rescued
@@ -48,8 +48,8 @@ async def test_a_transfer_leaves_only_if_the_cross_account_passes_it_on(
     env.store.database.close()
 
 
-@pytest.mark.parametrize(("initial", "usable"), [(30_100, True), (31_000, False), (20_000, False)])
-def test_margin_that_the_venue_keeps_stops_transfers_unless_little_is_missing(initial, usable):
+@pytest.mark.parametrize(("initial", "dollars"), [(30_100, 100), (31_000, 1_000), (20_000, 0)])
+def test_margin_that_the_venue_keeps_is_added_to_a_transfer(initial, dollars):
     def account(coin, value, equity):
         holding = MarginHolding(coin, coin, Decimal(1), Decimal(value))
         return MarginAccount("hyperliquid", coin, (holding,), Decimal(equity))
@@ -57,4 +57,4 @@ def test_margin_that_the_venue_keeps_stops_transfers_unless_little_is_missing(in
     row = {"position": {"coin": "BTC", "marginUsed": str(initial)}}
     user = UserState("default", {"": {"assetPositions": [row]}})
     position, cross = MarginState(account("ETH", 20_000, 800)), account("BTC", 90_000, 30_000)
-    assert (not transfer_obstacles(position, cross, user)[0]) is usable
+    assert retained_by_cross(position, cross, user)[0] == dollars * 10**6
