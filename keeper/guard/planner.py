@@ -100,6 +100,7 @@ class AccountPlan:
         warnings: a clause for each source that is about to run out, that acts too late, or that
             the planner would refuse at the fees of a crash.
         sale_cover_ppm: the part of one unwind that its sales of collateral can pay for.
+        lost_limit: the part of its unspent daily limit that cannot reach it.
     """
 
     trigger_ppm: int
@@ -112,6 +113,7 @@ class AccountPlan:
     unusable: tuple[str, ...]
     warnings: tuple[str, ...] = ()
     sale_cover_ppm: int = 0
+    lost_limit: int = 0
 
 
 @dataclass(slots=True)
@@ -424,7 +426,7 @@ def _claim(draft: _PlanInProgress, source: FundingSource, reserves: Mapping[str,
         for other in draft.account.sources
     ):  # more funds do not help while those that are there cannot be used
         shortfall = max(shortfall - reserves.get(source.destination, 0), 0)
-    if allowed < min(shortfall, max(USD, MIN_COST_MULTIPLE * source.fixed_cost)):
+    if allowed < min(shortfall, max(USD, source.retained, MIN_COST_MULTIPLE * source.fixed_cost)):
         draft.obstacles.append((Shortage.LIMIT, _limit_text(draft)))
         return 0
     is_too_small = source.method is RescueMethod.TRANSFER and 0 < shortfall < source.minimum
@@ -546,11 +548,25 @@ def _limit_text(draft: _PlanInProgress) -> str:
     return f"the daily limit of {approx_dollars(draft.account.settings.daily_limit)} is used up"
 
 
+def _lost_limit(draft: _PlanInProgress, reserves: Mapping[str, int], limit: int) -> int:
+    """Return the part of the remaining limit that neither local funds nor a transfer can use.
+
+    Earlier transfers count against it although their funds may be gone, and so does `retained`.
+    """
+    retained = [one.retained for one in draft.ranked if one.method is RescueMethod.TRANSFER]
+    if not retained:
+        return 0
+    repayments = (one for one in draft.ranked if one.method is RescueMethod.REPAY)
+    local = sum({one.reserve: _funds(one, reserves) for one in repayments}.values())
+    return min(max(draft.account.usage.unused - local, 0) + min(retained), max(limit - local, 0))
+
+
 def _decision(draft: _PlanInProgress, reserves: Mapping[str, int]) -> AccountPlan:
     account = draft.account
     state, usage = account.state, account.usage
     retryable = sum(amount for _, amount in usage.retries.values())
     limit = max(account.settings.daily_limit - usage.spent + retryable, 0)
+    limit -= (lost_limit := _lost_limit(draft, reserves, limit))
     available = min(draft.share, limit)
     obstacles = [(Shortage.LIMIT, _limit_text(draft))] if limit < USD else []
     unusable = tuple(
@@ -608,7 +624,7 @@ def _decision(draft: _PlanInProgress, reserves: Mapping[str, int]) -> AccountPla
     return AccountPlan(
         draft.trigger, draft.target, tuple(draft.actions), explanation, available,
         draft.full_rescue, shortage, unusable, tuple(dict.fromkeys(filter(None, warnings))),
-        sales.ppm,
+        sales.ppm, lost_limit,
     )  # fmt: skip
 
 
@@ -636,5 +652,6 @@ def describe(state: AccountState, action: Action) -> str:
 
 def needed_limit(account: PlannedAccount, decision: AccountPlan) -> int:
     """Return a daily limit in whole dollars that allows one more full rescue, with 1 % for fees."""
-    dollars = ceil_div(account.usage.spent + decision.full_rescue * 101 // 100, USD)
+    used = account.usage.spent + decision.lost_limit
+    dollars = ceil_div(used + decision.full_rescue * 101 // 100, USD)
     return max(round_up(dollars), 1)

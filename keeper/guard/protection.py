@@ -210,7 +210,7 @@ def _assess_above_trigger(
     notes = [*lacking_gas, *decision.unusable, *decision.warnings]
     if decision.shortage is Shortage.LIMIT:
         limit = account.settings.daily_limit
-        left = approx_dollars(max(limit - account.usage.spent, 0))
+        left = approx_dollars(max(limit - account.usage.spent - decision.lost_limit, 0))
         notes.insert(0, f"{left} of the daily limit of {approx_dollars(limit)} is left")
     # A minor amount, such as a keeper's earned fees, does not replace an unusable source.
     is_minor = decision.available * MINOR_DIVISOR < decision.full_rescue

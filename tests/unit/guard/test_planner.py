@@ -103,6 +103,21 @@ def test_the_largest_of_equally_expensive_sales_goes_first():
     assert actions(decide(1_090_000, [small, SELL])) == [("sell", 1_892)]
 
 
+@pytest.mark.parametrize("unused", [0, 1_000, 2_900])
+@pytest.mark.parametrize("here", [0, 500, 2_900])
+@pytest.mark.parametrize("retained", [0, 1_500])
+def test_the_available_amount_is_what_a_rescue_gets(unused, here, retained):
+    sources = [HERE, replace(FAR, retained=retained * USD, minimum=retained * USD)]
+    settings = GuardSettings(1_250_000, 1_600_000, 3_000 * USD)
+    reserves = RICH | {"here": here * USD}
+    calm, crash = (
+        decide(health, sources, Usage(unused=unused * USD), settings, reserves)
+        for health in (1_300_000, 1_249_999)
+    )
+    arrives = sum(action.amount - action.source.retained for action in crash.actions)
+    assert min(calm.available, calm.full_rescue) == pytest.approx(arrives, abs=10 * USD)
+
+
 def test_local_funds_and_a_transfer_share_one_need():
     decision = decide(1_200_000, [HERE, FAR], reserves=RICH | {"here": 1_000 * USD})
     assert actions(decision) == [("here", 1_000), ("far", 1_500)]
