@@ -95,14 +95,16 @@ async def until_reached(
 
     endpoints, last_error = Endpoints([connect(url) for url in urls]), ""
     shared = client.endpoints if isinstance(client, EvmChain) else endpoints
-    began = trio.current_time()
+    began, needed = trio.current_time(), 1 if failover else endpoints.quorum
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(endpoints.run)
             while True:
                 # Endpoints whose circuit breaker is open after failures are asked too.
                 endpoints.share_pauses(shared)
-                answers = await endpoints.poll(identify, skip_open=False)
+                # Only the first check waits for all, because a silent endpoint's timeout grows.
+                enough = needed if last_error else None
+                answers = await endpoints.poll(identify, enough, skip_open=False)
                 endpoints.share_pauses(shared)
                 answered = [endpoint for endpoint, _ in answers]
                 errors = [
@@ -113,7 +115,7 @@ async def until_reached(
                     log.warning(
                         "endpoint_silent", chain=chain, answer=len(answers), error=last_error
                     )
-                if len(answers) >= (1 if failover else endpoints.quorum):
+                if len(answers) >= needed:
                     break
                 report_wait(f"{len(answers)} of {len(urls)} endpoints answer: {last_error}")
                 waited_s = trio.current_time() - began
