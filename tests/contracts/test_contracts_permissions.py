@@ -29,7 +29,7 @@ OWN_CODE = (
 )
 """A contract with the module `sandbox` may clone and delegate to its own code only."""
 ONCE = {"Committee": "genesis"} | dict.fromkeys(
-    ("Bonds", "Escrow", "Insurance", "Intents", "Perps", "Vault"), "bind"
+    ("Awards", "Bonds", "Escrow", "Insurance", "Intents", "Perps", "Vault"), "bind"
 )
 """The deployer's only calls; each works once."""
 

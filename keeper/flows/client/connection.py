@@ -47,7 +47,7 @@ _APPROVAL_TOPIC = keccak(b"Approval(address,address,uint256)")
 
 
 @dataclass(frozen=True, slots=True)
-class Effect:
+class ExpectedEvent:
     """The log that shows a call as done: its contract, its first topics and a test of its data."""
 
     address: bytes
@@ -65,7 +65,7 @@ class ContractCall:
 
     to: bytes
     data: bytes
-    effect: Effect | None = field(default=None, compare=False)
+    effect: ExpectedEvent | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +159,7 @@ class Connection(NetworkReader):
             def accepts(data: bytes) -> bool:  # a wallet lets its user raise the amount
                 return int.from_bytes(data) >= value if value else not any(data)
 
-            effect = Effect(token, topics, accepts)
+            effect = ExpectedEvent(token, topics, accepts)
             return ContractCall(token, calldata(_APPROVE, spender, value), effect)
 
         return [approve(value) for value in amounts]
@@ -288,7 +288,7 @@ class Connection(NetworkReader):
         self.progress(f"sent: {transaction}")
         return self.receipt(chain, transaction, replacements)
 
-    def _watch_effect(self, chain: ChainId, effect: Effect) -> Callable[[], list[str]]:
+    def _watch_effect(self, chain: ChainId, effect: ExpectedEvent) -> Callable[[], list[str]]:
         """Return a function that lists the transactions with an effect from the next block on."""
         logs = self.watch(chain, effect.address, effect.topics, self.head(chain).number + 1)
         return lambda: [hex_of(log.transaction) for log in logs() if effect.accepts(log.data)]

@@ -26,7 +26,7 @@ from keeper.flows.client.connection import (
     USDC,
     Connection,
     ContractCall,
-    Effect,
+    ExpectedEvent,
     MinedTransaction,
     find_token,
     hex_of,
@@ -205,7 +205,7 @@ class Standby:
                 raise RefusedError("; ".join(problems), remedy=remedy)
 
         def calls() -> list[ContractCall]:
-            effect = Effect(contract, (standby.LOCKED_TOPIC, terms.id(connection.spec.id)))
+            effect = ExpectedEvent(contract, (standby.LOCKED_TOPIC, terms.id(connection.spec.id)))
             return [
                 *connection.approval(chain.id, terms.token, contract, quote.amount),
                 ContractCall(contract, standby.lock_data(terms, quote.amount), effect),
@@ -289,7 +289,7 @@ class Standby:
         first = funding.start_block if balance.closed else connection.head(funding.id).number
         if not progress.cancelled_at or progress.held:  # the call also pays out the held tokens
             contract = connection.address(connection.chain(terms.loan_chain), CONTRACT)
-            effect = Effect(
+            effect = ExpectedEvent(
                 contract,
                 (standby.UPDATED_TOPIC, terms.id(connection.spec.id)),
                 lambda data: any(data[6 * 32 : 7 * 32]),  # `StandbyProgress.cancelled_at`
@@ -345,7 +345,7 @@ class Standby:
             return sum(unsigned(log.data, 0) for log in logs)
 
         if not is_rest_unpaid(terms, balance):
-            effect = Effect(contract, (standby.UNLOCKED_TOPIC, order_id))
+            effect = ExpectedEvent(contract, (standby.UNLOCKED_TOPIC, order_id))
             call = ContractCall(contract, standby.escape_data(order_id), effect)
             mined = connection.send(chain.id, [call], "take back the lock")
             if paid_by(mined) or not unsigned(mined.log(standby.UNLOCKED_TOPIC).data, 0):
@@ -376,7 +376,9 @@ class Standby:
             data = calldata("claim(address)", connection.owner)
             bonds = connection.address(hub, "Bonds")
             topics = _CLAIMABLE_TOPIC, connection.owner.rjust(32, b"\0")
-            call = ContractCall(bonds, data, Effect(bonds, topics, lambda left: not any(left)))
+            call = ContractCall(
+                bonds, data, ExpectedEvent(bonds, topics, lambda left: not any(left))
+            )
             connection.send(hub.id, [call], "claim the owner's part of the penalties")
         return wei
 
@@ -489,10 +491,10 @@ class Standby:
             return replace(order, warnings=(error.what,))
 
 
-def _payout(contract: bytes, terms: standby.StandbyTerms) -> Effect:
+def _payout(contract: bytes, terms: standby.StandbyTerms) -> ExpectedEvent:
     """Return the transfer of a lock's token to its owner."""
     parties = (address.rjust(32, b"\0") for address in (contract, terms.owner))
-    return Effect(terms.token, (_TRANSFER_TOPIC, *parties))
+    return ExpectedEvent(terms.token, (_TRANSFER_TOPIC, *parties))
 
 
 def with_state(order: LockedOrder, duties: Duties | str, now: int) -> LockedOrder:

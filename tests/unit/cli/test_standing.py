@@ -168,7 +168,7 @@ def test_without_a_group_key_the_hub_provides_it(
 ) -> None:
     results = {selector("Committee", "is_active"): active, selector("Committee", "group_key"): key}
 
-    def respond(_connection, _chain, _to, data):
+    def respond(_connection, _chain, _to, data, _block):
         return int(results[data[:4]]).to_bytes(32)
 
     hub = SimpleNamespace(contract={"Committee": b"\xab" * 20}.get)
