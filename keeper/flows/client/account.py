@@ -199,7 +199,7 @@ def read_account(connection: Connection) -> MarginInputs:
         (realised,) = read_venue(connection, chain, "realised", account)
         recent = _realised_since_final(connection, chain, realised) if realised else 0
         traded |= {chain.id} if held_markets or realised else set()
-        markets = read_venue(connection, chain, "markets")[0] if held_markets or recent else ()
+        markets = read_venue(connection, chain, "markets")[0] if held_markets or recent else []
         if recent:  # as for the keepers, it is a position of size 0 at the vault
             legs.append(Leg(chain.id, chain.vault, markets[0], LegKind.PERP, 0, recent))
         for at, market in enumerate(markets):
