@@ -380,20 +380,23 @@ async def test_an_allowance_is_approved_once(anvil_binary: Path) -> None:
         await market.aave.borrow(user, market.weth, 10 * ETHER, uni, 1_500 * ETHER)
         await uni.tx("mint", me, 5_000 * ETHER)
         looks = []
+
+        async def sent():
+            return int(await harness.anvil.rpc.call("eth_getTransactionCount", [me, "latest"]), 16)
+
         async with keeper.runner(keeper.section(router=market.dex.router.address)) as runner:
             look = runner.venue.view
 
             async def counted(users, head):
-                looks.append(head.ref.number)
+                looks.append(await sent())
                 return await look(users, head)
 
             runner.venue.view = counted
-            await keeper.mine_until(lambda: runner.near > 0)
+            await keeper.mine_until(lambda: runner.near > 0 and max(looks, default=0) >= 2)
             seen = len(looks)
             await keeper.mine_until(lambda: len(looks) > seen + 12)
             assert "allowance of these tokens" not in runner.status()["trouble"]
-        sent = await harness.anvil.rpc.call("eth_getTransactionCount", [me, "latest"])
-        assert int(sent, 16) == 2, "one for the pool, one for the router"
+        assert await sent() == 2, "one for the pool, one for the router"
 
 
 async def test_morpho_blue_is_liquidated_without_funds_or_loan(anvil_binary: Path) -> None:
