@@ -172,6 +172,8 @@ class SenderObserver:
             if is_next and head.ref.number > task.attempts[0].block:
                 call = Call(request.to, request.data, self._address, request.value)
                 simulation = await self._chain.simulate(call, head.ref)
+                if not simulation.ok:  # a node that is mining it can answer from the state after it
+                    simulation = await self._chain.simulate(call, head.ref)
                 if not simulation.ok:
                     return {request.key: simulation.reason or "execution reverted"}
                 # An estimate is untrusted, so it counts only if a higher limit could be signed.

@@ -640,6 +640,25 @@ async def lose_a_race(
     assert (outcome.status, outcome.reason) == (Status.SUPERSEDED, Reason.REVERTED)
 
 
+async def test_one_failed_simulation_releases_no_nonce(monkeypatch: pytest.MonkeyPatch) -> None:
+    task, results = make_request(36, to=FUSED), []
+    async with rig() as at, trio.open_nursery() as nursery:
+        behind_a_relay(at.chain)
+        nursery.start_soon(at.executor.submit, task)
+        await sent(at, task)
+        simulate = at.chain.simulate
+
+        async def fails_once(*arguments):
+            results.append(replace(await simulate(*arguments), ok=bool(results)))
+            return results[-1]
+
+        monkeypatch.setattr(at.chain, "simulate", fails_once)
+        await at.block(2)
+        assert results
+        assert not at.ledger.task(task.key).released
+        nursery.cancel_scope.cancel()
+
+
 async def test_a_lost_race_through_a_relay_gives_its_nonce_to_the_next_task() -> None:
     lost, following = make_request(36, to=FUSED), make_request(37)
     async with rig() as at, trio.open_nursery() as nursery:
