@@ -257,7 +257,11 @@ async def test_a_safe_without_ether_renews_in_several_runs(anvil_binary, tmp_pat
             requests = printed_json(await keeper(*add, *options))["requests"]
             await rpc.call("anvil_setBalance", [safe, hex(100 * ETHER)])
             for request in requests:
-                await send_as(stage, safe, BASE, request["transaction"])
+                # The next one's gas estimate needs this one, which may deploy its contract.
+                sent = await send_as(stage, safe, BASE, request["transaction"])
+                while not (receipt := await rpc.call("eth_getTransactionReceipt", [sent])):
+                    await harness.anvil.mine()
+                assert receipt["status"] == "0x1"
             await harness.anvil.mine()
             return [request["text"].split()[2] for request in requests]
 
