@@ -79,7 +79,7 @@ STORIES: dict[str, Callable[[ClearingEnv], None]] = {
     "small pool deposit": partial(_lend, amount=47 * USD),
     "pool remainder": partial(_lend, amount=200 * USD, part=999_999),
 }
-"""What the owner does between its deposit and its withdrawal."""
+"""The owner's actions between its deposit and its withdrawal."""
 
 
 def abandon(env: ClearingEnv, story: str) -> int:

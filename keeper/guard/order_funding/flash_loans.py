@@ -14,7 +14,7 @@ from keeper.venues.tokens import balance_read
 
 @dataclass(frozen=True, slots=True)
 class FlashCash:
-    """What the lenders hold at one block, in token units. The default needs no flash loan.
+    """The lenders' cash at one block, in token units. The default needs no flash loan.
 
     Args:
         owed: the most that a sale borrows, which is the debt.
