@@ -1,6 +1,6 @@
 """The guard keeps borrowing positions from being liquidated.
 
-    venue (port.py) ─▶ accounts, funding sources, reserves ─▶ planner.py ─▶ rescues (store.py)
+    venue (port.py) ─▶ accounts, funding sources, reserves ─▶ planner/ ───▶ rescues (store.py)
                                         │                         │              │
                                         └──▶ protection.py ◀──────┘    venue executes them
 
@@ -12,7 +12,7 @@ reserve is a balance of the keeper that sources draw on (not an Aave reserve). A
 result of one poll of a venue. A rescue's phase is APPLIED or REVERTED until its block is final, and
 then DONE or FAILED. Values are µUSD, and ratios are ppm.
 
-`planner.py`, `protection.py`, `trigger.py` and `history.py` do no I/O and do not depend on chains.
+`planner/`, `protection.py`, `trigger.py` and `history.py` do no I/O and do not depend on chains.
 `service.py` runs them against any `GuardedVenue`. `lending.py` implements that interface for
 lending markets on EVM chains, with one module per protocol in `adapters/`. A rescue is stored
 before any part of it is sent, so a crash never duplicates it.

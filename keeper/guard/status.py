@@ -113,7 +113,7 @@ def status_row(status: AccountStatus, pending: Sequence[str] = ()) -> Json[Guard
     """Return one account as JSON; `pending` describes its open rescues."""
     planned, decision, protection = status.planned, status.decision, status.protection
     state = planned.state if planned else None
-    left = max(planned.settings.daily_limit - planned.usage.spent, 0) if planned else None
+    left = planned.unspent_limit if planned else None
     return GuardRow(
         account=status.account.owner,
         venue=status.account.venue,

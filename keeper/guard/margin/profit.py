@@ -53,7 +53,7 @@ class ProfitPlanner:
             if needed >= MIN_WITHDRAWAL and (cause := self._obstacle(loser)):
                 return None, f"no profit is withdrawn for {loser.venue}: {cause}"
             unseen, overdue = self._unseen(loser)
-            needed = min(needed, _remaining_limit(account) - available) - unseen
+            needed = min(needed, account.unspent_limit - available) - unseen
             if overdue >= MIN_WITHDRAWAL and not is_refused:  # else it was for another leg there
                 problem = (
                     f"{approx_dollars(overdue)} of profit was withdrawn for {loser.venue} and has"
@@ -71,7 +71,7 @@ class ProfitPlanner:
     def _obstacle(self, loser: GroupLeg) -> str:
         """Return why a leg could not use withdrawn USDC, or an empty string."""
         account = self.accounts[loser.account]
-        if _remaining_limit(account) < MIN_WITHDRAWAL:
+        if account.unspent_limit < MIN_WITHDRAWAL:
             return "its daily limit is used up"
         if (stated := self.readings[loser.account].profit_obstacle) is not None:
             return stated
@@ -128,10 +128,6 @@ class ProfitPlanner:
 
 def _section(leg: GroupLeg) -> str:
     return leg.venue.partition("/")[0]
-
-
-def _remaining_limit(account: PlannedAccount) -> int:
-    return account.settings.daily_limit - account.usage.spent
 
 
 def _is_direct(offer: ProfitRoute, loser: GroupLeg, account: PlannedAccount) -> bool:

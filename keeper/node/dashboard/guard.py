@@ -437,7 +437,7 @@ def _clamped_health(health_ppm: int) -> int:
 def _limit_text(status: AccountStatus) -> str:
     assert status.planned is not None
     limit = status.planned.settings.daily_limit
-    left = max(limit - status.planned.usage.spent, 0)
+    left = status.planned.unspent_limit
     return f"{truncated_dollars(left)} of the daily limit of {truncated_dollars(limit)} is left"
 
 

@@ -26,7 +26,7 @@ from keeper.guard.protection import assess
 from keeper.guard.quotes import RouteQuotes
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, Rescue
 from tests.unit.bridges.test_quotes import BASE, ME, chain_of, service
-from tests.unit.guard.test_planner import AUTOMATIC, FAR, HERE, RICH, SELL, loan
+from tests.unit.guard.planner.test_plan import AUTOMATIC, FAR, HERE, RICH, SELL, loan
 
 ETHEREUM, CALM_GWEI = 1, 0.5
 MARKET = SimpleNamespace(repay=lambda *_: BridgeCall(ETHEREUM, ME, b"repay"))

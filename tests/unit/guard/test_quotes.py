@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.quotes import OrderQuotes
-from tests.unit.guard.test_planner import loan
+from tests.unit.guard.planner.test_plan import loan
 
 
 def signed(max_sold=0):

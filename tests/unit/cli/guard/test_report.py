@@ -7,7 +7,7 @@ from keeper.cli.guard.report import covered_text, explanation, time_to_liquidati
 from keeper.guard.formatting import USD
 from keeper.guard.trigger import VOLATILE_RULE
 from tests.support.guard_memory_chains import AWAY, HOME, GuardEnv
-from tests.unit.guard.test_planner import loan
+from tests.unit.guard.planner.test_plan import loan
 
 
 @pytest.mark.parametrize(

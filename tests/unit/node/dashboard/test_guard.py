@@ -7,7 +7,7 @@ import pytest
 from keeper.guard.planner import PlannedAccount
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.node.dashboard.guard import TOTAL_LABELS, can_sell_out, total_kind
-from tests.unit.guard.test_planner import DEBT, FLOOR, SELL, loan
+from tests.unit.guard.planner.test_plan import DEBT, FLOOR, SELL, loan
 
 
 @pytest.mark.parametrize(
