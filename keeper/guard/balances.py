@@ -23,6 +23,9 @@ from keeper.guard.gas_reserve import GasNeed
 
 IDLE_S, URGENT_S, RETRY_S = 150, 6, 10
 """The time between two reads of a chain: normally, while a rescue is near, and after an error."""
+AFTER_DANGER_S, AFTER_DANGER_PERIOD_S = 20, 600
+"""The time between two reads of a chain with orders after a rescue was near, and how long that
+lasts. Owners move their funds during a price fall, and the next rescue may need those."""
 FEES_IDLE_S, FEES_URGENT_S = 1_800, 60
 TIMEOUT_S = 20
 ASSUMED_DOLLARS = {
@@ -160,17 +163,24 @@ class Balances:
     def _record_failure(self, chain: ChainId, error: str) -> None:
         self.funds[chain] = replace(self.funds[chain], read_at=self.now(), error=error)
 
+    def _interval_s(self, chain: ChainId) -> float:
+        funds = self.funds[chain]
+        if self.urgent:
+            return URGENT_S
+        if funds.error or funds.age.stale:
+            return RETRY_S
+        was_urgent = self.now() < self._urgent_until + AFTER_DANGER_PERIOD_S
+        return AFTER_DANGER_S if was_urgent and self._watched.get(chain) else IDLE_S
+
     async def refresh(self, chain: ChainId) -> None:
         """Read a chain's balances and fees if they are due. A failed read is kept in `funds`."""
         if chain not in self._tracked:
             return
         funds, now, urgent = self.funds[chain], self.now(), self.urgent
-        is_doubtful = funds.error or funds.age.stale
-        pause = URGENT_S if urgent else RETRY_S if is_doubtful else IDLE_S
         fees_at = self._fees[chain][1] if chain in self._fees else NEVER
         try:
             with trio.fail_after(TIMEOUT_S):
-                if now - funds.read_at >= pause:
+                if now - funds.read_at >= self._interval_s(chain):
                     funds, _ = await self.read(chain)
         except (RemoteFault, trio.TooSlowError) as fault:
             self._record_failure(chain, str(fault) or f"no answer within {TIMEOUT_S} s")
