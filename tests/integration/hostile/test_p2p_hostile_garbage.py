@@ -15,8 +15,9 @@ NOISE = random.Random(5).randbytes(200)
 
 
 async def keep_sending(attacker: Attacker, protocol: str, junk: bytes) -> None:
-    stream = await attacker.stream(protocol)
-    await stream.write(junk)
+    with trio.move_on_after(5):  # one attempt that gets no answer must not end the attack
+        stream = await attacker.stream(protocol)
+        await stream.write(junk)
     await trio.sleep(0.05)
 
 
