@@ -71,6 +71,18 @@ class UnwindCommands(OwnerCommands):
             return next(iter(store.orders().values()), None)
 
 
+class UnwindPage(UnwindCommands):
+    """The borrower signs the unwind order and its permit on the wallet page."""
+
+    lasts_s = 6.0
+
+    async def steps(self) -> Sequence[Step]:
+        """Begin with deployed helper contracts."""
+        *_, last = await super().steps()
+        await self.guard("deploy-helper", AAVE)
+        return [Step((*self._order, *self.browser), last.lack)]
+
+
 class OrderRemoval(UnwindCommands):
     """The loan has a protection order and an unwind order, which `remove` must cancel."""
 
