@@ -61,7 +61,7 @@ def test_a_standby_lock_pays_its_keepers_and_only_a_miss_costs_bond() -> None:
         orders.cheat(order)
         orders.forge(run.council.epoch)
         orders.cancel(order)
-    while orders.is_due:
+    while orders.open or orders.is_due:
         run.let_pass(600)
     run.invariants.after_moves()
     counts = [run.counts[f"standby {name}"] for name in ("duties", "withdrawals", "penalties")]
@@ -70,6 +70,24 @@ def test_a_standby_lock_pays_its_keepers_and_only_a_miss_costs_bond() -> None:
     run.orders.forfeited.clear()
     with pytest.raises(Violation, match=r"^bonds"):
         run.invariants.after_moves()
+
+
+def test_seed_8_a_pause_between_views_does_not_excuse_a_miss() -> None:
+    run = Campaign(4, attacks=["standby"])
+    order = run.standby.lock(1)
+    run.let_pass(HOUR * 3 // 4)
+    run.standby.endanger(order, "never")
+    run.let_pass(4 * HOUR)
+    assert (run.standby.state.halts, run.counts["standby penalties"]) == ({}, 1)
+
+
+def test_a_final_block_is_old_only_after_a_halt() -> None:
+    run = Campaign(1, attacks=[])
+    steady, halted = run.chains
+    halted.halted_until = run.now + HOUR - 1
+    run.let_pass(HOUR)
+    assert 0 <= run.now - steady.final(run.now).timestamp - steady.final_s < steady.block_s
+    assert run.now - halted.final(run.now).timestamp == HOUR
 
 
 def test_control_a_claim_for_no_fill_and_an_unpaid_fill_are_found() -> None:

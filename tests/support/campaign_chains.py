@@ -118,6 +118,8 @@ class Chain:
     table: Table = FOLDING
     blocks: list[tuple[CutBlock, Table]] = field(default_factory=list)
     halted_until: int = 0
+    halts: list[range] = field(default_factory=list)
+    """The seconds of each halt that has ended."""
     out: list[tuple[int, int]] = field(default_factory=list)
     """(time, amount) that a seal released from the vault at once; deposits are negative."""
     revoked: set[int] = field(default_factory=set)
@@ -146,24 +148,34 @@ class Chain:
 
     def close(self) -> None:
         """Record the block that is being made."""
-        number, root = self.env.block, self.table.root
-        salt = keccak(self.spec.id.to_bytes(8, "big") + number.to_bytes(8, "big") + root)
-        block = CutBlock(self.spec.id, number, salt, root, self.env.now)
-        self.blocks.append((block, self.table))
+        self.blocks.append(self._block(self.env.block, self.env.now, self.table))
+
+    def _block(self, number: int, timestamp: int, table: Table) -> tuple[CutBlock, Table]:
+        salt = keccak(self.spec.id.to_bytes(8, "big") + number.to_bytes(8, "big") + table.root)
+        return CutBlock(self.spec.id, number, salt, table.root, timestamp), table
+
+    def _slot(self, now: int) -> tuple[int, int]:
+        """Return the number and the timestamp of the block that is due at a time."""
+        at = int((now - START) / self.block_s)
+        return START // 1_000 + at, int(START + at * self.block_s)
 
     def go_on(self, now: int) -> None:
         """Begin the block of a time."""
-        if now >= self.halted_until:
+        if self.halted and now >= self.halted_until:
+            self.halts.append(range(self.env.now, self.halted_until))
             self.halted_until = 0
-        if self.halted or now <= self.env.now:
+        number, timestamp = self._slot(now)
+        if self.halted or timestamp <= self.env.now:
             return
         self.close()
-        at = int((now - START) / self.block_s)
-        block_count = max(1, START // 1_000 + at - self.env.block)
-        self.env.mine(block_count, int(START + at * self.block_s) - self.env.now)
+        self.env.mine(number - self.env.block, timestamp - self.env.now)
 
     def final(self, now: int) -> CutBlock:
-        """Return the newest recorded block that is final."""
+        """Return the newest final block. Except in a halt, empty blocks follow a recorded one."""
         while len(self.blocks) > 1 and self.blocks[1][0].timestamp <= now - self.final_s:
             del self.blocks[0]
+        (last, table), (number, timestamp) = self.blocks[0], self._slot(now - self.final_s)
+        is_halted = timestamp >= self.env.now or any(timestamp in halt for halt in self.halts)
+        if last.timestamp < timestamp and not is_halted:
+            self.blocks[0] = self._block(number, timestamp, table)
         return self.blocks[0][0]
