@@ -100,7 +100,7 @@ class StandbyCommands(Story):
         market = f"{VENUE}:{morpho.blue.address}/{hex_of(morpho.id)}"
         self._morpho = f"{BUDGET} --venue={market} --vault={vault.address}"
         self._options = f"--network={folder}", f"--key={folder / 'owner.key'}", "--json"
-        self._anvils = anvils
+        self._anvils, self._usdc = anvils, usdc
 
         self._api = world.add_service(Service("keeper-api", self._answer))
         stack.enter_context(patch.dict(os.environ, XDG_STATE_HOME=str(folder / "another machine")))
@@ -209,13 +209,16 @@ class StandbyCommands(Story):
             words = [line, self._owner, "--venue=network", f"--url=network={self._api}"]
             words += self._options[::2]
         with redirect_stdout(io.StringIO()) as output, redirect_stderr(io.StringIO()) as notes:
-            try:
-                await run_blocking(partial(self._command.main, words, standalone_mode=False))
-                shown = json.loads(output.getvalue())
-            except FlowkeeperError as error:
-                shown = error
+            shown = await self._invoke(words, output, notes)
         self._world.log(f"{line}: {notes.getvalue()} {shown}")
         return shown
+
+    async def _invoke(self, words: list[str], output: io.StringIO, notes: io.StringIO) -> Any:
+        try:
+            await run_blocking(partial(self._command.main, words, standalone_mode=False))
+        except FlowkeeperError as error:
+            return error
+        return json.loads(output.getvalue())
 
     def _has_struck(self, name: str, kind: str = "") -> bool:
         return any(
