@@ -102,6 +102,7 @@ UNFILLED_TYPE: constant(bytes32) = keccak256("Unfilled(bytes32 orderId,bytes32 d
 HALF_N: constant(uint256) = 57896044618658097711785492504343953926418782139537452191302581570759080747168
 MAX_LISTINGS: constant(uint256) = 32
 MAX_LIFETIME: constant(uint256) = 30 * 86_400  # seconds from opening to the fill deadline
+CLOCK_SKEW: constant(uint256) = 86_400  # seconds by which the destination may lag the origin
 
 ESCAPE: immutable(uint256)  # seconds after the fill deadline
 
@@ -320,6 +321,11 @@ def fill(orderId: bytes32, originData: Bytes[erc7683.MAX_DATA], fillerData: Byte
     assert payee != empty(bytes32), "intents: no payee"
     delivery: Delivery = abi_decode(originData, Delivery)
     assert block.timestamp <= convert(delivery.fillDeadline, uint256), "intents: too late to fill"
+    # Keepers drop a fill after 40 days. They would take an order that is opened later for unfilled,
+    # and slash the winners of its auction, which cannot fill it.
+    assert (
+        convert(delivery.fillDeadline, uint256) <= block.timestamp + (MAX_LIFETIME + CLOCK_SKEW)
+    ), "intents: deadline too far ahead"
     dataHash: bytes32 = keccak256(originData)
     key: bytes32 = keccak256(concat(orderId, dataHash))
     assert self.filled[key] == empty(bytes32), "intents: filled already"

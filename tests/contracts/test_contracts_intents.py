@@ -124,6 +124,19 @@ def test_an_order_needs_a_listed_token_its_minimum_and_a_near_deadline(chains: C
     origin.call("Intents", "open", (origin.now + 30 * 86_400, *terms), sender="user")
 
 
+def test_no_order_is_filled_so_early_that_keepers_forget_the_fill(chains: Chains) -> None:
+    """Keepers would auction such an order, and slash each winner because it cannot fill it."""
+    origin, destination = chains
+    _, *terms = order(chains)
+    unopened = (destination.now + 31 * 86_400 + 1, *terms)
+    resolved = origin.call("Intents", "resolve", unopened, sender="user").value
+    order_id, data = resolved[4], resolved[7][0][2]
+    with destination.reverts("intents: deadline too far ahead"):
+        fill(chains, order_id, data)
+    destination.mine(1)
+    fill(chains, order_id, data)
+
+
 def test_only_the_attested_rebate_is_taken_from_the_input(chains: Chains) -> None:
     origin, destination = chains
     (order_id, data), filler = open_order(chains), origin.actor("filler")
