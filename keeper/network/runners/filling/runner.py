@@ -28,9 +28,11 @@ import trio
 
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.index.watcher import Watcher
+from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
+from keeper.common.reasons import Reason
 from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId
 from keeper.contracts.port import Call
@@ -56,7 +58,7 @@ from keeper.snapshot.settlement.deliverable import Deliverable, deliverable_orde
 from keeper.snapshot.settlement.order_book import DUST_UUSD, OrderBook, OrderStage
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import ORDER_FILL_PROFILE
-from keeper.transactions.request import Mode, TaskOutcome
+from keeper.transactions.request import Mode, Status, TaskOutcome
 from policies import api
 
 log = structlog.get_logger(__name__)
@@ -405,7 +407,7 @@ class Filler(PolicyLoop):
         approve, fill = deliverable.calls(self._account)
         try:
             async with lock:
-                outcome = await self._submit(deliverable, approve, deadline)
+                outcome = await self._approve(deliverable, approve, deadline)
                 if outcome.succeeded:
                     outcome = await self._submit(deliverable, fill, deadline)
         except RemoteFault as fault:
@@ -422,6 +424,15 @@ class Filler(PolicyLoop):
         log.info(
             "order_delivery", order=order.hex(), status=outcome.status.value, detail=outcome.detail
         )
+
+    async def _approve(self, deliverable: Deliverable, approve: Call, deadline: int) -> TaskOutcome:
+        """Set the allowance. USDT first needs a reset if a failed fill has left one."""
+        outcome = await self._submit(deliverable, approve, deadline)
+        if (outcome.status, outcome.reason) != (Status.REFUSED, Reason.REVERTED):
+            return outcome
+        reset = calldata("approve(address,uint256)", deliverable.settler, 0)
+        outcome = await self._submit(deliverable, Call(approve.chain, approve.to, reset), deadline)
+        return await self._submit(deliverable, approve, deadline) if outcome.succeeded else outcome
 
     async def _submit(self, deliverable: Deliverable, call: Call, deadline: int) -> TaskOutcome:
         order = deliverable.open.id

@@ -11,6 +11,7 @@ import trio.testing
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Simulation
 from keeper.common.metrics import Metrics
+from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG
 from keeper.network.runners.auction.bidder import ROUND_EXPIRED, Bidder, DesiredBid
@@ -180,6 +181,26 @@ async def test_a_winner_repeats_a_failed_delivery_a_few_times():
         for _ in range(MAX_TRIES + 2):
             await node.view()
         assert len({intent.key for intent in node.sent}) == len(node.sent) == MAX_TRIES
+
+
+async def test_a_winner_resets_the_allowance_that_a_lost_fill_left():
+    """USDT on Ethereum changes an allowance only from or to zero."""
+    async with running() as node:
+        allowances, send = [5], node.submit
+
+        async def submit(request, wait_for_finality):
+            outcome = await send(request, wait_for_finality)
+            is_approval = request.to != node.env.network.chain(B).contract("Intents")
+            amount = int.from_bytes(request.data[-32:]) if is_approval else 0
+            if amount and allowances[-1]:
+                return TaskOutcome(request.key, Status.REFUSED, Reason.REVERTED)
+            allowances.append(amount)
+            return outcome
+
+        node.submit = submit
+        node.env.awarded({ME: USD})
+        await node.view()
+        assert allowances == [5, 0, 990 * USD, 0]
 
 
 async def test_an_order_that_no_round_awards_is_filled_in_turn():
