@@ -1,6 +1,6 @@
 """Sign and broadcast a sender's transactions, and store the changes of their tasks."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from keeper.chain.port import Chain
 from keeper.chain.preflight import RelayingChain
@@ -35,7 +35,6 @@ class Hints:
         gas: the gas limit of a task with `after`; 0 to estimate it once that task is mined.
         assumed_nonce: its nonce was not read just now. If the chain refuses it as used, the
             submitter learns that at once, and not when the other transaction is final.
-        gives_way: it may be cancelled before its deadline, for a more valuable task.
     """
 
     schedule: Schedule
@@ -43,7 +42,6 @@ class Hints:
     after: bytes = b""
     gas: int = 0
     assumed_nonce: bool = False
-    gives_way: bool = False
 
 
 class TaskBroadcaster:
@@ -56,18 +54,25 @@ class TaskBroadcaster:
         schedule: Schedule,
         journal: GroupCommit,
         progress: SenderProgress,
+        urgent_schedule: Schedule,
     ) -> None:
         self.chain, self.signer, self.schedule = chain, signer, schedule
-        self.journal, self.progress = journal, progress
+        self.journal, self.progress, self._urgent_schedule = journal, progress, urgent_schedule
         self.hints: dict[bytes, Hints] = {}
         self.accepted: set[bytes] = set()
         """Transactions whose last broadcast succeeded and that are not mined."""
         self.rejections: dict[bytes, RemoteFault] = {}
         """Unmined transaction → the fault of its last broadcast."""
 
+    def schedule_for(self, request: TransactionRequest) -> Schedule:
+        """Return the fee schedule that a request asks for."""
+        schedule = self._urgent_schedule if request.urgent else self.schedule
+        races = schedule.races and not request.exclusive  # alone, it needs no high tip
+        return replace(schedule, races=races, gas_floor=request.min_gas)
+
     def hints_of(self, task: LedgerTask) -> Hints:
-        """Return a task's hints, or the sender's defaults if a restart has lost them."""
-        return self.hints.get(task.request.key) or Hints(self.schedule)
+        """Return a task's hints, or those of its stored request if a restart has lost them."""
+        return self.hints.get(task.request.key) or Hints(self.schedule_for(task.request))
 
     def later_gas(self, task: LedgerTask) -> int:
         """Return the gas limits of the open tasks that depend on this one, if they are known."""

@@ -77,7 +77,7 @@ class Executor:
         native_price: Callable[[ChainId], int] = lambda _: 0,
     ) -> None:
         self.mode, self._chains, self._native_price = mode, chains, native_price
-        self._urgent = schedules.get(SenderRole.URGENT, FEE_SCHEDULES[SenderRole.URGENT])
+        urgent = schedules.get(SenderRole.URGENT, FEE_SCHEDULES[SenderRole.URGENT])
         self.gas = ledger.gas
         self._capabilities = capabilities_for(mode, keys)
         self._journal = GroupCommit(ledger, clock)  # the ledger's only writer
@@ -92,6 +92,7 @@ class Executor:
                 self._journal,
                 sender_metrics,
                 poll_s,
+                urgent,
             )
             for (chain, role), signer in self._capabilities.signers.items()
         }
@@ -258,14 +259,12 @@ class Executor:
             raise ConfigError(f"no account for role {first.role.value} on chain {first.chain}")
         for index, (submitted, task) in enumerate(zip(requests, stored, strict=True)):
             if task is None or task.open:
-                schedule = self._urgent if submitted.urgent else worker.schedule
-                if submitted.exclusive:  # no other keeper competes, so it needs no high tip
-                    schedule = replace(schedule, races=False)
+                schedule = worker.schedule_for(submitted)
                 floor = max(schedule.tip_floor, tip_floor(simulated_gas))
-                schedule = replace(schedule, tip_floor=Wei(floor), gas_floor=submitted.min_gas)
+                schedule = replace(schedule, tip_floor=Wei(floor))
                 gas = dependent_gas(schedule, prepared.sequence_gas if prepared else 0)
                 # Hints are not stored. `after` is the task that must be mined first.
-                hints = Hints(schedule, gives_way=submitted.urgent)
+                hints = Hints(schedule)
                 worker.hints[submitted.key] = (
                     replace(hints, after=requests[index - 1].key, gas=gas)
                     if index

@@ -74,6 +74,9 @@ _TABLES = (
 """`lane` is the sender's role, which selects one of the keeper's accounts: urgent, settlement or
 housekeeping. `effect_*` is a view call and the result that it returns once the request has taken
 effect."""
+_OPTIONS_TABLE = """CREATE TABLE tx_options (
+    key BLOB PRIMARY KEY, urgent INTEGER NOT NULL, min_gas INTEGER NOT NULL) WITHOUT ROWID"""
+"""A task has a row only if its request sets one of these."""
 
 RETENTION_S = 2 * 24 * 3600
 """How long a closed task can be looked up: long enough to investigate after a weekend."""
@@ -212,7 +215,9 @@ class Event:
 _COLUMNS = (
     "key, chain, lane, recipient, data, value, deadline, fee_cap, why, effect_to, effect_data,"
     " effect_expect, state, sender, nonce, reason, detail, transaction_hash, block, block_hash,"
-    " success, fee, (SELECT MAX(at) FROM tx_event WHERE tx_event.key = tx_task.key)"
+    " success, fee, (SELECT MAX(at) FROM tx_event WHERE tx_event.key = tx_task.key),"
+    " (SELECT urgent FROM tx_options WHERE tx_options.key = tx_task.key),"
+    " (SELECT min_gas FROM tx_options WHERE tx_options.key = tx_task.key)"
 )
 
 
@@ -232,6 +237,7 @@ class TransactionLedger:
             (2, 3): lambda rows: rows.execute(gas_history.TABLE),
         }
         store.table("execution", _VERSION, *_TABLES, migrations=steps)
+        store.table("execution_options", 1, _OPTIONS_TABLE, added=True)
         self._gas_used, self._gas_changed = gas_history.recent(store), False
         self.gas = GasEstimates(lambda: self._gas_used)
         """Follows the receipts that are stored, without reading the database."""
@@ -276,6 +282,9 @@ class TransactionLedger:
             ),
         )
         if added.rowcount == 1:
+            if request.urgent or request.min_gas:
+                options = request.key, request.urgent, request.min_gas
+                rows.execute("INSERT OR REPLACE INTO tx_options VALUES (?,?,?)", options)
             if change.gas_label:
                 gas_history.expect(rows, request.key, request.chain, change.gas_label, at)
             self._record_event(rows, request.key, at, TaskState.PLANNED, request.why)
@@ -307,7 +316,7 @@ class TransactionLedger:
             " SET times = times + 1, gwei = gwei + excluded.gwei",
             keys,
         )
-        for table in ("tx_event", "tx_attempt", "tx_task"):
+        for table in ("tx_event", "tx_attempt", "tx_options", "tx_task"):
             rows.executemany(f"DELETE FROM {table} WHERE key = ?", keys)  # noqa: S608 - our own table names
 
     def _sign(self, rows: sqlite3.Connection, change: SignedTransaction, at: int) -> None:
@@ -483,6 +492,8 @@ class TransactionLedger:
             int(str(value)),
             str(why),
             None if effect_columns[0] is None else Effect(*effect_columns),  # type: ignore[arg-type]
+            urgent=bool(values[23]),
+            min_gas=int(str(values[24] or 0)),
         )
         outcome = TaskOutcome(
             request.key,

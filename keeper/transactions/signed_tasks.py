@@ -108,7 +108,7 @@ class SignedTasks:
             hints = self._broadcaster.hints_of(task)
             current = replace(
                 observation,
-                blocked_cap=observation.blocked_cap if hints.gives_way else 0,
+                blocked_cap=observation.blocked_cap if task.request.urgent else 0,
                 held_nonces=observation.held_nonces | reclaimed,
                 rejection=None if fault is None else rejection_of(fault.detail),
                 spendable=self._spendable(task, observation, balance),

@@ -41,6 +41,7 @@ class SenderWorker:
 
     An idle worker makes no RPC calls. `poll_s` is the shortest time between rounds that nothing
     has woken. `journal` writes to the ledger, and commits concurrent changes together.
+    `urgent_schedule` replaces `schedule` for urgent requests.
     """
 
     def __init__(
@@ -53,16 +54,19 @@ class SenderWorker:
         journal: GroupCommit,
         metrics: SenderMetrics,
         poll_s: float,
+        urgent_schedule: Schedule | None = None,
     ) -> None:
-        self.chain, self.role, self.signer, self.schedule = chain, role, signer, schedule
+        self.chain, self.role, self.signer = chain, role, signer
         self.ledger, self.poll_s = ledger, poll_s
         self.preparer = Preparer(chain, signer.address)
         self.progress = SenderProgress(chain.id, role, signer.address, metrics)
-        self._broadcaster = TaskBroadcaster(chain, signer, schedule, journal, self.progress)
+        self._broadcaster = TaskBroadcaster(
+            chain, signer, schedule, journal, self.progress, urgent_schedule or schedule
+        )
         self._planned = PlannedTasks(self._broadcaster, self.preparer, ledger)
         self._signed = SignedTasks(self._broadcaster)
         self.observer = SenderObserver(chain, signer.address)
-        self.hints = self._broadcaster.hints
+        self.hints, self.schedule_for = self._broadcaster.hints, self._broadcaster.schedule_for
         self.wake, self.rounds = trio.Event(), 0
         self._reading: trio.CancelScope | None = None
         self._interrupted, self._busy, self._changed_at = False, True, 0.0

@@ -9,6 +9,7 @@ from keeper.chain.rejections import Rejection, rejection_of
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
+from keeper.contracts.standby import FILL_GAS
 from keeper.transactions import executor
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import Attempt, NewTask, SignedTransaction, TransactionLedger
@@ -76,6 +77,20 @@ async def test_a_task_above_its_cap_gives_way_to_a_more_valuable_one(blocks_anot
         assert at.ledger.task(small.key).attempts[-1].cancels is (blocks_another and urgent)
         assert await at.chain.nonce(URGENT.address) == 2 * (blocks_another and urgent)
         nursery.cancel_scope.cancel()
+
+
+async def test_a_restart_keeps_the_gas_floor_and_the_urgency_of_a_task():
+    role, store = SenderRole.SETTLEMENT, Store(":memory:")
+    small = make_request(1, role, fee_cap=10 * GWEI * FILL_GAS, urgent=True, min_gas=FILL_GAS)
+    large = make_request(2, role)
+    TransactionLedger(store).apply([NewTask(small), NewTask(large)], 0)
+    async with rig(store=store) as at:
+        (first,), (second,) = [(await sent(at, one)).attempts for one in (small, large)]
+        assert (first.gas, first.offer.tip > second.offer.tip) == (FILL_GAS, True)
+        at.chain.base_fee = 50 * GWEI
+        await at.block(10)
+        assert at.ledger.task(small.key).attempts[-1].cancels
+    store.close()
 
 
 async def test_the_replacements_of_one_round_share_the_balance():

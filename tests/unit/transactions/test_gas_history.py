@@ -86,7 +86,7 @@ def test_a_ledger_without_the_table_is_migrated():
     TransactionLedger(store)
     with store.durable() as rows:
         rows.execute("DROP TABLE tx_gas")
-        rows.execute("UPDATE schema SET version = 2")
+        rows.execute("UPDATE schema SET version = 2 WHERE name = 'execution'")
     ledger = TransactionLedger(store)
     mine(ledger, 0, 170_000)
     assert ledger.gas.units(1, KIND) == 170_000
