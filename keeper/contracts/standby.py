@@ -32,6 +32,7 @@ FILL_GAS = 1_800_000
 """The gas limit of a fill. The contract accepts a venue's refusal only if the venue had 1,000,000
 gas, so a fill with an estimated limit fails if the venue begins to refuse before it is mined."""
 
+_SHARE_SCALE = 10**36
 _TERMS = (
     "(address,uint256,address,address,uint256,(address,address,bytes32),address,"
     f"{'uint256,' * 9}bytes32)"
@@ -252,6 +253,7 @@ class LockBalance:
         claimed: the sum of all payees' claims, in the asset.
         unpaid: the part of it that waits for `pay_data`: shares, and what the token has refused.
         limit: the most that they can claim.
+        max_shares: the most shares that are paid for `_SHARE_SCALE` of the asset; 0 without shares.
         escape_at: as in the terms.
         closed: whether the rest belongs to the owner.
     """
@@ -262,8 +264,15 @@ class LockBalance:
     claimed: int
     unpaid: int
     limit: int
+    max_shares: int
     escape_at: int
     closed: bool
+
+    @property
+    def is_rest_unpaid(self) -> bool:
+        """Whether it is closed, and holds more than the contract keeps for the unpaid claims."""
+        kept = self.unpaid * self.max_shares // _SHARE_SCALE if self.max_shares else self.unpaid
+        return self.closed and self.remaining > kept
 
     @classmethod
     def decode(cls, data: bytes) -> "LockBalance":
@@ -273,9 +282,11 @@ class LockBalance:
             ValueError: the data is too short.
         """
         _require_words(data, 9)
-        remaining, claimed, unpaid, limit, _, escape_at = (unsigned(data, i) for i in range(2, 8))
+        remaining, claimed, unpaid, limit, shares, escape_at = (
+            unsigned(data, i) for i in range(2, 8)
+        )
         owner, token, closed = address_at(data, 0), address_at(data, 1), bool(unsigned(data, 8))
-        return cls(owner, token, remaining, claimed, unpaid, limit, escape_at, closed)
+        return cls(owner, token, remaining, claimed, unpaid, limit, shares, escape_at, closed)
 
 
 @dataclass(frozen=True, slots=True)

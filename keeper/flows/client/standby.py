@@ -38,7 +38,6 @@ from keeper.flows.client.standby_orders import (
     Duties,
     LockedOrder,
     find_locks,
-    is_rest_unpaid,
     read_duties,
     staleness,
 )
@@ -319,7 +318,7 @@ class Standby:
             first_pause_s=_FINALITY_POLL_S,
         )
         transaction = hex_of(log.transaction)
-        if is_rest_unpaid(terms, balance):
+        if balance.is_rest_unpaid:
             transaction = self._pay_rest(terms).transaction
         return self._release(terms, transaction, unsigned(log.data, 0))
 
@@ -344,7 +343,7 @@ class Standby:
             logs = (log for log in mined.logs if (log.address, log.topics) == (terms.token, topics))
             return sum(unsigned(log.data, 0) for log in logs)
 
-        if not is_rest_unpaid(terms, balance):
+        if not balance.is_rest_unpaid:
             effect = ExpectedEvent(contract, (standby.UNLOCKED_TOPIC, order_id))
             call = ContractCall(contract, standby.escape_data(order_id), effect)
             mined = connection.send(chain.id, [call], "take back the lock")
@@ -412,7 +411,7 @@ class Standby:
 
     def _is_open(self, terms: standby.StandbyTerms) -> bool:
         balance = self._balance(terms)
-        if not balance.closed or is_rest_unpaid(terms, balance):
+        if not balance.closed or balance.is_rest_unpaid:
             return any(balance.owner)
         try:
             return self._progress(terms).held > 0
@@ -509,7 +508,7 @@ def with_state(order: LockedOrder, duties: Duties | str, now: int) -> LockedOrde
     release = f"keepers return the rest, or `escape` does from {utc_time(terms.escape_at)}"
     if not any(order.balance.owner):
         state, detail = "no_duty", "NOBODY IS ON DUTY: the chain shows no lock of this order"
-    elif is_rest_unpaid(terms, order.balance):
+    elif order.balance.is_rest_unpaid:
         state, detail = "unpaid", "the rest of the lock is not paid out yet; `escape` pays it out"
     elif order.balance.closed:
         state, detail = "closed", "the order has ended, and the rest of the lock was returned"

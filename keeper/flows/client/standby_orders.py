@@ -87,11 +87,6 @@ class LockedOrder:
         return self.state not in ("on_duty", "cancelled", "closed") or bool(self.warnings)
 
 
-def is_rest_unpaid(terms: standby.StandbyTerms, balance: standby.LockBalance) -> bool:
-    """Return whether a closed lock may still hold tokens of its owner, whose payout has failed."""
-    return balance.closed and balance.remaining > (0 if terms.holds_shares else balance.unpaid)
-
-
 def staleness(chain: int, head: Head) -> str:
     """Return why a chain's newest block is too old to describe the present, or ""."""
     return HeadClock(chain).observe(head.number, head.timestamp, 0, time.time()).stale

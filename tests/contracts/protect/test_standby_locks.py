@@ -194,6 +194,17 @@ def test_a_failing_vault_costs_a_decision_no_gas_and_changes_no_price(chain, fau
     assert [chain.balance("fake", who) for who in (KEEPER, OWNER)] == [9_000 * USD, 51_000 * USD]
 
 
+def test_the_shares_that_are_kept_for_a_keeper_are_not_the_owners_rest(chain):
+    terms = fake_shares(chain)
+    chain.claim(terms, 9_000 * USD)
+    chain.withdraw(terms, 9_000 * USD)
+    assert chain.locked(terms).is_rest_unpaid
+    # The keeper needs fewer shares than were kept, so its payout leaves a second rest.
+    for who, is_unpaid in ((OWNER, False), (KEEPER, True), (OWNER, False)):
+        chain.pay(terms, who)
+        assert chain.locked(terms).is_rest_unpaid is is_unpaid
+
+
 def test_a_blocklisted_payee_does_not_hold_up_the_owner_and_is_paid_later(chain):
     terms, before = chain.terms(), chain.balance("usdc", KEEPER)
     pay = standby.pay_data(chain.lock(terms), chain.keeper)
