@@ -7,7 +7,7 @@ amount in escrow by `lock_by`. Each payer computes the id from the file and neve
 it receives.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -124,6 +124,31 @@ def describe_leg(leg: FlowLeg) -> str:
     if leg.vault == ZERO_ADDRESS:
         return f"pays 0x{leg.receiver[12:].hex()}"
     return f"pays into account 0x{leg.receiver.hex()}"
+
+
+def unlisted_contracts(spec: NetworkSpec, legs: Iterable[FlowLeg]) -> Iterator[str]:
+    """Yield a warning for each token and contract of the legs that network.json does not list.
+
+    Keepers commit a payment in any token and through any contract, so only the payers can object.
+    """
+    for leg in legs:
+        chain = spec.chain(leg.chain)
+        if (leg.due or leg.deposit) and all(leg.token != token.address for token in chain.tokens):
+            yield (
+                f"leg {leg.index} uses the token 0x{leg.token.hex()}, which network.json does not"
+                " list; it may be worthless"
+            )
+        if not leg.trades and leg.vault not in (ZERO_ADDRESS, chain.contract("Vault")):
+            yield (
+                f"leg {leg.index} pays the contract 0x{leg.vault.hex()}, which is not the vault in"
+                " network.json; it can keep the tokens"
+            )
+
+
+def token_text(spec: NetworkSpec, leg: FlowLeg) -> str:
+    """Return the symbol of a leg's token, "unlisted", or "" if the leg holds no tokens."""
+    symbols = {token.address: symbol_text(token.asset) for token in spec.chain(leg.chain).tokens}
+    return symbols.get(leg.token, "unlisted") if leg.due or leg.deposit else ""
 
 
 def read_legs(spec: NetworkSpec, rows: object, source: str) -> tuple[FlowLeg, ...]:

@@ -609,3 +609,16 @@ def test_a_margin_deadline_needs_an_account_whose_health_holds(home: Home) -> No
     assert isinstance(result.exception, ConfigError)
     assert "health" in str(result.exception)
     assert home.sent == []
+
+
+@pytest.mark.parametrize("field", ["token", "into"])
+def test_a_payer_sees_that_the_other_leg_uses_an_unlisted_contract(home: Home, field: str) -> None:
+    path, unlisted = Path(home.draft()), hexed(b"\x11" * 20)
+    arguments = ["flow", "open", str(path), "--home", str(home.folder)]
+    shown = CliRunner().invoke(app, arguments, env={"COLUMNS": "200"})
+    assert "USDC" in shown.stdout
+    assert "WARNING" not in shown.stderr
+    flow = json.loads(path.read_text())
+    flow["legs"][1][field] = unlisted
+    path.write_text(json.dumps(flow))
+    assert unlisted in CliRunner().invoke(app, arguments).stderr

@@ -61,7 +61,9 @@ from keeper.flows.terms import (
     make_flow,
     read_flow,
     read_legs,
+    token_text,
 )
+from keeper.settings.network import NetworkSpec
 from keeper.snapshot.settlement.flow import FlowState
 
 app = typer.Typer(
@@ -118,7 +120,7 @@ def draft(
     terms = FlowTerms(_epoch(connection), number, arm_by, now + within_s)
     flow = make_flow(spec.id, terms, flow_legs)
     out.write_text(json.dumps(flow_to_json(flow), indent=2) + "\n")
-    _print_flow(flow, [], as_json)
+    _print_flow(connection.spec, flow, [], as_json)
 
 
 @app.command("open")
@@ -132,10 +134,10 @@ def open_flow(
 ) -> None:
     """Show a flow and its id; with a key, place the payer's deposits, or lock if it has none."""
     connection = connect(network, home, rpc, key)
-    flow = read_flow(connection.spec, read_json(file), str(file))
+    flow = check.read_with_warnings(connection.spec, file)
     function = "pledge" if flow.terms.arm_by else "prepare"
     sent = [] if key is None else _pledge_or_lock(connection, flow, function)
-    _print_flow(flow, sent, as_json)
+    _print_flow(connection.spec, flow, sent, as_json)
 
 
 @app.command()
@@ -149,7 +151,7 @@ def lock(
 ) -> None:
     """Lock a payer's legs. This is refused, and not required, while any deposit is missing."""
     connection = connect(network, home, rpc, key)
-    flow = read_flow(connection.spec, read_json(file), str(file))
+    flow = check.read_with_warnings(connection.spec, file)
     for index, leg in enumerate(flow.legs):
         if flow.terms.arm_by and _stage(connection, flow, index) < STAGE_PLEDGED:
             raise ConfigError(
@@ -157,7 +159,7 @@ def lock(
                 where=f"chain {leg.chain}",
                 remedy="wait for its payer; after the deposit deadline, deposits are returned",
             )
-    _print_flow(flow, _pledge_or_lock(connection, flow, "prepare"), as_json)
+    _print_flow(connection.spec, flow, _pledge_or_lock(connection, flow, "prepare"), as_json)
 
 
 def _stage(connection: Connection, flow: Flow, index: int) -> int:
@@ -189,7 +191,7 @@ def _pledge_or_lock(connection: Connection, flow: Flow, function: str) -> list[s
     return sent
 
 
-def _print_flow(flow: Flow, sent: list[str], as_json: bool) -> None:
+def _print_flow(spec: NetworkSpec, flow: Flow, sent: list[str], as_json: bool) -> None:
     value = {"flow": flow.id, **flow_to_json(flow), "transactions": sent}
     if as_json:
         print_json(value)
@@ -199,10 +201,13 @@ def _print_flow(flow: Flow, sent: list[str], as_json: bool) -> None:
     rows += [("deposits by", terms.arm_by or "none"), ("locked by", terms.lock_by)]
     print_rows("Flow", rows)
     cells = [
-        (leg.index, leg.chain, "0x" + leg.payer.hex(), leg.amount, leg.deposit, describe_leg(leg))
+        (
+            *(leg.index, leg.chain, "0x" + leg.payer.hex(), token_text(spec, leg)),
+            *(leg.amount, leg.deposit, describe_leg(leg)),
+        )
         for leg in flow.legs
     ]
-    print_table(("leg", "chain", "payer", "amount", "deposit", "effect"), cells, "Legs")
+    print_table(("leg", "chain", "payer", "token", "amount", "deposit", "effect"), cells, "Legs")
     print_sent(sent)
 
 
@@ -389,4 +394,4 @@ def escape(
             sent += connection.transact(
                 leg.chain, [ContractCall(leg.escrow, data)], "reclaim a leg"
             )
-    _print_flow(flow, sent, as_json)
+    _print_flow(connection.spec, flow, sent, as_json)

@@ -21,12 +21,21 @@ from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_
 from keeper.cli.flow import plan as flow_plan
 from keeper.common.files import read_json
 from keeper.common.units import PPM
-from keeper.contracts.records.escrow import FlowLeg
+from keeper.contracts.records.escrow import Flow, FlowLeg
 from keeper.flows.certified_state import load_state
 from keeper.flows.offers import build_graph, read_offers
 from keeper.flows.plans import check_plan, read_planned
-from keeper.flows.terms import describe_leg, leg_to_json, read_flow
+from keeper.flows.terms import describe_leg, leg_to_json, read_flow, unlisted_contracts
 from keeper.settings import config
+from keeper.settings.network import NetworkSpec
+
+
+def read_with_warnings(spec: NetworkSpec, file: Path) -> Flow:
+    """Read a flow that another party may have written, and warn of its unlisted contracts."""
+    flow = read_flow(spec, read_json(file), str(file))
+    for warning in unlisted_contracts(spec, flow.legs):
+        typer.echo(f"WARNING: {warning}", err=True)
+    return flow
 
 
 def check(
@@ -54,7 +63,7 @@ def check(
     """
     state = load_state(home)
     settings = config.load(home.resolve())
-    flow = read_flow(state.spec, read_json(file), str(file))
+    flow = read_with_warnings(state.spec, file)
     planned = read_planned(read_json(plan), str(plan))
     maker_offers = read_offers(read_json(offers), str(offers))
     destination = planned.plan.request.destination
