@@ -315,8 +315,13 @@ def _check_successor(vaults: _ChainVaults, old: VaultStatus, to: bytes) -> None:
 def move(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Move the remaining balances out of replaced vaults. Any account may do this."""
     vaults, secret = _ChainVaults(home, chain), read_secret(key)
+    # Anyone can deposit a token of their own, which could fail every batch or burn its gas.
+    listed = {token.address for token in vaults.spec.tokens}
     balances = [
-        (vault.vault, *balance) for vault in vaults.vaults[:-1] for balance in vault.balances
+        (vault.vault, account, token)
+        for vault in vaults.vaults[:-1]
+        for account, token in vault.balances
+        if token in listed
     ]
     sends = [BatchCall(at, encode_call("Vault", "move", *rest)) for at, *rest in balances]
     sent: list[str] = []

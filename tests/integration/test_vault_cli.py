@@ -167,6 +167,10 @@ async def test_a_vault_is_migrated_by_commands(
         before, after = await first.run_json("show")
         assert (before["balances"], after["balances"]) == (2, 0)
         assert (before["successor"], after["vault"]) == (vault, vault)
+        unlisted = replace(network, chains=(replace(spec, tokens=spec.tokens[1:]),))
+        (tmp_path / "unlisted.json").write_text(json.dumps(unlisted.to_json()))
+        other = Member(anvil, tmp_path / "unlisted", tmp_path / "unlisted.json")
+        assert (await other.run_json("move", *chain, *paid))["moved"] == 0
         assert (await first.run_json("move", *chain, *paid))["moved"] == 2
         before, after = await first.run_json("show")
         assert (before["balances"], after["balances"]) == (0, 2)
