@@ -61,7 +61,7 @@ class PlannedTasks:
         """Simulate and start waiting tasks; return whether every simulation was read."""
         if self._is_still_priced_out(tasks, head):
             return False
-        unsigned = [task for task in tasks if not task.attempts]
+        unsigned = _unsigned(tasks)
         if all([await self._awaits_predecessor(task, head) for task in unsigned]):
             return True
         planned = [task for task in unsigned if await self._can_simulate(task)]
@@ -131,7 +131,7 @@ class PlannedTasks:
         spendable = state.balance
         if spendable is not None:
             spendable -= admission.committed(tasks, state.nonce, market)
-        unsigned = [task for task in tasks if not task.attempts]
+        unsigned = _unsigned(tasks)
         for task in unsigned:
             request, hints = task.request, self._broadcaster.hints_of(task)
             preflight = prepared.get(request.key)
@@ -169,7 +169,7 @@ class PlannedTasks:
             return
         await self._journal.write(*signed.values())
         async with trio.open_nursery() as nursery:
-            for task in tasks:
+            for task in unsigned:
                 if task.request.key in signed:
                     nursery.start_soon(
                         self._broadcaster.send, task, signed[task.request.key].attempt, True
@@ -207,6 +207,23 @@ class PlannedTasks:
             return Simulation(ok=True, output=b"")
         simulation = prepared and prepared.simulation
         return simulation if isinstance(simulation, Simulation) else None
+
+
+def queued_cap(tasks: Sequence[LedgerTask], base_fee: int) -> int:
+    """Return the largest fee cap of the tasks that wait for a place and can pay the base fee.
+
+    Such a task is not simulated, so it counts only if it states its `min_gas`.
+    """
+    queued = [] if _capacity(tasks) else [task.request for task in _unsigned(tasks)]
+    return max(
+        (one.fee_cap for one in queued if 0 < one.min_gas * base_fee <= one.fee_cap), default=0
+    )
+
+
+def _unsigned(tasks: Sequence[LedgerTask]) -> list[LedgerTask]:
+    """Return the tasks without a nonce, the urgent ones first."""
+    unsigned = (task for task in tasks if not task.attempts)
+    return sorted(unsigned, key=lambda task: not task.request.urgent)
 
 
 def _capacity(tasks: Sequence[LedgerTask]) -> int:

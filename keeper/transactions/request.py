@@ -82,8 +82,9 @@ class TransactionRequest:
         code: a code override for `to` in such a mode, if the contract is not deployed yet.
         kind, bridge: the kind of call and its bridge contract, if any. Its receipt updates the gas
             estimate for these.
-        urgent: offer the fees of the urgent sender, whichever account sends it. It is cancelled
-            early if its cap blocks a more valuable task, so its submitter must try again.
+        urgent: offer the fees of the urgent sender, whichever account sends it, and sign it before
+            other waiting tasks. It is cancelled early if its cap blocks a more valuable task, so
+            its submitter must try again.
         exclusive: no other keeper may send it now, so its position within a block is irrelevant.
         min_gas: the least gas limit, for a call that can need more than its estimate when mined.
     """

@@ -11,6 +11,7 @@ round: open tasks are looked up on the chain before anything is sent again.
 
 import math
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 import trio
 
@@ -23,7 +24,7 @@ from keeper.transactions.fees import Schedule
 from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import LedgerTask, TransactionLedger
 from keeper.transactions.observer import SenderObserver
-from keeper.transactions.planned_tasks import PlannedTasks
+from keeper.transactions.planned_tasks import PlannedTasks, queued_cap
 from keeper.transactions.preparation import Preparer
 from keeper.transactions.progress import SenderMetrics, SenderProgress, retry_s
 from keeper.transactions.request import SenderRole, TaskState
@@ -153,6 +154,10 @@ class SenderWorker:
         self._interrupted = self._reading.cancelled_caught
         if self._interrupted:
             return
+        if cap := queued_cap(tasks, head.base_fee):
+            observations = [
+                replace(one, blocked_cap=max(one.blocked_cap, cap)) for one in observations
+            ]
         await self._signed.advance(signed, observations, head)
         complete = len(signed) == len(tasks)
         if not complete:

@@ -13,6 +13,7 @@ from keeper.contracts.standby import FILL_GAS
 from keeper.transactions import executor
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import Attempt, NewTask, SignedTransaction, TransactionLedger
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import SenderRole, TaskState
 from keeper.transactions.signer import UnsignedTransaction
 from tests.simulation.test_executor_senders import CHAIN, SIGNERS, make_request, rig, sent
@@ -77,6 +78,24 @@ async def test_a_task_above_its_cap_gives_way_to_a_more_valuable_one(blocks_anot
         assert at.ledger.task(small.key).attempts[-1].cancels is (blocks_another and urgent)
         assert await at.chain.nonce(URGENT.address) == 2 * (blocks_another and urgent)
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("are_signed", [False, True])
+async def test_a_full_queue_of_tasks_above_their_cap_does_not_block_a_fill(are_signed):
+    fill = make_request(0, urgent=True, min_gas=FILL_GAS)
+    async with rig() as at:
+        cap, at.chain.base_fee = 10 * GWEI * FILL_GAS, GWEI if are_signed else 50 * GWEI
+        await at.block()
+        small = [
+            make_request(1 + number, fee_cap=cap, urgent=are_signed, min_gas=FILL_GAS)
+            for number in range(MAX_IN_FLIGHT)
+        ]
+        at.ledger.apply(map(NewTask, small), 0)
+        await (sent if are_signed else obstructed)(at, small[-1])
+        at.chain.base_fee = 50 * GWEI
+        at.ledger.apply([NewTask(fill)], 0)
+        await at.block(5)
+        assert at.ledger.task(fill.key).outcome.succeeded
 
 
 async def test_a_restart_keeps_the_gas_floor_and_the_urgency_of_a_task():
