@@ -82,7 +82,8 @@ async def seat_cost(
     (members,) = await read(committee, "Committee", "members", epoch)
     stakes = [(await read(bonds, "Bonds", "stake", member))[0] for member in members]
     # A stake is (amount, …, status). `can_compete` means that the bond is still at stake.
-    statuses = [BondStatus(stake[-1]) for stake in stakes]
+    # The penalty for a false head takes the whole amount and leaves the status unchanged.
+    statuses = [BondStatus(stake[-1]) if stake[0] else BondStatus.NONE for stake in stakes]
     amounts = [
         stake[0] for stake, status in zip(stakes, statuses, strict=True) if status.can_compete
     ]

@@ -44,13 +44,13 @@ async def test_the_cost_follows_the_members_bonds_and_the_rule_set_in_force(
     assert ("a later rule set may be in force" in finding.message) == (peer == b"changed")
 
 
-async def findings(statuses, posted=()):
-    """Return check → message for members with these statuses and bonds of 4."""
+async def findings(statuses, posted=(), bond=4 * ETHER):
+    """Return check → message for members with these statuses and equal bonds."""
     addresses = ["0x" + f"{seat + 1:040x}" for seat in range(len(statuses))]
 
     async def read(address, name, function, *args):
         if function == "stake":
-            return ((4 * ETHER, 0, 0, 0, statuses[addresses.index(args[0])]),)
+            return ((bond, 0, 0, 0, statuses[addresses.index(args[0])]),)
         answers = {"current": 1, "members": addresses, "parameters": ETHER}
         return (answers.get(function, b""),)
 
@@ -91,6 +91,10 @@ async def test_seats_without_an_active_bond_are_reported(others, check, cost):
     assert messages.keys() == {"seats", check}
     assert f"outsider {cost}" in messages["seats"]
     assert "of the 4 members" in messages[check]
+
+
+async def test_a_seat_whose_whole_bond_was_slashed_is_reported():
+    assert "unbonded_seats" in await findings([BondStatus.ACTIVE] * 4, bond=0)
 
 
 async def test_bonds_that_take_too_long_to_read_give_no_price(autojump_clock):
