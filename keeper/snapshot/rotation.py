@@ -19,7 +19,7 @@ key generation, and its result is the group key. Members report it in their sign
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
@@ -29,6 +29,7 @@ from keeper.contracts.leaves import COMMITTEE_CHANGE, REVOCATION_LEAF
 from keeper.contracts.records.committee import (
     bonded,
     committee_of,
+    departing,
     pending,
     registered_epoch,
     revoked,
@@ -71,7 +72,7 @@ class Rotation:
         closed: every chain has installed the next epoch.
         rule_set: number of the rules of the selected committee; 1 if there is none.
         ready: members whose release has the rules that are announced, by address.
-        stolen: the epochs (this or the previous one) whose group key was stolen.
+        stolen: the epochs whose group key was stolen, for as long as `_is_tracked` holds.
     """
 
     epoch: int
@@ -136,7 +137,7 @@ class CommitteeRule(DecisionRule):
         forged_epochs = {effect.epoch for effect in context.forgery.new_effects} | set(
             current.stolen
         )
-        stolen = tuple(sorted(epoch for epoch in forged_epochs if epoch >= context.epoch - 1))
+        stolen = tuple(sorted(epoch for epoch in forged_epochs if _is_tracked(context, epoch)))
         current = replace(current, stolen=stolen)
         if registered_epoch(context.network, context.tables, context.epoch + 1) is not None:
             return replace(current, closed=True).encode(), ()
@@ -148,6 +149,21 @@ class CommitteeRule(DecisionRule):
         if context.rule_set >= 2:
             decisions = decisions[:MAX_PER_VIEW]
         return current.encode(), tuple(sorted(decisions, key=lambda decision: decision.order))
+
+
+def _is_tracked(context: Context, stolen: int) -> bool:
+    """Return whether an epoch with a stolen key stays in the state.
+
+    A key's grace period can outlast several epochs. From rule set 3 on, an epoch before the
+    previous one therefore stays until every chain has revoked its key.
+    """
+    return stolen >= context.epoch - 1 or (
+        context.rule_set >= 3
+        and any(
+            spec.contract("Committee") and stolen not in revoked(spec, table)
+            for spec, table in context.chains_at_cut()
+        )
+    )
 
 
 def _advance_selection(context: Context, current: Rotation) -> Rotation:
@@ -273,10 +289,30 @@ def next_members(
         if keeper not in excluded
         and (stake >= min_bond or keeper in old or keeper in selected_peers)
     }
-    candidates = unique_by_peer_id(eligible, selected_peers, old)
+    # More members can leave at once than one change may replace. From rule set 3 on, as few of them
+    # as possible then stay for another epoch.
+    may_stay = context.rule_set >= 3 and any(member not in bonds for member in old)
+    leaving = departing(network, context.tables, old) if may_stay else {}
+    reserve = sorted(
+        leaving.keys() - excluded,
+        key=lambda keeper: (keeper not in selected_peers, -leaving[keeper][0], keeper),
+    )
+    while not (members := _safe_committee(context, eligible, selected_peers)) and reserve:
+        keeper = reserve.pop(0)
+        eligible[keeper] = 0, selected_peers.get(keeper, leaving[keeper][1])
+    same = [member.address for member in members] == sorted(old)
+    return () if same and not renew else members
+
+
+def _safe_committee(
+    context: Context, eligible: Mapping[bytes, tuple[int, bytes]], selected: Collection[bytes]
+) -> tuple[Member, ...]:
+    """Return the best committee of these (stake, peer id) that is a safe change; empty if none."""
+    network, old = context.network, context.members
+    candidates = unique_by_peer_id(eligible, selected, old)
 
     def rank(keeper: bytes) -> tuple[bool, int, bool, bytes]:
-        return (keeper not in selected_peers, -candidates[keeper][0], keeper not in old, keeper)
+        return (keeper not in selected, -candidates[keeper][0], keeper not in old, keeper)
 
     staying = [keeper for keeper in old if keeper in candidates]
     newcomers = sorted((keeper for keeper in candidates if keeper not in old), key=rank)
@@ -285,13 +321,7 @@ def next_members(
     for joining in range(len(newcomers), -1, -1):
         seats = sorted([*staying, *newcomers[:joining]], key=rank)[:limit]
         if len(seats) >= network.committee_size and _is_safe_change(old, seats):
-            chosen = sorted(seats)
-            same = chosen == sorted(old)
-            return (
-                ()
-                if same and not renew
-                else tuple(Member(keeper, candidates[keeper][1]) for keeper in chosen)
-            )
+            return tuple(Member(keeper, candidates[keeper][1]) for keeper in sorted(seats))
     return ()
 
 

@@ -456,6 +456,23 @@ def test_a_leg_that_escaped_can_only_abort(net: Net) -> None:
     assert flow.result() == {"back"}
 
 
+@pytest.mark.parametrize(
+    ("rule_set", "days", "result"), [(3, 1, "paid"), (3, 5, "back"), (2, 5, "paid")]
+)
+def test_a_flow_does_not_commit_when_its_escape_is_near(
+    deployed: list[ContractEnv], rule_set: int, days: int, result: str
+) -> None:
+    with rolled_back(deployed):
+        net = Net(deployed, rule_set=rule_set)
+        flow = Flow(net, TWO)
+        flow.prepare(0)
+        flow.prepare(1)
+        for _ in range(days):
+            net.day()
+        flow.finish()
+        assert flow.result() == {result}
+
+
 def test_spam_flows_cannot_block_the_outcome_of_a_complete_flow(net: Net) -> None:
     junk = [Flow(net, TWO, number) for number in range(1, 9)]
     for spam_flow in junk:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import product
 from types import SimpleNamespace
 
 import pytest
@@ -9,6 +10,8 @@ from eth_abi.abi import encode
 
 from keeper.chain.index.observation import NextKey
 from keeper.chain.index.table import IndexedLog
+from keeper.common.hashing import abi_hash
+from keeper.contracts.leaves import COMMITTEE_CHANGE, FLOW_OUTCOME
 from keeper.contracts.records.bonds import BOND_TOPIC, PEER_TOPIC
 from keeper.contracts.records.committee import (
     committee_of,
@@ -22,6 +25,7 @@ from keeper.settings.parameters.devnet import ROTATION
 from keeper.snapshot import governance
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.rotation import (
+    NO_EXPIRY,
     CommitteeRule,
     Rotation,
     _absent_keepers,
@@ -31,7 +35,7 @@ from keeper.snapshot.rotation import (
 from keeper.snapshot.settlement.flow import FlowRule
 from p2p.identity import peer_id_of
 from p2p.types import Committee, Member
-from tests.support.contracts import EPOCH, ContractEnv, Reverted, hexed, make_seal
+from tests.support.contracts import EPOCH, ContractEnv, Reverted, hexed, make_seal, voted
 from tests.support.flow_net import BREAKER, FIRST, LAG, Net, rolled_back, small_env
 
 BONDS = b"\xb0" * 20
@@ -156,6 +160,36 @@ def test_unchanged_bonds_cause_no_rotation(network: RotationNet) -> None:
     network.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
     network.settle_down()
     assert network.rotation.selected == ()
+
+
+@pytest.mark.parametrize("rule_set", [2, 3])
+def test_a_stolen_key_is_revoked_after_two_rotations(network: RotationNet, rule_set: int) -> None:
+    """Two timelocks are shorter than the grace period, so the chains still accept that key."""
+    network.rule_set = rule_set
+    for epoch, env in product((EPOCH, EPOCH + 1), network.envs):
+        members, config = (
+            env.call("Committee", name, epoch).value for name in ("members", "config")
+        )
+        change = (epoch + 1, network.key, config, abi_hash(("address[]",), (members,)), NO_EXPIRY)
+        leaf = COMMITTEE_CHANGE.leaf(
+            network.spec.id, epoch, env.chain, env.at["Committee"], *change
+        )
+        env.call("Committee", "propose_change_by_votes", *voted(leaf, epoch=epoch), (), change)
+        network.wait()
+        env.call("Committee", "activate", members)
+    network.epoch += 2
+    env, forged = network.envs[0], (b"\1" * 32, 2, 0)
+    sealed = env.seal(leaf := FLOW_OUTCOME.leaf(*env.place("Escrow"), *forged))
+    assert sealed.seal[0] == network.epoch - 2
+    network.send(0, "Escrow", "settle", sealed.seal, sealed.proof(leaf), *forged, sender="anyone")
+    network.settle_down(LAG + 2)
+    assert network.rotation.stolen == ((EPOCH,) if rule_set >= 3 else ())
+    for decision in network.outstanding():
+        network.bring(decision)
+    network.settle_down(LAG + 2)
+    for env in network.envs:
+        assert env.call("Committee", "verify_seal", *sealed.seal).value == (rule_set < 3)
+    assert network.rotation.stolen == ()
 
 
 def test_a_newcomer_is_seated_by_the_old_key_on_every_chain(network: RotationNet) -> None:

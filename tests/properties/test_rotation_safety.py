@@ -120,6 +120,41 @@ def test_a_tombstoned_member_loses_its_seat_once_another_can_take_it() -> None:
     assert {member.address for member in chosen} == {*old, b"\x09" * 20} - {old[2]}
 
 
+@pytest.mark.parametrize("bond", [(100, 2), (0, 0)], ids=["unbonding", "withdrawn"])
+@pytest.mark.parametrize(("size", "leaving"), [(4, 2), (4, 4), (6, 2), (7, 3)])
+def test_members_that_leave_together_are_replaced_over_several_epochs(
+    size: int, leaving: int, bond: tuple[int, int]
+) -> None:
+    everyone = tuple(bytes([number]) * 20 for number in range(1, size + leaving + 1))
+    bonded = dict.fromkeys(everyone, (100, 1)) | dict.fromkeys(everyone[:leaving], bond)
+
+    def selection(old: tuple[bytes, ...], rule_set: int) -> tuple[bytes, ...]:
+        view = context(old, bonded, rule_set=rule_set)
+        vars(view).update(network=replace(SPEC, committee_size=size))
+        return tuple(member.address for member in next_members(view, frozenset()))
+
+    old = everyone[:size]
+    assert not selection(old, 2)
+    while seats := selection(old, 3):
+        assert len({*seats} & {*old}) >= quorum(len(old))
+        assert not ({*old} - {*seats}).isdisjoint(everyone[:leaving])
+        assert len({*seats} - {*old}) <= faults(len(seats))
+        old = seats
+    assert old == everyone[leaving:]
+
+
+@pytest.mark.parametrize(
+    ("status", "barred", "seats"), [(2, False, 4), (2, True, 0), (4, False, 0)]
+)
+def test_a_leaving_member_renews_a_stolen_key_unless_it_is_barred_or_tombstoned(
+    status: int, barred: bool, seats: int
+) -> None:
+    old = tuple(bytes([number]) * 20 for number in range(1, 5))
+    view = context(old, dict.fromkeys(old, (100, 1)) | {old[0]: (100, status)}, rule_set=3)
+    assert next_members(view, frozenset()) == ()
+    assert len(next_members(view, frozenset(old[:barred]), renew=True)) == seats
+
+
 def test_two_keepers_with_the_same_peer_id_are_never_both_members() -> None:
     old = tuple(bytes([number]) * 20 for number in range(1, 5))
     thief, honest = b"\x08" * 20, b"\x09" * 20

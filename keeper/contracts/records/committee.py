@@ -7,7 +7,7 @@ Committee records ──▶ EpochInstalled identical on all chains ──▶ a r
                   ──▶ KeyRevoked ──▶ revoked keys
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 
 from eth_abi.abi import decode
@@ -59,13 +59,31 @@ def bonded(
     network: NetworkSpec, tables: Mapping[ChainId, Records]
 ) -> dict[bytes, tuple[int, bytes]]:
     """Return operator address → (stake, peer id) of each bonded keeper with a valid peer id."""
+    return _keepers(network, tables, lambda bond: bond.status.can_compete)
+
+
+def departing(
+    network: NetworkSpec, tables: Mapping[ChainId, Records], members: Collection[bytes]
+) -> dict[bytes, tuple[int, bytes]]:
+    """Return the same as `bonded` for the members that are unbonding or have withdrawn."""
+    statuses = (bonds.BondStatus.LEAVING, bonds.BondStatus.NONE)
+    return _keepers(
+        network, tables, lambda bond: bond.keeper in members and bond.status in statuses
+    )
+
+
+def _keepers(
+    network: NetworkSpec,
+    tables: Mapping[ChainId, Records],
+    wanted: Callable[[bonds.BondRecord], bool],
+) -> dict[bytes, tuple[int, bytes]]:
     hub = network.chain(network.hub)
     records = tables[network.hub]
     peers = bonds.peers(hub, records)
     return {
         keeper: (bond.amount, peers[keeper])
         for keeper, bond in bonds.bonds(hub, records).items()
-        if bond.status.can_compete and is_peer_id(peers.get(keeper, b""))
+        if wanted(bond) and is_peer_id(peers.get(keeper, b""))
     }
 
 

@@ -18,7 +18,7 @@ from keeper.chain.index.table import Table
 from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.records.bonds import bonds as bond_records
-from keeper.contracts.records.committee import bonded, pending, unique_by_peer_id
+from keeper.contracts.records.committee import bonded, departing, pending, unique_by_peer_id
 from keeper.settings.network import GENERATION_2, NetworkSpec
 from keeper.snapshot.bitcoin import has_unmoved_coins
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -199,6 +199,8 @@ class SeatWaits:
             return Wait(
                 "seat_price", f"a seat needs a bond of {required:f}; this keeper has {posted:f}"
             )
+        if self._setting.rule_set >= 3:
+            bonds |= departing(self._network, self._tables, members)
         eligible = {
             keeper: bond
             for keeper, bond in bonds.items()

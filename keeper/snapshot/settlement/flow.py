@@ -56,6 +56,10 @@ STALL_S = 3_600
 """A flow aborts this long after its deadline even if a chain's clock has stalled. It is then
 unknown which payer was late, so none is penalized.
 """
+COMMIT_WITHIN_S = 3 * 86_400
+"""From rule set 3 on, a flow that is undecided this long after its deadline aborts. A leg can
+escape six days after the deadline, so its payer could take it back while the others commit.
+"""
 MAX_FLOWS = 512
 """Maximum outcomes stored. Half the slots are reserved for commits, so aborts cannot fill all."""
 MAX_EVALUATED_FLOWS = 128
@@ -169,6 +173,8 @@ def decide_outcome(context: Context, flow: bytes, records: FlowRecords) -> FlowR
     has_all_legs = records.has_all_legs(context.network.id, flow)
     if has_all_legs and not missing:
         is_recent = terms.epoch in (context.epoch, context.epoch - 1)
+        if context.rule_set >= 3:
+            is_recent = is_recent and context.now_ms <= (terms.lock_by + COMMIT_WITHIN_S) * 1000
         intact = is_recent and not any(leg.paid_out for leg in records.legs.values())
         can_commit = intact and is_tradable(context, records.known_legs)
         return FlowRow(flow, COMMIT if can_commit else ABORT)

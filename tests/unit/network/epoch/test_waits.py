@@ -75,3 +75,16 @@ def test_members_see_a_seat_without_a_bond_and_its_holder_must_keep_running():
 
 def test_a_leaving_keeper_does_not_wait_for_a_seat():
     assert waits_and_selection(4, status=LEAVING) == ([], False)
+
+
+def test_a_successor_of_two_leaving_members_waits_only_for_its_selection():
+    members = keepers(4)
+    bonds = dict.fromkeys((*members, ME), (100, ACTIVE)) | dict.fromkeys(members[:2], (9, LEAVING))
+    rules = context(members, bonds, rule_set=3)
+    snapshot = SimpleNamespace(
+        header=SimpleNamespace(tick=TICK),
+        parameters=lambda _: rules.parameters,
+        state=SimpleNamespace(rules={NAME: Rotation(1, 0).encode()}),
+    )
+    (wait,) = SeatWaits(rules, snapshot, rules.tables, ME).all((), {})
+    assert wait.code == "selection"
