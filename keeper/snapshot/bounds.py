@@ -7,7 +7,9 @@ the limits sum to no more than the agreed state can hold. Untrusted requests are
 of the view, so no account can choose to be first.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain as concatenate
+from itertools import zip_longest
 from typing import TypeVar
 
 from keeper.common.hashing import keccak
@@ -56,3 +58,10 @@ def shuffled(
     """Return the requests in a pseudo-random order that changes with every view."""
     view = context.view.to_bytes(8, "big")
     return sorted(requests, key=lambda request: keccak(view + name(request)))
+
+
+def in_turns(context: Context, sources: Sequence[Iterable[Request]]) -> Iterator[Request]:
+    """Yield one request of each source in turn. Each view begins with another source."""
+    first = context.view % len(sources)
+    turns = zip_longest(*sources[first:], *sources[:first])
+    return filter(None, concatenate.from_iterable(turns))

@@ -25,7 +25,7 @@ deadline, the flow aborts, which is safe regardless of that chain's later state.
 Liskov, Shrira (arXiv:1905.09743), docs/explanation/flows.md.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from keeper.common.codec import Codec
@@ -40,10 +40,10 @@ from keeper.contracts.records.escrow import (
     outcomes,
 )
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import free_slots, shuffled
+from keeper.snapshot.bounds import free_slots, in_turns, shuffled
 from keeper.snapshot.breaker_levels import finality_broken
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
-from keeper.snapshot.settlement.flow_sample import sampled
+from keeper.snapshot.settlement.flow_sample import largest_flows, sampled
 from keeper.snapshot.settlement.reductions import (
     Windows,
     current_windows,
@@ -144,9 +144,9 @@ class FlowRecords:
         return sum(1 << lock.index for lock in self.unlocked if locked_payers - {lock.leg.payer})
 
 
-def pending_flows(context: Context, decided: Iterable[bytes]) -> dict[bytes, FlowRecords]:
+def pending_flows(context: Context, included: Iterable[bytes]) -> dict[bytes, FlowRecords]:
     """Return this view's flows (flow_sample.py) whose outcome some chain has not recorded yet."""
-    chains = sampled(context, decided)
+    chains = sampled(context, included)
     settled = {spec.id: outcomes(spec, records) for spec, records in chains}
     flows: dict[bytes, FlowRecords] = {}
     for spec, records in chains:
@@ -231,34 +231,59 @@ class FlowRule(DecisionRule):
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the outcomes that are still waited for, and the decisions of this view."""
         before = FlowState.decode(state)
-        waiting = pending_flows(context, (row.flow for row in before.rows))
+        decided = {row.flow for row in before.rows}
+        largest = largest_flows(context, decided)
+        waiting = pending_flows(context, (*decided, *largest))
         rows = [row for row in before.rows if row.flow in waiting]
         windows = current_windows(
             context, {(chain_id, name): usage for chain_id, name, *usage in before.windows}
         )
-        decided = {row.flow for row in rows}
         undecided = shuffled(context, waiting.keys() - decided, bytes)
+        undecided.sort(key=set(largest).__contains__, reverse=True)
         outcomes_now = (
             decide_outcome(context, flow, waiting[flow]) for flow in undecided[:MAX_EVALUATED_FLOWS]
         )
-        for row in sorted(filter(None, outcomes_now), key=lambda row: row.outcome):
-            if len(rows) < (MAX_FLOWS if row.outcome == COMMIT else MAX_FLOWS // 2):
-                allowed = apply_limits(context, row, waiting[row.flow], windows)
-                rows += [] if allowed is None else [allowed]
+        aborts = sum(row.outcome == ABORT for row in rows)
+        for row in _by_priority(context, list(filter(None, outcomes_now)), largest):
+            # Before rule set 3, commits also count against the places for aborts.
+            taken = aborts if context.rule_set >= 3 else len(rows)
+            fits = len(rows) < MAX_FLOWS and (row.outcome == COMMIT or taken < MAX_FLOWS // 2)
+            if fits and (allowed := apply_limits(context, row, waiting[row.flow], windows)):
+                rows.append(allowed)
+                aborts += allowed.outcome == ABORT
         # Outstanding decisions are sealed, and not yet executed or expired.
         in_flight = {decision.leaf for decision in context.outstanding}
         capacity = free_slots(context, "FlowOutcome", MAX_PER_VIEW)
-        decisions: list[Decision] = []
-        rows = shuffled(context, rows, lambda row: row.flow)
-        for row in sorted(rows, key=lambda row: row.outcome):
-            for chain in waiting[row.flow].waiting_chains:
-                decision = outcome_decision(context, chain, row)
-                if decision.leaf not in in_flight and len(decisions) < capacity:
-                    decisions.append(decision)
+        due = {
+            row: [
+                decision
+                for chain in waiting[row.flow].waiting_chains
+                if (decision := outcome_decision(context, chain, row)).leaf not in in_flight
+            ]
+            for row in (shuffled(context, rows, lambda row: row.flow) if capacity else ())
+        }
+        in_order = _by_priority(context, [row for row in due if due[row]], largest)
+        decisions = [decision for row in in_order for decision in due[row]][:capacity]
         rows.sort(key=lambda row: row.flow)
         window_rows = tuple((*key, *usage) for key, usage in sorted(windows.items()))
         after = FlowState(tuple(rows), window_rows)
         return after.encode(), tuple(sorted(decisions, key=lambda decision: decision.order))
+
+
+def _by_priority(
+    context: Context, rows: Sequence[FlowRow], largest: Iterable[bytes]
+) -> Iterable[FlowRow]:
+    """Return shuffled outcomes in the order in which they get the free places.
+
+    From rule set 3 on, the largest flows, the commits and the aborts take turns, so that no flood
+    of one kind takes all places. Before, commits come first.
+    """
+    commits, aborts = ([row for row in rows if row.outcome == at] for at in (COMMIT, ABORT))
+    if context.rule_set < 3:
+        return commits + aborts
+    by_flow = {row.flow: row for row in rows}
+    large = [by_flow[flow] for flow in largest if flow in by_flow]
+    return dict.fromkeys(in_turns(context, [large, commits, aborts]))
 
 
 def outcome_decision(context: Context, chain: ChainId, row: FlowRow) -> Decision:
