@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from keeper.common.errors import UnreachableError
 from keeper.flows.client import Client, RefusedError, connection
 from keeper.transactions import cli_sender
 from keeper.transactions.notes import PendingTransactions
@@ -174,6 +175,44 @@ def test_a_realised_loss_counts_while_it_is_not_final(net):
     client.order("ETH-USD", 2, chain=VENUE, close=True)
     after = client.show().equity_uusd
     assert before - 5 * USD < after < before
+
+
+def test_protection_is_not_confirmed_before_keepers_see_its_deposit(net):
+    client, keeper = net
+    client.order("ETH-USD", 4, chain=VENUE)
+    finalize(client, HUB, VENUE)
+
+    def protect(price):
+        for venue in (VENUE, OTHER_VENUE):
+            keeper.publish(venue, price)
+        return client.execute(client.plan_protection("1.6", target=4, budget=5_000, duration=0))
+
+    assert protect(2_700).detail.startswith("NOT CONFIRMED: keepers see a health of 1.")
+    failed = protect(2_600)
+    assert failed.state == "failed"
+    assert "can liquidate the account" in failed.detail
+    finalize(client, HUB, VENUE, OTHER_VENUE)
+    assert protect(2_600).detail.startswith("deposited $0")
+
+
+def test_an_unreadable_final_state_is_reported(net, monkeypatch):
+    client, _ = net
+    client.order("ETH-USD", 1, chain=VENUE)
+    call = connection.Connection.call
+
+    def pruned(link, chain, to, data, block="latest"):
+        if block != "latest":
+            raise UnreachableError("missing trie node")
+        return call(link, chain, to, data)
+
+    def protect():
+        return client.execute(client.plan_protection("1.1", budget=1, duration=0)).detail
+
+    monkeypatch.setattr(connection.Connection, "call", pruned)
+    assert protect().startswith("NOT CONFIRMED: the health that keepers see is unknown")
+    assert client.show().unread_chains == (VENUE,)
+    finalize(client, HUB, VENUE)
+    assert protect().startswith("deposited $0")
 
 
 def test_protection_does_not_reduce_again_while_its_order_is_not_mined(net, monkeypatch):

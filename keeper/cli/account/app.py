@@ -134,6 +134,10 @@ def _print_state(state: MarginAccountState) -> None:
         ("free collateral", usd(state.free_collateral_uusd)),
         ("health (liquidation below 1)", health),
     ]
+    rows += [
+        ("not counted", f"recently realised results on chain {chain}: cannot read its final state")
+        for chain in state.unread_chains
+    ]
     print_rows("Account, estimated at the latest blocks", rows)
     balances = [
         (

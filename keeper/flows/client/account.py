@@ -63,7 +63,8 @@ class MarginAccountState:
     """A margin account. The margin figures are estimates, and None where a price is missing.
 
     `health_ppm` is also None for an account without a margin requirement. `free_collateral_uusd`
-    counts each unexpired credit as fully used, as the keepers do.
+    counts each unexpired credit as fully used, as the keepers do. On `unread_chains` the final
+    block's state could not be read, so the figures omit the profit or loss realised since then.
     """
 
     account: bytes
@@ -74,6 +75,7 @@ class MarginAccountState:
     requirement_uusd: int | None
     free_collateral_uusd: int | None
     health_ppm: int | None
+    unread_chains: tuple[ChainId, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,20 +153,20 @@ def parameters(connection: Connection) -> Parameters:
     return Parameters.decode(connection.spec.parameters)
 
 
-def _realised_since_final(connection: Connection, chain: ChainSpec, total: int) -> int:
-    """Return the part of a realised total that is not final, and so is certainly not settled."""
+def _realised_since_final(connection: Connection, chain: ChainSpec, total: int) -> int | None:
+    """Return the part of a realised total that is not final and so not settled; None if unknown."""
     at = "finalized", chain.id, connection.address(chain, "Perps")
     try:
         (final,) = connection.read_at(*at, "Perps", "realised", connection.account)
     except (UnreachableError, ConfigError):  # that state is pruned, or older than the venue
-        return 0
+        return None
     return total - int(final)
 
 
 def read_account(connection: Connection) -> MarginInputs:
     """Read the account on every chain."""
     account, price_of = connection.account, prices(connection)
-    legs, traded = list[Leg](), set[ChainId]()
+    legs, traded, unread = list[Leg](), set[ChainId](), list[ChainId]()
     vaults_of = {
         chain.id: vaults(connection, chain) if chain.vault else [] for chain in connection.chains
     }
@@ -198,6 +200,7 @@ def read_account(connection: Connection) -> MarginInputs:
         venues.append(VenueState(chain.id, limit, expiry if limit else 0, pending))
         (realised,) = read_venue(connection, chain, "realised", account)
         recent = _realised_since_final(connection, chain, realised) if realised else 0
+        unread += [chain.id] if recent is None else []
         traded |= {chain.id} if held_markets or realised else set()
         markets = read_venue(connection, chain, "markets")[0] if held_markets or recent else []
         if recent:  # as for the keepers, it is a position of size 0 at the vault
@@ -223,7 +226,15 @@ def read_account(connection: Connection) -> MarginInputs:
     has_rule_set_3 = connection.spec.rule_set >= 3
     engine = Engine(Marks(price_of, funding, parameters(connection).margin, ages, has_rule_set_3))
     state = MarginAccountState(
-        account, tuple(balances), tuple(positions), tuple(venues), None, None, None, None
+        account,
+        tuple(balances),
+        tuple(positions),
+        tuple(venues),
+        None,
+        None,
+        None,
+        None,
+        tuple(unread),
     )
     legs.sort(key=lambda leg: leg.key)
     inputs = MarginInputs(

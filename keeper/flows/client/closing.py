@@ -1,5 +1,6 @@
-"""Check a trader's closing orders against the margins that keepers may see until they are final."""
+"""Compute the margins that keepers may see until a trader's closes and deposits are final."""
 
+import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import combinations
 
@@ -19,6 +20,37 @@ from keeper.margin.marks import Marks, Unpriced
 from keeper.settings.network import ChainSpec
 
 _WAIT = "wait until the account's latest deposits and trades are final"
+RESCAN_S = 30
+"""Time between scans of the logs while changes are not final. A scan can take many requests."""
+_LegsByChain = Mapping[ChainId, Sequence[Leg]]
+
+
+class FinalMargin:
+    """Follows an account's margin at the final blocks. It reads nothing while they are current."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._legs: tuple[Leg, ...] | None = None
+        self._finals: _LegsByChain | None = None
+        self._scanned_at = 0.0
+
+    def read(self, inputs: MarginInputs) -> AccountMargin | None:
+        """Return the margin that keepers see at the prices of `inputs`, or None if unknown."""
+        is_due = self._finals != {} and time.monotonic() >= self._scanned_at + RESCAN_S
+        try:
+            if is_due or inputs.legs != self._legs:
+                self._legs, self._finals, self._scanned_at = inputs.legs, None, time.monotonic()
+                self._finals = _lagging_legs(self._connection, inputs)
+            if self._finals is None or self._finals.keys() & set(inputs.state.unread_chains):
+                return None
+            engine, legs = _as_seen(inputs, self._finals)
+            return engine.margin(engine.rows(legs))
+        except (FlowkeeperError, Unpriced):  # an endpoint may have pruned the final block's state
+            return None
+
+    def forget(self) -> None:
+        """Make the next reading scan the logs again."""
+        self._legs = None
 
 
 def liquidation_warning(
@@ -81,11 +113,25 @@ def _lagging_margins(
     fees: Mapping[tuple[ChainId, bytes], int],
 ) -> Iterator[AccountMargin]:
     """Yield the worse margins while keepers see any set of chains at its present final block."""
-    finals = {
+    finals = _lagging_legs(connection, inputs)
+    for count in range(1, len(finals) + 1):
+        for lagging in combinations(finals, count):
+            engine, legs = _as_seen(inputs, {chain: finals[chain] for chain in lagging})
+            seen = tuple(close for close in closes if close[0].chain not in lagging)
+            yield from _worse_margins(Reducer(engine, legs, fees), seen)
+
+
+def _lagging_legs(connection: Connection, inputs: MarginInputs) -> _LegsByChain:
+    """Return the final legs of each chain on which the account has changed since."""
+    return {
         chain.id: _final_legs(connection, inputs, chain, changes)
         for chain in connection.chains
         if (changes := _recent_changes(connection, inputs, chain))
     }
+
+
+def _as_seen(inputs: MarginInputs, finals: _LegsByChain) -> tuple[Engine, list[Leg]]:
+    """Return the engine and the account's legs, with some chains at their final blocks."""
     # A position that is closed at the head has no funding index in `inputs`.
     marks = inputs.engine.marks
     funding = {
@@ -93,13 +139,9 @@ def _lagging_margins(
     }
     funding.update(marks.funding)
     engine = Engine(Marks(marks.prices, funding, marks.parameters, marks.ages, marks.fixed_latency))
-    for count in range(1, len(finals) + 1):
-        for lagging in combinations(finals, count):
-            legs = [leg for leg in inputs.legs if leg.chain not in lagging]
-            legs += (leg for chain in lagging for leg in finals[chain])
-            legs.sort(key=lambda leg: leg.key)
-            seen = tuple(close for close in closes if close[0].chain not in lagging)
-            yield from _worse_margins(Reducer(engine, legs, fees), seen)
+    legs = [leg for leg in inputs.legs if leg.chain not in finals]
+    legs += (leg for final in finals.values() for leg in final)
+    return engine, sorted(legs, key=lambda leg: leg.key)
 
 
 def _recent_changes(connection: Connection, inputs: MarginInputs, chain: ChainSpec) -> list[Log]:

@@ -16,12 +16,13 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div, symbol_text
 from keeper.flows.client import perps, vault
 from keeper.flows.client.account import MarginInputs, read_account
-from keeper.flows.client.closing import changes_are_final, liquidation_warning
+from keeper.flows.client.closing import FinalMargin, changes_are_final, liquidation_warning
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.intent import IntentStep
 from keeper.flows.deleverage import Reducer
 from keeper.flows.migration import collateral_shortfall
+from keeper.margin.engine import AccountMargin
 from keeper.margin.marks import Unpriced
 
 POLL_S = 3.0
@@ -34,7 +35,8 @@ def monitor(connection: Connection, step: IntentStep, report: Callable[[str], No
     retried, because giving up would leave the account unprotected.
 
     Raises:
-        RefusedError: the health was below the floor, or unknown, at the end.
+        RefusedError: the health was below the floor or unknown at the end, or keepers could still
+            liquidate the account.
     """
     result = step.result
     result.setdefault("until", int(time.time()) + step.terms["duration_s"])
@@ -42,9 +44,15 @@ def monitor(connection: Connection, step: IntentStep, report: Callable[[str], No
     result.setdefault("reductions", 0)
     result.setdefault("unprotected_checks", 0)
     step.state = "sent"
+    final = FinalMargin(connection)
     while True:
+        doubt = ""
         try:
-            last_error = _round(connection, step, report)
+            last_error, inputs = _round(connection, step, report)
+            if time.time() >= result["until"]:
+                final.forget()
+            if not last_error and inputs.state.positions:
+                last_error, doubt = _judge_final(final.read(inputs), step.terms["floor_ppm"])
         except FlowkeeperError as error:
             last_error = str(error)
         summary = (
@@ -54,11 +62,10 @@ def monitor(connection: Connection, step: IntentStep, report: Callable[[str], No
             result["unprotected_checks"] += 1
         elif result["unprotected_checks"]:
             summary += f"; unprotected at {result['unprotected_checks']} earlier checks"
-        report(
-            f"NOT PROTECTED: {last_error}"
-            if last_error
-            else f"the health is above the level; {summary}"
-        )
+        if doubt:
+            summary = f"NOT CONFIRMED: {doubt}; {summary}"
+        condition = summary if doubt else f"the health is above the level; {summary}"
+        report(f"NOT PROTECTED: {last_error}" if last_error else condition)
         if time.time() >= result["until"]:
             if last_error:
                 raise RefusedError(f"{last_error}; {summary}")
@@ -66,14 +73,29 @@ def monitor(connection: Connection, step: IntentStep, report: Callable[[str], No
         time.sleep(min(POLL_S, max(0.0, result["until"] - time.time())))
 
 
-def _round(connection: Connection, step: IntentStep, report: Callable[[str], None]) -> str:
-    """Restore the health if necessary. Return the reason if it is still too low."""
+def _judge_final(margin: AccountMargin | None, floor: int) -> tuple[str, str]:
+    """Return an error and a doubt about the margin that keepers see. At least one is empty."""
+    if margin is None:
+        return "", "the health that keepers see is unknown, because a final block cannot be read"
+    seen = (
+        f"keepers see a health of {margin.health_ppm / PPM:.2f} until the latest deposits and"
+        " trades are final"
+    )
+    if not margin.healthy:
+        return f"{seen}, and can liquidate the account", ""
+    return "", seen if margin.health_ppm < floor else ""
+
+
+def _round(
+    connection: Connection, step: IntentStep, report: Callable[[str], None]
+) -> tuple[str, MarginInputs]:
+    """Restore the health if necessary. Return why it is still too low, and the last reading."""
     floor, inputs = step.terms["floor_ppm"], read_account(connection)
     if inputs.state.equity_uusd is None:
-        return "the health is unknown because a price is missing"
+        return "the health is unknown because a price is missing", inputs
     health = inputs.state.health_ppm
     if health is None or health >= floor:
-        return ""
+        return "", inputs
     problems = _deposit(connection, step, inputs, report)
     # Asked before the account is read, so that an order that is mined meanwhile is seen.
     is_unmined = step.terms["reduce"] and _has_unmined_order(connection, inputs)
@@ -84,11 +106,12 @@ def _round(connection: Connection, step: IntentStep, report: Callable[[str], Non
             problems.append("earlier orders are still pending")
         else:
             problems += _reduce(connection, step, inputs)
-        health = read_account(connection).state.health_ppm
+        inputs = read_account(connection)
+        health = inputs.state.health_ppm
     if health is None or health >= floor:
-        return ""
+        return "", inputs
     causes = "; ".join(problems) or "the budget or the wallet is exhausted"
-    return f"the health is {health / PPM:.2f}: {causes}"
+    return f"the health is {health / PPM:.2f}: {causes}", inputs
 
 
 def _deposit(
