@@ -364,6 +364,7 @@ class Connection(NetworkReader):
             lambda: read(transaction) or next(map(read, replacements()), None),
             "check the transaction before you try again",
             extra_s=_MINING_S,
+            backoff=0.5,  # each poll can take three calls
         )
         if not status:
             raise RefusedError(f"transaction {transaction} reverted", where=f"chain {chain}")
@@ -391,8 +392,11 @@ class Connection(NetworkReader):
         remedy: str = "",
         extra_s: float = 0,
         first_pause_s: float = 0.5,
+        backoff: float = 0.05,
     ) -> T:
         """Poll until there is a result, and report progress. Failed requests are retried.
+
+        A pause lasts `backoff` times as long as the wait so far, and at least `first_pause_s`.
 
         Raises:
             StillPendingError: there was no result within `timeout_s` plus `extra_s`.
@@ -416,4 +420,4 @@ class Connection(NetworkReader):
                 since = f" ({elapsed:.0f} s so far)" if elapsed >= _REPORT_S else ""
                 self.progress(f"waiting for {description}{since}{last_error}")
                 next_report = elapsed + max(_REPORT_S, elapsed / 4)
-            time.sleep(min(_MAX_POLL_S, max(first_pause_s, elapsed / 20)))
+            time.sleep(min(_MAX_POLL_S, max(first_pause_s, elapsed * backoff)))

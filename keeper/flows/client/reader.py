@@ -274,7 +274,8 @@ class NetworkReader(ABC):
     ) -> Callable[[], list[Log]]:
         """Return a function that lists the matching logs from a block on. None matches any topic.
 
-        Each call reads only new blocks and the last few, which may have been reorganised.
+        Each call reads only new blocks and the last few, which may have been reorganised. Until
+        there is a log, it repeats half a query's blocks, because an endpoint's logs can lag.
         """
         known_logs: list[Log] = []
         start, span = max(0, first), LogSpan(LOG_SPAN)
@@ -288,7 +289,8 @@ class NetworkReader(ABC):
             logs += self.run(
                 chain, lambda client: read_logs(client.endpoints, query, start, last, decode, span)
             )
-            known_logs[:], start = logs, max(start, last - _REORG_BLOCKS)
+            overlap = max(_REORG_BLOCKS, 0 if logs else span.blocks // 2)
+            known_logs[:], start = logs, max(start, last - overlap)
             return logs
 
         return poll

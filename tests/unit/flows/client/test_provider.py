@@ -16,7 +16,7 @@ from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.store import Store
 from keeper.devnet.hyperliquid.server import serve
 from keeper.flows import certified_state
-from keeper.flows.client import OutcomeUnknownError, RefusedError
+from keeper.flows.client import OutcomeUnknownError, RefusedError, StillPendingError
 from keeper.flows.client.connection import Connection
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import CutBlock
@@ -129,6 +129,26 @@ def test_the_traders_client_keeps_a_log_range_that_the_provider_accepts():
         assert poll() == []
         learnt = len(refused)
         assert (poll(), len(refused)) == ([], learnt)
+
+
+def test_a_minutes_wait_for_a_replacement_takes_few_calls_and_rereads_empty_blocks(monkeypatch):
+    pauses, calls = [], []
+
+    def answer(path, request):
+        calls.append(request)
+        head = hex(100 + int(4 * sum(pauses)))
+        results = {"eth_chainId": "0x1", "eth_blockNumber": head, "eth_getLogs": []}
+        return 200, {"id": request["id"], "result": results.get(request["method"])}
+
+    clock = SimpleNamespace(monotonic=lambda: sum(pauses), sleep=pauses.append)
+    monkeypatch.setattr("keeper.flows.client.connection.time", clock)
+    monkeypatch.setattr("keeper.flows.client.connection._MINING_S", 60)
+    with serve(answer) as url:
+        link = replace(connection_to(url), timeout_s=0)
+        with pytest.raises(StillPendingError):
+            link.receipt(1, "0xaa", link.watch(1, bytes(20), [], 100))
+    assert len(calls) < 48
+    assert calls[-1]["params"][0]["fromBlock"] == hex(100)
 
 
 def test_the_thread_of_a_chain_ends_with_its_connection():
