@@ -170,6 +170,8 @@ class DecisionRelayer:
         self._unmined_standby: dict[ChainId, _PendingDecision] = {}
         """One per chain, so that they delay neither other decisions nor the fills of duties."""
         self._wake = trio.Event()
+        self._final_s = 0
+        """The time of the latest finalized view."""
         self._header_view = 0
         """The latest sealed view whose header this member should post."""
         self._logged: deque[tuple[ChainId, str, str]] = deque(maxlen=MAX_LOGGED_CAUSES)
@@ -188,6 +190,7 @@ class DecisionRelayer:
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Update the outstanding decisions from a finalized view."""
+        self._final_s = _time_s(self._network, snapshot.header.tick)
         current = {
             (d.leaf, d.expiry): d
             for d in snapshot.state.outstanding
@@ -345,8 +348,13 @@ class DecisionRelayer:
         # A decision that is made again keeps its first view's proof, but needs a new transaction.
         if view.prove(decision.leaf).decision.expiry != decision.expiry:
             subject += decision.expiry.to_bytes(8, "big")
-        key = keccak(submission_id(subject, view))
         deadline = decision.expiry or _deadline(self._network, view)
+        if not decision.expiry and deadline <= self._final_s:
+            # No rule makes a curse again, and its chain may have been halted past the deadline.
+            lifetime_s = SETTLEMENT_PROFILE.lifetime_s
+            deadline += ((self._final_s - deadline) // lifetime_s + 1) * lifetime_s
+            subject += deadline.to_bytes(8, "big")
+        key = keccak(submission_id(subject, view))
         return SETTLEMENT_PROFILE.request(key, call, deadline, f"relay {decision.kind}")
 
     # headers
@@ -396,7 +404,7 @@ class DecisionRelayer:
 
 
 def _deadline(network: NetworkSpec, view: SealedView) -> int:
-    """Return the deadline of a decision without expiry. It is the same in every retry.
+    """Return the first deadline of a decision without expiry. It is the same in every retry.
 
     It counts from the view's time, not from the cut, because a finalized block may be 30 minutes
     old.

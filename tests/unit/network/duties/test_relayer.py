@@ -442,3 +442,20 @@ async def test_standby_decisions_wait_while_duties_need_the_gas(autojump_clock):
         sent = await relay(decisions, SlowFinality(), has_spare_gas=lambda _: False)
     assert sent == {"Attestation": 1}
     assert [row["cause"] for row in logs] == ["this keeper's duties need its gas"]
+
+
+async def test_a_curse_is_relayed_after_its_chain_was_halted_for_an_hour(autojump_clock):
+    _, (snapshot,) = env(1, 1)
+    curse = (Decision("BreakerChange", CHAIN, VAULT, b"", keccak(b""), (bytes(32), 5, 3, 1, 0)),)
+    snapshot = replace(snapshot, decisions=curse, state=replace(snapshot.state, outstanding=curse))
+    archive, chain = CountingArchive(), Chain()
+    archive.add(b"digest", snapshot, 1)
+    archive.add_seal(1, (1, 2, 3), 0)
+    relayer = sole_relayer(archive, chain)
+    for seconds in (0, 3_600, 3_660):
+        tick = snapshot.header.tick + seconds * 1000 // SPEC.tick_ms
+        relayer.on_final(replace(snapshot, header=replace(snapshot.header, tick=tick)))
+        with trio.move_on_after(100):
+            await relayer.run()
+    first, second = {request.key: request.deadline for request in chain.begun}.values()
+    assert second == first + 3_600
