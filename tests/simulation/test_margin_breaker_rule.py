@@ -635,3 +635,13 @@ def test_breaker_state_of_the_first_release_round_trips() -> None:
     memory = decode(raw)
     assert memory == BreakerMemory(samples={ETH: ((1, 2),)}, cuts={A: ((3, b"x"),)})
     assert memory.encode() == raw
+
+
+def test_forged_stops_of_invented_scopes_delay_no_reset_of_a_market() -> None:
+    net = BreakerEnv(rules=(BreakerRule(),), parameters=never_stale_parameters(), rule_set=3)
+    stop = (int(RestrictedAction.LIQUIDATE), int(BreakerLevel.STOP), 1, 0)
+    for scope in range(1, 300):
+        graded(net.chains[A], scope.to_bytes(32, "big"), *stop)
+    assert sum(len(net.view().decisions) for _ in range(3)) == 64
+    graded(net.chains[B], ETH, *stop)
+    assert change_rows(net.view().decisions) == {(B, ETH, stop[0], 0)}

@@ -33,6 +33,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.leaves import BREAKER_CHANGE
 from keeper.contracts.records.events import rows, unsigned
 from keeper.margin.breaker import (
+    GLOBAL_SCOPE,
     Board,
     BreakerLevel,
     RestrictedAction,
@@ -43,7 +44,7 @@ from keeper.margin.breaker import (
 )
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import free_slots
+from keeper.snapshot.bounds import MAX_IN_FLIGHT, free_slots
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.clearing import outflow, readings
 from keeper.snapshot.clearing.readings import ChainLevel, Cuts, Key, Samples
@@ -97,9 +98,7 @@ class BreakerRule(DecisionRule):
         for chain, block in context.cut.items():
             earlier_cuts = [pair for pair in cuts.get(chain, ()) if pair[0] != block.number]
             cuts[chain] = (*earlier_cuts, (block.number, block.hash))[-KEPT_CUTS:]
-        decisions.sort(key=lambda decision: decision.order)
-        # The number of decisions in flight is limited, per kind and in total.
-        decisions = decisions[: free_slots(context, "BreakerChange", MAX_PER_VIEW)]
+        decisions = _within_slots(context, decisions)
         for decision in decisions:
             scope, action, _, nonce, _ = _fields(decision)
             sealed[decision.chain, (scope, action)] = nonce
@@ -131,6 +130,27 @@ class BreakerMemory:
 
 _CODEC = Codec[BreakerMemory](BreakerMemory)
 decode = lru_cache(maxsize=8)(_CODEC.decode)
+
+
+def _within_slots(context: Context, changes: list[Decision]) -> list[Decision]:
+    """Return the changes that fit among the decisions in flight, in order.
+
+    A key thief can stop any number of invented scopes. From rule set 3 on, their resets leave half
+    of the slots free, so that they delay no trip and no reset of a chain, market or token.
+    """
+    changes, kind = sorted(changes, key=lambda change: change.order), BREAKER_CHANGE.name
+    if changes and context.rule_set >= 3:
+        scopes = {GLOBAL_SCOPE, *context.prices}
+        for spec in context.network.chains:
+            scopes |= {chain_scope(spec.id), *(outflow.token_scope(t.address) for t in spec.tokens)}
+        urgent, other = list[Decision](), list[Decision]()
+        for change in changes:
+            scope, _, level, _, _ = _fields(change)
+            (urgent if level != BreakerLevel.CLOSED or scope in scopes else other).append(change)
+        spare = free_slots(context, kind, MAX_IN_FLIGHT[kind]) - MAX_IN_FLIGHT[kind] // 2
+        changes = urgent + other[: max(0, spare - len(urgent))]
+    fitting = changes[: free_slots(context, kind, MAX_PER_VIEW)]
+    return sorted(fitting, key=lambda change: change.order)
 
 
 def _without_own_pauses(context: Context, board: Board, chain: ChainId) -> Board:
