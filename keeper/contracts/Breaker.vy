@@ -22,9 +22,10 @@
 
     Scope zero is global; the stricter of the global and the specific level applies. A slow or stop
     expires after MAX_HOLD at the latest, and a nonce can only advance by MAX_NONCE_STEP, so a forged
-    change can always be replaced. A curse does not expire. Only the governor or a change that the
-    members voted for ends it. Only a curse stops reductions. The contract holds no funds. Lanes and
-    outflows are packed into two words each, because every release reads and writes them.
+    change can always be replaced. A curse does not expire, so it needs the members' votes. Only the
+    governor or a change that they voted for ends it. Only a curse stops reductions. The contract
+    holds no funds. Lanes and outflows are packed into two words each, because every release reads
+    and writes them.
 """
 from keeper.contracts import ISnapshots
 from keeper.contracts import proofs
@@ -197,6 +198,8 @@ def change(
     assert nonce > grade.nonce, "breaker: old nonce"
     assert nonce - grade.nonce <= MAX_NONCE_STEP, "breaker: nonce too far ahead"
     assert grade.level != CURSED or seal.s == 0, "breaker: cursed"
+    # Keepers read a stop of SIGN as a curse, and its level 0 as the end of one.
+    assert (level != CURSED and action != SIGN) or seal.s == 0, "seal: needs votes"
     assert staticcall SNAPSHOTS.check(seal)
     leaf: bytes32 = keccak256(
         keccak256(

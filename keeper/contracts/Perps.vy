@@ -42,7 +42,8 @@
     within the pool's credit. Once it has expired, positions can only shrink. A seal alone can raise
     it to at most twice the last credit that a quorum of members signed individually (their votes).
     Keepers that cannot renew it send a heartbeat to Awards instead, so they count as gone only when
-    both have expired.
+    both have expired. A trader's credit also ends when the key that sealed it is revoked, because a
+    thief can forge more credits than the keepers can cancel.
 
     A leg that opens a position reserves credit when it is locked. Its order is filled despite later
     changes to credit, breakers or pool, because the flow's other legs are executed too. Keepers
@@ -64,6 +65,9 @@ initializes: gated
 initializes: sealing
 
 implements: IVenue
+
+interface IGroupKeys:
+    def group_key(epoch: uint32) -> uint256: view  # 0 once revoked; a rotation keeps it
 
 event Position:
     account: indexed(bytes32)
@@ -174,6 +178,10 @@ DAY: constant(int256) = 86_400
 FUNDING_ONE: constant(int256) = 10**12
 FLAG_LIFE: constant(uint64) = 1_000  # seconds for which a flag stays usable after `public_after`
 FEED_RETIRED: constant(uint256) = 3 * 86_400  # seconds without an update after which a feed counts as retired
+FAILED_FOR_GOOD: constant(uint256) = max_value(uint256)
+MASK_40: constant(uint256) = 2**40 - 1
+MASK_64: constant(uint256) = 2**64 - 1
+MASK_96: constant(uint256) = 2**96 - 1
 MASK_128: constant(uint256) = 2**128 - 1
 WAIT: constant(uint256) = 40  # seconds; feeds deliver a price within 30 s of observing it
 GRACE: constant(uint256) = 1_800  # seconds that a sequencer must be up before a missing update is meaningful
@@ -201,7 +209,8 @@ rules_a: HashMap[uint256, uint256]  # feed 160 | max_age 32 | fee 32 | bonus 32
 rules_b: HashMap[uint256, uint256]  # gap 24 | threshold 32 | skew_scale 96 | max_funding 32 | mm 32 | im 32 | decimals 8
 funding_states: HashMap[uint256, uint256]  # skew 88 | funding 80 | time 64
 holdings: HashMap[bytes32, HashMap[uint256, uint256]]  # size 88 | quote 88 | funding 80
-credits: HashMap[bytes32, uint256]  # limit 112 | nonce 64 | expiry 64 | markets 16
+credits: HashMap[bytes32, uint256]  # epoch 32 | limit 104 | nonce 64 | expiry 40 | markets 16
+# The epoch is that of the key that sealed the credit. It is 0 with votes, and for the pool.
 request_nonce: public(HashMap[bytes32, uint64])
 realised_at_request: HashMap[bytes32, int256]
 best_realised: HashMap[bytes32, int256]  # best realised total since the granted request
@@ -212,9 +221,10 @@ queues: HashMap[bytes32, uint256]  # orders placed 128 | orders finished 128
 orders: HashMap[bytes32, HashMap[uint256, uint256]]
 # size 88 | at 40 | phase 16, round 48 | limit_price 59 | market 4 | closes 1
 promised: HashMap[bytes32, uint256]  # µUSD of credit
-open_interest: HashMap[uint256, uint256]  # per market: sum of long and short sizes 128 | µUSD at risk 128
+open_interest: HashMap[uint256, uint256]  # per market: last price 64 | sum of long and short sizes 96 | µUSD at risk 96
 at_risk: public(uint256)  # sum over the markets
 approved_pool_credit: uint256  # the pool's first credit, or the last one that members voted for
+feed_failed_at: HashMap[uint256, uint256]  # per market: when `wind_down` found no price, or FAILED_FOR_GOOD
 
 # The order that `carry_out` is filling: its time (0: none), market and price.
 fill_at: transient(uint256)
@@ -388,9 +398,12 @@ def position(account: bytes32, id: bytes32) -> Holding:
 @view
 def credit(account: bytes32) -> Credit:
     """
-    @notice Limit, nonce, expiry and held markets of an account.
+    @notice Limit, nonce, expiry and held markets of an account. The expiry is 0 once the key that
+        sealed the credit is revoked.
     """
-    return self._credit(account)
+    credit: Credit = self._credit(account)
+    credit.expiry = self._valid_until(account)
+    return credit
 
 
 @external
@@ -430,7 +443,7 @@ def engaged(account: bytes32) -> bool:
     """
     credit: Credit = self._credit(account)
     return credit.markets != 0 or self._has_pending(account) or (
-        credit.limit != 0 and self._now() <= credit.expiry
+        credit.limit != 0 and self._now() <= self._valid_until(account)
     )
 
 
@@ -500,7 +513,9 @@ def apply_credit(
     credit.limit = limit
     credit.nonce = nonce
     credit.expiry = min(expiry, self._now() + MAX_CREDIT_LIFE)
-    self._store_credit(account, credit)
+    # Keepers replace a forged credit of the pool at once, and an honest one must not end early.
+    epoch: uint32 = seal.epoch if seal.s != 0 and account != HOUSE else 0
+    self.credits[account] = convert(epoch, uint256) << 224 | self._pack_credit(credit)
     log LeafUsed(leaf=leaf)
     log proofs.Given(
         leaf=leaf,
@@ -567,9 +582,12 @@ def fill(account: bytes32, payee: bytes32) -> uint256:
     self._require(self._has_pending(account), "perps: no pending order")
     pending: Order = self._oldest_order(account)
     market: Market = self._market(pending.market)
-    price: uint256 = self._order_price(pending, market)
-    if price == 0 and pending.limit_price == FLOW_PRICE:
-        price = self._latest_round(market).price
+    price: uint256 = 0
+    # An order whose feed was switched off must end, because the account's later orders wait for it.
+    if block.timestamp <= pending.at + GRACE or self._has_price(market.feed):
+        price = self._order_price(pending, market)
+        if price == 0 and pending.limit_price == FLOW_PRICE:
+            price = self._latest_round(market).price
     done: bool = False
     answer: Bytes[100] = b""
     done, answer = raw_call(
@@ -595,6 +613,8 @@ def fill(account: bytes32, payee: bytes32) -> uint256:
         if not pending.closes:
             # Cancel even if the fee is unpaid, or the order could be filled later at a stale price.
             fee = self._pay(account, payee, min(FILL_FEE, self._unspent_credit(account)))
+        if pending.limit_price == FLOW_PRICE:
+            self._reserve_credit(account, 0)
     queue: uint256 = self.queues[account] + 1
     self.queues[account] = queue
     self.orders[account][queue & MASK_128] = 0
@@ -651,11 +671,23 @@ def wind_down(account: bytes32, id: bytes32):
     @notice Close a position at the last price once its feed has not updated for three days, so that
         a retired feed cannot lock positions in. Anyone may call, but not just after a sequencer
         outage.
+    @dev A feed that was switched off reverts. The first call then only starts the three days, and
+        the price is that of the market's last trade or `settle`. Either of those ends the wait.
     """
     i: uint256 = self._index(id)
     market: Market = self._market(i)
-    last: Round = self._latest_round(market)
-    self._require(last.price != 0, "perps: no price")
+    last: Round = empty(Round)
+    if self._has_price(market.feed):
+        last = self._latest_round(market)
+    else:
+        failed_at: uint256 = self.feed_failed_at[i]
+        if failed_at <= self.funding_states[i] & MASK_64:
+            self.feed_failed_at[i] = block.timestamp
+            return
+        last.price = self.open_interest[i] >> 192
+        if failed_at != FAILED_FOR_GOOD:
+            last.arrived_at = failed_at
+            self.feed_failed_at[i] = FAILED_FOR_GOOD  # this close must not restart the wait
     self._require(block.timestamp > last.arrived_at + FEED_RETIRED, "perps: feed is still active")
     self._require_sequencer_up()
     held: Holding = self._holding(account, i)
@@ -890,6 +922,19 @@ def _latest(feed: address) -> (uint80, int256, uint256, uint256, uint80):
 
 @internal
 @view
+def _has_price(feed: address) -> bool:
+    # Whether the feed returns a positive price of any age. A caller that lets the feed run out of
+    # gas keeps only 1/64 of it, which is too little for the storage write that follows.
+    answered: bool = False
+    answer: Bytes[160] = b""
+    answered, answer = raw_call(
+        feed, method_id("latestRoundData()"), max_outsize=160, is_static_call=True, revert_on_failure=False
+    )
+    return answered and len(answer) == 160 and convert(extract32(answer, 32), int256) > 0
+
+
+@internal
+@view
 def _latest_round(market: Market) -> Round:
     # The feed's latest round, regardless of its age.
     id: uint80 = 0
@@ -1109,21 +1154,38 @@ def _store(account: bytes32, i: uint256, id: bytes32, held: Holding):
 @view
 def _credit(account: bytes32) -> Credit:
     word: uint256 = self.credits[account]
-    mask: uint256 = 2**64 - 1
     return Credit(
-        limit=word >> 144,
-        nonce=convert((word >> 80) & mask, uint64),
-        expiry=convert((word >> 16) & mask, uint64),
+        limit=(word >> 120) & (2**104 - 1),
+        nonce=convert((word >> 56) & MASK_64, uint64),
+        expiry=convert((word >> 16) & MASK_40, uint64),
         markets=word & 65535,
     )
 
 
 @internal
+@view
+def _valid_until(account: bytes32) -> uint64:
+    # The expiry of an account's credit, or 0 if the key that sealed it was revoked.
+    word: uint256 = self.credits[account]
+    epoch: uint32 = convert(word >> 224, uint32)
+    if epoch != 0 and staticcall IGroupKeys(sealing.COMMITTEE.address).group_key(epoch) == 0:
+        return 0
+    return convert((word >> 16) & MASK_40, uint64)
+
+
+@internal
 def _store_credit(account: bytes32, credit: Credit):
-    self._require(credit.limit < 2**112, "perps: number too large")
-    self.credits[account] = (
-        (credit.limit << 144)
-        | (convert(credit.nonce, uint256) << 80)
+    # Keeps the epoch.
+    self.credits[account] = self.credits[account] >> 224 << 224 | self._pack_credit(credit)
+
+
+@internal
+@pure
+def _pack_credit(credit: Credit) -> uint256:
+    self._require(credit.limit < 2**104, "perps: number too large")
+    return (
+        (credit.limit << 120)
+        | (convert(credit.nonce, uint256) << 56)
         | (convert(credit.expiry, uint256) << 16)
         | credit.markets
     )
@@ -1179,7 +1241,7 @@ def _require_credit(account: bytes32, id: bytes32, credit: Credit, until: uint64
     # Reverts unless a position may be increased.
     gated._require_open(id, gated.INCREASE)
     self._require_pool_credit()
-    self._require(until <= credit.expiry, "perps: credit expired")  # keepers may have released the collateral
+    self._require(until <= self._valid_until(account), "perps: credit expired")  # keepers may have released the collateral
     self._require(self._used_credit(account, credit.markets) + extra <= credit.limit, "perps: above the credit")
 
 
@@ -1231,7 +1293,7 @@ def _unspent_credit(account: bytes32) -> uint256:
     # The amount that an account may still lose; 0 once its credit has expired.
     credit: Credit = self._credit(account)
     lost: uint256 = convert(max(0, self.best_realised[account] - self.realised[account]), uint256)
-    return credit.limit - min(lost, credit.limit) if self._now() <= credit.expiry else 0
+    return credit.limit - min(lost, credit.limit) if self._now() <= self._valid_until(account) else 0
 
 
 @internal
@@ -1288,13 +1350,14 @@ def _update_market(
         log Funding(market=market.market, index=state[1])
     # The pool's risk in this market. The larger side is (long + short + |skew|) / 2.
     previous: uint256 = self.open_interest[i]
-    gross_size: uint256 = convert(convert(previous >> 128, int256) + gross_delta, uint256)
+    gross_size: uint256 = convert(convert((previous >> 96) & MASK_96, int256) + gross_delta, uint256)
     risk: uint256 = self._mul_ppm(
         self._notional(convert((gross_size + self._abs(state[0])) // 2, int256), price, market),
         market.gap_ppm,
     )
-    self.open_interest[i] = (gross_size << 128) | risk
-    risk += self.at_risk - (previous & MASK_128)
+    risk = min(risk, MASK_96)  # above any credit
+    self.open_interest[i] = (min(price, MASK_64) << 192) | (gross_size << 96) | risk
+    risk += self.at_risk - (previous & MASK_96)
     self.at_risk = risk
     log AtRisk(amount=risk)
     return state
@@ -1304,8 +1367,8 @@ def _update_market(
 @view
 def _require_pool_credit():
     house: uint256 = self.credits[HOUSE]
-    unexpired: bool = block.timestamp <= (house >> 16) & (2**64 - 1)
-    self._require(unexpired and self.at_risk <= house >> 144, "perps: insufficient pool credit")
+    unexpired: bool = block.timestamp <= (house >> 16) & MASK_40
+    self._require(unexpired and self.at_risk <= house >> 120, "perps: insufficient pool credit")
 
 
 @internal

@@ -75,6 +75,9 @@ DEFECTS = (
     Defect("Escrow", 4, True, "a stolen group key can open positions beyond the pool's credit"),
     Defect("Vault", 4, True, "a stolen group key can queue more payments than keepers can stop"),
     Defect("Awards", 4, True, "a stolen group key can empty the pool through auction prices"),
+    Defect("Perps", 4, True, "forged credits last for a day after their key is revoked"),
+    Defect("Perps", 4, True, "a feed that is switched off locks its positions and the pool"),
+    Defect("Breaker", 4, False, "a stolen group key can halt a chain until the governor acts"),
 )
 
 

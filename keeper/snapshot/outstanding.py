@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from keeper.chain.index.table import Table
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import (
+    BREAKER_CHANGE,
     COMMITTEE_CHANGE,
     FLOW_OUTCOME,
     HEARTBEAT_LEAF,
@@ -24,6 +25,7 @@ from keeper.contracts.records.awards import alive_until
 from keeper.contracts.records.events import LEAF_USED_TOPIC, unsigned
 from keeper.contracts.records.perps import CREDIT_SET_TOPIC
 from keeper.contracts.records.vault import EXIT_TOPIC
+from keeper.margin.breaker import BreakerLevel
 from keeper.snapshot.decisions import Context, Decision
 
 KINDS_NEEDING_VOTES = {
@@ -90,18 +92,21 @@ def decisions_to_repeat(context: Context) -> list[Decision]:
 
     A view that is finalized only by a descendant has no finality votes. Without repetition, its
     decisions of the kinds in `KINDS_NEEDING_VOTES` could not be relayed until they expired. From
-    rule set 3 on, flows' outcomes are repeated too, because one that opens a position needs votes.
+    rule set 3 on, flows' outcomes and curses are repeated too, because they can need votes.
     """
     if context.rule_set < 2 or context.view % REPEAT_VIEWS:
         return []
     network, epoch = context.network.id, context.epoch
     kinds = KINDS_NEEDING_VOTES | (
-        {FLOW_OUTCOME.name: FLOW_OUTCOME} if context.rule_set >= 3 else {}
+        {kind.name: kind for kind in (FLOW_OUTCOME, BREAKER_CHANGE)}
+        if context.rule_set >= 3
+        else {}
     )
     repeats = (
         decision
         for decision in context.outstanding
         if decision.kind in kinds
+        and (decision.kind != BREAKER_CHANGE.name or decision.fields[2] == BreakerLevel.CURSED)
         and decision.leaf
         == kinds[decision.kind].leaf(
             network, epoch, decision.chain, decision.contract, *decision.fields

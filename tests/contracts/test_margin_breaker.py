@@ -15,7 +15,7 @@ from keeper.margin.rate_limits import NetOutflow
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import breaker_levels, governance
-from tests.support.contracts import ContractEnv, Receipt
+from tests.support.contracts import ContractEnv, Receipt, keep_root
 from tests.support.token_bucket import NotTaken, TokenBucket
 
 GRACE = 300
@@ -45,6 +45,8 @@ def change(env: ContractEnv, **fields: Any) -> Receipt:
     values = {**base, **fields}
     leaf = leaves.BREAKER_CHANGE.leaf(*env.place("Breaker"), **values)
     sealed = env.seal(leaf)
+    if values["level"] == BreakerLevel.CURSED:
+        sealed = keep_root(env, sealed)
     used = env.call("Breaker", "change", sealed.seal, sealed.proof(leaf), *values.values())
     assert env.events(used, "Breaker", "LeafUsed") == [{"leaf": leaf}]
     return used

@@ -32,7 +32,7 @@ from tests.support.contracts import (
 )
 
 LAST, STEP, DAY = 2**64 - 1, 2**24, 86_400
-WITHDRAW, STOP, CURSED = 2, 2, 3
+WITHDRAW, SIGN, STOP, CURSED = 2, 5, 2, 3
 HOURLY = 100_000 * USD
 """The test vault's hourly limit."""
 
@@ -51,8 +51,8 @@ def submit(env, name, function, leaf, *args, votes=False):
 def breaker(env):
     env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), 100, *BREAKER_STEPS)
 
-    def change(level, nonce, until=0, votes=False):
-        fields = (bytes(32), WITHDRAW, level, nonce, until)
+    def change(level, nonce, until=0, votes=False, action=WITHDRAW):
+        fields = (bytes(32), action, level, nonce, until)
         leaf = leaves.BREAKER_CHANGE.leaf(*env.place("Breaker"), *fields)
         submit(env, "Breaker", "change", leaf, *fields, votes=votes)
 
@@ -82,8 +82,15 @@ def test_a_stop_ends_after_two_days_at_the_latest(env, breaker, asked, lasts):
     assert level(env) == 0
 
 
+@pytest.mark.parametrize(("action", "grade"), [(WITHDRAW, CURSED), (SIGN, STOP), (SIGN, 0)])
+def test_a_change_that_keepers_read_as_a_curse_or_its_end_needs_votes(env, breaker, action, grade):
+    with env.reverts(NEEDS_VOTES):
+        breaker(grade, 1, action=action)
+    breaker(grade, 1, action=action, votes=True)
+
+
 def test_votes_end_a_curse_but_a_seal_does_not(env, breaker):
-    breaker(CURSED, 1)
+    breaker(CURSED, 1, votes=True)
     with env.reverts("breaker: cursed"):
         breaker(0, 2)
     breaker(0, 2, votes=True)

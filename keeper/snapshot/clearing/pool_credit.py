@@ -3,9 +3,8 @@
     value − queued withdrawals − reserve ─▶ Credit(pool, limit) ──▶ Perps lets positions grow while
                                                                     a price gap costs no more
 
-Perps is the venue's contract. Each venue has its own pool, so a wrong price at one venue costs the
-lenders of another nothing. A credit lasts an hour, is renewed at half time, and is replaced at once
-when the pool's value falls.
+Perps is the venue's contract. Each venue has its own pool, which pays only that venue's profits. A
+credit lasts an hour, is renewed at half time, and is replaced at once when the pool's value falls.
 
 The ledger tracks settled profits and losses, and the lenders' shares of each pool. `held_back` is,
 per market, the amount to withhold from the credit if its price is stale, and `has_unpriced` means

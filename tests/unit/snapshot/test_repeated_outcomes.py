@@ -1,10 +1,10 @@
-"""A flow's outcome can need votes, so later views repeat it."""
+"""A flow's outcome and a curse can need votes, so later views repeat them."""
 
 from types import SimpleNamespace
 
 import pytest
 
-from keeper.contracts.leaves import FLOW_OUTCOME
+from keeper.contracts.leaves import BREAKER_CHANGE, FLOW_OUTCOME
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.outstanding import REPEAT_VIEWS, decisions_to_repeat
 from tests.support.clearing_model import NETWORK, A
@@ -21,3 +21,14 @@ def test_rule_set_3_repeats_an_outstanding_outcome(rule_set, count):
         network=NETWORK, epoch=1, rule_set=rule_set, view=REPEAT_VIEWS, outstanding=(outcome,)
     )
     assert decisions_to_repeat(context) == [outcome] * count
+
+
+@pytest.mark.parametrize(("rule_set", "level", "count"), [(2, 3, 0), (3, 2, 0), (3, 3, 1)])
+def test_rule_set_3_repeats_an_outstanding_curse(rule_set, level, count):
+    fields = (bytes(32), 2, level, 1, 0)
+    leaf = BREAKER_CHANGE.leaf(NETWORK.id, 1, A, bytes(20), *fields)
+    change = Decision("BreakerChange", A, bytes(20), b"", leaf, fields)
+    context = SimpleNamespace(
+        network=NETWORK, epoch=1, rule_set=rule_set, view=REPEAT_VIEWS, outstanding=(change,)
+    )
+    assert decisions_to_repeat(context) == [change] * count
