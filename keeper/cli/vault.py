@@ -12,7 +12,7 @@ Keepers follow the migration automatically, and network.json does not change.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -24,7 +24,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chain
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
-from keeper.cli.common.onchain import call_view, read_secret, send
+from keeper.cli.common.onchain import call_view, pending_transactions_of, read_secret, send
 from keeper.cli.common.options import chain_option
 from keeper.cli.common.output import (
     Home,
@@ -36,6 +36,7 @@ from keeper.cli.common.output import (
     print_table,
 )
 from keeper.cli.network import MINING_TIMEOUT_S
+from keeper.cli.vault_moves import Move, move_balances
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts import decode_result, encode_call
@@ -46,6 +47,8 @@ from keeper.network.deploy.provenance import genuine_successor, has_code, vault_
 from keeper.settings import config, keys, network
 from keeper.settings.network import ChainSpec
 from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.cli_sender import CliSender
+from keeper.transactions.signer import Signer
 
 app = typer.Typer(no_args_is_help=True, help="Inspect a vault and migrate to its successor.")
 
@@ -54,8 +57,6 @@ Key = Annotated[Path, typer.Option("--key", help="File with the key that pays an
 MIN_GAS = CallKind.DECIDING_VOTE.assumed(amsterdam=True)
 """A vote costs more than its estimate if other votes arrive first and make it the deciding one.
 Unused gas costs nothing, so the figure for the Amsterdam hard fork also serves before that fork."""
-MOVES_PER_BATCH = 20
-"""Balances moved per batch: about 2 million gas."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -315,21 +316,26 @@ def _check_successor(vaults: _ChainVaults, old: VaultStatus, to: bytes) -> None:
 def move(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Move the remaining balances out of replaced vaults. Any account may do this."""
     vaults, secret = _ChainVaults(home, chain), read_secret(key)
-    # Anyone can deposit a token of their own, which could fail every batch or burn its gas.
-    listed = {token.address for token in vaults.spec.tokens}
-    balances = [
-        (vault.vault, account, token)
-        for vault in vaults.vaults[:-1]
-        for account, token in vault.balances
-        if token in listed
-    ]
-    sends = [BatchCall(at, encode_call("Vault", "move", *rest)) for at, *rest in balances]
-    sent: list[str] = []
-    for first in range(0, len(sends), MOVES_PER_BATCH):
-        sent += send(vaults.settings, vaults.id, secret, sends[first : first + MOVES_PER_BATCH])
+    moves = [Move(old.vault, *balance) for old in vaults.vaults[:-1] for balance in old.balances]
+
+    async def work(client: EvmChain) -> tuple[list[str], dict[Move, str]]:
+        notes, report = pending_transactions_of(vaults.settings), partial(typer.echo, err=True)
+        listed = {token.address for token in vaults.spec.tokens}
+        return await move_balances(CliSender(client, Signer(secret), notes, report), moves, listed)
+
+    sent, skipped = vaults.on_chain(work)
     if as_json:
-        print_json({"moved": len(sent), "transactions": sent})
+        rows = [asdict(left) | {"reason": why} for left, why in skipped.items()]
+        print_json({"moved": len(sent), "transactions": sent, "skipped": rows})
     elif sent:
         print_sent(sent, "Moved")
-    else:
+    elif not skipped:
         typer.echo("no balances are left to move")
+    if skipped:
+        if not as_json:
+            cells = [
+                ("0x" + left.token.hex(), "0x" + left.account.hex(), why)
+                for left, why in skipped.items()
+            ]
+            print_table(("token", "account", "reason"), cells, "Skipped")
+        raise typer.Exit(1)

@@ -97,11 +97,36 @@ class Member:
         run = partial(CliRunner().invoke, app, arguments, env=env)
         result = await trio.to_thread.run_sync(run)
         assert result.exit_code == code, result.output or repr(result.exception)
-        return result.stdout if code == 0 else str(result.exception)
+        has_printed = code == 0 or isinstance(result.exception, SystemExit)
+        return result.stdout if has_printed else str(result.exception)
 
     async def run_json(self, *arguments: str) -> Any:
         """Return the JSON output of a command."""
         return json.loads(await self.run(*arguments, "--json"))
+
+
+async def check_that_failing_tokens_are_skipped(
+    anvil: Anvil, spec: ChainSpec, member: Member, *options: str
+) -> None:
+    """Deposit a token that then reverts, one that burns all gas and a sound one, and move them."""
+    wallet = BatchSender(anvil.rpc, HUB, anvil.key(1))
+    sound = await anvil.rpc.call("eth_getCode", ["0x" + spec.tokens[0].address.hex(), "latest"])
+    tokens = {"0x" + "a1" * 20: "0x5f5ffd", "0x" + "a2" * 20: "0xfe", "0x" + "a3" * 20: sound}
+    for address, code in tokens.items():
+        token = bytes.fromhex(address[2:])
+        await anvil.rpc.call("anvil_setCode", [address, sound])
+        await wallet.send(
+            BatchCall(token, encode_call("DevToken", "mint", wallet.address, 1)),
+            BatchCall(token, encode_call("DevToken", "approve", spec.vault, 1)),
+            BatchCall(spec.vault, encode_call("Vault", "deposit", 0, token, 1)),
+        )
+        await anvil.rpc.call("anvil_setCode", [address, code])
+    await anvil.rpc.call("evm_increaseTime", [Delays().hand_over_s])
+    await anvil.mine()
+    result = json.loads(await member.run("move", *options, "--json", code=1))
+    assert result["moved"] == 3
+    assert [row["token"] for row in result["skipped"]] == list(tokens)[:2]
+    assert "a1" * 20 in await member.run("move", *options, code=1)
 
 
 async def test_a_vault_is_migrated_by_commands(
@@ -162,6 +187,9 @@ async def test_a_vault_is_migrated_by_commands(
         await second.run("hand-over", vault, *chain)
         assert "no balances are left to move" in await first.run("move", *chain, *paid)
         assert "a quorum has voted" in await third.run("hand-over", vault, *chain)
+        saved = await anvil.rpc.call("evm_snapshot", [])
+        await check_that_failing_tokens_are_skipped(anvil, spec, first, *chain, *paid)
+        await anvil.rpc.call("evm_revert", [saved])
         await anvil.rpc.call("evm_increaseTime", [Delays().hand_over_s])
         await anvil.mine()
         before, after = await first.run_json("show")
@@ -170,7 +198,9 @@ async def test_a_vault_is_migrated_by_commands(
         unlisted = replace(network, chains=(replace(spec, tokens=spec.tokens[1:]),))
         (tmp_path / "unlisted.json").write_text(json.dumps(unlisted.to_json()))
         other = Member(anvil, tmp_path / "unlisted", tmp_path / "unlisted.json")
-        assert (await other.run_json("move", *chain, *paid))["moved"] == 0
+        saved = await anvil.rpc.call("evm_snapshot", [])
+        assert (await other.run_json("move", *chain, *paid))["moved"] == 2
+        await anvil.rpc.call("evm_revert", [saved])
         assert (await first.run_json("move", *chain, *paid))["moved"] == 2
         before, after = await first.run_json("show")
         assert (before["balances"], after["balances"]) == (0, 2)
