@@ -14,6 +14,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from policies.api import Act, Kind
 from policies.records.format import (
+    NO_GAS_MESSAGE,
     UNFUNDED_MESSAGE,
     Awarded,
     Decided,
@@ -97,7 +98,7 @@ class PolicyResults:
             case RecordedBid() if entry.bidder in (b"", self._me):
                 self._set_cause(entry.task, Loss.OUTBID)
             case UncertifiedBid():
-                unfunded = entry.cause == UNFUNDED_MESSAGE
+                unfunded = entry.cause in (UNFUNDED_MESSAGE, NO_GAS_MESSAGE)
                 self._set_cause(entry.task, Loss.NO_FUNDS if unfunded else Loss.NOT_CERTIFIED)
             case Awarded():
                 self._on_award(entry)

@@ -82,7 +82,7 @@ class NodeSection(Section, frozen=True):
     mode: Annotated[
         str,
         msgspec.Meta(
-            description="off (read chains), shadow (decide locally), dry (bid and simulate, "
+            description="off (read chains), shadow (decide locally), dry (simulate, "
             "send nothing) or live."
         ),
     ]

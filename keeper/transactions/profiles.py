@@ -7,11 +7,11 @@ If an action has a value of its own, the cap is derived from that value instead.
 A `SenderRole` selects one of the keeper's accounts. `URGENT` offers a higher tip than `SETTLEMENT`.
 """
 
-from dataclasses import dataclass
-from typing import Protocol
+from dataclasses import dataclass, replace
+from typing import Protocol, Self
 
 from keeper.chain.gas_estimates import CallKind
-from keeper.common.units import ChainId, Wei
+from keeper.common.units import PPM, ChainId, Wei
 from keeper.transactions.request import SenderRole, TransactionRequest
 
 UNPRICED_WEI = 10**18 // 3_000
@@ -52,6 +52,13 @@ class TransactionProfile:
     lifetime_s: int
     cap_usd: int
     kind: CallKind | None = None
+
+    def earning(self, uusd: int) -> Self:
+        """Return the profile of an award that pays this much, which its gas may cost in addition.
+
+        A policy bids at any fee that leaves a profit, and a winner that does not send is slashed.
+        """
+        return replace(self, cap_usd=self.cap_usd + uusd // PPM)
 
     def request(
         self,

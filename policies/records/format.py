@@ -45,6 +45,7 @@ PATH_SEED = "path_seed"
 """In the header of a converted record: the seed of the random walk within each candle, if any."""
 ORDERS, DUTIES = "orders", "duties"
 """In place of a venue's name: the entry is about cross-chain orders."""
+NO_GAS_MESSAGE = "it was not sent, because the sending account cannot pay the gas of a win"
 UNFUNDED_MESSAGE = "it was not sent, because the free bond does not cover its lock"
 """A cause of an `UncertifiedBid`."""
 MAX_HEAD = 2 << 20

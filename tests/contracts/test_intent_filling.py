@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from keeper.chain.gas_estimates import GasEstimates
+from keeper.chain.port import Simulation
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
@@ -219,6 +220,9 @@ class FakeWatcher:
     @property
     def ref(self) -> None:
         return None
+
+    async def simulate(self, call: Any) -> Simulation:
+        return Simulation(False, b"", reason="intents: token refused")
 
     async def call(self, to: bytes, data: bytes, at: Any) -> bytes:
         who = data[-20:]

@@ -75,7 +75,9 @@ def parts_of(
         recorder=fake_p2p,
         watchers={chain: copy.watcher for chain, copy in copies.by_chain.items()},
         executor=SimpleNamespace(
-            mode=mode, gas=GasEstimates(lambda: {(VENUE, "osaka/award/"): [(time.time(), 170_000)]})
+            mode=mode,
+            address=lambda *_: address_of(secret),
+            gas=GasEstimates(lambda: {(VENUE, "osaka/award/"): [(time.time(), 170_000)]}),
         ),
         random_bytes=lambda size: b"\x07" * size,
     )

@@ -194,7 +194,7 @@ class AwardRunner:
             return None
         proven = view.prove(award.leaf)
         call = execute(proven.decision, proven.seal, proven.proof, award.task.size, self._account)
-        request = LIQUIDATION_PROFILE.request(
+        request = LIQUIDATION_PROFILE.earning(award.task.bonus).request(
             submission_id(award.task.id + bytes([rank]) + (b"late" if is_late else b""), view),
             call,
             award.last if is_late else window_end(award, rank),

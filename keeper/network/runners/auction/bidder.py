@@ -51,6 +51,7 @@ class DesiredBid:
         standing: whether the position is only near liquidation. Open tasks take priority.
         payee: the address that an order's fill or a duty's premium pays; empty for a liquidation.
         lock: for a duty, the bond that a win locks in addition.
+        chain, gas_units: where a win is executed, and its gas; 0 for a duty.
     """
 
     subject: bytes
@@ -60,6 +61,8 @@ class DesiredBid:
     standing: bool = False
     payee: bytes = b""
     lock: int | None = None
+    chain: int = 0
+    gas_units: int = 0
 
 
 COMMITMENT_LATE = "the round closed before enough members had received the commitment"

@@ -16,10 +16,12 @@ a dollar.
 
 from collections import deque
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 
 import structlog
 import trio
 
+from keeper.chain.gas_estimates import CallKind
 from keeper.common.formatting import count
 from keeper.common.json_object import Json
 from keeper.common.units import ChainId
@@ -27,6 +29,7 @@ from keeper.contracts.records import bonds
 from keeper.network.objects import AuctionStatus
 from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
+from keeper.network.runners.auction.gas_funds import GasFunds
 from keeper.network.runners.auction.market_view import ExecutionCosts, desired_bids_of, market_view
 from keeper.network.runners.auction.store import BidStorage
 from keeper.network.runners.context import NodeContext
@@ -46,7 +49,7 @@ from p2p.port import Topic
 from p2p.scoring import ACCEPT, Verdict
 from p2p.service import verdict_of
 from policies import api
-from policies.records.format import UNFUNDED_MESSAGE, UncertifiedBid
+from policies.records.format import NO_GAS_MESSAGE, UNFUNDED_MESSAGE, UncertifiedBid
 from policies.sandbox.host import PolicySpec
 
 log = structlog.get_logger(__name__)
@@ -104,6 +107,10 @@ class AuctionRunner:
             native_markets,
             [market.symbol for market in node.parameters.margin.markets],
             node.executor.gas,
+        )
+        evm_chains = (spec.id for spec in node.network.chains if not spec.ledger)
+        self._gas_funds = GasFunds(
+            {at: node.watchers[at].chain for at in evm_chains if at in node.watchers}, node.executor
         )
         self._offer_body, self._on_state = offer_body, on_state
         self._mode = mode or node.executor.mode
@@ -205,6 +212,8 @@ class AuctionRunner:
         for runner in filter(None, (self.filler, self.duty_bidder)):
             runner.on_final(snapshot)
         has_work = state.collecting and (self._tasks or self._other_bidders())
+        if has_work:
+            self._gas_funds.refresh_soon()
         if has_work or self.policy.is_due():
             self._wake.set()
 
@@ -278,6 +287,7 @@ class AuctionRunner:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.policy.run)
             nursery.start_soon(self.costs.run)
+            nursery.start_soon(self._gas_funds.run)
             for runner in filter(None, (self.filler, self.duty_bidder)):
                 nursery.start_soon(runner.run)
             while True:
@@ -315,11 +325,11 @@ class AuctionRunner:
 
     @property
     def _publishes_bids(self) -> bool:
-        """Whether bids are published. They are not if the policy's mode is below the node's.
+        """Whether bids are published. That needs both the node and the policy to be live.
 
-        Such a bid could win, and the node would forfeit its bond for not executing the award.
+        Any other bid could win, and the node would forfeit its bond for not executing the award.
         """
-        return self._mode is self._node.executor.mode and self._mode in (Mode.DRY, Mode.LIVE)
+        return self._mode is self._node.executor.mode and self._mode is Mode.LIVE
 
     async def on_award_run(self, award: OpenAward, rank: int, outcome: TaskOutcome) -> None:
         """Record the outcome of an award that this keeper executed.
@@ -331,28 +341,44 @@ class AuctionRunner:
         native_price = 0 if newest is None else self.costs.native_price(chain, newest)
         await self._node.recorder.on_award_run(award, rank, outcome, native_price)
 
+    def _with_gas(self, bid: DesiredBid) -> DesiredBid:
+        chain = self._tasks[bid.subject].target.chain
+        units = self._node.executor.gas.units(chain, CallKind.AWARD)
+        return replace(bid, chain=chain, gas_units=units)
+
+    def _affordable(self, bids: list[DesiredBid]) -> list[DesiredBid]:
+        """Return the bids whose gas this keeper can pay, and record the others."""
+        gas = () if self._newest is None else self.costs.gas(self._newest, keep_fresh=False)
+        left_out = set(self._gas_funds.unaffordable(bids, gas))
+        if missed := [bid for bid in bids if bid in left_out and not bid.standing]:
+            log.warning("bids_exceed_gas", chains=sorted({bid.chain for bid in missed}))
+            self._record_left_out(missed, NO_GAS_MESSAGE)
+        return [bid for bid in bids if bid not in left_out]
+
+    def _record_left_out(self, bids: list[DesiredBid], cause: str) -> None:
+        self.unfunded += len(bids)
+        for bid in bids:
+            entry = UncertifiedBid(self._collecting_round, bid.subject, bid.price, cause)
+            self._node.recorder.put(entry)
+
     async def _bid(self, decisions: tuple[api.Decision, ...], orders: list[DesiredBid]) -> None:
         bond = self._bonds.get(self._node.keys.address)
         if bond is None or not self._collecting_round:
             return
         desired_bids = desired_bids_of(decisions, self._tasks, self._near_liquidation)
+        orders = self._affordable(orders)
         if self._mode is Mode.OFF or (orders and not self._publishes_bids):
             desired_bids = []
         commit = self.bidder.commit(
             self._collecting_round,
-            [*desired_bids, *orders],
+            [*self._affordable(list(map(self._with_gas, desired_bids))), *orders],
             bond.free,
             self._node.random_bytes(32),
             self._signer.sign,
         )
         if left_out := self.bidder.unfunded:
-            self.unfunded += len(left_out)
             log.info("bids_exceed_bond", bids=len(left_out), bond_wei=bond.free)
-            for desired in left_out:
-                entry = UncertifiedBid(
-                    self._collecting_round, desired.subject, desired.price, UNFUNDED_MESSAGE
-                )
-                self._node.recorder.put(entry)
+            self._record_left_out(left_out, UNFUNDED_MESSAGE)
         if commit is not None and (self._publishes_bids or orders):
             vector = self.bidder.vectors[commit.view]
             await trio.to_thread.run_sync(self._bid_store.save, commit.epoch, vector)

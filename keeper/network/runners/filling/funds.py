@@ -66,6 +66,17 @@ def rebate_funds(
     )
 
 
+async def is_filled(chain: Chain, account: bytes, deliverable: Deliverable) -> bool:
+    """Return whether the order has a fill at the head. The settler checks that before the approval.
+
+    Raises:
+        RemoteFault: the chain did not answer.
+    """
+    _, fill = deliverable.calls(account)
+    result = await chain.simulate(Call(fill.to, fill.data, account))
+    return not result.ok and result.reason.endswith("filled already")
+
+
 async def transfer_refusal(chain: Chain, account: bytes, deliverable: Deliverable) -> str:
     """Return why the token would reject the order's output, or an empty string.
 

@@ -18,8 +18,11 @@ A `Deliverable` is an open order: `open` is its `Open` event, and `order` its de
 `Place` is (chain, asset), and a table holds one chain's latest contract events.
 """
 
+import math
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import replace
 from itertools import islice
 
 import msgspec
@@ -41,6 +44,7 @@ from keeper.network.runners.attempts import submit_attempt
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
 from keeper.network.runners.filling.funds import (
     Place,
+    is_filled,
     read_filler_funds,
     rebate_funds,
     transfer_refusal,
@@ -127,7 +131,8 @@ class Filler(PolicyLoop):
         self._free: dict[Place, int] = {}
         """Balances at the latest reading, less the orders in `_counted`."""
         self._counted: set[bytes] = set()
-        self._locks: dict[Place, trio.Lock] = {}
+        self._busy: set[Place] = set()
+        self._queue_changed = trio.Event()
         self.reserved_elsewhere: Callable[[], Mapping[Place, int]] = dict
         """Returns other components' pending payments from the same account."""
         self.lanes: Callable[[], tuple[api.BridgeQuote, ...]] = tuple
@@ -148,6 +153,7 @@ class Filler(PolicyLoop):
         """Update the order auctions from a finalized snapshot, and schedule a round."""
         state = snapshot.state.rules.get("award")
         self._auctions = decode(state).orders if state else NO_ORDERS
+        self._wake_deliveries()
         super().on_final(snapshot)
 
     def take_bids(self) -> list[DesiredBid]:
@@ -206,7 +212,10 @@ class Filler(PolicyLoop):
             elif act.price >= 0 and len(bids) < MAX_BIDS:
                 # The spread, the order's input value minus its output value, is the highest rebate.
                 price, payee = min(act.price, task.spread), self._account
-                bids.append(DesiredBid(act.task, price, task.value, profit=act.profit, payee=payee))
+                bid = DesiredBid(act.task, price, task.value, profit=act.profit, payee=payee)
+                chain = deliverable.open.destination
+                units = self._executor.gas.with_approval(chain, CallKind.FILL_ORDER)
+                bids.append(replace(bid, chain=chain, gas_units=units))
         checked: list[DesiredBid] = []
         async with trio.open_nursery() as checks:
             for bid in bids:
@@ -399,15 +408,47 @@ class Filler(PolicyLoop):
         self._delivering[deliverable.open.id] = deliverable
         nursery.start_soon(self._deliver, deliverable)
 
+    def _own_awards(self) -> dict[bytes, OrderAward]:
+        me = self._bidder.address
+        return {award.task.order: award for award in self._auctions.awards if award.keeper == me}
+
+    def _next_delivery(self, place: Place) -> bytes:
+        """Return the award whose window ends first, or else the order that has waited longest."""
+        ends = {order: award.until for order, award in self._own_awards().items()}
+        waiting = (
+            order
+            for order, one in self._delivering.items()
+            if (one.open.destination, one.output_asset) == place
+        )
+        return min(waiting, key=lambda order: ends.get(order, math.inf))
+
+    @asynccontextmanager
+    async def _in_sequence(self, deliverable: Deliverable) -> AsyncIterator[None]:
+        """Run the deliveries of one token one at a time, because each sets the allowance."""
+        place = deliverable.open.destination, deliverable.output_asset
+        while place in self._busy or self._next_delivery(place) != deliverable.open.id:
+            await self._queue_changed.wait()
+        self._busy.add(place)
+        try:
+            yield
+        finally:
+            self._busy.remove(place)
+
+    def _wake_deliveries(self) -> None:
+        self._queue_changed.set()
+        self._queue_changed = trio.Event()
+
     async def _deliver(self, deliverable: Deliverable) -> None:
-        """Approve and fill. Deliveries of one token run in sequence, as their approvals must."""
+        """Approve and fill, unless the chain has a fill that is not final yet."""
         order, chain = deliverable.open.id, deliverable.open.destination
-        lock = self._locks.setdefault((chain, deliverable.output_asset), trio.Lock())
         deadline = self._watchers[chain].time + ORDER_FILL_PROFILE.lifetime_s
         approve, fill = deliverable.calls(self._account)
         try:
-            async with lock:
-                outcome = await self._approve(deliverable, approve, deadline)
+            async with self._in_sequence(deliverable):
+                if await is_filled(self._watchers[chain].chain, self._account, deliverable):
+                    outcome = TaskOutcome(order, Status.REFUSED, detail="it is filled already")
+                else:
+                    outcome = await self._approve(deliverable, approve, deadline)
                 if outcome.succeeded:
                     outcome = await self._submit(deliverable, fill, deadline)
         except RemoteFault as fault:
@@ -416,6 +457,7 @@ class Filler(PolicyLoop):
             return  # the next view may try again
         finally:
             del self._delivering[order]
+            self._wake_deliveries()
         if outcome.succeeded:
             self._delivered.add(order)
         else:
@@ -437,8 +479,10 @@ class Filler(PolicyLoop):
     async def _submit(self, deliverable: Deliverable, call: Call, deadline: int) -> TaskOutcome:
         order = deliverable.open.id
         why = f"deliver order {order.hex()[:16]}"
+        award = self._own_awards().get(order)
+        profile = ORDER_FILL_PROFILE.earning(0 if award is None else award.task.spread)
         return await submit_attempt(
             self._executor,
             b"deliver" + order + call.data,
-            lambda key: ORDER_FILL_PROFILE.request(key, call, deadline, why),
+            lambda key: profile.request(key, call, deadline, why),
         )

@@ -49,6 +49,17 @@ def runner_of(submit, wait, watcher):
     return runner, reported
 
 
+async def test_the_fee_cap_grows_with_the_bonus(autojump_clock):
+    """At 500 gwei and $3,000, an execution's gas limit costs $320."""
+    submit = AsyncMock(return_value=TaskOutcome(b"", Status.SUCCEEDED))
+    runner, _ = runner_of(submit, submit, chain_at(100))
+    won = award(1, (ME,), 100)
+    runner.on_state(AwardState(awards=(replace(won, task=replace(won.task, bonus=10**9)),)))
+    with trio.move_on_after(1):
+        await runner.run()
+    assert submit.call_args_list[0].args[0].cap_usd == 1_150
+
+
 async def test_won_awards_go_first_and_concurrent_executions_are_limited(autojump_clock):
     began = {}
 

@@ -37,7 +37,7 @@ class Node:
 
     def __init__(self, mode=Mode.LIVE):
         self.env = env = OrderEnv()
-        self.gas = GasEstimates()
+        self.gas, self.wei, self.revert = GasEstimates(), 10**18, "blocked"
         self.mode, self.tokens, self.blocked, self.status = (
             mode,
             1_000 * USD,
@@ -64,8 +64,14 @@ class Node:
     async def call(self, to, data, at):
         return self.tokens.to_bytes(32, "big")
 
+    def address(self, chain, role):
+        return payee(ME)
+
+    async def balances(self, accounts):
+        return [self.wei] * len(accounts)
+
     async def simulate(self, call):
-        return Simulation(not self.blocked, b"", reason="blocked")
+        return Simulation(not self.blocked, b"", reason=self.revert)
 
     async def find_task(self, key):
         ended = SimpleNamespace(open=False)
@@ -203,6 +209,40 @@ async def test_a_winner_resets_the_allowance_that_a_lost_fill_left():
         assert allowances == [5, 0, 990 * USD, 0]
 
 
+async def test_awards_are_delivered_by_their_windows_and_before_other_orders():
+    async with running() as node:
+        env, mined, send = node.env, trio.Event(), node.submit
+
+        async def submit(request, wait_for_finality):
+            await mined.wait()
+            return await send(request, wait_for_finality)
+
+        node.submit = submit
+        for _ in range(5):
+            env.open(gives=9 * USD, asks=5 * USD)
+        env.view()
+        env.view(skip=TASK_VIEWS)  # they are now filled without an auction
+        await node.view()
+        orders = [env.open(gives=100 * USD, asks=90 * USD) for _ in range(4)]
+        env.view()
+        env.bid(orders, {ME: USD})
+        await node.view()
+        mined.set()
+        await trio.testing.wait_all_tasks_blocked()
+        fills = node.sent[1::2]
+        by_window = sorted(env.orders.awards, key=lambda award: award.until)
+        assert [fill.data[4:36] for fill in fills[1:5]] == [one.task.order for one in by_window]
+        assert [fill.cap_usd for fill in fills] == [150, *[160] * 4, *[150] * 4]
+
+
+async def test_an_order_whose_fill_is_not_final_yet_costs_no_approval():
+    async with running() as node:
+        node.blocked, node.revert = True, "intents: filled already"
+        node.env.awarded({ME: USD})
+        await node.view()
+        assert node.sent == []
+
+
 async def test_an_order_that_no_round_awards_is_filled_in_turn():
     async with running() as node:
         node.env.open()
@@ -223,9 +263,9 @@ def test_liquidations_come_before_orders_in_a_full_vector():
     assert bidder.subjects() > {task.subject for task in tasks}
 
 
-@pytest.mark.parametrize("liquidation_mode", [Mode.LIVE, Mode.SHADOW, Mode.OFF])
-async def test_the_auction_runner_publishes_the_fillers_bids(tmp_path, liquidation_mode):
-    node, secret, frames, published = Node(), b"\x09" * 32, [], trio.Event()
+def auction_of(node, tmp_path, liquidation_mode):
+    """Return a bonded keeper's auction runner, its parts, and its frames with their event."""
+    secret, frames, published = b"\x09" * 32, [], trio.Event()
     env, me = node.env, address_of(secret)
     env.bond(me)
     env.deposit(NETWORK.account(me), A, 100 * USD)
@@ -242,6 +282,51 @@ async def test_the_auction_runner_publishes_the_fillers_bids(tmp_path, liquidati
     runner.policy.run = runner.costs.run = trio.sleep_forever
     filling = (node, parts.watchers, node, node.show, payee(me), None, 4, Metrics(), runner.bidder)
     runner.filler = Filler(env.network, env.parameters, *filling)
+    return runner, parts, frames, published
+
+
+async def test_an_order_gets_a_bid_only_once_the_account_has_gas(tmp_path, autojump_clock):
+    node = Node()
+    node.wei = 0
+    runner, _, frames, _ = auction_of(node, tmp_path, Mode.LIVE)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(runner.run)
+        runner.on_final(node.env.snapshot)
+        node.env.open()
+        for node.wei in (0, 10**18):
+            for _ in range(2):
+                await trio.sleep(60)
+                runner.on_final(node.env.view())
+                await trio.sleep(2)
+            assert bool(runner.bidder.vectors or frames) == bool(node.wei)
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(
+    ("mode", "wei", "bids"),
+    [(Mode.LIVE, 10**18, 3), (Mode.LIVE, 7 * 10**14, 2), (Mode.LIVE, 0, 0), (Mode.DRY, 10**18, 0)],
+)
+async def test_a_keeper_bids_only_for_liquidations_that_it_can_send(tmp_path, mode, wei, bids):
+    node = Node(mode)
+    node.wei = wei
+    runner, _, frames, _ = auction_of(node, tmp_path, mode)
+    runner.costs.gas = lambda *_, **__: (api.Gas(B, 10**9, 2_000 * 10**8),)
+    runner.on_final(node.env.snapshot)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(runner.run)
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+    task = SimpleNamespace(bonus=USD, value=100 * USD, target=SimpleNamespace(chain=B))
+    runner._collecting_round, runner._tasks = 9, {bytes([at]) * 32: task for at in (1, 2, 3)}
+    await runner._bid(tuple(api.Act(subject, 1, 1, 1, "") for subject in runner._tasks), [])
+    assert (len(runner.bidder.subjects()) if frames else 0) == bids
+
+
+@pytest.mark.parametrize("liquidation_mode", [Mode.LIVE, Mode.SHADOW, Mode.OFF])
+async def test_the_auction_runner_publishes_the_fillers_bids(tmp_path, liquidation_mode):
+    node = Node()
+    runner, parts, frames, published = auction_of(node, tmp_path, liquidation_mode)
+    env, me = node.env, parts.keys.address
     async with trio.open_nursery() as nursery:
         nursery.start_soon(runner.run)
         runner.on_final(env.snapshot)
