@@ -327,7 +327,8 @@ def rule_defects(founded_with: int) -> str:
         " hedge where a small part of one is enough, one shortfall can be liquidated twice, an"
         " auction's winner can avoid its price, the governor can have any collateral valued"
         " at one dollar a token and can shorten its own delay, a stolen key from before the"
-        " previous epoch is not revoked, and a keeper can escape a penalty by paying"
+        " previous epoch is not revoked, no circuit breaker applies to a Bitcoin chain,"
+        " and a keeper can escape a penalty by paying"
         f" a small fine.{lasting if founded_with == 1 else ''} See docs/how-to/upgrade.md"
     )
 

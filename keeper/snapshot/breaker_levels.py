@@ -6,7 +6,8 @@
 
 The relevant scopes are the global one, the chain itself, and those that the caller names, such as
 an account's markets. The stricter level applies while a change is in flight: a tightening counts as
-soon as it is decided, and a loosening only once the chain shows it.
+soon as it is decided, and a loosening only once the chain shows it. From rule set 3 on, a trip
+counts even without such a decision: Bitcoin has no contract to send it to, and slots can be full.
 
 `Graded` is the contract's event for a new level. As in an electrical breaker, CLOSED means that the
 action is unrestricted. `context.tables` hold each chain's latest contract events, and `pieces`
@@ -80,6 +81,8 @@ def level(
         and isinstance(decision.fields[2], int)
     ]
     levels += _contract_levels(context, action, chain, relevant)
+    if tripped := context.tripped.get(chain):
+        levels += (tripped.get((scope, action), BreakerLevel.CLOSED) for scope in relevant)
     return max(levels, default=BreakerLevel.CLOSED)
 
 

@@ -21,6 +21,7 @@ from keeper.common.legs import Leg
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import LeafKind
 from keeper.contracts.records.vault import vaults
+from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.incremental import IncrementalMargins
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -121,6 +122,8 @@ class Context:
         previous_cut: the parent's cut.
         previous_states: the parent's state of each rule, by name.
         executed: decisions that this view's cut is the first to show as carried out.
+        tripped: from rule set 3 on, each chain's levels by scope and action according to this
+            view's tripped breakers, whether or not a contract has them.
     """
 
     network: NetworkSpec
@@ -147,6 +150,9 @@ class Context:
     previous_cut: Mapping[ChainId, CutBlock] = field(default_factory=dict)
     previous_states: Mapping[str, bytes] = field(default_factory=dict)
     executed: tuple[Decision, ...] = ()
+    tripped: Mapping[ChainId, Mapping[tuple[bytes, RestrictedAction], BreakerLevel]] = field(
+        default_factory=dict
+    )
 
     @property
     def margins(self) -> Mapping[bytes, AccountMargin]:
@@ -211,6 +217,10 @@ class DecisionRule(Protocol):
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the next state and the decisions of this view, sorted by `order`."""
         ...
+
+    def for_later_rules(self, context: Context, state: bytes) -> Context:
+        """Return the inputs of this view's later rules, given this rule's new state."""
+        return context
 
     def after_failure(self, context: Context, state: bytes) -> bytes:
         """Return the next state when `derive` has raised; the rule then decides nothing.

@@ -218,6 +218,7 @@ def derive(
     new_decisions, failures, repeats = list[Decision](), list[str](), decisions_to_repeat(context)
     for rule in setting.rules:
         states[rule.name], decisions = _run(rule, context, before[rule.name], failures)
+        context = rule.for_later_rules(context, states[rule.name])
         if decisions:
             new_decisions += decisions
             context = replace(context, outstanding=context.outstanding + decisions)

@@ -100,7 +100,7 @@ def application(tables: MemoryTables, rules: tuple[DecisionRule, ...] = ()) -> S
     return SnapshotApplication(setting(rules), tables)
 
 
-class EchoRule:
+class EchoRule(DecisionRule):
     """A rule that attaches every reported reveal and decides one thing a view."""
 
     name = "echo"

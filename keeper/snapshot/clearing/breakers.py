@@ -25,7 +25,7 @@ pauses. See docs/explanation/margin.md.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
 from keeper.common.codec import Codec, Inline, OmitDefault
@@ -104,6 +104,13 @@ class BreakerRule(DecisionRule):
             sealed[decision.chain, (scope, action)] = nonce
         return BreakerMemory(board, samples, cuts, windows, sealed).encode(), tuple(decisions)
 
+    def for_later_rules(self, context: Context, state: bytes) -> Context:
+        """Return the context with the levels of this view's tripped breakers."""
+        if context.rule_set < 3 or not (board := decode(state).board):
+            return context
+        levels = {spec.id: _target_levels(context, spec, board) for spec in context.network.chains}
+        return replace(context, tripped=levels)
+
 
 @dataclass(frozen=True, slots=True)
 class BreakerMemory:
@@ -179,6 +186,25 @@ def _levels_on_chain(context: Context, spec: ChainSpec) -> dict[Key, ChainLevel]
     }
 
 
+def _target_levels(
+    context: Context, spec: ChainSpec, board: Board
+) -> dict[tuple[bytes, RestrictedAction], BreakerLevel]:
+    """Return the levels that the tripped breakers set for one chain, per (scope, action)."""
+    parameters = context.parameters.margin.chain_of.get(spec.id)
+    if parameters is None:
+        return {}
+    foreign_tokens = _tokens_elsewhere(context, spec)
+    trips = [
+        t for t in _without_own_pauses(context, board, spec.id) if t.scope not in foreign_tokens
+    ]
+    # A trip of the chain's bridge class (its bridge's trust model) applies to the whole chain.
+    levels = levels_on_chain(tuple(trips), spec.id, parameters.bridge_class)
+    for chain, scope in readings.curse_places(context, board).values():
+        if chain == spec.id:
+            levels[scope, RestrictedAction.SIGN] = BreakerLevel.CURSED
+    return levels
+
+
 def _changes(
     context: Context,
     spec: ChainSpec,
@@ -188,15 +214,9 @@ def _changes(
 ) -> list[Decision]:
     """Return the level changes to send to one chain."""
     contract, now = spec.contract("Breaker"), context.clocks.get(spec.id)
-    parameters = context.parameters.margin.chain_of.get(spec.id)
-    if contract is None or now is None or parameters is None:
+    if contract is None or now is None or spec.id not in context.parameters.margin.chain_of:
         return []
-    foreign_tokens = _tokens_elsewhere(context, spec)
-    trips = [
-        t for t in _without_own_pauses(context, board, spec.id) if t.scope not in foreign_tokens
-    ]
-    # A trip of the chain's bridge class (its bridge's trust model) applies to the whole chain.
-    target_levels = levels_on_chain(tuple(trips), spec.id, parameters.bridge_class)
+    target_levels = _target_levels(context, spec, board)
     in_flight = _in_flight(context, spec.id)
     decisions = []
     # While the block rate is unknown, the rule assumes one block a second.

@@ -119,22 +119,35 @@ def pauses(context: Context) -> Iterable[Reading]:
                 yield ScopePaused(reported_scope)
 
 
+def curse_places(context: Context, board: Board) -> dict[ChainId, tuple[ChainId, bytes]]:
+    """Return cursed chain → the chain and scope at which a Breaker contract records the curse.
+
+    From rule set 3 on, the hub records it for a chain without one, so that governance can lift it.
+    """
+    cursed = {trip.scope for trip in board if trip.rule is TripRule.CURSE}
+    return {
+        spec.id: (context.network.hub, chain_scope(spec.id))
+        if context.rule_set >= 3 and spec.contract("Breaker") is None
+        else (spec.id, GLOBAL_SCOPE)
+        for spec in context.network.chains
+        if chain_scope(spec.id) in cursed
+    }
+
+
 def lifted_curses(
     context: Context, board: Board, chain_levels: Mapping[ChainId, Mapping[Key, ChainLevel]]
 ) -> Iterable[Reading]:
-    """Yield the curses that reached their chain and that governance has lifted there."""
-    cursed = {trip.scope for trip in board if trip.rule is TripRule.CURSE}
-    cursed -= {
-        chain_scope(decision.chain)
+    """Yield the curses that reached their contract and that governance has lifted there."""
+    in_flight = {
+        (decision.chain, decision.fields[0])
         for decision in context.outstanding
         if decision.kind == "BreakerChange" and decision.fields[2] == BreakerLevel.CURSED
     }
-    for chain, levels in sorted(chain_levels.items()):
-        scope = chain_scope(chain)
+    for cursed, (chain, scope) in sorted(curse_places(context, board).items()):
         # Only a curse restricts `SIGN`, and `CLOSED` means unrestricted.
-        signing = levels.get((GLOBAL_SCOPE, int(RestrictedAction.SIGN)))
-        if scope in cursed and signing is not None and signing.level == BreakerLevel.CLOSED:
-            yield CurseLifted(scope)
+        signing = chain_levels.get(chain, {}).get((scope, int(RestrictedAction.SIGN)))
+        if signing and signing.level == BreakerLevel.CLOSED and (chain, scope) not in in_flight:
+            yield CurseLifted(chain_scope(cursed))
 
 
 def sample(context: Context, samples: Samples, now: int) -> Samples:
