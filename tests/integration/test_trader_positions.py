@@ -177,6 +177,7 @@ def test_a_realised_loss_counts_while_it_is_not_final(net):
     assert before - 5 * USD < after < before
 
 
+@pytest.mark.long
 def test_protection_is_not_confirmed_before_keepers_see_its_deposit(net):
     client, keeper = net
     client.order("ETH-USD", 4, chain=VENUE)
@@ -195,6 +196,7 @@ def test_protection_is_not_confirmed_before_keepers_see_its_deposit(net):
     assert protect(2_600).detail.startswith("deposited $0")
 
 
+@pytest.mark.long
 def test_an_unreadable_final_state_is_reported(net, monkeypatch):
     client, _ = net
     client.order("ETH-USD", 1, chain=VENUE)

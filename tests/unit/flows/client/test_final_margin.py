@@ -1,0 +1,53 @@
+"""Protection reports a safe health only if keepers see one too."""
+
+from contextlib import suppress
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from keeper.common.errors import UnreachableError
+from keeper.common.legs import Leg, LegKind
+from keeper.flows.client import closing, protection
+from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.intent import IntentStep
+from keeper.margin.engine import Engine
+from keeper.margin.marks import Marks
+from keeper.settings.parameters import Parameters
+from tests.support.clearing_model import E8, ETH, UNIT, USD, USDC, A, B
+
+CASH = Leg(A, bytes(20), USDC, LegKind.COLLATERAL, 1_000 * USD)
+LONG = Leg(B, bytes(20), ETH, LegKind.PERP, UNIT, -2_000 * USD)
+MARKS = Marks({USDC: E8, ETH: 2_000 * E8}, {}, Parameters.devnet([A, B]).margin, {A: 0, B: 0})
+STATE = SimpleNamespace(equity_uusd=CASH.size, health_ppm=8 * USD, positions=[1], unread_chains=[B])
+INPUTS = SimpleNamespace(state=STATE, legs=(CASH, LONG), engine=Engine(MARKS))
+
+
+@pytest.mark.parametrize(
+    ("finals", "status"),
+    [
+        ({}, "the health is above the level"),
+        ({A: [replace(CASH, size=900 * USD)]}, "the health is above the level"),
+        ({A: [replace(CASH, size=150 * USD)]}, "NOT CONFIRMED: keepers see a health of 1."),
+        ({A: [replace(CASH, size=50 * USD)]}, "NOT PROTECTED: keepers see a health of 0."),
+        ({B: [LONG]}, "NOT CONFIRMED: the health that keepers see is unknown"),
+        (UnreachableError("pruned"), "NOT CONFIRMED: the health that keepers see is unknown"),
+    ],
+)
+def test_the_status_follows_the_final_blocks(monkeypatch, finals, status):
+    monkeypatch.setattr(protection, "read_account", lambda _: INPUTS)
+    monkeypatch.setattr(closing, "_lagging_legs", Mock(side_effect=[finals]))
+    step, lines = IntentStep("monitor", 0, "", {"duration_s": 0, "floor_ppm": 2 * USD}), []
+    with suppress(RefusedError):
+        protection.monitor(None, step, lines.append)
+    assert lines[0].startswith(status)
+
+
+def test_logs_are_scanned_again_only_until_the_changes_are_final(monkeypatch):
+    scan = Mock(side_effect=[UnreachableError("down"), {A: [CASH]}, {}])
+    monkeypatch.setattr(closing, "_lagging_legs", scan)
+    monkeypatch.setattr(closing, "RESCAN_S", 0)
+    final = closing.FinalMargin(None)
+    assert [final.read(INPUTS) is None for _ in range(4)] == [True, False, False, False]
+    assert scan.call_count == 3
