@@ -325,6 +325,7 @@ def rule_defects(founded_with: int) -> str:
         f"founded with rule set {founded_with}. Until governance has moved to rule set 3, a late"
         " final block can liquidate a healthy account, a liquidation can close both sides of a"
         " hedge where a small part of one is enough, one shortfall can be liquidated twice, an"
+        " account can avoid paying its losses by a late Bitcoin deposit, an"
         " auction's winner can avoid its price, the governor can have any collateral valued"
         " at one dollar a token and can shorten its own delay, a stolen key from before the"
         " previous epoch is not revoked, no circuit breaker applies to a Bitcoin chain,"

@@ -39,18 +39,27 @@ def fee_reserve(spec: ChainSpec) -> int:
     return (SPEND_VSIZE + INPUT_VSIZE) * NETWORKS[spec.ledger].stress_rate
 
 
-def has_unmoved_coins(chains: Iterable[tuple[ChainSpec, Table]], began_s: int) -> bool:
+def has_unmoved_coins(
+    chains: Iterable[tuple[ChainSpec, Table]], began_s: int, previous_key: bytes = b""
+) -> bool:
     """Return whether coins that are worth moving are still under an earlier committee's key.
 
     Deposits that arrived after the epoch's start, `began_s`, do not count if they have an exit key,
     with which their owner can withdraw alone. Otherwise a deposit to an old address could delay
     every committee rotation.
+
+    From rule set 3 on, only coins under `previous_key` count. Older ones can no longer move, and a
+    ledger learns of the current key only some blocks after the epoch has begun.
     """
     from keeper.chain.bitcoin.ledger import COINS_TOPIC, VAULT_KEY_TOPIC, decode_coins  # as above
     from keeper.chain.bitcoin.vault import NO_EXIT_KEY
 
     return any(
-        coin.committee != (table.get(spec.vault, VAULT_KEY_TOPIC) or b"")[:32]
+        (
+            coin.committee == previous_key
+            if previous_key
+            else coin.committee != (table.get(spec.vault, VAULT_KEY_TOPIC) or b"")[:32]
+        )
         and coin.value >= min_payment(spec)
         and (coin.owner == NO_EXIT_KEY or coin.time <= began_s)
         for spec, table in chains

@@ -1,6 +1,6 @@
 """Committee rotation: select the next committee, agree on its key, and close the epoch.
 
-    bonds at the cut ─▶ new members? ─ stable for settle_ticks ─▶ selected ─▶ key ceremony
+    bonds at the cut ─▶ new members? ─ wanted for settle_ticks ─▶ selected ─▶ key ceremony
         f + 1 members report one key ─▶ CommitteeChange leaf per chain ─▶ timelock ─▶ activate
         installed on every chain at the cut ─▶ closed: the next epoch starts from this snapshot
 
@@ -23,13 +23,14 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
-from keeper.common.codec import Codec, OmitDefault, Word
+from keeper.common.codec import BigInt, Codec, OmitDefault, Word
 from keeper.common.hashing import abi_hash
 from keeper.contracts.leaves import COMMITTEE_CHANGE, REVOCATION_LEAF
 from keeper.contracts.records.committee import (
     bonded,
     committee_of,
     departing,
+    group_key_of,
     pending,
     registered_epoch,
     revoked,
@@ -66,13 +67,14 @@ class Rotation:
         epoch: the committee it is about.
         since: first tick of this epoch.
         selected: members of the next committee by address; empty if no change is wanted.
-        begins: tick in which their ceremony begins, if the bonds stay as they are until then.
+        begins: tick in which their ceremony begins, if a change is still wanted then.
         group_key: x coordinate of the key they made; 0 while it is not agreed.
         excluded: (address, tick) pairs by address: not to be selected before that tick.
         closed: every chain has installed the next epoch.
         rule_set: number of the rules of the selected committee; 1 if there is none.
         ready: members whose release has the rules that are announced, by address.
         stolen: the epochs whose group key was stolen, for as long as `_is_tracked` holds.
+        price_floor: the seat price when a quorum of members last had active bonds (rule set 3).
     """
 
     epoch: int
@@ -85,6 +87,7 @@ class Rotation:
     rule_set: OmitDefault[int] = 1
     ready: OmitDefault[tuple[bytes, ...]] = ()
     stolen: OmitDefault[tuple[int, ...]] = ()
+    price_floor: OmitDefault[BigInt] = 0
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""
@@ -131,7 +134,11 @@ class CommitteeRule(DecisionRule):
         if current is None or current.epoch != context.epoch:
             before = current or Rotation(context.epoch, context.tick)
             current = Rotation(
-                context.epoch, context.tick, excluded=before.excluded, stolen=before.stolen
+                context.epoch,
+                context.tick,
+                excluded=before.excluded,
+                stolen=before.stolen,
+                price_floor=before.price_floor,
             )
         # `new_effects` are the newly seen executions of leaves that consensus never agreed on.
         forged_epochs = {effect.epoch for effect in context.forgery.new_effects} | set(
@@ -187,7 +194,9 @@ def _select(context: Context, current: Rotation) -> Rotation:
     excluded = tuple(entry for entry in current.excluded if entry[1] > context.tick)
     rules = context.parameters.rotation
     ready, due = _upgraded_members(context, current)
-    current = replace(current, excluded=excluded, ready=ready)
+    current = replace(
+        current, excluded=excluded, ready=ready, price_floor=_price_floor(context, current)
+    )
     too_early = context.tick < current.since + rules.epoch_ticks or _coins_must_move(
         context, current
     )
@@ -196,7 +205,20 @@ def _select(context: Context, current: Rotation) -> Rotation:
     if (members, rule_set) == (current.selected, current.rule_set):
         return current
     begins = context.tick + rules.settle_ticks
+    if context.rule_set >= 3 and current.selected:
+        begins = current.begins  # or one keeper could postpone it by dropping out and returning
     return replace(current, selected=members, begins=begins, rule_set=rule_set)
+
+
+def _price_floor(context: Context, current: Rotation) -> int:
+    """Return the least bond of a newcomer, so that seats do not become free when members leave."""
+    if context.rule_set < 3 or context.network.hub not in context.tables:
+        return current.price_floor
+    bonds = bonded(context.network, context.tables)
+    stakes = [bonds[member][0] for member in context.members if member in bonds]
+    if not stakes or len(stakes) < quorum(len(context.members)):
+        return current.price_floor
+    return seat_price(stakes, context.rule_set)
 
 
 def _coins_must_move(context: Context, current: Rotation) -> bool:
@@ -205,7 +227,10 @@ def _coins_must_move(context: Context, current: Rotation) -> bool:
         return False
     began_s = (context.network.genesis_time_ms + current.since * context.network.tick_ms) // 1000
     within_wait = context.now_ms // 1000 < began_s + COIN_WAIT_S
-    return within_wait and has_unmoved_coins(context.chains_at_cut(), began_s)
+    key = b""
+    if context.rule_set >= 3:
+        key = group_key_of(context.network, context.tables, context.epoch - 1)
+    return within_wait and has_unmoved_coins(context.chains_at_cut(), began_s, key)
 
 
 def _candidates(context: Context, current: Rotation, due: bool) -> tuple[tuple[Member, ...], int]:
@@ -216,11 +241,21 @@ def _candidates(context: Context, current: Rotation, due: bool) -> tuple[tuple[M
     excluded = frozenset(address for address, _ in current.excluded)
     if due:
         outdated = frozenset(context.members).difference(current.ready)
-        members = next_members(context, excluded | outdated, current.selected, renew=True)
+        members = next_members(
+            context,
+            excluded | outdated,
+            current.selected,
+            renew=True,
+            price_floor=current.price_floor,
+        )
         if members:
             return members, context.rule_set + 1
     members = next_members(
-        context, excluded, current.selected, renew=context.epoch in current.stolen
+        context,
+        excluded,
+        current.selected,
+        renew=context.epoch in current.stolen,
+        price_floor=current.price_floor,
     )
     return members, context.rule_set if members else 1
 
@@ -265,6 +300,7 @@ def next_members(
     selected: Sequence[Member] = (),
     *,
     renew: bool = False,
+    price_floor: int = 0,
 ) -> tuple[Member, ...]:
     """Return the committee that the bonds at the cut select; empty if it is the current one.
 
@@ -275,6 +311,7 @@ def next_members(
             or a changed peer id no longer takes these seats. Otherwise rivals, or one keeper
             that claims others' peer ids in turn, could prevent every rotation.
         renew: return the current committee too, if it is selected again.
+        price_floor: the least bond of a newcomer, whatever the members' bonds are.
     """
     network, old = context.network, context.members
     if network.hub not in context.tables:
@@ -287,7 +324,7 @@ def next_members(
         keeper: (stake, selected_peers.get(keeper, peer))
         for keeper, (stake, peer) in bonds.items()
         if keeper not in excluded
-        and (stake >= min_bond or keeper in old or keeper in selected_peers)
+        and (stake >= max(min_bond, price_floor) or keeper in old or keeper in selected_peers)
     }
     # More members can leave at once than one change may replace. From rule set 3 on, as few of them
     # as possible then stay for another epoch.

@@ -171,7 +171,7 @@ def test_two_keepers_with_the_same_peer_id_are_never_both_members() -> None:
 def next_rotation(view: Any, tick: int, before: Rotation) -> Rotation:
     """Return the rotation state after a view of epoch 2 at this tick."""
     vars(view).update(epoch=2, tick=tick, observed=(), outstanding=(), forgery=Forgery())
-    vars(view).update(governance_state=b"", rule_set=1, now_ms=0)
+    vars(view).update(governance_state=b"", now_ms=0)
     after = decode(CommitteeRule().derive(view, before.encode())[0])
     assert after is not None
     return after
@@ -220,6 +220,28 @@ def test_changing_a_bond_in_every_view_cannot_block_rotation(outbid: bool) -> No
         state = next_rotation(view, tick, state)
         assert tick <= ROTATION.epoch_ticks + ROTATION.settle_ticks + 1
     assert len(state.selected) == 5
+
+
+@pytest.mark.parametrize("left", [(100, 2), (0, 0)], ids=["unbonding", "withdrawn"])
+@pytest.mark.parametrize("offer", [49, 50])
+def test_seats_keep_their_price_when_all_members_leave(left: tuple[int, int], offer: int) -> None:
+    old = tuple(bytes([number]) * 20 for number in range(1, 5))
+    state = next_rotation(context(old, dict.fromkeys(old, (100, 1)), rule_set=3), 0, Rotation(2, 0))
+    view = context(old, dict.fromkeys(old, left) | {b"\x09" * 20: (offer, 1)}, rule_set=3)
+    state = next_rotation(view, 0, replace(state, epoch=1))  # the price outlasts an epoch
+    assert bool(next_rotation(view, ROTATION.epoch_ticks, state).selected) == (offer == 50)
+
+
+@pytest.mark.parametrize("rule_set", [2, 3])
+def test_a_member_that_keeps_dropping_out_cannot_postpone_the_ceremony(rule_set: int) -> None:
+    """An invalid peer id removes a keeper from the candidates until it registers a valid one."""
+    everyone, state = tuple(bytes([number]) * 20 for number in range(1, 6)), Rotation(2, 0)
+    for tick in range(ROTATION.epoch_ticks, ROTATION.epoch_ticks + ROTATION.settle_ticks + 1):
+        bonds = dict.fromkeys(everyone[tick % 2 :], (100, 1))
+        view = context(everyone[:4], bonds, rule_set=rule_set)
+        vars(view).update(faults=1)
+        state = next_rotation(view, tick, state)
+    assert state.in_ceremony(tick) == (rule_set >= 3)
 
 
 def test_the_first_committee_has_no_duplicate_peer_id() -> None:

@@ -122,3 +122,65 @@ def test_a_rotation_waits_for_old_coins_but_not_for_late_deposits():
     env.block(*mined(env, env.view()))
     env.block(env.pay((1, COIN), committee=0))
     assert not waits()
+
+
+def with_a_late_deposit(rule_set):
+    """Return epoch 2 with one coin under its key, and a small deposit to the previous key."""
+    env = CoinEnv(rule_set=rule_set)
+    env.begin_epoch(2)
+    env.block(env.pay((0, COIN), committee=1), asked=[NewKey(2, KEYS[1])])
+    env.block(env.pay((0, 200_000), committee=0))
+    return env
+
+
+@pytest.mark.parametrize("rule_set", [2, 3])
+def test_a_coin_that_no_member_can_sign_for_does_not_block_its_account(rule_set):
+    env = with_a_late_deposit(rule_set)
+    assert [payment.coins[0].committee for payment in env.view()] == [KEYS[0]]
+    env.begin_epoch(3)
+    env.block(asked=[NewKey(3, KEYS[2])])
+    env.decide(b"\1" * 32, "Transfer", 0, COIN // 2, b"\2" * 32)
+    for _ in range(3):
+        env.block(*mined(env, [one for one in env.view() if one.coins[0].committee != KEYS[0]]))
+    assert bool(env.decisions) == bool(env.view()) == (rule_set < 3)
+
+
+def test_a_decision_that_a_retired_key_may_have_signed_is_not_paid_again():
+    env = CoinEnv(rule_set=3)
+    env.block(env.pay((0, COIN)))
+    env.decide(b"\1" * 32, "Release", 0, 100_000, PAYEE)
+    (signed,) = env.view()
+    env.begin_epoch(3)
+    env.block(env.pay((0, COIN), committee=2), asked=[NewKey(2, KEYS[1]), NewKey(3, KEYS[2])])
+    env.decide(b"\2" * 32, "Release", 0, 100_000, PAYEE)
+    first, second = env.view()
+    assert (first, second.leaf, second.coins[0].committee) == (signed, b"\2" * 32, KEYS[2])
+
+
+def test_a_rotation_waits_for_the_previous_key_even_while_the_ledger_lags_behind_the_hub():
+    env = with_a_late_deposit(3)
+
+    def waits():
+        return has_unmoved_coins([(env.spec, env.table)], env.time, previous_key=KEYS[1])
+
+    env.begin_epoch(3)
+    assert waits()
+    env.block(asked=[NewKey(3, KEYS[2])])
+    env.block(*mined(env, env.view()))
+    assert not waits(), "no wait can move the late deposit"
+
+
+@pytest.mark.parametrize(("rule_set", "moves"), [(2, 5), (3, 0)])
+def test_old_change_that_is_not_worth_its_fee_does_not_keep_moving_other_coins(rule_set, moves):
+    env = CoinEnv(rule_set=rule_set)
+    env.block(env.pay((0, COIN)))
+    env.decide(b"\1" * 32, "Release", 0, COIN - 2_000, PAYEE)
+    env.block(*mined(env, env.view()))
+    env.rate = 50_000
+    for _ in range(6):
+        env.block(passed=11 * 86_400)
+    env.block(env.pay((0, COIN)))
+    for _ in range(5):
+        moves -= len(payments := env.view())
+        env.block(*mined(env, payments))
+    assert moves == 0

@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import cast
 
+from eth_abi.abi import encode
+
 from keeper.chain.bitcoin.ledger import (
     COINS_TOPIC,
     BitcoinLedger,
@@ -26,6 +28,7 @@ from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Outpoint, Tr
 from keeper.chain.bitcoin.vault import VaultAddress, vault_address
 from keeper.chain.index.table import IndexedLog, initial_table
 from keeper.common.units import ChainId
+from keeper.contracts.records.committee import EPOCH_INSTALLED
 from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.contracts.records.vault import balance
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -40,6 +43,8 @@ KEYS = [deal(2, 3, seed=("committee", at))[0].x_only for at in range(3)]
 OWNERS = [deal(2, 3, seed=("owner", at))[0].x_only for at in range(4)]
 ACCOUNTS = [bytes([0xA0 + at]) * 32 for at in range(4)]
 CHAIN = ChainId(2)
+COMMITTEE = b"\x78" * 20
+HUB = ChainSpec(ChainId(1), (("Committee", COMMITTEE),))
 
 
 def outsider(number: int) -> Input:
@@ -65,7 +70,8 @@ class CoinEnv:
         self.network, self.keys = NETWORKS[self.name], list(KEYS)
         tokens = (LTC,)
         self.spec = ChainSpec(CHAIN, (("Vault", VAULT),), tokens, ledger=self.name)
-        self.net = NetworkSpec(bytes(32), 0, 500, ChainId(1), (self.spec,))
+        self.net = NetworkSpec(bytes(32), 0, 500, HUB.id, (self.spec, HUB))
+        self.epoch, self.hub = 1, initial_table(folds=True)
         self.ledger = BitcoinLedger(self.network, VAULT, LTC.address, self.depth)
         self.table = initial_table(folds=True)
         owners = [NewOwner(*pair) for pair in zip(ACCOUNTS, OWNERS, strict=True)]
@@ -78,6 +84,14 @@ class CoinEnv:
         """Let coins be paid to a committee whose shares the test holds."""
         self.keys[0] = committee
         self.block(asked=[NewKey(9, committee)])
+
+    def begin_epoch(self, epoch: int) -> None:
+        """Install the keys up to an epoch on the hub. The ledger learns of them by `NewKey`."""
+        self.epoch = epoch
+        for number, key in enumerate(self.keys[:epoch], 1):
+            data = encode(("bytes32", "bytes32", "address[]"), (key, bytes(32), []))
+            topics = (EPOCH_INSTALLED, number.to_bytes(32))
+            self.hub = self.hub.apply([IndexedLog(COMMITTEE, topics, data)])
 
     def at(self, coin: VaultUtxo) -> tuple[VaultUtxo, VaultAddress]:
         """Return a coin and where it lies."""
@@ -135,6 +149,8 @@ class CoinEnv:
         context = SimpleNamespace(
             network=self.net,
             rule_set=self.rule_set,
+            epoch=self.epoch,
+            tables={HUB.id: self.hub},
             outstanding=tuple(self.decisions),
             cut={CHAIN: CutBlock(CHAIN, self.height, b"", b"", self.time)},
             chains_at_cut=lambda: [(self.spec, self.table)],

@@ -202,11 +202,16 @@ def _child(
     return Spend(child, ((change_address, value),))
 
 
+def is_economical(coin: VaultUtxo, rate: int) -> bool:
+    """Return whether a UTXO is worth more than the fee to spend it."""
+    return coin.value > _fee(INPUT_VSIZE, rate)
+
+
 def select_inputs(coins: Sequence[VaultUtxo], rate: int) -> tuple[VaultUtxo, ...]:
     """Select a payment's inputs: all UTXOs that are worth their fee, sorted by outpoint.
 
     This consolidates small UTXOs. If there are more than `MAX_INPUTS`, the largest are selected.
     """
-    economical = [coin for coin in coins if coin.value > _fee(INPUT_VSIZE, rate)]
+    economical = [coin for coin in coins if is_economical(coin, rate)]
     largest = sorted(economical, key=lambda coin: (-coin.value, coin.outpoint))[:MAX_INPUTS]
     return tuple(sorted(largest, key=lambda coin: coin.outpoint))

@@ -136,6 +136,14 @@ def installed(spec: ChainSpec, records: Records, number: int) -> Epoch | None:
     return Epoch(number, key, config, tuple(bytes.fromhex(member[2:]) for member in members))
 
 
+def group_key_of(network: NetworkSpec, tables: Mapping[ChainId, Records], number: int) -> bytes:
+    """Return the x-only key that the hub has installed for an epoch, or empty bytes."""
+    if network.hub not in tables or number < FIRST_EPOCH:
+        return b""
+    data = _record(network.chain(network.hub), tables[network.hub], EPOCH_INSTALLED, number)
+    return (data or b"")[:WORD_BYTES]
+
+
 def registered_epoch(
     network: NetworkSpec, tables: Mapping[ChainId, Records], number: int
 ) -> Epoch | None:

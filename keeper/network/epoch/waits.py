@@ -18,7 +18,13 @@ from keeper.chain.index.table import Table
 from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.records.bonds import bonds as bond_records
-from keeper.contracts.records.committee import bonded, departing, pending, unique_by_peer_id
+from keeper.contracts.records.committee import (
+    bonded,
+    departing,
+    group_key_of,
+    pending,
+    unique_by_peer_id,
+)
 from keeper.settings.network import GENERATION_2, NetworkSpec
 from keeper.snapshot.bitcoin import has_unmoved_coins
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -191,7 +197,7 @@ class SeatWaits:
         if self._me in barred:
             return None  # the exclusion is reported as a separate wait
         member_bonds = [bonds[member][0] for member in members if member in bonds]
-        price = needed = seat_price(member_bonds, self._setting.rule_set)
+        price = needed = max(state.price_floor, seat_price(member_bonds, self._setting.rule_set))
         if len(member_bonds) >= max(self._rules.seats, self._network.committee_size):
             needed = max(price, min(member_bonds) + 1)
         if bonds[self._me][0] < needed:
@@ -219,7 +225,8 @@ class SeatWaits:
             text += "; the next committee is selected"
         else:
             staying = [bonds[member][0] for member in members if member in bonds]
-            price = Decimal(seat_price(staying, self._setting.rule_set)) / 10**18
+            wei = max(state.price_floor, seat_price(staying, self._setting.rule_set))
+            price = Decimal(wei) / 10**18
             text += "; a successor needs a bond" + (f" of at least {price:f}" if price else "")
         if self._me in gone:
             text += "; keep this keeper running while it is a member"
@@ -267,11 +274,14 @@ class SeatWaits:
             for spec in self._network.chains
             if spec.id in self._tables
         ]
+        key = b""
+        if self._setting.rule_set >= 3:
+            key = group_key_of(self._network, self._tables, state.epoch - 1)
         waits_for_coins = self._setting.rule_set >= 2 and self._network.has_bitcoin_chain
         if (
             waits_for_coins
             and self._time(self._tick) < began + COIN_WAIT_S
-            and has_unmoved_coins(chains, began)
+            and has_unmoved_coins(chains, began, key)
         ):
             text = f"{start}: the vaults' UTXOs must first move to the current key, at most"
             return Wait("coins", text, began + COIN_WAIT_S)

@@ -9,6 +9,9 @@ A Release pays a withdrawal, and a Transfer settles a profit or loss between two
 A coin is reserved for one payment until its spend is final. An account has one payment at a time,
 because a payment takes all its coins. Decisions never expire here, since signed transactions do
 not. A decision therefore gets new coins only after another final transaction spent one of its own.
+
+Members sign only for the current and the previous key. From rule set 3 on, coins under an older key
+get no new payment, and do not hold up their account's other coins.
 """
 
 from collections.abc import Iterator, Mapping
@@ -29,6 +32,7 @@ from keeper.chain.bitcoin.payments import (
     MAX_INPUTS,
     BitcoinPayment,
     encode_remark,
+    is_economical,
     move_id,
     select_inputs,
     spends,
@@ -38,6 +42,7 @@ from keeper.chain.bitcoin.vault import NO_EXIT_KEY, vault_address
 from keeper.chain.index.table import Table
 from keeper.common.codec import Codec
 from keeper.common.units import ChainId
+from keeper.contracts.records.committee import group_key_of
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.clearing.outstanding import field_bytes, field_int
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
@@ -90,6 +95,10 @@ class _LedgerPayments:
         }
         self.committee_key = (table.get(vault, VAULT_KEY_TOPIC) or b"")[:32]
         self.fee_rate = int.from_bytes(table.get(vault, FEE_RATE_TOPIC) or b"", "big")
+        self.recent_keys = [
+            group_key_of(context.network, context.tables, context.epoch - age)
+            for age in ((0, 1) if context.rule_set >= 3 else ())
+        ]
 
     def advance(self, previous: tuple[BitcoinPayment, ...]) -> tuple[BitcoinPayment, ...]:
         """Return the payments after this view."""
@@ -99,7 +108,13 @@ class _LedgerPayments:
         payments = [
             self._with_fee_bump(payment) for payment in previous if _is_minable(payment, unspent)
         ]
-        busy = {payment.account for payment in payments}
+        # A payout stays, because it may have been signed before its key was retired.
+        payments = [
+            payment
+            for payment in payments
+            if payment.payout is not None or self._can_sign(payment.coins)
+        ]
+        busy = {payment.account for payment in payments if self._can_sign(payment.coins)}
         served = {payment.leaf for payment in payments}
         for payment in self._new_payments(served):
             if len(payments) >= MAX_PAYMENTS:
@@ -109,6 +124,19 @@ class _LedgerPayments:
                 busy.add(payment.account)
                 payments.append(payment)
         return tuple(sorted(payments, key=lambda payment: payment.leaf))
+
+    def _can_sign(self, coins: tuple[VaultUtxo, ...]) -> bool:
+        """Return False if the hub shows that the one key of these coins is retired."""
+        keys = self.recent_keys
+        return not (keys and all(keys)) or coins[0].committee in (*keys, self.committee_key)
+
+    def _spendable(self, account: bytes) -> list[tuple[VaultUtxo, ...]]:
+        """Return the coins that an account's payments may spend, grouped by their key."""
+        coins = self.coins.get(account, ())
+        if self.context.rule_set >= 3:
+            # A coin that no move takes would otherwise cause one move after another by its age.
+            coins = tuple(coin for coin in coins if is_economical(coin, self.fee_rate))
+        return [group for group in _by_key(coins) if self._can_sign(group)]
 
     def _with_fee_bump(self, payment: BitcoinPayment) -> BitcoinPayment:
         """Return the payment, with a higher fee if it should have been mined by now."""
@@ -125,8 +153,8 @@ class _LedgerPayments:
             if decision.chain == self.spec.id and decision.leaf not in served:
                 yield from self._payments_for(decision)
         now = self.context.cut[self.spec.id].timestamp
-        for account, coins in sorted(self.coins.items()):
-            for group in _by_key(coins):
+        for account in sorted(self.coins):
+            for group in self._spendable(account):
                 old = now - min(coin.time for coin in group) >= MOVE_AFTER_S
                 if old or group[0].committee != self.committee_key or len(group) > MAX_INPUTS:
                     chosen = select_inputs(group, self.fee_rate)
@@ -148,7 +176,7 @@ class _LedgerPayments:
             memo = encode_remark(decision.leaf, receiver)
         else:
             return
-        for group in _by_key(self.coins.get(account, ())):
+        for group in self._spendable(account):
             chosen = select_inputs(group, self.fee_rate)
             if chosen:
                 yield self._payment(decision.leaf, account, chosen, BitcoinOutput(amount, to), memo)
