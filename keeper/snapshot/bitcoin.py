@@ -16,6 +16,8 @@ from keeper.chain.index.table import Table
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts.records.bonds import bonds
+from keeper.contracts.records.committee import group_key_of
+from keeper.contracts.records.vault import balance
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import Context
 
@@ -67,6 +69,41 @@ def has_unmoved_coins(
         for _, data in table.records(spec.vault, COINS_TOPIC)
         for coin in decode_coins(data)
     )
+
+
+def signing_keys(context: Context, spec: ChainSpec, table: Table) -> frozenset[bytes] | None:
+    """Return a ledger's keys that are not retired, or None if the rules treat none as retired."""
+    from keeper.chain.bitcoin.ledger import VAULT_KEY_TOPIC  # slow import
+
+    if context.rule_set < 3:
+        return None
+    keys = [group_key_of(context.network, context.tables, context.epoch - age) for age in (0, 1)]
+    newest = (table.get(spec.vault, VAULT_KEY_TOPIC) or b"")[:32]
+    return frozenset((*keys, newest)) if all(keys) else None
+
+
+def stranded_balance(context: Context, spec: ChainSpec, account: bytes) -> int:
+    """Return the part of an account's balance that only coins under a retired key could pay."""
+    if not spec.ledger or (table := context.tables.get(spec.id)) is None:
+        return 0
+    from keeper.chain.bitcoin.ledger import COINS_TOPIC, INPUT_VSIZE, SPEND_VSIZE, decode_coins
+    from keeper.chain.bitcoin.networks import NETWORKS
+
+    if (keys := signing_keys(context, spec, table)) is None:
+        return 0
+    rate = NETWORKS[spec.ledger].stress_rate
+    coins = decode_coins(table.get(spec.vault, COINS_TOPIC, account) or b"")
+    worth = sum(max(0, coin.value - INPUT_VSIZE * rate) for coin in coins if coin.committee in keys)
+    payable = max(0, worth - SPEND_VSIZE * rate)
+    return max(0, balance(spec, table, account, spec.tokens[0].address) - payable)
+
+
+def without_stranded(context: Context, account: bytes, leg: Leg) -> Leg:
+    """Return a leg without the collateral that members can no longer spend."""
+    if leg.kind is not LegKind.COLLATERAL:
+        return leg
+    stranded = stranded_balance(context, context.network.chain(leg.chain), account)
+    return replace(leg, size=max(0, leg.size - stranded)) if stranded else leg
 
 
 def usual_age_s(spec: ChainSpec) -> int:

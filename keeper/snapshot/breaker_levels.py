@@ -32,7 +32,7 @@ from keeper.margin.breaker import (
 )
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
-from keeper.snapshot.bitcoin import age_s, capped_by_bonds
+from keeper.snapshot.bitcoin import age_s, capped_by_bonds, without_stranded
 from keeper.snapshot.decisions import Context
 
 GRADED_TOPIC = type_hash("Graded(bytes32,uint8,uint8,uint64,uint64)")
@@ -86,12 +86,14 @@ def level(
     return max(levels, default=BreakerLevel.CLOSED)
 
 
-def reliable_legs(context: Context, engine: Engine, legs: Iterable[Leg]) -> tuple[Leg, ...]:
+def reliable_legs(
+    context: Context, engine: Engine, account: bytes, legs: Iterable[Leg]
+) -> tuple[Leg, ...]:
     """Return the legs without the collateral and gains on unreliable chains.
 
     A chain is unreliable if it broke finality or its cut is older than `state_hard_age_s`. Its
     collateral and gains secure no new obligations, but its debts still count. Bitcoin collateral
-    counts only as far as the committee's bonds cover it.
+    counts only as far as the members can spend it and their bonds cover it.
     """
     hard_age_s = context.parameters.breakers.state_hard_age_s
     unreliable = {
@@ -102,7 +104,7 @@ def reliable_legs(context: Context, engine: Engine, legs: Iterable[Leg]) -> tupl
     reliable = []
     for leg in legs:
         if leg.chain not in unreliable:
-            reliable.append(capped_by_bonds(context, leg))
+            reliable.append(capped_by_bonds(context, without_stranded(context, account, leg)))
         elif leg.kind is LegKind.PERP:
             reliable.append(without_gain(engine, leg))
         elif leg.kind is LegKind.DEBT:

@@ -9,9 +9,11 @@ from keeper.chain.bitcoin.ledger import NewKey, WithdrawalRequest
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.payments import MAX_FEE_BUMPS, bumped_fee_rate
 from keeper.snapshot.bitcoin import fee_reserve, has_unmoved_coins
+from keeper.snapshot.clearing import balances
+from keeper.snapshot.settlement import bitcoin as settlement
 from tests.simulation import test_bitcoin_clearing as clearing
-from tests.support.bitcoin_model import COIN, KEYS, CoinEnv
-from tests.support.clearing_model import E8, ETH, INSURANCE, USD, B
+from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS, CoinEnv
+from tests.support.clearing_model import E8, ETH, HOUSE, INSURANCE, USD, A, B
 
 ALICE, PAYEE = clearing.ALICE, clearing.PAYEE
 
@@ -184,3 +186,114 @@ def test_old_change_that_is_not_worth_its_fee_does_not_keep_moving_other_coins(r
         moves -= len(payments := env.view())
         env.block(*mined(env, payments))
     assert moves == 0
+
+
+def under(env, key):
+    return [coin for coin in env.coins(0) if coin.committee == key]
+
+
+@pytest.mark.parametrize(("rule_set", "left"), [(2, 68), (3, 0)])
+def test_many_coins_of_one_account_move_to_a_new_key_at_once(rule_set, left):
+    env = CoinEnv(rule_set=rule_set)
+    env.block(env.pay(*[(0, 1_000_000)] * 100))
+    env.block(asked=[NewKey(2, KEYS[1])])
+    payments = env.view()
+    assert env.view() == payments
+    assert sum(len(payment.coins) for payment in payments) == 100 - left
+    env.block(*mined(env, payments))
+    assert len(under(env, KEYS[0])) == left
+
+
+@pytest.mark.parametrize("rule_set", [2, 3])
+def test_withdrawals_from_the_new_key_do_not_keep_coins_under_the_old_one(rule_set):
+    env = CoinEnv(rule_set=rule_set)
+    env.block(env.pay((0, COIN)))
+    env.block(env.pay((0, 10 * COIN), committee=1), asked=[NewKey(2, KEYS[1])])
+    for number in range(3):
+        env.decide(bytes([number + 1]) * 32, "Release", 0, 2 * COIN, PAYEE)
+        env.block(*mined(env, env.view()))
+    assert bool(under(env, KEYS[0])) == (rule_set < 3)
+
+
+def test_withdrawals_and_late_deposits_of_others_do_not_keep_coins_from_moving(monkeypatch):
+    monkeypatch.setattr(settlement, "MAX_PAYMENTS", 2)
+    monkeypatch.setattr(settlement, "KEY_MOVE_SLOTS", 1)
+    env = CoinEnv(rule_set=3)
+    env.block(env.pay((0, COIN), (1, COIN), (3, 2 * COIN)))
+    env.block(env.pay((2, 9 * COIN)), asked=[NewKey(2, KEYS[1])], passed=86_400)
+    for account in (0, 1):
+        env.decide(bytes([account + 1]) * 32, "Release", account, 100_000, PAYEE)
+    assert {payment.account for payment in env.view()} == {ACCOUNTS[0], ACCOUNTS[3]}
+
+
+def test_the_move_of_a_late_deposit_neither_delays_a_payment_nor_shares_its_coins():
+    env = with_a_late_deposit(3)
+    (move,) = env.view()
+    env.decide(b"\1" * 32, "Transfer", 0, 100_000, b"\2" * 32)
+    (payment,) = {*env.view()} - {move}
+    assert list(payment.coins) == under(env, KEYS[1])
+
+
+@pytest.mark.parametrize(("rule_set", "first"), [(2, 2), (3, 1)])
+def test_a_later_withdrawal_does_not_postpone_the_payment_of_a_loss(rule_set, first):
+    env = CoinEnv(rule_set=rule_set)
+    env.block(env.pay((0, COIN)))
+    env.decide(b"\1" * 32, "Transfer", 0, 100_000, b"\2" * 32)
+    env.decide(b"\2" * 32, "Release", 0, 100_000, PAYEE)
+    assert [payment.leaf[0] for payment in env.view()] == [first]
+
+
+@pytest.mark.parametrize("rule_set", [2, 3])
+def test_a_payment_that_cannot_afford_a_higher_fee_keeps_its_transaction(rule_set):
+    env = CoinEnv(rule_set=rule_set)
+    env.block(env.pay((0, COIN)))
+    env.decide(b"\1" * 32, "Release", 0, COIN - 1_000, PAYEE)
+    first = mined(env, env.view())
+    for _ in range(6):
+        env.block()
+    assert first
+    assert mined(env, env.view()) == (first if rule_set >= 3 else [])
+
+
+@pytest.mark.parametrize(("rule_set", "slots", "queued"), [(2, 2, 7), (3, 512, 4), (3, 2, 2)])
+def test_frequent_losses_in_coins_are_netted_and_leave_slots_for_other_chains(
+    monkeypatch, rule_set, slots, queued
+):
+    monkeypatch.setattr(balances, "MAX_LEDGER_TRANSFERS", slots)
+    env = opened(rule_set)
+    env.deposit(INSURANCE, B, 100_000 * USD)
+    for _ in range(7):  # nothing is mined meanwhile
+        env.chains[B].add_realised(ALICE, -72 * USD)
+        env.chains[B].add_realised(HOUSE, 72 * USD)
+        env.view(skip=4)
+    assert [one.kind for one in env.snapshot.state.outstanding].count("Transfer") == queued
+    env.views(12)
+    assert env.held(HOUSE) == 7 * COIN
+
+
+@pytest.mark.parametrize("rule_set", [2, 3])
+@pytest.mark.parametrize("kind", ["Credit", "Release", "Transfer"])
+def test_coins_under_a_retired_key_back_no_new_decision(rule_set, kind):
+    env = clearing.CoinEnv(rule_set=rule_set)
+    env.deposit(HOUSE, B, 1_000_000 * USD)
+    env.pay_in(200 * COIN)
+    env.views(3)
+    for epoch, key in enumerate(KEYS, 1):
+        event = "EpochInstalled(uint32,uint256,bytes32,address[])"
+        env.chains[A].log("Committee", event, [epoch.to_bytes(32)], ["bytes32"], key)
+        env.coins.asked.append(NewKey(epoch, key))
+    env.setting = replace(env.setting, epoch=3)
+    if kind == "Credit":
+        env.request_credit(ALICE, 4_000 * USD)
+    elif kind == "Release":
+        env.coins.asked.append(WithdrawalRequest(ALICE, COIN, PAYEE, 1))
+    else:
+        env.chains[B].add_realised(ALICE, -72 * USD)
+
+    def is_decided():
+        env.view(skip=4)
+        return any((one.kind, one.fields[0]) == (kind, ALICE) for one in env.sealed)
+
+    assert is_decided() == (rule_set < 3)
+    env.pay_in(200 * COIN, key=2)
+    assert any(is_decided() for _ in range(3))

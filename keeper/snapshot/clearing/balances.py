@@ -10,16 +10,22 @@ Amounts paid are rounded up and their values down, so rounding is against the pa
 paid at the price without haircut, so the haircut that a loser paid stays with the liquidity pool.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ceil_div
 from keeper.contracts.records.vault import balance
-from keeper.snapshot.bitcoin import min_payment
-from keeper.snapshot.clearing.outstanding import Holding, reserved_fee
+from keeper.snapshot.bitcoin import min_payment, stranded_balance
+from keeper.snapshot.bounds import MAX_IN_FLIGHT, MAX_PER_ACCOUNT
+from keeper.snapshot.clearing.outstanding import Holding, field_bytes, reserved_fee
 from keeper.snapshot.decisions import Context
 
 PAR_E8 = 10**PRICE_DECIMALS
+MAX_LEDGER_TRANSFERS = MAX_IN_FLIGHT["Transfer"] // 2
+"""With this many transfers in flight on Bitcoin-family chains, a view adds none (rule set 3). They
+never expire, and an account pays about one an hour, so they could take the other chains' slots.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +41,7 @@ class VaultBalance:
         haircut_ppm: taken off when a loser pays.
         minimum: amount below which a payment is not worth its fee.
         fee: amount held back for each payment's transaction fee on a Bitcoin-family chain.
+        slots: the number of payments that it may make in this view, or None without a limit.
     """
 
     chain: ChainId
@@ -48,6 +55,7 @@ class VaultBalance:
     haircut_ppm: int
     minimum: int = 0
     fee: int = 0
+    slots: int | None = None
 
 
 class VaultBalances:
@@ -59,6 +67,7 @@ class VaultBalances:
     def __init__(self, find: Callable[[bytes], Iterable[VaultBalance]]) -> None:
         self._remaining: dict[Holding, int] = {}
         self._balances: dict[bytes, list[VaultBalance]] = {}
+        self._payments = Counter[Holding]()
         self._find = find
 
     def _load(self, account: bytes) -> list[VaultBalance]:
@@ -102,6 +111,9 @@ class VaultBalances:
         key = (source.chain, source.vault, source.account, source.token)
         assert amount <= self._remaining[key], "a balance paid more than it holds"
         self._remaining[key] = max(0, self._remaining[key] - amount - source.fee)
+        self._payments[key] += 1
+        if self._payments[key] == source.slots:
+            self._remaining[key] = 0
 
 
 def min_transfer(context: Context, chain: ChainId) -> int:
@@ -119,14 +131,25 @@ def available_balances(context: Context, reserved: Mapping[Holding, int]) -> Vau
     """Return every account's balances; assets without a fresh price cannot pay."""
     clearing, assets = context.parameters.clearing, context.parameters.margin.asset_of
     order = {asset: rank for rank, asset in enumerate(clearing.settlement_assets)}
+    ledgers = {spec.id for spec in context.network.chains if spec.ledger and context.rule_set >= 3}
+    queued = Counter(
+        (decision.chain, field_bytes(decision, 0))  # field 0 is the payer
+        for decision in context.outstanding
+        if decision.kind == "Transfer" and decision.chain in ledgers
+    )
+    per_account = MAX_PER_ACCOUNT if queued.total() < MAX_LEDGER_TRANSFERS else 0
 
     def find(account: bytes) -> Iterator[VaultBalance]:
         for spec, records in context.vaults_at_cut():
+            slots = per_account - queued[spec.id, account] if spec.id in ledgers else None
+            if slots is not None and slots <= 0:
+                continue
             for token in spec.tokens:
                 holding = (spec.id, spec.vault, account, token.address)
                 remaining = balance(spec, records, account, token.address) - reserved.get(
                     holding, 0
                 )
+                remaining -= stranded_balance(context, spec, account)
                 if remaining <= 0:
                     continue
                 divisor = 10 ** (token.decimals + PRICE_DECIMALS - QUOTE_DECIMALS)
@@ -139,7 +162,9 @@ def available_balances(context: Context, reserved: Mapping[Holding, int]) -> Vau
                     price, haircut = mark.price_e8, asset.haircut_ppm
                 minimum = max(min_payment(spec), min_transfer(context, spec.id) * divisor // price)
                 fee = reserved_fee(context, spec.id)
-                yield VaultBalance(*holding, rank, remaining, divisor, price, haircut, minimum, fee)
+                yield VaultBalance(
+                    *holding, rank, remaining, divisor, price, haircut, minimum, fee, slots
+                )
 
     return VaultBalances(find)
 

@@ -114,7 +114,7 @@ class CreditRule(DecisionRule):
             # `reliable_legs` omits collateral and gains on chains that lag or broke finality.
             free = free_collateral(
                 engine,
-                reliable_legs(context, engine, counted),
+                reliable_legs(context, engine, request.account, counted),
                 account_limits,
                 has_rule_set_3=context.rule_set >= 3,
             )

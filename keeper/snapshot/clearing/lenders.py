@@ -202,7 +202,7 @@ class Lenders:
         # `reliable_legs` omits collateral and gains on chains that lag or broke finality.
         free = free_collateral(
             self.context.engine,
-            reliable_legs(self.context, self.context.engine, legs),
+            reliable_legs(self.context, self.context.engine, account, legs),
             credit_limits,
             has_rule_set_3=self.context.rule_set >= 3,
         )

@@ -35,7 +35,7 @@ from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock, dust
-from keeper.snapshot.bitcoin import min_payment
+from keeper.snapshot.bitcoin import min_payment, stranded_balance
 from keeper.snapshot.bounds import MAX_EVALUATED, MAX_PER_ACCOUNT, free_slots, shuffled
 from keeper.snapshot.breaker_levels import reliable_legs, stopped, without_gain
 from keeper.snapshot.clearing.backoff import (
@@ -220,7 +220,7 @@ def _allowed(
     place = (request.chain, request.vault, request.account, request.token)
     vault_balance = balance(spec.with_vault(request.vault), records, request.account, request.token)
     reserved = reserved_tokens(context, in_flight).get(place, 0)
-    if vault_balance - reserved < request.amount:
+    if vault_balance - reserved - stranded_balance(context, spec, request.account) < request.amount:
         return False
     legs = context.legs.get(request.account, ())
     staying = without_exiting_collateral(context, request.account, legs, account_limits)
@@ -241,7 +241,7 @@ def _allowed(
     # `reliable_legs` omits collateral and gains on chains that lag or broke finality.
     free = free_collateral(
         engine,
-        reliable_legs(context, engine, remaining),
+        reliable_legs(context, engine, request.account, remaining),
         account_limits,
         has_rule_set_3=context.rule_set >= 3,
     )

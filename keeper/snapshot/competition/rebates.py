@@ -110,7 +110,7 @@ class RebatePayer:
         limits = self._limits.get(account, {})
         staying = without_exiting_collateral(context, account, legs, limits)
         # `reliable_legs` omits collateral and gains on chains that lag or broke finality.
-        counted = reliable_legs(context, context.engine, staying)
+        counted = reliable_legs(context, context.engine, account, staying)
         return free_collateral(
             context.engine,
             counted,

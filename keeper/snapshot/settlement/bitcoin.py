@@ -11,11 +11,13 @@ because a payment takes all its coins. Decisions never expire here, since signed
 not. A decision therefore gets new coins only after another final transaction spent one of its own.
 
 Members sign only for the current and the previous key. From rule set 3 on, coins under an older key
-get no new payment, and do not hold up their account's other coins.
+get no new payment, and do not hold up their account's other coins. Coins under the previous key
+move in parallel with all other payments, so that an owner cannot keep them there until it retires.
 """
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
+from itertools import islice
 
 from keeper.chain.bitcoin.encoding import pay_to_key_hash
 from keeper.chain.bitcoin.ledger import (
@@ -42,8 +44,8 @@ from keeper.chain.bitcoin.vault import NO_EXIT_KEY, vault_address
 from keeper.chain.index.table import Table
 from keeper.common.codec import Codec
 from keeper.common.units import ChainId
-from keeper.contracts.records.committee import group_key_of
 from keeper.settings.network import ChainSpec
+from keeper.snapshot.bitcoin import signing_keys
 from keeper.snapshot.clearing.outstanding import field_bytes, field_int
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
@@ -52,6 +54,8 @@ MOVE_AFTER_S = 60 * 86_400
 """Coins are moved at this age, 15 days before they stop counting as collateral."""
 MAX_PAYMENTS = 512
 """Maximum payments in flight on one ledger: enough to fill a block or two."""
+KEY_MOVE_SLOTS = 128
+"""The part of `MAX_PAYMENTS` that only moves to a new key can take (rule set 3)."""
 _SPARE_BLOCKS = 2
 """Extra blocks, in addition to twice the finality depth, before a payment counts as stuck."""
 
@@ -95,10 +99,8 @@ class _LedgerPayments:
         }
         self.committee_key = (table.get(vault, VAULT_KEY_TOPIC) or b"")[:32]
         self.fee_rate = int.from_bytes(table.get(vault, FEE_RATE_TOPIC) or b"", "big")
-        self.recent_keys = [
-            group_key_of(context.network, context.tables, context.epoch - age)
-            for age in ((0, 1) if context.rule_set >= 3 else ())
-        ]
+        self.keys = signing_keys(context, spec, table)
+        self.reserved = set[Outpoint]()
 
     def advance(self, previous: tuple[BitcoinPayment, ...]) -> tuple[BitcoinPayment, ...]:
         """Return the payments after this view."""
@@ -114,28 +116,64 @@ class _LedgerPayments:
             for payment in payments
             if payment.payout is not None or self._can_sign(payment.coins)
         ]
-        busy = {payment.account for payment in payments if self._can_sign(payment.coins)}
-        served = {payment.leaf for payment in payments}
-        for payment in self._new_payments(served):
-            if len(payments) >= MAX_PAYMENTS:
+        self.reserved = {coin.outpoint for payment in payments for coin in payment.coins}
+        ordinary = [one for one in payments if one.payout or not self._needs_key_move(one.coins)]
+        busy = {payment.account for payment in ordinary if self._can_sign(payment.coins)}
+        limit = MAX_PAYMENTS
+        if self.context.rule_set >= 3:
+            limit -= max(0, KEY_MOVE_SLOTS - (len(payments) - len(ordinary)))
+        for payment in self._new_payments({payment.leaf for payment in payments}):
+            if len(payments) >= limit:
                 break
             # `spends` builds the payment's transactions, and returns none if it cannot pay the fee.
             if payment.account not in busy and spends(self.network, payment):
                 busy.add(payment.account)
                 payments.append(payment)
+                self.reserved.update(coin.outpoint for coin in payment.coins)
+        payments += islice(self._key_moves(), MAX_PAYMENTS - len(payments))
         return tuple(sorted(payments, key=lambda payment: payment.leaf))
 
     def _can_sign(self, coins: tuple[VaultUtxo, ...]) -> bool:
         """Return False if the hub shows that the one key of these coins is retired."""
-        keys = self.recent_keys
-        return not (keys and all(keys)) or coins[0].committee in (*keys, self.committee_key)
+        return self.keys is None or coins[0].committee in self.keys
+
+    def _needs_key_move(self, coins: tuple[VaultUtxo, ...]) -> bool:
+        """Return whether `_key_moves` is responsible for the one key of these coins."""
+        return self.context.rule_set >= 3 and coins[0].committee != self.committee_key
+
+    def _key_moves(self) -> Iterator[BitcoinPayment]:
+        """Yield moves of all unreserved coins under an earlier key, by value times age.
+
+        In that order, neither many small coins nor new deposits to the old key delay a large coin.
+        """
+        now = self.context.cut[self.spec.id].timestamp
+
+        def rank(*coins: VaultUtxo) -> int:
+            return -sum(coin.value * max(1, now - coin.time) for coin in coins)
+
+        batches: list[tuple[bytes, list[VaultUtxo]]] = []
+        for account in sorted(self.coins):
+            if all(coin.committee == self.committee_key for coin in self.coins[account]):
+                continue
+            for group in filter(self._needs_key_move, self._spendable(account)):
+                ranked, starts = sorted(group, key=rank), range(0, len(group), MAX_INPUTS)
+                batches += [(account, ranked[at : at + MAX_INPUTS]) for at in starts]
+        for account, batch in sorted(batches, key=lambda entry: rank(*entry[1])):
+            chosen = select_inputs(batch, self.fee_rate)
+            payment = self._payment(move_id(chosen), account, chosen, payout=None, memo=b"")
+            if spends(self.network, payment):
+                yield payment
 
     def _spendable(self, account: bytes) -> list[tuple[VaultUtxo, ...]]:
         """Return the coins that an account's payments may spend, grouped by their key."""
         coins = self.coins.get(account, ())
         if self.context.rule_set >= 3:
             # A coin that no move takes would otherwise cause one move after another by its age.
-            coins = tuple(coin for coin in coins if is_economical(coin, self.fee_rate))
+            coins = tuple(
+                coin
+                for coin in coins
+                if is_economical(coin, self.fee_rate) and coin.outpoint not in self.reserved
+            )
         return [group for group in _by_key(coins) if self._can_sign(group)]
 
     def _with_fee_bump(self, payment: BitcoinPayment) -> BitcoinPayment:
@@ -143,18 +181,26 @@ class _LedgerPayments:
         max_blocks = 2 * self.spec.finality_depth + _SPARE_BLOCKS
         if self.height < payment.since + max_blocks or payment.raised >= MAX_FEE_BUMPS:
             return payment
-        return replace(payment, raised=payment.raised + 1, since=self.height)
+        bumped = replace(payment, raised=payment.raised + 1, since=self.height)
+        if self.context.rule_set >= 3 and not spends(self.network, bumped):
+            return replace(payment, since=self.height)  # members keep sending the last version
+        return bumped
 
     def _new_payments(self, served: set[bytes]) -> Iterator[BitcoinPayment]:
         """Yield payments that have no coins yet, decisions first."""
         # `outstanding` decisions are sealed but not executed, and `leaf` is a decision's hash.
-        # `order` is the sort key of decisions: (kind, key).
-        for decision in sorted(self.context.outstanding, key=lambda decision: decision.order):
+        # They are ordered by age. Sorted by `order`, every release precedes every transfer.
+        decisions = list(self.context.outstanding)
+        if self.context.rule_set < 3:
+            decisions.sort(key=lambda decision: decision.order)
+        for decision in decisions:
             if decision.chain == self.spec.id and decision.leaf not in served:
                 yield from self._payments_for(decision)
         now = self.context.cut[self.spec.id].timestamp
         for account in sorted(self.coins):
             for group in self._spendable(account):
+                if self._needs_key_move(group):
+                    continue
                 old = now - min(coin.time for coin in group) >= MOVE_AFTER_S
                 if old or group[0].committee != self.committee_key or len(group) > MAX_INPUTS:
                     chosen = select_inputs(group, self.fee_rate)
