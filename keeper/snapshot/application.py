@@ -49,8 +49,6 @@ least recently used is evicted, so a parent survives any number of failed views 
 """
 LARGE_LEDGER_BYTES = 2**19
 """Ledger size above which half as many states are kept, because each may hold its own copy."""
-MAX_REVEALS_KEPT = 1024
-"""Bid reveals kept for attachment: 31 bidders over the rounds of half a minute."""
 
 
 def states_kept(newest: Snapshot) -> int:
@@ -102,7 +100,8 @@ class SnapshotApplication:
     ) -> None:
         """Start an epoch. The first starts at genesis, and later ones need a call of `restore`."""
         self.setting, self.tables, self._storage, self._worker = setting, tables, storage, worker
-        self.bodies: dict[bytes, bytes] = {}
+        self.bodies: Callable[[], Mapping[bytes, bytes]] = dict
+        """Returns the bid reveals by hash. A proposal may need any that this keeper reports."""
         self.states: dict[bytes, Snapshot] = {}
         if setting.epoch == FIRST_EPOCH:
             # The first block's parent is the hash of the committee's configuration.
@@ -112,14 +111,6 @@ class SnapshotApplication:
         self._derived: dict[bytes, Snapshot] = {}
         self.retry_needed = False
         """Whether a call lacked a result. The caller clears this before it retries."""
-
-    def add_body(self, body: bytes) -> bytes:
-        """Keep a body (a bid reveal) that a proposal may have to attach; return its hash."""
-        digest = keccak(body)
-        self.bodies[digest] = body
-        while len(self.bodies) > MAX_REVEALS_KEPT:
-            self.bodies.pop(next(iter(self.bodies)))
-        return digest
 
     def check_observation(self, signed: SignedObservation) -> Reason | None:
         """Return why an observation's body does not match its signed roots, or None."""
@@ -137,7 +128,7 @@ class SnapshotApplication:
         observed = self._observed(candidate.observations)
         if parent is None or observed is None:
             return None
-        result = self._derive(_cache_key(candidate), parent, candidate, observed, dict(self.bodies))
+        result = self._derive(_cache_key(candidate), parent, candidate, observed, self.bodies())
         if result is None:
             return NotYet("")
         if isinstance(result, MissingInputs):

@@ -168,6 +168,7 @@ async def member(
     setting = replace(env.setting, config=committee.config, members=members)
     application = SnapshotApplication(setting, env)
     bid_pool = BidPool(NETWORK_ID, 1, committee.config, lambda keeper: int(keeper in members))
+    application.bodies = bid_pool.bodies
     bidder = Bidder(NETWORK_ID, 1, committee.config, signer.address, env.parameters)
     log = StoreLog(Store(folder / f"{index}.db"))
     log.write((OpenedLog(committee.config),))
@@ -175,16 +176,12 @@ async def member(
 
     def deliver(kind: bytes, body: bytes) -> None:
         bid_pool.add(kind + body)
-        if kind == REVEAL_TAG:
-            application.add_body(body)
         network.publish(Topic.BIDS, kind + body)
 
     def take(peer: bytes, frame: bytes) -> Verdict:
         reason = bid_pool.add(frame)
         if reason is not None:
             return verdict_of(reason)
-        if frame[:1] == REVEAL_TAG:
-            application.add_body(frame[1:])
         return ACCEPT
 
     def on_effect(effect: Effect) -> None:

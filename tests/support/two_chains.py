@@ -180,6 +180,8 @@ class TwoChains:
             rule_set=RULE_SETS[-1],
         )
         self.applications = [SnapshotApplication(self.setting, self) for _ in range(2)]
+        for application in self.applications:
+            application.bodies = self.keepers[0].bid_pool.bodies
         self.digest = config
 
     def _stake(self, bidder: bytes) -> int:
@@ -350,9 +352,6 @@ class TwoChains:
     def _gossip(self, frame: bytes) -> None:
         for keeper in self.keepers:
             assert keeper.bid_pool.add(frame) is None
-        if frame[:1] == REVEAL_TAG:
-            for application in self.applications:
-                application.add_body(frame[1:])
 
     async def auction(self) -> Decision:
         """Let every keeper bid on the one open task; return the award."""

@@ -93,7 +93,6 @@ class FollowerWork:
             parts,
             self.setting,
             control_of(parts.store).configured_spec(config, "liquidation"),
-            self.state.application.add_body,
             lambda state: self.award_runner.on_state(state),
             config.native_token_markets,
             Mode(config.mode_of("liquidation")),

@@ -167,11 +167,11 @@ class MemberWork:
             parts,
             self.session.setting,
             control_of(parts.store).configured_spec(config, "liquidation"),
-            self.session.application.add_body,
             self._on_awards,
             config.native_token_markets,
             Mode(config.mode_of("liquidation")),
         )
+        self.session.application.bodies = self.auction.bid_pool.bodies
         setting = self.session.setting
         self.filler = build_filler(parts, config, setting, self.auction, self.session.me)
         add_standby(parts, config, setting, self.auction, self.session.me)

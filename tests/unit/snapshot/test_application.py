@@ -221,7 +221,7 @@ def test_a_reveal_reported_by_enough_must_be_attached() -> None:
     candidate = candidate_of(*(signed(member, reported) for member in range(3)))
     leader = application(tables, (EchoRule(),))
     assert leader.propose(candidate) is None
-    leader.add_body(reveal)
+    leader.bodies = lambda: {keccak(reveal): reveal}
     proposed = leader.propose(candidate)
     assert proposed is not None
     other = application(tables, (EchoRule(),))

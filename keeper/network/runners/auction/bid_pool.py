@@ -81,6 +81,9 @@ class BidPool:
         )
         self._unconcluded = self._closed.union(waiting)
         self._commitments = {k: v for k, v in self._commitments.items() if self._keeps(k[0])}
+        # This keeper may have missed a frozen commitment, or received another from its bidder.
+        for round_ in state.revealing:
+            self._commitments |= {(round_.view, bidder): hashed for bidder, hashed in round_.frozen}
         self._bodies = {k: v for k, v in self._bodies.items() if self._keeps(v[0])}
 
     def _keeps(self, view: int) -> bool:
@@ -125,6 +128,10 @@ class BidPool:
             return Reason.DUPLICATE
         self._bodies[digest] = (vector.view, body)
         return None
+
+    def bodies(self) -> dict[bytes, bytes]:
+        """Return the revealed bodies by hash, for a proposal."""
+        return {digest: body for digest, (_, body) in self._bodies.items()}
 
     def report(self, limit: int = MAX_SEEN) -> tuple[tuple[SeenCommitment, ...], tuple[bytes, ...]]:
         """Return the commitments to freeze and the hashes of bodies to open, for an observation.

@@ -65,7 +65,7 @@ STALLED_S = 5.0
 class AuctionRunner:
     """One keeper's part in the auctions of one epoch.
 
-    `offer_body` receives each revealed set of bids, and `on_state` each new auction state.
+    `on_state` receives each new auction state.
     `native_markets` names the market that prices each chain's native token.
     """
 
@@ -74,7 +74,6 @@ class AuctionRunner:
         node: NodeContext,
         setting: EpochSetting,
         policy: PolicySpec,
-        offer_body: Callable[[bytes], bytes],
         on_state: Callable[[AwardState], None],
         native_markets: Mapping[ChainId, bytes],
         mode: Mode | None = None,
@@ -112,7 +111,7 @@ class AuctionRunner:
         self._gas_funds = GasFunds(
             {at: node.watchers[at].chain for at in evm_chains if at in node.watchers}, node.executor
         )
-        self._offer_body, self._on_state = offer_body, on_state
+        self._on_state = on_state
         self._mode = mode or node.executor.mode
         self._bonds: dict[bytes, bonds.BondRecord] = {}
         self._tasks: dict[bytes, LiquidationTask] = {}
@@ -161,18 +160,14 @@ class AuctionRunner:
         if reason is not None:
             return verdict_of(reason)
         if frame[:1] == REVEAL_TAG:
-            self._reveal(frame[1:])
+            self._node.recorder.on_reveal(frame[1:])
         return ACCEPT
-
-    def _reveal(self, body: bytes) -> None:
-        self._offer_body(body)
-        self._node.recorder.on_reveal(body)
 
     def _publish(self, kind: bytes, body: bytes) -> None:
         frame = kind + body
         self.bid_pool.add(frame)
         if kind == REVEAL_TAG:
-            self._reveal(body)
+            self._node.recorder.on_reveal(body)
         self._node.p2p.publish(Topic.BIDS, frame)
 
     # final views

@@ -91,6 +91,24 @@ def test_a_round_keeps_its_bids_through_failed_views_until_it_concludes() -> Non
     assert pool.add(reveal) is Reason.MISSING_BODY
 
 
+def test_a_flood_of_reveals_leaves_every_reported_body_to_the_leader() -> None:
+    """A body that members report and no leader has would stop consensus."""
+    pool = pool_with_bids((1,), SIGNERS[:1])
+    for view in range(2, 29):
+        pool.advance(view, AwardState(revealing=(frozen(1, SIGNERS[:1]),)))
+        for signer in SIGNERS:
+            assert pool.add(commit_frame(signer, view)) is None
+            assert pool.add(REVEAL_TAG + vector_of(signer, view).encode()) is None
+    assert {vector_of(SIGNERS[0], 1).commitment} < set(pool.report()[1]) <= pool.bodies().keys()
+
+
+def test_a_member_that_missed_a_frozen_commitment_takes_its_reveal() -> None:
+    pool, vector = pool_with_bids((), ()), vector_of(SIGNERS[0], 1)
+    pool.advance(2, AwardState(revealing=(frozen(1, SIGNERS[:1]),)))
+    assert pool.add(REVEAL_TAG + vector.encode()) is None
+    assert pool.bodies() == {vector.commitment: vector.encode()}
+
+
 def test_only_the_bidders_with_the_largest_bonds_are_reported_per_round() -> None:
     pool = pool_with_bids((1,), SIGNERS)
     commitments, _ = pool.report()
