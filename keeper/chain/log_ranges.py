@@ -3,6 +3,7 @@
     accepted ─▶ doubled     too many results ─▶ halved     too wide ─▶ the next lower round number
 
 The event index, the commands and the traders' client all size their queries with `LogSpan`.
+Anyone can put more logs into one block than a query returns. They are then read from its receipts.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -11,7 +12,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from keeper.chain.endpoints import Endpoints
-from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, EndpointRefusal
+from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, QUERY_TIMEOUT, EndpointRefusal
 from keeper.chain.rpc import Rpc, RpcError, malformed
 
 T = TypeVar("T")
@@ -50,6 +51,36 @@ class LogSpan:
             self.blocks = self.max_blocks = max(span for span in _ROUND_SPANS if span < blocks)
 
 
+async def logs_from_receipts(rpc: Rpc, query: Mapping[str, Any], error: RpcError) -> list[Any]:
+    """Return the answer to a query of one block that an endpoint refused for its many results.
+
+    Raises:
+        RemoteFault: `error` itself for any other query or cause, or if no receipt has such a log.
+    """
+    is_full = error.refusal is EndpointRefusal.RESULTS and not QUERY_TIMEOUT.search(error.message)
+    if not is_full or query.get("fromBlock") != query.get("toBlock"):
+        raise error
+    receipts = await rpc.call("eth_getBlockReceipts", [query.get("blockHash") or query["toBlock"]])
+    try:
+        logs = [log for one in receipts or () for log in one["logs"] if _matches(query, log)]
+    except (AttributeError, KeyError, TypeError) as cause:
+        raise malformed(rpc.name, f"a receipt lacks a field: {cause}") from cause
+    if not logs:
+        raise error
+    return logs
+
+
+def _matches(query: Mapping[str, Any], log: Mapping[str, Any]) -> bool:
+    """Return whether a log passes a filter, whose places each hold one value, a list or nothing."""
+    places = [query.get("address"), *(query.get("topics") or ())]
+    values = [log["address"], *log["topics"]]
+    return len(values) >= len(places) and all(
+        value.lower() in map(str.lower, [wanted] if isinstance(wanted, str) else wanted)
+        for wanted, value in zip(places, values, strict=False)
+        if wanted
+    )
+
+
 async def read_logs(
     endpoints: Endpoints,
     query: Mapping[str, Any],
@@ -66,7 +97,10 @@ async def read_logs(
     """
 
     async def fetch(where: Mapping[str, str], rpc: Rpc) -> Iterable[T]:
-        answer = await rpc.call("eth_getLogs", [{**query, **where}])
+        try:
+            answer = await rpc.call("eth_getLogs", [{**query, **where}])
+        except RpcError as error:
+            answer = await logs_from_receipts(rpc, {**query, **where}, error)
         try:
             return decode(answer)
         except ValueError as error:

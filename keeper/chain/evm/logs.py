@@ -22,10 +22,10 @@ from keeper.chain.evm.bloom import control_block
 from keeper.chain.evm.control_logs import LogControl
 from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise
 from keeper.chain.evm.headers import HeaderCache
-from keeper.chain.log_ranges import LogSpan
+from keeper.chain.log_ranges import LogSpan, logs_from_receipts
 from keeper.chain.port import BlockRef, Header, Log
 from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, TRANSIENT_REFUSALS
-from keeper.chain.rpc import Request, Rpc
+from keeper.chain.rpc import Request, Rpc, RpcError
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
@@ -135,11 +135,15 @@ class Logs:
         if at is not None and first == end:
             block_filter = {"blockHash": codec.to_hex(at.hash)}
             check = [("eth_getBlockByHash", [codec.to_hex(at.hash), False])]
-        query: Request = ("eth_getLogs", [{**codec.log_filter(addresses, topics), **block_filter}])
+        log_filter = {**codec.log_filter(addresses, topics), **block_filter}
+        query: Request = ("eth_getLogs", [log_filter])
 
         async def fetch(rpc: Rpc) -> tuple[Log, ...]:
-            *blocks, result = await rpc.batch([*check, query])
-            logs = checked(rpc, blocks, result)
+            try:
+                *blocks, result = await rpc.batch([*check, query])
+                logs = checked(rpc, blocks, result)
+            except RpcError as error:
+                return checked(rpc, (), await logs_from_receipts(rpc, log_filter, error))
             if topics:
                 return logs
             empty = range(logs[-1].block.number + 1 if logs else first, end + 1)

@@ -14,6 +14,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.control_logs import HOLD_S
 from keeper.chain.evm.logs import FIRST_SPAN
 from keeper.chain.index.watcher import Watcher
+from keeper.chain.log_ranges import read_logs
 from keeper.chain.rpc import Request, RpcError, endpoint_down
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
@@ -232,3 +233,51 @@ async def test_only_omitted_logs_in_all_blocks_hold_the_index_for_long(
     assert bool(node.chain.warnings()) == (all_s == HOLD_S)
     node.odd = []
     assert (await node.delay_s(), node.chain.warnings()) == (0, [])
+
+
+class CrowdedNode(Node):
+    """It refuses every log query that includes one block, as Erigon does above 20,000 logs."""
+
+    def __init__(self, crowded: int) -> None:
+        super().__init__([10, crowded])
+        self.crowded = self._log(crowded)
+        foreign = self.crowded | {"address": codec.to_hex(OTHER), "logIndex": "0x1"}
+        self.block_receipts: object = [{"logs": []}, {"logs": [self.crowded, foreign]}]
+
+    async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
+        if method == "eth_getBlockReceipts":
+            assert params[0] in (self.crowded["blockHash"], self.crowded["blockNumber"])
+            return self.block_receipts
+        answer = await super().call(method, params)
+        if method == "eth_getLogs" and self.crowded in answer:
+            raise RpcError(self.name, -32602, "query returns too many logs, narrow your filter")
+        return answer
+
+    async def batch(self, requests: Sequence[Request]) -> list[Any]:
+        answers: list[Any] = []
+        for request in requests:
+            try:
+                answers.append(await self.call(*request))
+            except RpcError as error:
+                answers.append(error)
+        return answers
+
+
+@pytest.mark.parametrize("crowded", [20, LAST - 1])
+async def test_a_block_with_too_many_logs_does_not_stop_the_index(crowded: int) -> None:
+    node = CrowdedNode(crowded)
+    assert await follow(await started(node), node) == (LAST, 2)
+
+
+@pytest.mark.parametrize("receipts", [None, [], [{}], [{"logs": []}]])
+async def test_a_block_with_too_many_logs_is_not_taken_for_empty(receipts: object) -> None:
+    node = CrowdedNode(20)
+    node.block_receipts = receipts
+    assert (await follow(await started(node), node))[0] < 20
+
+
+async def test_a_command_reads_past_a_block_with_too_many_logs() -> None:
+    node = CrowdedNode(20)
+    query = codec.log_filter([VAULT], [b"\x07" * 32])
+    logs: list[Any] = await read_logs(EvmChain(CHAIN, [node]).endpoints, query, 1, LAST, list)
+    assert logs == [node._log(10), node.crowded]
