@@ -30,7 +30,7 @@ import random
 import time
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import structlog
 import trio
@@ -92,6 +92,10 @@ RELAYED_KINDS = frozenset(
 """The relayed kinds of decision. Awards are executed by their winners
 (keeper/network/duties/awards.py). `Filled` and `Unfilled` attest to a cross-chain order's outcome,
 `Stop` vetoes a forged decision, and `Stay` challenges a withdrawal that bypasses the keepers.
+"""
+URGENT_KINDS, URGENT_CAP_USD = frozenset({"Revocation", "Heartbeat"}), 1_500
+"""A late revocation lets a thief's queued payments finish, and a late heartbeat opens public
+liquidation. They wait for no slot of other decisions, and the cap pays for 1,000 gwei.
 """
 
 
@@ -164,7 +168,11 @@ class DecisionRelayer:
         self._me, self._size, self._clock = me, size, clock
         self._items: dict[_Name, _PendingDecision] = {}
         self._turns = RoundRobin[_Name](size, batch=MAX_IN_FLIGHT)
-        self._slots = {chain.id: trio.CapacityLimiter(MAX_IN_FLIGHT) for chain in network.chains}
+        self._slots = {
+            (chain.id, is_urgent): trio.CapacityLimiter(MAX_IN_FLIGHT)
+            for chain in network.chains
+            for is_urgent in (False, True)
+        }
         """Unmined decisions per chain. More would wait at the sender, and be simulated twice."""
         self._allowance = allowance or StandbyAllowance()
         self._unmined_standby: dict[ChainId, _PendingDecision] = {}
@@ -246,7 +254,7 @@ class DecisionRelayer:
         random.shuffle(standby)  # in a fixed order, chosen ids could take the whole allowance
         others = [item for item in due if item.decision.kind not in DAILY_RELAYS]
         for number, item in enumerate([*others, *standby], 1):
-            name, slots = item.name, self._slots[item.decision.chain]
+            name, slots = item.name, self._slots_for(item)
             if not slots.available_tokens or name not in self._items or self._is_held_back(item):
                 continue
             view = self._authorizations.view_for_decision(item.decision)
@@ -261,6 +269,9 @@ class DecisionRelayer:
             elif number % CHECKS_PER_YIELD == 0:
                 await trio.lowlevel.checkpoint()
 
+    def _slots_for(self, item: _PendingDecision) -> trio.CapacityLimiter:
+        return self._slots[item.decision.chain, item.decision.kind in URGENT_KINDS]
+
     def _is_held_back(self, item: _PendingDecision) -> bool:
         decision = item.decision
         if decision.kind not in DAILY_RELAYS:
@@ -272,7 +283,7 @@ class DecisionRelayer:
         return bool(cause)
 
     def _due(self, item: _PendingDecision) -> bool:
-        if item.busy or not self._slots[item.decision.chain].available_tokens:
+        if item.busy or not self._slots_for(item).available_tokens:
             return False
         return self._clock() >= self._due_at(item)
 
@@ -290,7 +301,7 @@ class DecisionRelayer:
                     if voted is not None:
                         request, outcome = await self._submit(item, voted)
             finally:
-                self._slots[item.decision.chain].release_on_behalf_of(item)
+                self._slots_for(item).release_on_behalf_of(item)
                 if item.decision.kind in DAILY_RELAYS:
                     del self._unmined_standby[item.decision.chain]
                 self._wake.set()
@@ -355,7 +366,11 @@ class DecisionRelayer:
             deadline += ((self._final_s - deadline) // lifetime_s + 1) * lifetime_s
             subject += deadline.to_bytes(8, "big")
         key = keccak(submission_id(subject, view))
-        return SETTLEMENT_PROFILE.request(key, call, deadline, f"relay {decision.kind}")
+        is_urgent = decision.kind in URGENT_KINDS
+        cap_usd = URGENT_CAP_USD if is_urgent else SETTLEMENT_PROFILE.cap_usd
+        profile = replace(SETTLEMENT_PROFILE, cap_usd=cap_usd)
+        request = profile.request(key, call, deadline, f"relay {decision.kind}")
+        return replace(request, urgent=is_urgent)
 
     # headers
 

@@ -459,3 +459,16 @@ async def test_a_curse_is_relayed_after_its_chain_was_halted_for_an_hour(autojum
             await relayer.run()
     first, second = {request.key: request.deadline for request in chain.begun}.values()
     assert second == first + 3_600
+
+
+async def test_a_heartbeat_passes_decisions_that_wait_for_lower_fees(autojump_clock):
+    class Expensive(Chain):
+        async def submit(self, request, wait_for_finality):
+            self.begun.append(request)
+            await trio.sleep_forever()
+
+    chain = Expensive()
+    heartbeat = Decision("Heartbeat", CHAIN, VAULT, b"", keccak(b""), (900,), expiry=900)
+    sent = await relay([*decisions_of(1, 40), heartbeat], chain)
+    assert sent == {"Attestation": MAX_IN_FLIGHT, "Heartbeat": 1}
+    assert [request.cap_usd for request in chain.begun if request.urgent] == [1_500]
