@@ -156,6 +156,7 @@ class CompetitionStep:
             orders=order_step.state,
             standby=duty_step.state,
             rates=self.sizer.awarded_rates(awards),
+            stale_views=self.sizer.stale_views(),
         )
         return state, self.decisions
 
@@ -314,7 +315,10 @@ class CompetitionStep:
         self, tasks: list[LiquidationTask], bids: RevealedBids, free_bonds: FreeBonds
     ) -> tuple[list[LiquidationTask], list[OpenAward]]:
         """Return tasks that stay open, and the awards of this view."""
-        limit = free_slots(self.context, "Award", MAX_AWARDS_PER_VIEW)
+        most = MAX_AWARDS_PER_VIEW
+        if self.context.rule_set >= 3:  # the rebates count against this rule's share of a proposal
+            most -= max(0, len(self.decisions) - MAX_VOIDS_PER_VIEW)
+        limit = free_slots(self.context, "Award", most)
         remaining: list[LiquidationTask] = []
         won: list[OpenAward] = []
         for task in tasks:

@@ -131,6 +131,7 @@ class AwardState:
         orders: the auctions of cross-chain orders, which share the rounds (orders.py).
         standby: the duties for standby orders, which share them too (duties.py).
         rates: the caps on the bonuses of hedged accounts, from rule set 3 on (task_size.py).
+        stale_views: for each market with tasks, the views since its price was last fresh.
     """
 
     collecting: int = 0
@@ -149,6 +150,7 @@ class AwardState:
     orders: OmitDefault[OrderAuctions] = NO_ORDERS
     standby: OmitDefault[StandbyState] = field(default_factory=StandbyState)
     rates: OmitDefault[AwardedRates] = field(default_factory=dict)
+    stale_views: OmitDefault[Mapping[bytes, int]] = field(default_factory=dict)
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""

@@ -143,6 +143,7 @@ def required_closes(
     max_value: Callable[[Target], int | None],
     gas_doublings: Mapping[bytes, int],
     rates: AwardedRates,
+    briefly_stale: AbstractSet[bytes],
 ) -> list[RequiredClose]:
     """Return the parts of positions that must be closed now, riskiest first.
 
@@ -158,6 +159,7 @@ def required_closes(
         max_value: a task's maximum µUSD, since no keeper can win a task that no bond covers.
         gas_doublings: by account, the argument of `ClosePlan`.
         rates: the caps on the bonuses of hedged accounts.
+        briefly_stale: the markets whose stale price still counts as fresh.
     """
     system = system_accounts(context.network)
     liquidatable = {
@@ -167,7 +169,7 @@ def required_closes(
     }
     if not liquidatable:  # the usual case, which needs no breaker lookups
         return []
-    markets = _liquidatable_markets(context)
+    markets = _liquidatable_markets(context, briefly_stale)
     with_capacity = {place for place in markets if windows.get((place[0], place[2]), 1) > 0}
     closable = [
         (-margin.mmr, account)
@@ -197,7 +199,7 @@ def required_closes(
     return closes[:MAX_TASKS]
 
 
-def _liquidatable_markets(context: Context) -> frozenset[Market]:
+def _liquidatable_markets(context: Context, briefly_stale: AbstractSet[bytes]) -> frozenset[Market]:
     """Return the markets with a fresh price, an Awards contract and no breaker stop."""
     markets = set[Market]()
     for spec in context.network.chains:
@@ -206,7 +208,7 @@ def _liquidatable_markets(context: Context) -> frozenset[Market]:
             continue
         for market in context.parameters.margin.market_of:
             price = context.prices.get(market)
-            if price is None or price.stale:
+            if price is None or (price.stale and market not in briefly_stale):
                 continue
             if not stopped(context, RestrictedAction.LIQUIDATE, spec.id, market):
                 markets.add((spec.id, venue, market))

@@ -24,6 +24,8 @@ from keeper.snapshot.decisions import Context
 HALVING_VIEWS, MAX_HALVINGS = 8, 7
 """A task's limit halves after the views of a slow round. It starts again after the last halving, so
 that a task does not stay too small to pay its gas."""
+SPARE_STALE_VIEWS = 2
+"""Tasks outlast the stale views of f faulty leaders, and this many more for late observations."""
 MAX_RATES = 1024
 """Four times the open tasks. Small accounts can stay unhealthy for ever, so the largest stay."""
 
@@ -62,6 +64,7 @@ class TaskSizer:
             lambda target: self._max_task_value(free_bonds, previous.get(target)),
             gas_doublings,
             self.before.rates,
+            self.stale_views().keys(),
         ):
             old = previous.get(part.target)
             view = self.context.view if old is None else old.view
@@ -70,6 +73,21 @@ class TaskSizer:
                 task = replace(task, reserve=min(task.reserve, old.reserve), age=old.age + ages)
             tasks.append(task)
         return tasks
+
+    def stale_views(self) -> dict[bytes, int]:
+        """Return market → consecutive stale views, where tasks go on at the last price.
+
+        A faulty leader can make a price stale in each of its views, by attaching too few answers.
+        From rule set 3 on, that neither restarts a task's auction nor resets its age.
+        """
+        context = self.context
+        counts = {
+            task.target.market: self.before.stale_views.get(task.target.market, 0) + 1
+            for task in self.before.tasks
+            if context.rule_set >= 3 and context.prices[task.target.market].stale
+        }
+        most = context.faults + SPARE_STALE_VIEWS
+        return {market: count for market, count in counts.items() if count <= most}
 
     def awarded_rates(self, awards: Sequence[OpenAward]) -> AwardedRates:
         """Return the rates of hedged accounts' awards, until they are healthy and have no award.
@@ -132,7 +150,9 @@ class TaskSizer:
 
     def _window_number(self, chain: ChainId) -> int:
         blocks = self.context.parameters.liquidation.window_blocks
-        return clock.at_cut(self.context, chain) // blocks
+        # A chain that finalizes nothing still executes awards, so the limit must refill meanwhile.
+        time_on = clock.now_on if self.context.rule_set >= 3 else clock.at_cut
+        return time_on(self.context, chain) // blocks
 
     def _window_capacity(self) -> dict[tuple[ChainId, bytes], int]:
         """Return the µUSD per chain and market left under this window's liquidation rate limit."""
@@ -141,7 +161,7 @@ class TaskSizer:
         for chain in self.context.cut:
             for market in self.context.parameters.margin.markets:
                 window, amount = self.window_usage.get((chain, market.symbol), (0, 0))
-                used = amount if window == self._window_number(chain) else 0
+                used = amount if amount and window == self._window_number(chain) else 0
                 slow = slowed(self.context, RestrictedAction.LIQUIDATE, chain, market.symbol)
                 slowed_limit = limit * self.context.parameters.breakers.slow_window_ppm // PPM
                 capacity[chain, market.symbol] = max(0, (slowed_limit if slow else limit) - used)

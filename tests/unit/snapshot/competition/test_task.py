@@ -6,7 +6,7 @@ import pytest
 
 from keeper.snapshot.competition import task
 from keeper.snapshot.competition.rounds import COMMIT_VIEWS
-from keeper.snapshot.competition.task_size import HALVING_VIEWS
+from keeper.snapshot.competition.task_size import HALVING_VIEWS, SPARE_STALE_VIEWS
 from tests.support.clearing_model import BTC, ETH, UNIT, USD, A, B, ClearingEnv, address, trader
 
 LARGE, SMALL, OTHER = trader(1), trader(2), trader(3)
@@ -100,6 +100,42 @@ def test_an_awarded_task_counts_once_against_the_window() -> None:
     assert [(task.target.account, task.value) for task in env.competition.tasks] == [
         (LARGE, values[LARGE])
     ]
+
+
+@pytest.mark.parametrize(("rule_set", "refills"), [(2, False), (3, True)])
+def test_from_rule_set_3_on_the_window_refills_while_a_chain_finalizes_nothing(rule_set, refills):
+    env = fallen({LARGE: 40, OTHER: 30}, rule_set)
+    rules = replace(env.parameters.liquidation, window_value=5_000 * USD)
+    env.setting = replace(env.setting, parameters=replace(env.parameters, liquidation=rules))
+    for _ in range(COMMIT_VIEWS):
+        env.view()
+    first = tasks(env)[0]
+    award(env, first)
+    env.view()
+    assert sum(at.value for at in env.competition.tasks) < USD
+    env.chains[A].elapse(rules.window_blocks)
+    env.view(mine=False)
+    assert (sum(at.value for at in env.competition.tasks) > 4_999 * USD) is refills
+
+
+@pytest.mark.parametrize(("rule_set", "stays"), [(2, False), (3, True)])
+def test_from_rule_set_3_on_a_task_outlasts_a_few_stale_views(rule_set, stays):
+    env = fallen({LARGE: 4}, rule_set)
+    env.view()
+    (first,) = env.competition.tasks
+    most, price = env.setting.faults + SPARE_STALE_VIEWS, env.prices[ETH]
+    for _ in range(2):
+        del env.prices[ETH]
+        for _ in range(most):
+            env.view()
+        env.prices[ETH] = price
+        env.view()
+    (last,) = env.competition.tasks
+    assert ((last.id, last.age) == (first.id, 2 * (most + 1))) is stays
+    del env.prices[ETH]
+    for view in range(3 * most):
+        env.view()
+        assert bool(tasks(env)) is (stays and view < most)
 
 
 def test_a_task_is_limited_to_what_the_largest_bond_covers() -> None:
