@@ -42,7 +42,7 @@ from keeper.margin.marks import Unpriced
 from keeper.settings.network import GENERATION_2, ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import min_payment
-from keeper.snapshot.bounds import free_slots, shuffled
+from keeper.snapshot.bounds import MAX_IN_FLIGHT, free_slots, shuffled
 from keeper.snapshot.breaker_levels import finality_broken
 from keeper.snapshot.clearing import pool_credit, write_off
 from keeper.snapshot.clearing.balances import (
@@ -55,9 +55,13 @@ from keeper.snapshot.clearing.balances import (
 from keeper.snapshot.clearing.outstanding import Limits, active_limits, reserved_tokens
 from keeper.snapshot.clearing.recovery import pot_entries, recovery_entries
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
+from keeper.snapshot.dust import MIN_CAPITAL_UUSD
 
 MAX_PER_VIEW = 96
 """Maximum transfers per view: a fifth of what a proposal may carry, so no other rule is starved."""
+SMALL_PROFIT_SLOTS = MAX_IN_FLIGHT["Transfer"] * 3 // 4
+"""With this many transfers in flight, profits below `MIN_CAPITAL_UUSD` wait (rule set 3). Anyone
+can create thousands of them from fill fees."""
 _ABOVE_ANY_TOTAL = 2**256
 
 
@@ -158,7 +162,12 @@ class VenueClearing:
             if account not in not_traders and not -loss < amount < gain
         }
         decisions, shares = list[Decision](), self._payouts(due)
-        for account in shuffled(self.context, due, bytes):  # fair order if not all fit in this view
+        least = MIN_CAPITAL_UUSD if self.context.rule_set >= 3 else 0
+        small = {account for account, amount in due.items() if 0 < amount < least}
+        drawn = shuffled(self.context, due, bytes)  # fair order if not all fit in this view
+        for account in sorted(drawn, key=small.__contains__):
+            if account in small and len(self.ledger.pending) >= SMALL_PROFIT_SLOTS:
+                break
             if due[account] < 0:
                 decisions += self._issue(self._collect(venue, account, -due[account]))
             elif account in shares and self.capacity > 0:
