@@ -15,6 +15,7 @@ from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.vault import vault_address
 from keeper.chain.index.table import EMPTY_TABLE
 from keeper.common.errors import ConfigError
+from keeper.contracts.records.committee import revoked
 from keeper.flows.certified_state import CertifiedState
 from keeper.settings.network import ChainSpec
 
@@ -35,7 +36,8 @@ def deposit_address(state: CertifiedState, spec: ChainSpec, account: bytes) -> D
     """Return an account's current deposit address.
 
     Raises:
-        ConfigError: the chain's state lacks the committee's key or the owner's exit key.
+        ConfigError: the chain's state lacks the committee's key or the owner's exit key, or the
+            committee's key is revoked.
     """
     # The table holds the chain's agreed records. On Bitcoin, "Vault" is only their identifier.
     table, vault = state.tables.get(spec.id, EMPTY_TABLE), spec.contract("Vault") or b""
@@ -50,6 +52,13 @@ def deposit_address(state: CertifiedState, spec: ChainSpec, account: bytes) -> D
             remedy="run `keeper trade bitcoin register` unless you have, then wait for a few"
             " blocks: "
             "an earlier deposit would not be credited",
+        )
+    hub, epoch = state.spec.chain(state.spec.hub), int.from_bytes(committee_key[32:], "big")
+    if epoch in revoked(hub, state.tables.get(hub.id, EMPTY_TABLE)):
+        raise ConfigError(
+            f"the group key of epoch {epoch} is revoked, and its thief could take a deposit",
+            where=spec.ledger,
+            remedy="do not deposit until the next committee's key is installed",
         )
     rules = NETWORKS[spec.ledger]  # `ledger` is the name of the Bitcoin-family network
     output = vault_address(rules, committee_key[:32], account, exit_key)

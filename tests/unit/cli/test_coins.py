@@ -12,15 +12,16 @@ from keeper.chain.bitcoin.encoding import address, locking_script, pay_to_taproo
 from keeper.chain.bitcoin.exit import parse_descriptor
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.vault import EXIT_AFTER
-from keeper.chain.index.table import EMPTY_TABLE
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.cli import coins
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
+from keeper.contracts.records.committee import KEY_REVOKED
 from keeper.devnet.litecoind import CHAIN, LEDGER, ledger_spec
 from keeper.flows.client.connection import Connection
 from keeper.flows.deposits import deposit_address
 from keeper.settings.network import ChainSpec, NetworkSpec
-from tests.support.bitcoin_model import ACCOUNTS, KEYS, CoinEnv
+from tests.support.bitcoin_model import ACCOUNTS, COMMITTEE, KEYS, CoinEnv
 from tests.support.bitcoin_model import CHAIN as CHAIN_OF_ENV
 
 HUB = ChainSpec(ChainId(1), (("Vault", b"\x0f" * 20),))
@@ -92,13 +93,14 @@ def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:
     spec = env.spec
     for account, tables in ((b"\x01" * 32, {CHAIN_OF_ENV: env.table}), (ACCOUNTS[0], {})):
         with pytest.raises(ConfigError, match="have no exit key"):
-            deposit_address(SimpleNamespace(tables=tables), spec, account)  # type: ignore[arg-type]
-    state = SimpleNamespace(tables={CHAIN_OF_ENV: env.table})
+            deposit_address(SimpleNamespace(spec=env.net, tables=tables), spec, account)  # type: ignore[arg-type]
+    state = SimpleNamespace(spec=env.net, tables={CHAIN_OF_ENV: env.table})
     deposit = deposit_address(state, spec, ACCOUNTS[0])  # type: ignore[arg-type]
     assert locking_script(env.network, deposit.address) == env.home(0).locking
     assert parse_descriptor(deposit.recovery_descriptor).locking == env.home(0).locking
     env.key(KEYS[1])
-    later = deposit_address(SimpleNamespace(tables={CHAIN_OF_ENV: env.table}), spec, ACCOUNTS[0])  # type: ignore[arg-type]
+    state.tables = {CHAIN_OF_ENV: env.table}
+    later = deposit_address(state, spec, ACCOUNTS[0])  # type: ignore[arg-type]
     assert later.address != deposit.address  # the old one is never shown again
 
 
@@ -154,3 +156,17 @@ def test_an_exit_reads_its_arguments_in_upper_case_and_with_spaces(tmp_path, mon
     line = f" tr({owner.hex()},and_v(v:pk({owner.hex()}),older({EXIT_AFTER}))) ".upper()
     coins.exit_(line, f" {_payee().upper()} ", file, "http://127.0.0.1:1", as_json=True)
     assert asked == [(owner, b"\xab" * 32, b"\x00\x14" + b"\x99" * 20)]
+
+
+def test_no_deposit_address_is_shown_under_a_revoked_key():
+    env = CoinEnv()
+    hub = env.hub.apply([IndexedLog(COMMITTEE, (KEY_REVOKED, (1).to_bytes(32)), b"")])
+
+    def shown():
+        state = SimpleNamespace(spec=env.net, tables={env.net.hub: hub, env.spec.id: env.table})
+        return deposit_address(state, env.spec, ACCOUNTS[0])
+
+    with pytest.raises(ConfigError, match="epoch 1 is revoked"):
+        shown()
+    env.key(KEYS[1])
+    assert shown().recovery_descriptor == env.home(0, committee=1).descriptor
