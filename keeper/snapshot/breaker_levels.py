@@ -33,6 +33,7 @@ from keeper.margin.breaker import (
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
 from keeper.snapshot.bitcoin import age_s, capped_by_bonds, without_stranded
+from keeper.snapshot.clearing.pool_value import is_insolvent
 from keeper.snapshot.decisions import Context
 
 GRADED_TOPIC = type_hash("Graded(bytes32,uint8,uint8,uint64,uint64)")
@@ -93,7 +94,8 @@ def reliable_legs(
 
     A chain is unreliable if it broke finality or its cut is older than `state_hard_age_s`. Its
     collateral and gains secure no new obligations, but its debts still count. Bitcoin collateral
-    counts only as far as the members can spend it and their bonds cover it.
+    counts only as far as the members can spend it and their bonds cover it. From rule set 3 on, a
+    gain at an insolvent pool secures nothing either, or its loss would pass to the other pools.
     """
     hard_age_s = context.parameters.breakers.state_hard_age_s
     unreliable = {
@@ -103,13 +105,20 @@ def reliable_legs(
     }
     reliable = []
     for leg in legs:
-        if leg.chain not in unreliable:
+        if context.rule_set >= 3 and _has_unpayable_gain(context, engine, leg):
+            reliable.append(without_gain(engine, leg))
+        elif leg.chain not in unreliable:
             reliable.append(capped_by_bonds(context, without_stranded(context, account, leg)))
         elif leg.kind is LegKind.PERP:
             reliable.append(without_gain(engine, leg))
         elif leg.kind is LegKind.DEBT:
             reliable.append(leg)
     return tuple(reliable)
+
+
+def _has_unpayable_gain(context: Context, engine: Engine, leg: Leg) -> bool:
+    has_gain = leg.kind is LegKind.PERP and without_gain(engine, leg) != leg
+    return has_gain and is_insolvent(context, leg.chain)  # only then are all positions read
 
 
 def without_gain(engine: Engine, leg: Leg) -> Leg:

@@ -170,6 +170,13 @@ class Context:
         clock = self.network.clock
         return {chain: clock(at.number, at.timestamp) for chain, at in self.cut.items()}
 
+    def is_disputed(self, market: bytes) -> bool:
+        """Return whether a market's price is fresh but its breaker has tripped (rule set 3)."""
+        levels = self.tripped.get(self.network.hub)
+        if not levels or (market, RestrictedAction.WITHDRAW) not in levels:
+            return False
+        return market in self.prices and not self.prices[market].stale
+
     def decide(
         self,
         kind: LeafKind,

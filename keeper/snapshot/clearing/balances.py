@@ -128,7 +128,7 @@ def min_transfer(context: Context, chain: ChainId) -> int:
 
 
 def available_balances(context: Context, reserved: Mapping[Holding, int]) -> VaultBalances:
-    """Return every account's balances; assets without a fresh price cannot pay."""
+    """Return every account's balances; assets with a stale or disputed price cannot pay."""
     clearing, assets = context.parameters.clearing, context.parameters.margin.asset_of
     order = {asset: rank for rank, asset in enumerate(clearing.settlement_assets)}
     ledgers = {spec.id for spec in context.network.chains if spec.ledger and context.rule_set >= 3}
@@ -157,6 +157,8 @@ def available_balances(context: Context, reserved: Mapping[Holding, int]) -> Vau
                 if rank < 0:
                     mark, asset = context.prices.get(token.asset), assets.get(token.asset)
                     if mark is None or asset is None or mark.stale or mark.price_e8 <= 0:
+                        continue
+                    if context.is_disputed(token.asset):
                         continue
                     rank = len(order) + asset.haircut_ppm
                     price, haircut = mark.price_e8, asset.haircut_ppm

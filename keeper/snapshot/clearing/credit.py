@@ -78,7 +78,8 @@ class CreditRule(DecisionRule):
         limits = active_limits(context, context.outstanding)
         reserved = POOL_SLOTS if context.rule_set >= 3 else 0
         slots = free_slots(context, "Credit", MAX_IN_FLIGHT["Credit"])
-        capacity = max(0, min(MAX_PER_VIEW, slots - reserved))
+        due_heartbeats = heartbeats(context)
+        capacity = max(0, min(MAX_PER_VIEW - len(due_heartbeats), slots - reserved))
         increase_stopped = cache(partial(stopped, context, RestrictedAction.INCREASE))
         forged = _forged_credits(context, state)
         decisions = _revocations(context, forged)[:capacity]
@@ -130,7 +131,7 @@ class CreditRule(DecisionRule):
                 continue
             limits[request.account] = account_limits
             decisions.append(_decision(context, request))
-        decisions += heartbeats(context)
+        decisions += due_heartbeats
         return _FORGED_CODEC.encode(forged), tuple(
             sorted(decisions, key=lambda decision: decision.order)
         )

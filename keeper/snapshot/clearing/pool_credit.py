@@ -28,7 +28,7 @@ from keeper.snapshot.clearing.balances import VaultBalances
 from keeper.snapshot.clearing.credit import latest_expiry
 from keeper.snapshot.clearing.lenders import Lenders
 from keeper.snapshot.clearing.outstanding import field_int
-from keeper.snapshot.clearing.pool_value import PoolHoldings, pool_holdings, pool_value
+from keeper.snapshot.clearing.pool_value import holdings_at, pool_value
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision
 
 LIFETIME_S = 3_600
@@ -48,8 +48,8 @@ def serve_pools(
 
     Returns:
         The credits, the ledger including the loans, and each pool's resulting value by chain. The
-        values omit pools that depend on a stale price. Only the current contract version
-        (`GENERATION_2`) has pools with lenders.
+        values omit pools that depend on a stale or disputed price. Only the current contract
+        version (`GENERATION_2`) has pools with lenders.
     """
     decisions, values = list[Decision](), dict[ChainId, int]()
     if context.network.generation != GENERATION_2:
@@ -59,7 +59,7 @@ def serve_pools(
         free_slots(context, CREDIT_LEAF.name, MAX_PER_VIEW),
         Lenders(context, balances),
     )
-    network, holdings_by_chain = context.network, _holdings(context)
+    network, holdings_by_chain = context.network, holdings_at(context)
     for spec, records in context.chains_at_cut():
         holdings = holdings_by_chain.get(spec.id)
         if holdings is None:
@@ -74,7 +74,8 @@ def serve_pools(
             _stale_value(context, holdings.held_back),
             _credits(context, spec, records),
         )
-        if not stale_positions:
+        markets = (*holdings.held_back, *holdings.asset_values)
+        if not stale_positions and not any(map(context.is_disputed, markets)):
             now = clock.at_cut(context, spec.id)
             active_limit = max((limit.limit for limit in granted if limit.expiry >= now), default=0)
             # `at_risk` is the pool's loss on the open positions if prices gap.
@@ -100,17 +101,6 @@ def zero_credits(context: Context) -> list[Decision]:
         for decision in _renewal(context, spec, _credits(context, spec, records), free=0)
     ]
     return decisions[: free_slots(context, CREDIT_LEAF.name, MAX_PER_VIEW)]
-
-
-def _holdings(context: Context) -> Mapping[ChainId, PoolHoldings]:
-    network, parameters, incremental = context.network, context.parameters, context.incremental
-    return incremental.cached(
-        f"houses {context.rule_set}",
-        (parameters,),
-        lambda: pool_holdings(
-            network, parameters, incremental, context.engine, has_rule_set_3=context.rule_set >= 3
-        ),
-    )
 
 
 def _stale_value(context: Context, values: Mapping[bytes, int]) -> int:
@@ -147,7 +137,7 @@ def _renewal(
     fits = newest.limit <= free and 4 * limit <= 5 * newest.limit  # it would grow by 25 % at most
     # A later expiry than consensus would set shows that a stolen key sealed the credit.
     not_forged = newest.expiry <= latest_expiry(context, spec.id, LIFETIME_S)
-    holdings = _holdings(context)[spec.id]
+    holdings = holdings_at(context)[spec.id]
     # Even a credit of 0 is renewed while positions are open: Perps takes its expiry as a sign
     # that the keepers have stopped.
     must_renew = (

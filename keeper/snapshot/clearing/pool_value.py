@@ -27,7 +27,12 @@ from keeper.margin.marks import Unpriced
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.balances import PAR_E8
-from keeper.snapshot.clearing.release import STALE_HOLDBACK_MULTIPLE
+from keeper.snapshot.decisions import Context
+
+STALE_HOLDBACK_MULTIPLE = 3
+"""A position with a doubtful price holds back this multiple of its current or entry value, because
+a short can lose more than its value.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +117,24 @@ def pool_holdings(
                     debt = min(debt, max(0, -engine.margin(rows).equity))
                 by_chain[chain].bad_debt += debt
     return by_chain
+
+
+def holdings_at(context: Context) -> Mapping[ChainId, PoolHoldings]:
+    """Return the pools' holdings in a view. They are computed on first use."""
+    network, parameters, incremental = context.network, context.parameters, context.incremental
+    return incremental.cached(
+        f"houses {context.rule_set}",
+        (parameters,),
+        lambda: pool_holdings(
+            network, parameters, incremental, context.engine, has_rule_set_3=context.rule_set >= 3
+        ),
+    )
+
+
+def is_insolvent(context: Context, chain: ChainId) -> bool:
+    """Return whether a chain's pool cannot pay all of its traders' gains."""
+    pool = holdings_at(context).get(chain)
+    return pool is not None and pool.assets - pool.bad_debt < pool.unrealised_gain
 
 
 def _is_perp(leg: Leg) -> bool:

@@ -60,6 +60,7 @@ from keeper.snapshot.clearing.outstanding import (
     payments_of,
     reserved_tokens,
 )
+from keeper.snapshot.clearing.pool_value import STALE_HOLDBACK_MULTIPLE
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 48
@@ -70,10 +71,6 @@ SMALL_SLOTS = 32
 """Releases in flight for omitted small accounts. Every view encodes them all."""
 SMALL_BACKOFFS, SMALL_CHECKS = 2 * SMALL_SLOTS, 4
 """Backoffs kept for omitted small accounts, and how many of their requests a view looks up."""
-STALE_HOLDBACK_MULTIPLE = 3
-"""A position with a doubtful price holds back this multiple of its current or entry value, because
-a short can lose more than its value.
-"""
 
 
 @dataclass(frozen=True, slots=True)

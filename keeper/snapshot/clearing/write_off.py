@@ -39,12 +39,14 @@ def still_payable(context: Context, account: bytes, debt: int) -> int:
     """Return how much of a debt the account's collateral and small positions may still pay, µUSD.
 
     The collateral includes tokens that cannot pay now: those in an unexecuted payment, at a stale
-    price, or below the minimum transfer.
+    price, or below the minimum transfer. At a disputed price it may be worth the whole debt.
     """
     legs = context.legs.get(account, ())
     collateral = [leg for leg in legs if leg.kind is LegKind.COLLATERAL and leg.size]
     if context.rule_set < 2:
         return debt if any(_has_value(context, leg) for leg in collateral) else 0
+    if any(context.is_disputed(leg.market) for leg in collateral):
+        return debt
     engine = context.engine
     gain = engine.margin(engine.rows(_positions(context, account))).equity
     return min(debt, collateral_value(context, account) + max(0, gain))

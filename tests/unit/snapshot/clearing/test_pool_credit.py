@@ -140,7 +140,9 @@ def test_a_pool_that_cannot_be_valued_loses_its_credit_from_rule_set_2(
     env.deposit(HOUSE, B, 1_000 * USD)
     lend(env)
     monkeypatch.setattr(pool_credit, "MAX_PER_VIEW", slots)
-    monkeypatch.setattr(pool_credit, "_holdings", lambda _: {B: PoolHoldings(B, has_unpriced=True)})
+    monkeypatch.setattr(
+        pool_credit, "holdings_at", lambda _: {B: PoolHoldings(B, has_unpriced=True)}
+    )
     assert [decision.fields[1] for _ in range(4) for decision in env.view().decisions] == limits
 
 

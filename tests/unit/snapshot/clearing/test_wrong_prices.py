@@ -1,0 +1,91 @@
+"""From rule set 3 on, a wrong price moves no lender's money and reaches no other pool."""
+
+import pytest
+
+from keeper.contracts.records.ledger import decode
+from keeper.snapshot.clearing.breakers import BreakerRule
+from keeper.snapshot.clearing.transfer import TransferRule
+from tests.support.clearing_model import (
+    E8,
+    ETH,
+    HOUSE,
+    INSURANCE,
+    UNIT,
+    USD,
+    WETH,
+    A,
+    B,
+    ClearingEnv,
+    fields,
+    trader,
+)
+
+ALICE, LENA = trader(1), trader(2)
+
+
+def decided(env, kind, views=5):
+    return [fields(at) for _ in range(views) for at in env.view().decisions if at.kind == kind]
+
+
+def restore_price(env, market):
+    env.prices[market] = 2_000 * E8
+    for chain in env.chains.values():
+        chain.elapse(301)
+
+
+@pytest.mark.parametrize("is_realised", [False, True])
+@pytest.mark.parametrize(
+    ("rule_set", "pool", "grants"), [(2, 100, True), (3, 100, False), (3, 2_000, True)]
+)
+def test_a_gain_secures_credit_only_if_its_pool_can_pay(rule_set, pool, grants, is_realised):
+    env = ClearingEnv(rule_set=rule_set)
+    env.deposit(HOUSE, B, pool * USD)
+    env.deposit(ALICE, A, 300 * USD)
+    env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
+    env.chains[B].set_position(ALICE, ETH, UNIT, -USD)  # bought for one dollar
+    if is_realised:
+        env.close(ALICE)
+    env.request_credit(ALICE, 500 * USD, A)
+    assert (ALICE in [account for account, *_ in decided(env, "Credit")]) is grants
+
+
+@pytest.mark.parametrize(("rule_set", "waits"), [(2, False), (3, True)])
+def test_a_lender_gets_no_shares_at_a_disputed_price(rule_set, waits):
+    env = ClearingEnv(rule_set=rule_set, rules=(BreakerRule(), TransferRule()))
+    for account in (HOUSE, ALICE, LENA):
+        env.deposit(account, A, 4_000 * USD)
+    env.chains[B].set_position(ALICE, ETH, UNIT, -2_000 * USD)
+    for _ in range(20):
+        for chain in env.chains.values():
+            chain.elapse(4)
+        env.view()
+
+    def has_shares():
+        decided(env, "Transfer", 12)
+        shares = decode(env.snapshot.state.rules["transfer"]).pool_shares
+        return B in shares and LENA in shares[B].lenders
+
+    env.prices[ETH] = 4_000 * E8
+    env.request_pool(LENA, lend=1_000 * USD)
+    assert has_shares() is not waits
+    restore_price(env, ETH)
+    assert has_shares()
+
+
+@pytest.mark.parametrize("rule_set", [2, 3])
+def test_a_loss_is_neither_collected_nor_written_off_at_a_disputed_price(rule_set):
+    env = ClearingEnv(rule_set=rule_set, rules=(BreakerRule(), TransferRule()))
+    env.deposit(INSURANCE, A, 5_000 * USD)
+    env.deposit(ALICE, A, 10**18, WETH)
+    env.view()
+    env.prices[WETH] = 200 * E8
+    env.chains[B].set_position(ALICE, ETH, UNIT, -2_500 * USD)
+    env.close(ALICE)
+    transfers = decided(env, "Transfer")
+    if rule_set == 2:
+        assert transfers[0][3] == 10**18
+        return
+    assert not transfers
+    restore_price(env, WETH)
+    ((payer, _, _, amount, *_),) = decided(env, "Transfer")
+    assert (payer, amount < 10**18 // 3) == (ALICE, True)
