@@ -3,6 +3,8 @@
 from collections.abc import Iterable
 from types import SimpleNamespace
 
+import pytest
+
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead, SeenPrice, decode
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -91,6 +93,7 @@ def test_a_round_keeps_its_bids_through_failed_views_until_it_concludes() -> Non
     assert pool.add(reveal) is Reason.MISSING_BODY
 
 
+@pytest.mark.long
 def test_a_flood_of_reveals_leaves_every_reported_body_to_the_leader() -> None:
     """A body that members report and no leader has would stop consensus."""
     pool = pool_with_bids((1,), SIGNERS[:1])
