@@ -14,6 +14,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.leaves import (
     BREAKER_CHANGE,
     COMMITTEE_CHANGE,
+    CREDIT_LEAF,
     FLOW_OUTCOME,
     HEARTBEAT_LEAF,
     PENALTY_LEAF,
@@ -23,7 +24,8 @@ from keeper.contracts.leaves import (
 )
 from keeper.contracts.records.awards import alive_until
 from keeper.contracts.records.events import LEAF_USED_TOPIC, unsigned
-from keeper.contracts.records.perps import CREDIT_SET_TOPIC
+from keeper.contracts.records.perps import CREDIT_SET_TOPIC, credit_limit
+from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import EXIT_TOPIC
 from keeper.margin.breaker import BreakerLevel
 from keeper.snapshot.decisions import Context, Decision
@@ -87,18 +89,31 @@ def still_outstanding(
     )
 
 
+def _seal_suffices(context: Context, decision: Decision) -> bool:
+    """Return whether this is a breaker's change but no curse, or a credit that raises no pool's."""
+    if decision.kind != CREDIT_LEAF.name:
+        return decision.kind == BREAKER_CHANGE.name and decision.fields[2] != BreakerLevel.CURSED
+    account, limit, _, _ = decision.fields
+    assert isinstance(limit, int)
+    pool, table = pool_account(context.network, decision.chain), context.tables.get(decision.chain)
+    if account != pool or table is None:
+        return True
+    granted = credit_limit(context.network.chain(decision.chain), table, pool)
+    return granted.nonce == 0 or limit <= granted.limit  # the first credit needs no votes
+
+
 def decisions_to_repeat(context: Context) -> list[Decision]:
     """Return the outstanding decisions of this epoch that this view contains again.
 
     A view that is finalized only by a descendant has no finality votes. Without repetition, its
     decisions of the kinds in `KINDS_NEEDING_VOTES` could not be relayed until they expired. From
-    rule set 3 on, flows' outcomes and curses are repeated too, because they can need votes.
+    rule set 3 on, flows' outcomes, curses and pools' credits are repeated if they can need votes.
     """
     if context.rule_set < 2 or context.view % REPEAT_VIEWS:
         return []
     network, epoch = context.network.id, context.epoch
     kinds = KINDS_NEEDING_VOTES | (
-        {kind.name: kind for kind in (FLOW_OUTCOME, BREAKER_CHANGE)}
+        {kind.name: kind for kind in (FLOW_OUTCOME, BREAKER_CHANGE, CREDIT_LEAF)}
         if context.rule_set >= 3
         else {}
     )
@@ -106,7 +121,7 @@ def decisions_to_repeat(context: Context) -> list[Decision]:
         decision
         for decision in context.outstanding
         if decision.kind in kinds
-        and (decision.kind != BREAKER_CHANGE.name or decision.fields[2] == BreakerLevel.CURSED)
+        and not _seal_suffices(context, decision)
         and decision.leaf
         == kinds[decision.kind].leaf(
             network, epoch, decision.chain, decision.contract, *decision.fields

@@ -79,25 +79,30 @@ class BreakerRule(DecisionRule):
         samples = readings.sample(context, memory.samples, now)
         windows = outflow.advance(context, memory.windows, now)
         chain_levels = {spec.id: _levels_on_chain(context, spec) for spec in context.network.chains}
+        sealed = {
+            (chain, key): nonce
+            for (chain, key), nonce in memory.sealed.items()
+            if nonce > chain_levels[chain].get(key, UNSET).nonce
+        }
         inputs = [
-            *readings.lifted_curses(context, board, chain_levels),
+            *readings.lifted_curses(context, board, chain_levels, sealed),
             *readings.finality_breaks(context, cuts),
             *readings.pauses(context),
             *readings.readings_of(context, samples),
             *outflow.readings(context, windows),
         ]
         board = next_board(board, inputs, now, context.parameters.breakers)
-        sealed = {
-            (chain, key): nonce
-            for (chain, key), nonce in memory.sealed.items()
-            if nonce > chain_levels[chain].get(key, UNSET).nonce
-        }
         decisions: list[Decision] = []
         for spec in context.network.chains:
             decisions += _changes(context, spec, board, chain_levels[spec.id], sealed)
         for chain, block in context.cut.items():
             earlier_cuts = [pair for pair in cuts.get(chain, ()) if pair[0] != block.number]
             cuts[chain] = (*earlier_cuts, (block.number, block.hash))[-KEPT_CUTS:]
+        for decision in decisions:
+            scope, action, level, nonce, _ = _fields(decision)
+            if context.rule_set >= 3 and level == BreakerLevel.CURSED:
+                # A curse that gets no slot must not look like one that governance has lifted.
+                sealed.setdefault((decision.chain, (scope, action)), nonce)
         decisions = _within_slots(context, decisions)
         for decision in decisions:
             scope, action, _, nonce, _ = _fields(decision)
@@ -234,6 +239,9 @@ def _changes(
         on_chain, newest = chain_levels.get(key, UNSET), sealed.get((spec.id, key), 0)
         if on_chain.level == BreakerLevel.CURSED:
             continue
+        signing = chain_levels.get((scope, RestrictedAction.SIGN), UNSET)
+        if context.rule_set >= 3 and level == signing.level == BreakerLevel.CURSED and not newest:
+            continue  # governance lifts one action at a time, and has lifted this one
         if key in in_flight:
             pending_level, nonce = in_flight[key]
             needed = level > pending_level

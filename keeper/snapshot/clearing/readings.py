@@ -17,7 +17,7 @@ legs, and `incremental` caches results between views. System accounts, such as t
 belong to no trader.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from keeper.common.legs import LegKind
@@ -135,7 +135,10 @@ def curse_places(context: Context, board: Board) -> dict[ChainId, tuple[ChainId,
 
 
 def lifted_curses(
-    context: Context, board: Board, chain_levels: Mapping[ChainId, Mapping[Key, ChainLevel]]
+    context: Context,
+    board: Board,
+    chain_levels: Mapping[ChainId, Mapping[Key, ChainLevel]],
+    undelivered: Collection[tuple[ChainId, Key]],
 ) -> Iterable[Reading]:
     """Yield the curses that reached their contract and that governance has lifted there."""
     in_flight = {
@@ -143,6 +146,10 @@ def lifted_curses(
         for decision in context.outstanding
         if decision.kind == "BreakerChange" and decision.fields[2] == BreakerLevel.CURSED
     }
+    if context.rule_set >= 3:  # until a curse arrives, the contract shows the end of the last one
+        in_flight |= {
+            (at, scope) for at, (scope, action) in undelivered if action == RestrictedAction.SIGN
+        }
     for cursed, (chain, scope) in sorted(curse_places(context, board).items()):
         # Only a curse restricts `SIGN`, and `CLOSED` means unrestricted.
         signing = chain_levels.get(chain, {}).get((scope, int(RestrictedAction.SIGN)))

@@ -1,13 +1,14 @@
-"""A flow's outcome and a curse can need votes, so later views repeat them."""
+"""A flow's outcome, a curse and a pool's credit can need votes, so later views repeat them."""
 
 from types import SimpleNamespace
 
 import pytest
 
-from keeper.contracts.leaves import BREAKER_CHANGE, FLOW_OUTCOME
+from keeper.contracts.leaves import BREAKER_CHANGE, CREDIT_LEAF, FLOW_OUTCOME
+from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.outstanding import REPEAT_VIEWS, decisions_to_repeat
-from tests.support.clearing_model import NETWORK, A
+from tests.support.clearing_model import NETWORK, A, trader
 
 
 @pytest.mark.parametrize(("rule_set", "count"), [(2, 0), (3, 1)])
@@ -32,3 +33,19 @@ def test_rule_set_3_repeats_an_outstanding_curse(rule_set, level, count):
         network=NETWORK, epoch=1, rule_set=rule_set, view=REPEAT_VIEWS, outstanding=(change,)
     )
     assert decisions_to_repeat(context) == [change] * count
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "is_pool", "limit", "count"),
+    [(2, True, 30, 0), (3, True, 30, 1), (3, True, 10, 0), (3, False, 30, 0)],
+)
+def test_rule_set_3_repeats_a_credit_that_raises_a_pools(rule_set, is_pool, limit, count):
+    fields = (pool_account(NETWORK, A) if is_pool else trader(1), limit, 2, 9)
+    leaf = CREDIT_LEAF.leaf(NETWORK.id, 1, A, bytes(20), *fields)
+    credit = Decision("Credit", A, bytes(20), b"", leaf, fields)
+    granted = b"".join(word.to_bytes(32, "big") for word in (10, 1, 9))
+    context = SimpleNamespace(
+        network=NETWORK, epoch=1, rule_set=rule_set, view=REPEAT_VIEWS, outstanding=(credit,)
+    )
+    context.tables = {A: SimpleNamespace(get=lambda *_: granted)}
+    assert decisions_to_repeat(context) == [credit] * count

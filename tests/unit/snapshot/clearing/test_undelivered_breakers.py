@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.margin.breaker import RestrictedAction, TripRule, chain_scope
+from keeper.margin.breaker import GLOBAL_SCOPE, RestrictedAction, TripRule, chain_scope
 from keeper.snapshot.bounds import MAX_IN_FLIGHT
 from keeper.snapshot.clearing.breakers import BreakerRule
 from keeper.snapshot.clearing.release import ReleaseRule
@@ -71,3 +71,27 @@ def test_the_governor_lifts_each_curse_of_a_chain_without_a_breaker_on_the_hub()
         assert releases(env)
         env.bring(env.sealed[-1])
         env.deposit(ALICE, B, 500 * USD)
+
+
+def test_the_governor_lifts_the_actions_of_a_curse_one_by_one():
+    env = started(3, NETWORK)
+    reorg(env)
+    changes, env.forgers = env.view().decisions, 0
+    assert len(changes) == len(RestrictedAction)
+    for change in changes:
+        env.tell(change)
+    for action in RestrictedAction:
+        assert env.view().decisions == ()
+        graded(env.chains[B], GLOBAL_SCOPE, action, 0, 1, 0)
+    assert releases(env)
+
+
+def test_an_earlier_lift_does_not_end_a_curse_that_waits_for_a_slot(monkeypatch):
+    env = started(3, NETWORK)
+    graded(env.chains[B], GLOBAL_SCOPE, RestrictedAction.SIGN, 0, 1, 0)
+    with monkeypatch.context() as patch:
+        patch.setitem(MAX_IN_FLIGHT, "BreakerChange", 0)
+        reorg(env)
+        env.view()
+    env.forgers = 0
+    assert [fields(change)[2] for change in env.view().decisions] == [3] * len(RestrictedAction)
