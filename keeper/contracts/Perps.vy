@@ -35,7 +35,8 @@
     The price is unknown at t and cannot be chosen later. A fill that the trader could make fail
     would be a free option. So orders cannot be cancelled and are filled in sequence, the owner
     cannot change the credit while one is pending, the credit check ignores later prices, and an
-    order that cannot be executed is cancelled at once.
+    order that cannot be executed is cancelled at once. The owner can still tip an opening that
+    barely fits its credit or the pool's, so one that fails those checks pays the trading fee.
 
     The pool needs credit too. Its risk in a market is max(longs, shorts) · price · gap_ppm, which
     assumes that no losing trader pays. Positions can grow only while the sum over all markets is
@@ -191,6 +192,9 @@ MAX_NONCE_STEP: constant(uint64) = 2**24  # exhausting the nonces would take 2^4
 MAX_CREDIT_LIFE: constant(uint64) = 86_400  # seconds; keepers grant about an hour
 MEMBER_FEE_PERCENT: constant(uint256) = 20  # of each trading fee, paid to the committee's pool
 FLOW_PRICE: constant(uint256) = 2**59 - 1  # special price limit of a flow's leg: fill at any price
+# The reasons for which a cancelled opening pays the trading fee.
+ABOVE_CREDIT: constant(Bytes[32]) = b"perps: above the credit"
+ABOVE_POOL_CREDIT: constant(Bytes[32]) = b"perps: insufficient pool credit"
 SPLIT_PERCENT: constant(uint256[4]) = [60, 15, 15, 10]  # percent: insurance, committee, consistency, protocol
 
 AWARDS: immutable(address)
@@ -569,6 +573,17 @@ def order(index: uint256, id: bytes32, size: int256, closes: bool, limit_price: 
         change = -size if held > 0 else size
     else:
         self._credit_to_increase(account, i, size, queued + 1, self._now())
+        # After an outage, the order ahead can lack a price for hours while this one has its own.
+        self._require(queued == 0 or self._sequencer_up(block.timestamp), "perps: order pending")
+        # An opening that the pool cannot cover fails here, where that costs no fee.
+        interest: uint256 = self.open_interest[i]
+        risk: uint256 = self._pool_risk(
+            ((interest >> 96) & MASK_96) + self._abs(size),
+            self._signed(self.funding_states[i], 24, 88) + size,
+            self._price(market),
+            market,
+        )
+        self._require_pool_credit(self.at_risk - (interest & MASK_96) + risk)
     self._place(account, i, market, change, closes, limit_price)
 
 
@@ -585,7 +600,7 @@ def fill(account: bytes32, payee: bytes32) -> uint256:
     price: uint256 = 0
     # An order whose feed was switched off must end, because the account's later orders wait for it.
     if block.timestamp <= pending.at + GRACE or self._has_price(market.feed):
-        price = self._order_price(pending, market)
+        price = self._order_price(account, pending, market)
         if price == 0 and pending.limit_price == FLOW_PRICE:
             price = self._latest_round(market).price
     done: bool = False
@@ -613,6 +628,9 @@ def fill(account: bytes32, payee: bytes32) -> uint256:
         if not pending.closes:
             # Cancel even if the fee is unpaid, or the order could be filled later at a stale price.
             fee = self._pay(account, payee, min(FILL_FEE, self._unspent_credit(account)))
+        if why == convert(ABOVE_CREDIT, bytes32) or why == convert(ABOVE_POOL_CREDIT, bytes32):
+            forfeit: uint256 = self._mul_ppm(self._notional(pending.size, price, market), market.fee_ppm)
+            self._pay(account, HOUSE, min(forfeit, self._unspent_credit(account)))
         if pending.limit_price == FLOW_PRICE:
             self._reserve_credit(account, 0)
     queue: uint256 = self.queues[account] + 1
@@ -1005,8 +1023,21 @@ def _unchanged_price(pending: Order, market: Market, round: uint256) -> uint256:
 
 @internal
 @view
-def _order_price(pending: Order, market: Market) -> uint256:
-    # The order's price. Returns 0 if there will never be one, and reverts if there is none yet.
+def _delays_another_market(account: bytes32, i: uint256) -> bool:
+    # Whether an order outside market i has been pending for longer than WAIT. Its owner then placed
+    # it before the next price of market i was observed.
+    finished: uint256 = self.queues[account] & MASK_128
+    for k: uint256 in range(2, MAX_WAITING + 1):
+        word: uint256 = self.orders[account][finished + k]
+        if word != 0 and (word >> 1) & (MAX_MARKETS - 1) != i:
+            return block.timestamp > ((word >> 128) & MASK_40) + WAIT
+    return False
+
+
+@internal
+@view
+def _order_price(account: bytes32, pending: Order, market: Market) -> uint256:
+    # The order's price. Returns 0 if the order must end without one, and reverts while it waits.
     newest: Round = self._latest_round(market)
     if newest.id >> 64 != pending.round >> 64:
         return 0  # the feed switched to another aggregator, whose round ids are unrelated
@@ -1032,6 +1063,10 @@ def _order_price(pending: Order, market: Market) -> uint256:
         price: uint256 = self._unchanged_price(pending, market, last)
         if price != 0:
             return price
+    # With the sequencer up, the feed is stale. A flow's opening waits, or it would get that price.
+    if pending.limit_price != FLOW_PRICE and self._sequencer_up(pending.at):
+        if self._delays_another_market(account, pending.market):
+            return 0
     self._require(block.timestamp > newest.arrived_at + FEED_RETIRED, "perps: price not yet available")
     return 0
 
@@ -1240,7 +1275,7 @@ def _credit_to_increase(
 def _require_credit(account: bytes32, id: bytes32, credit: Credit, until: uint64, extra: uint256):
     # Reverts unless a position may be increased.
     gated._require_open(id, gated.INCREASE)
-    self._require_pool_credit()
+    self._require_pool_credit(self.at_risk)
     self._require(until <= self._valid_until(account), "perps: credit expired")  # keepers may have released the collateral
     self._require(self._used_credit(account, credit.markets) + extra <= credit.limit, "perps: above the credit")
 
@@ -1348,14 +1383,9 @@ def _update_market(
     )
     if state[1] != before:
         log Funding(market=market.market, index=state[1])
-    # The pool's risk in this market. The larger side is (long + short + |skew|) / 2.
     previous: uint256 = self.open_interest[i]
     gross_size: uint256 = convert(convert((previous >> 96) & MASK_96, int256) + gross_delta, uint256)
-    risk: uint256 = self._mul_ppm(
-        self._notional(convert((gross_size + self._abs(state[0])) // 2, int256), price, market),
-        market.gap_ppm,
-    )
-    risk = min(risk, MASK_96)  # above any credit
+    risk: uint256 = self._pool_risk(gross_size, state[0], price, market)
     self.open_interest[i] = (min(price, MASK_64) << 192) | (gross_size << 96) | risk
     risk += self.at_risk - (previous & MASK_96)
     self.at_risk = risk
@@ -1364,11 +1394,20 @@ def _update_market(
 
 
 @internal
+@pure
+def _pool_risk(gross_size: uint256, skew: int256, price: uint256, market: Market) -> uint256:
+    # The pool's risk in one market. The larger side is (long + short + |skew|) / 2.
+    larger: int256 = convert((gross_size + self._abs(skew)) // 2, int256)
+    risk: uint256 = self._mul_ppm(self._notional(larger, price, market), market.gap_ppm)
+    return min(risk, MASK_96)  # above any credit
+
+
+@internal
 @view
-def _require_pool_credit():
+def _require_pool_credit(risk: uint256):
     house: uint256 = self.credits[HOUSE]
     unexpired: bool = block.timestamp <= (house >> 16) & MASK_40
-    self._require(unexpired and self.at_risk <= house >> 120, "perps: insufficient pool credit")
+    self._require(unexpired and risk <= house >> 120, "perps: insufficient pool credit")
 
 
 @internal

@@ -77,6 +77,7 @@ DEFECTS = (
     Defect("Awards", 4, True, "a stolen group key can empty the pool through auction prices"),
     Defect("Perps", 4, True, "forged credits last for a day after their key is revoked"),
     Defect("Perps", 4, True, "a feed that is switched off locks its positions and the pool"),
+    Defect("Perps", 4, True, "a trader can drop a priced opening for only the fill fee"),
     Defect("Breaker", 4, False, "a stolen group key can halt a chain until the governor acts"),
 )
 

@@ -101,7 +101,9 @@ def test_an_unfillable_order_ends_and_pays_its_filler() -> None:
     set_price(env, "ETH", 3_000)
     with env.reverts("perps: above the credit"):
         fill(env, "trader")
-    assert realised(env, "trader") == -FEE == -realised(env, "filler")
+    trading_fee = 1_500_000
+    assert (realised(env, "filler"), realised(env, "house")) == (FEE, trading_fee)
+    assert realised(env, "trader") == -FEE - trading_fee
     set_price(env, "ETH", 2_500)
     with env.reverts("perps: no pending order"):
         fill(env, "trader")
