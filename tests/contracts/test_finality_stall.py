@@ -67,9 +67,11 @@ def test_a_finality_stall_does_not_open_public_liquidation(monkeypatch, version)
         env.mine(50, STEP_S)
         contracts.set_price(env, "ETH", 1_950)
         if keepers_run:
+            delivered = net.snapshot.state.outstanding
             derive_at(net, final)
             for decision in net.snapshot.decisions:
-                net.bring(decision)
+                if decision not in delivered:  # views repeat a pool's credit that can need votes
+                    net.bring(decision)
         return is_liquidated_publicly(env, alice)
 
     assert not any(after_a_step(keepers_run=True) for _ in range(8 * 3_600 // STEP_S))
