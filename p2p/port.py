@@ -34,6 +34,8 @@ class StreamProtocol(StrEnum):
     STATE = "/flowkeeper/state/1"
     STATE_PARTS = "/flowkeeper/state/2"
     """The margin accounts after a final block: whole in version 1, in parts in version 2."""
+    REVEALS = "/flowkeeper/reveals/1"
+    """Revealed bids by their hashes, for a leader that must attach them."""
     RECOVERY = "/flowkeeper/recovery/1"
     """The public record of a key generation, from which a member recovers its key share."""
     PEERS = "/flowkeeper/peers/1"

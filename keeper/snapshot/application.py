@@ -102,6 +102,8 @@ class SnapshotApplication:
         self.setting, self.tables, self._storage, self._worker = setting, tables, storage, worker
         self.bodies: Callable[[], Mapping[bytes, bytes]] = dict
         """Returns the bid reveals by hash. A proposal may need any that this keeper reports."""
+        self.on_missing_bodies: Callable[[frozenset[bytes]], None] = lambda hashes: None
+        """Receives the hashes of the reveals without which this keeper could not propose."""
         self.states: dict[bytes, Snapshot] = {}
         if setting.epoch == FIRST_EPOCH:
             # The first block's parent is the hash of the committee's configuration.
@@ -132,6 +134,8 @@ class SnapshotApplication:
         if result is None:
             return NotYet("")
         if isinstance(result, MissingInputs):
+            if result.bodies:
+                self.on_missing_bodies(result.bodies)
             return None
         snapshot, attachments = result
         payload = payload_bytes(snapshot, attachments)

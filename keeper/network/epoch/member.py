@@ -31,6 +31,7 @@ from keeper.network.duties.vault_upkeep import VaultUpkeep
 from keeper.network.epoch.catch_up import EpochCatchUp
 from keeper.network.epoch.next_committee import NextCommitteeKeygen
 from keeper.network.epoch.registry import CommitteeRegistry
+from keeper.network.epoch.reveals import RevealExchange
 from keeper.network.epoch.session import Listeners, Session
 from keeper.network.objects import FinalViewStatus, MemberStatus, RunnersStatus
 from keeper.network.runners.auction.runner import AuctionRunner
@@ -171,7 +172,12 @@ class MemberWork:
             config.native_token_markets,
             Mode(config.mode_of("liquidation")),
         )
-        self.session.application.bodies = self.auction.bid_pool.bodies
+        others = [one.peer_id for one in committee.members if one.address != parts.keys.address]
+        self._reveals = RevealExchange(
+            parts.p2p, others, self.auction.bid_pool.bodies, self.session.consensus.retry
+        )
+        self.session.application.bodies = self._reveals.bodies
+        self.session.application.on_missing_bodies = self._reveals.want
         setting = self.session.setting
         self.filler = build_filler(parts, config, setting, self.auction, self.session.me)
         add_standby(parts, config, setting, self.auction, self.session.me)
@@ -244,6 +250,7 @@ class MemberWork:
             for name, component in (
                 ("auction", self.auction),
                 ("decision relayer", self.decision_relayer),
+                ("reveal exchange", self._reveals),
                 ("bridge relayer", self.bridge_relayers),
                 ("false head reporter", self.false_heads),
                 ("committee activator", self.activator),

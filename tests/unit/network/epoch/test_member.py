@@ -21,7 +21,7 @@ async def test_a_failing_duty_is_restarted_and_consensus_continues(monkeypatch, 
             monkeypatch.setattr(member, name, component)
     parts = Mock(restarter=Restarter(), **{"network.has_bitcoin_chain": False})
     config, share = Mock(mode_of=lambda _: "live"), Mock(**{"group.x_only": b""})
-    work = member.MemberWork(parts, config, Mock(), share, Mock(), Mock())
+    work = member.MemberWork(parts, config, Mock(members=()), share, Mock(), Mock())
     work.session.run = partial(trio.sleep, 1.5 * RESTART_S)
     work.fees.run = AsyncMock(side_effect=KeyError("bug"))
     work.fees.on_final.side_effect = KeyError("bug")
