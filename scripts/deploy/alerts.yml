@@ -88,6 +88,18 @@
      }
     },
     {
+     "alert": "KeeperCoinsUnmoved",
+     "expr": "keeper_trouble{kind=\"coins_unmoved\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "Bitcoin has not moved.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+     }
+    },
+    {
      "alert": "KeeperComponent",
      "expr": "keeper_trouble{kind=\"component\"} > 0",
      "for": "0s",
@@ -420,6 +432,18 @@
      },
      "annotations": {
       "summary": "A key ceremony is stuck.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+     }
+    },
+    {
+     "alert": "KeeperCoinsStranded",
+     "expr": "keeper_trouble{kind=\"coins_stranded\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Bitcoin cannot be spent.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },

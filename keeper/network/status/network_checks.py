@@ -40,6 +40,8 @@ SEAL_GAP = 20
 """Alert threshold for final views without a seal. A healthy committee has one or two."""
 MISSED_BIDS_THRESHOLD = 5
 """Alert threshold for uncertified commitments among the last ten. A busy machine misses a few."""
+COINS_CHECK_S = 60.0
+"""The interval between checks of a Bitcoin vault, each of which reads all its coins."""
 
 
 class NetworkAlerts:
@@ -57,6 +59,8 @@ class NetworkAlerts:
         """The active epoch, and the time at which this node first saw it."""
         self._no_quorum_at = -CATCH_UP_S
         """The last time at which too few members were reachable."""
+        self._coin_alerts: tuple[Alert, ...] = ()
+        self._coins_due = 0.0
 
     def active_alerts(self, now: float) -> Iterator[Alert]:
         """Yield the current alerts."""
@@ -82,6 +86,7 @@ class NetworkAlerts:
         yield from self._consensus(now)
         yield from self._failed_rules()
         yield from self._conservation()
+        yield from self._coins(now)
         yield from self._seat()
         yield from self._breaker_alerts()
         yield from self._uncertified()
@@ -114,6 +119,23 @@ class NetworkAlerts:
                 "keeper doctor",
             )
             yield Alert("conservation", "", "; ".join(work.risk.imbalances)[:400], (step,))
+
+    def _coins(self, now: float) -> tuple[Alert, ...]:
+        network, snapshots = self._parts.network, self._epochs.snapshots
+        if not network.has_bitcoin_chain or snapshots is None or now < self._coins_due:
+            return self._coin_alerts
+        from keeper.network.status.bitcoin_checks import coin_alerts  # loaded only for UTXO chains
+
+        newest = snapshots.newest
+        if newest and newest.cache and (rotation := rotation_of(newest.state)):
+            began_s, now_s = (
+                (network.genesis_time_ms + tick * network.tick_ms) // 1000
+                for tick in (rotation.since, newest.header.tick)
+            )
+            tables = newest.cache.sources.tables
+            self._coin_alerts = tuple(coin_alerts(network, tables, rotation.epoch, began_s, now_s))
+            self._coins_due = now + COINS_CHECK_S
+        return self._coin_alerts
 
     def _seat(self) -> Iterator[Alert]:
         for wait in self._epochs.waits():

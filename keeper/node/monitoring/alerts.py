@@ -64,6 +64,9 @@ ALERT_KINDS = {
     "conservation": AlertKind(
         Urgency.ACT, "Funds do not add up.", "The accounting checks pass again", raise_after_s=15.0
     ),
+    "coins_unmoved": AlertKind(
+        Urgency.ACT, "Bitcoin has not moved.", "No bitcoin is overdue under the previous key"
+    ),
     "component": AlertKind(
         Urgency.ACT, "A component has failed.", "The component works again", raise_after_s=0.0
     ),
@@ -134,6 +137,9 @@ ALERT_KINDS = {
     # The keeper missed a key ceremony and is excluded from the next one.
     "barred": AlertKind(Urgency.SOON, "Your keeper is barred.", "Your keeper is no longer barred"),
     "ceremony": AlertKind(Urgency.SOON, "A key ceremony is stuck.", "The key ceremony has ended"),
+    "coins_stranded": AlertKind(
+        Urgency.SOON, "Bitcoin cannot be spent.", "No bitcoin is under a retired key"
+    ),
     "address": AlertKind(Urgency.SOON, "Your address has changed.", "The address is right again"),
     "behind": AlertKind(Urgency.SOON, "Your keeper ranks last.", "Your keeper competes again"),
     "outdated": AlertKind(
