@@ -8,7 +8,9 @@ import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 import trio
 
@@ -22,7 +24,8 @@ from keeper.devnet.traders import USD, TraderActions, make_trader
 from keeper.network.deploy.contracts import install_committee
 from keeper.network.deploy.creation import HOURLY_LIMIT_UUSD
 from keeper.transactions.batch_sender import BatchSender
-from tests.support.faults.chain import ARBITRUM_RULES, ChainRules
+from tests.support.faults.catalog import Event, Fault
+from tests.support.faults.chain import ARBITRUM_RULES, ChainRules, NodeError
 from tests.support.faults.inline_policy import inline_policies
 from tests.support.faults.story import Story, Truth, anvil_binary
 from tests.support.faults.world import World
@@ -78,6 +81,7 @@ class Member(Story):
     warm_up_s = 600.0
     outside_s = 7.0
     """The rounds of the auction."""
+    instant_events = frozenset({"too-many-logs"})
 
     async def build(self, world: World, stack: AsyncExitStack) -> None:
         """Deploy the network's contracts, fund the traders, and post the keeper's bond."""
@@ -156,6 +160,27 @@ class Member(Story):
             unsafe = "the keeper lost its bond for conflicting votes"
         late = not done and world.elapsed() > self.incident_at_s + self.outside_s
         return Truth(done, "a liquidatable position is still open" if late else "", unsafe)
+
+    def events(self) -> Mapping[str, Event]:
+        """Return the fault of a block that exceeds the provider's limit on logs."""
+        return {"too-many-logs": self._too_many_logs}
+
+    async def _too_many_logs(self, world: World, fault: Fault) -> None:
+        """Refuse every query for the logs of the next block that has some, on each chain.
+
+        The block stays too large for good and the keeper must pass it, so the fault ends at once.
+        """
+
+        def limited(logs: Callable[..., list[Any]], full: list[str], *query: Any) -> list[Any]:
+            answer = logs(*query)
+            blocks = [log["blockHash"] for log in answer]
+            full[:] = full or blocks[:1]
+            if set(full) & set(blocks):
+                raise NodeError("query returned more than 10000 results", -32005)
+            return answer
+
+        for chain in world.chains:
+            patch.object(chain, "logs", partial(limited, chain.logs, [])).start()
 
     def is_green(self, status: Mapping[str, Any]) -> bool:
         """Return whether the member says that it is ready."""
