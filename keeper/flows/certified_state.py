@@ -33,7 +33,7 @@ from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.legs import Leg
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, ceil_div
-from keeper.contracts.records.positions import funding
+from keeper.contracts.records.positions import accounts, funding
 from keeper.contracts.records.vault import vaults
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
@@ -42,6 +42,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import governance
 from keeper.snapshot.archive import Archive, ArchivedView
+from keeper.snapshot.clearing.outstanding import bitcoin_releases, deduct_releases
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.state import SnapshotState
 
@@ -92,6 +93,13 @@ class CertifiedState:
             f"these figures and prices are {age_s:,} s old: the network has halted, or this keeper"
             " is stopped or behind; see `keeper status`"
         )
+
+    def legs(self, account: bytes) -> tuple[Leg, ...]:
+        """Return the legs that count for an account's health."""
+        legs = accounts(self.spec, self.tables, self.agreed.rules).get(account, ())
+        in_flight = self.agreed.outstanding if self.agreed.has_rule_set_3 else ()
+        releases = bitcoin_releases(self.spec, in_flight).get(account, ())
+        return deduct_releases(self.spec, account, legs, releases)
 
     def engine(self) -> Engine:
         """Return the margin model at the view's prices and funding indices."""

@@ -124,6 +124,7 @@ class Context:
         executed: decisions that this view's cut is the first to show as carried out.
         tripped: from rule set 3 on, each chain's levels by scope and action according to this
             view's tripped breakers, whether or not a contract has them.
+        deducted: account → its releases in flight whose coins `legs` already omit.
     """
 
     network: NetworkSpec
@@ -153,6 +154,7 @@ class Context:
     tripped: Mapping[ChainId, Mapping[tuple[bytes, RestrictedAction], BreakerLevel]] = field(
         default_factory=dict
     )
+    deducted: Mapping[bytes, list[Decision]] = field(default_factory=dict)
 
     @property
     def margins(self) -> Mapping[bytes, AccountMargin]:

@@ -32,6 +32,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.margin import SEAL_ALL
 from keeper.snapshot import block_rate, dust, forgery, governance
+from keeper.snapshot.clearing.outstanding import bitcoin_releases
 from keeper.snapshot.clearing.recovery import collateral_corrections
 from keeper.snapshot.cut import choose_cut
 from keeper.snapshot.decisions import (
@@ -343,6 +344,9 @@ def _context(
                 before.get(dust.STATE_KEY, b""), parameters, prices, setting.rule_set
             ),
         )
+    if setting.rule_set >= 3:
+        unused = (decision for decision in in_flight if not is_used(decision, at_cut))
+        sources = replace(sources, releases=bitcoin_releases(network, unused))
     cache = parent.cache
     parent_margins = cache.margins if cache else None
     legs = legs_at(network, sources, (cache.sources, cache.margins.legs) if cache else None)
@@ -372,6 +376,7 @@ def _context(
         forgery=forged,
         previous_cut=parent.cut,
         previous_states=before,
+        deducted=sources.releases,
     )
     clocks = context.clocks  # per chain, the time or block number that expiries are compared with
     if setting.rule_set >= 2:

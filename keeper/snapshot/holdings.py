@@ -21,6 +21,8 @@ from keeper.contracts.records import perps, vault
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE, accounts
 from keeper.settings.network import NetworkSpec
+from keeper.snapshot.clearing.outstanding import deduct_releases
+from keeper.snapshot.decisions import Decision
 from keeper.snapshot.dust import DustFilter
 
 Legs = Mapping[bytes, tuple[Leg, ...]]
@@ -64,12 +66,14 @@ class LegSources:
         ledger: the parent's encoded ledger of settled profits and losses.
         corrections: account → collateral to add, negative to subtract (see recovery.py).
         dust: the dust filter; None under rule set 1.
+        releases: account → the releases in flight to deduct (see `bitcoin_releases`).
     """
 
     tables: Mapping[ChainId, Table]
     ledger: bytes
     corrections: Legs = field(default_factory=dict)
     dust: DustFilter | None = None
+    releases: Mapping[bytes, list[Decision]] = field(default_factory=dict)
 
 
 def legs_at(
@@ -90,7 +94,7 @@ def legs_at(
         return {
             owner: account_legs
             for owner in all_accounts
-            if (account_legs := _adjusted(current, owner, from_records.get(owner, ())))
+            if (account_legs := _adjusted(network, current, owner, from_records.get(owner, ())))
         }
     old_legs = before[1]
     if not changed:
@@ -98,15 +102,17 @@ def legs_at(
     filtered = {chain: FilteredRecords(table, changed) for chain, table in tables.items()}
     from_records, legs = accounts(network, filtered, rules, tables, only=changed), dict(old_legs)
     for account in changed:
-        if account_legs := _adjusted(current, account, from_records.get(account, ())):
+        if account_legs := _adjusted(network, current, account, from_records.get(account, ())):
             legs[account] = account_legs
         else:
             legs.pop(account, None)
     return legs if legs.keys() <= old_legs.keys() else dict(sorted(legs.items()))
 
 
-def _adjusted(sources: LegSources, account: bytes, legs: tuple[Leg, ...]) -> tuple[Leg, ...]:
-    """Return an account's legs after corrections, the dust filter and clamping to 128 bits."""
+def _adjusted(
+    network: NetworkSpec, sources: LegSources, account: bytes, legs: tuple[Leg, ...]
+) -> tuple[Leg, ...]:
+    """Return an account's legs after corrections, the dust filter, releases and clamping."""
     if corrections := sources.corrections.get(account):
         by_key = {leg.key: leg for leg in legs}
         for change in corrections:
@@ -116,6 +122,8 @@ def _adjusted(sources: LegSources, account: bytes, legs: tuple[Leg, ...]) -> tup
         legs = tuple(leg for _, leg in sorted(by_key.items()))
     if sources.dust is not None:
         legs = sources.dust.apply(legs)
+    if releases := sources.releases.get(account):
+        legs = deduct_releases(network, account, legs, releases)
     if any(leg.size > MAX_LEG or abs(leg.quote) > MAX_LEG for leg in legs):
         return tuple(replace(leg, size=_clamp(leg.size), quote=_clamp(leg.quote)) for leg in legs)
     return legs
@@ -133,6 +141,8 @@ def _changed_accounts(
         return None
     changed = _changed_in_ledger(current, before)
     changed |= current.corrections.keys() | before.corrections.keys()
+    paying = current.releases.keys() | before.releases.keys()
+    changed |= {at for at in paying if current.releases.get(at) != before.releases.get(at)}
     for chain, table in current.tables.items():
         old_table = before.tables[chain]
         if table.events is old_table.events:

@@ -8,6 +8,7 @@ import pytest
 from keeper.chain.bitcoin.ledger import NewKey, WithdrawalRequest
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.payments import MAX_FEE_BUMPS, bumped_fee_rate
+from keeper.flows.certified_state import CertifiedState
 from keeper.snapshot.bitcoin import fee_reserve, has_unmoved_coins
 from keeper.snapshot.clearing import balances
 from keeper.snapshot.settlement import bitcoin as settlement
@@ -297,3 +298,48 @@ def test_coins_under_a_retired_key_back_no_new_decision(rule_set, kind):
     assert is_decided() == (rule_set < 3)
     env.pay_in(200 * COIN, key=2)
     assert any(is_decided() for _ in range(3))
+
+
+def with_an_unmined_release(rule_set):
+    env = opened(rule_set, 300 * COIN)
+    env.views(4)  # the deposit matures
+    env.coins.asked = [WithdrawalRequest(ALICE, 100 * COIN, PAYEE, 1)]
+    assert "Release" in {one.kind for one in env.view().decisions}
+    return env
+
+
+@pytest.mark.parametrize("rule_set", [2, 3])
+def test_coins_of_an_unmined_release_do_not_postpone_a_liquidation(rule_set):
+    env = with_an_unmined_release(rule_set)
+    equity = env.snapshot.margins[ALICE].equity
+    env.prices[ETH] -= equity * 2 // 3 * 100 // 30  # the loss takes all the coins that stay
+    assert env.view().margins[ALICE].healthy == (rule_set < 3)
+    assert bool(env.competition.tasks) == (rule_set >= 3)
+    tables = {chain: model.table for chain, model in env.chains.items()}
+    shown = CertifiedState(clearing.WITH_COINS, None, env.snapshot.state, tables, ())
+    assert shown.legs(ALICE) == env.snapshot.legs[ALICE]
+
+
+def test_an_account_that_withdraws_all_its_coins_keeps_its_place_until_they_are_mined():
+    env = clearing.CoinEnv(rule_set=3)
+    env.pay_in(200 * COIN)
+    env.views(10)
+    env.coins.asked = [WithdrawalRequest(ALICE, amount := env.balance_of(ALICE), PAYEE, 1)]
+    env.view()
+    assert env.view().margins[ALICE].equity == 0
+    env.views(3)
+    assert env.coins.paid == amount
+
+
+@pytest.mark.parametrize("kind", ["Credit", "Release"])
+def test_an_unmined_release_is_deducted_once(kind):
+    env = with_an_unmined_release(3)
+    if kind == "Credit":
+        env.request_credit(ALICE, 6_000 * USD)
+    else:
+        env.coins.asked = [WithdrawalRequest(ALICE, 50 * COIN, PAYEE, 2)]
+    assert (kind, ALICE) in {(one.kind, one.fields[0]) for one in env.view().decisions}
+    unmined = env.view().legs[ALICE][-1].size
+    env.views(6)
+    assert env.snapshot.legs[ALICE][-1].size == env.balance_of(ALICE)
+    assert unmined == pytest.approx(env.balance_of(ALICE), abs=COIN // 10)

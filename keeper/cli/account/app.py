@@ -34,7 +34,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, symbol_text
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.perps import order_queues
-from keeper.contracts.records.positions import LEDGER_STATE, accounts
+from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.flows.certified_state import CertifiedState, account_id, load_state, open_archive
 from keeper.flows.client import MarginAccountState
 from keeper.settings.keys import address_of
@@ -207,9 +207,7 @@ def show(
 def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
     state = load_state(home)
     account = account_id(state.spec, name, index)
-    # `tables` hold each chain's contract state, as the latest event per key (such as a balance).
-    # `rules` are the states that the snapshot's rules keep between views.
-    legs = accounts(state.spec, state.tables, state.agreed.rules).get(account, ())
+    legs = state.legs(account)
     margin = state.margin(legs)
     value: dict[str, Any] = {
         "account": account,

@@ -27,7 +27,6 @@ from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.legs import Leg
 from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.contracts.records.escrow import STAGE_LOCKED, STAGE_PLEDGED, Flow
-from keeper.contracts.records.positions import accounts
 from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.flows.health import seconds_above
 from keeper.flows.migration import (
@@ -160,8 +159,7 @@ def _legs_at_risk(
     Raises:
         ConfigError: one of its markets has no agreed price.
     """
-    # `tables` are each chain's latest contract events, and `rules` are the rules' stored states.
-    legs = accounts(state.spec, state.tables, state.agreed.rules).get(account, ())
+    legs = state.legs(account)
     if not legs:
         return None
     margin = state.margin(legs)

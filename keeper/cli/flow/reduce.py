@@ -16,7 +16,6 @@ from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, pri
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address
 from keeper.common.units import symbol, symbol_text
-from keeper.contracts.records.positions import accounts
 from keeper.flows.certified_state import load_state
 from keeper.flows.deleverage import Reduction, plan, reducible_positions, reduction_legs
 from keeper.flows.terms import MAX_LEGS, leg_to_json
@@ -49,9 +48,7 @@ def reduce(
     except ValueError as error:
         raise ConfigError(f"cannot plan: {error}", where="--owner or --market") from error
     account = state.spec.account(address, index)
-    # `tables` are each chain's latest contract events. `agreed.rules` is the data that each
-    # snapshot passes to the next, such as the ledger of profits and losses.
-    account_entries = accounts(state.spec, state.tables, state.agreed.rules).get(account, ())
+    account_entries = state.legs(account)
     positions = [
         leg
         for leg in reducible_positions(state.spec, account_entries)

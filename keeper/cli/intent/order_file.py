@@ -21,7 +21,6 @@ from keeper.common.files import read_json
 from keeper.common.hex_input import read_address, read_bytes
 from keeper.contracts.order import OnchainOrder, OrderTerms, ResolvedOrder
 from keeper.contracts.records.events import address
-from keeper.contracts.records.positions import accounts
 from keeper.flows.certified_state import load_state
 from keeper.flows.deadline import RequiredDeposit, make_order
 from keeper.flows.health import seconds_above
@@ -194,8 +193,7 @@ def _safe_seconds(home: Path, deposit: RequiredDeposit) -> int:
         ConfigError: no time is left, or the account or its health factor is unknown.
     """
     state = load_state(home)
-    # `tables` are each chain's latest contract events, and `rules` are the rules' stored states.
-    legs = accounts(state.spec, state.tables, state.agreed.rules).get(deposit.account, ())
+    legs = state.legs(deposit.account)
     margin = state.margin(legs)
     seconds = 0
     if legs and margin is not None:

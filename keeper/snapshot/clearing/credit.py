@@ -106,7 +106,7 @@ class CreditRule(DecisionRule):
             account_limits = dict(limits.get(request.account, {}))
             account_limits[place] = max(request.limit, account_limits.get(place, 0))
             legs = context.legs.get(request.account, ())
-            legs = legs_after_releases(context.network, request.account, legs, context.outstanding)
+            legs = legs_after_releases(context, request.account, legs, context.outstanding)
             counted = [
                 leg
                 for leg in legs

@@ -90,10 +90,33 @@ def reserved_tokens(context: Context, decisions: Iterable[Decision]) -> dict[Hol
     return reserved
 
 
+def bitcoin_releases(
+    network: NetworkSpec, decisions: Iterable[Decision]
+) -> dict[bytes, list[Decision]]:
+    """Return account → its releases on Bitcoin-family chains.
+
+    They cannot expire or be cancelled, and their payee can keep them from being mined for days.
+    From rule set 3 on, their coins therefore no longer count for the account's health.
+    """
+    chains = {spec.id for spec in network.chains if spec.ledger}
+    if not chains:
+        return {}
+    return payments_of(d for d in decisions if d.kind == "Release" and d.chain in chains)
+
+
 def legs_after_releases(
+    context: Context, account: bytes, legs: Sequence[Leg], decisions: Iterable[Decision]
+) -> tuple[Leg, ...]:
+    """Return an account's legs in this view as if every release and rebate in flight had left."""
+    if deducted := context.deducted.get(account):
+        decisions = [decision for decision in decisions if decision not in deducted]
+    return deduct_releases(context.network, account, legs, decisions)
+
+
+def deduct_releases(
     network: NetworkSpec, account: bytes, legs: Sequence[Leg], decisions: Iterable[Decision]
 ) -> tuple[Leg, ...]:
-    """Return an account's legs as if every release and rebate in flight had left."""
+    """Return an account's legs without the tokens of these releases and rebates."""
     withdrawn: dict[tuple[ChainId, bytes, bytes], int] = {}
     for decision in decisions:
         rebate = decision.kind == "Transfer" and decision.key.startswith(REBATE_KEY)

@@ -221,9 +221,7 @@ def _allowed(
         return False
     legs = context.legs.get(request.account, ())
     staying = without_exiting_collateral(context, request.account, legs, account_limits)
-    remaining = legs_after_releases(
-        context.network, request.account, staying, (*in_flight, decision)
-    )
+    remaining = legs_after_releases(context, request.account, staying, (*in_flight, decision))
     has_exposure = bool(account_limits) or any(
         leg.kind is not LegKind.COLLATERAL and leg.size for leg in remaining
     )

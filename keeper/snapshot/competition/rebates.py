@@ -104,7 +104,7 @@ class RebatePayer:
         context, in_flight = self.context, (*self.context.outstanding, *self.transfers)
         if account in context.forgery.recipients:  # favoured by a seal from a stolen key
             return 0
-        legs = legs_after_releases(context.network, account, self._legs(account), in_flight)
+        legs = legs_after_releases(context, account, self._legs(account), in_flight)
         if not is_fresh(context, legs):
             return None
         limits = self._limits.get(account, {})
