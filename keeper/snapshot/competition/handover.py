@@ -5,7 +5,8 @@ if it does not execute.
 
 bid rounds    end with their committee; no bidder is fined for a reveal that the next one missed
 tasks         stay open for new bids
-awards        expire with their key; a winner whose window is cut short is not liable
+awards        expire with their key; a winner whose window is cut short is not liable, nor from
+              rule set 3 on one whose turn the change may have interrupted
 orders        stay awarded, but their winners are not liable, because keepers restart their work
 duties        continue, because a rescue does not depend on the committee
 voids         are sealed again
@@ -19,8 +20,13 @@ cut, and `outstanding` the decisions that are neither executed nor expired.
 from dataclasses import replace
 
 from keeper.contracts.records.events import leaf_used
+from keeper.snapshot import clock
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.decisions import Context
+
+HANDOVER_S = 120
+"""A turn that ended at most this long before an epoch's first view is excused. Keepers restart
+their work meanwhile, and those outside the committee do not receive the last views' seals."""
 
 
 def carried_over(context: Context, before: AwardState) -> AwardState:
@@ -30,6 +36,8 @@ def carried_over(context: Context, before: AwardState) -> AwardState:
     expiries = {decision.leaf: decision.expiry for decision in context.outstanding}
     awards = []
     for award in before.awards:
+        if context.rule_set >= 3 and _is_interrupted(context, award):
+            award = replace(award, liable=False)
         if _is_used(context, award):
             awards.append(award)
             continue
@@ -44,6 +52,12 @@ def carried_over(context: Context, before: AwardState) -> AwardState:
     orders = replace(before.orders, awards=excused)
     # `collecting`, `late` and `revealing` are the bid rounds in progress.
     return replace(before, collecting=0, late=(), revealing=(), awards=tuple(awards), orders=orders)
+
+
+def _is_interrupted(context: Context, award: OpenAward) -> bool:
+    chain = award.task.target.chain
+    since_turn = clock.now_on(context, chain) - award.start - award.exclusive
+    return since_turn <= clock.duration(context, chain, HANDOVER_S)
 
 
 def _is_used(context: Context, award: OpenAward) -> bool:

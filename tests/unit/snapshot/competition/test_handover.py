@@ -2,6 +2,9 @@
 
 from dataclasses import replace
 
+import pytest
+
+from keeper.snapshot.competition import handover
 from tests.support.clearing_model import USD, A, B, ClearingEnv, fields
 from tests.unit.snapshot.competition.test_award import (
     ALICE,
@@ -61,6 +64,24 @@ def test_an_award_stays_valid_and_binding_while_its_key_is() -> None:
     env.view()
     assert penalised(env) == {K[0]}
     assert env.competition.awards == ()
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "later_s", "is_charged"), [(2, 0, True), (3, 0, False), (3, 20, True)]
+)
+def test_only_a_turn_near_the_change_is_excused(monkeypatch, rule_set, later_s, is_charged):
+    monkeypatch.setattr(handover, "HANDOVER_S", 5)  # the award must still be open
+    env = liquidatable_env()
+    award = auction(env, {K[0]: 10 * USD})
+    assert award is not None
+    env.setting = replace(env.setting, rule_set=rule_set)
+    mine_to(env, env.chains[B].now + later_s)
+    env.hand_over({})
+    env.view()
+    mine_to(env, award.expiry + 1)
+    env.view()
+    assert env.competition.awards == ()
+    assert bool(penalised(env)) is is_charged
 
 
 def test_a_winner_whose_key_ends_in_its_window_is_not_blamed() -> None:
