@@ -52,9 +52,10 @@ class ReplacingWallet(Wallet):
         while True:
             await trio.sleep(RESEND_S)
             for transaction, chain in self.sent.items():
-                chain.advance()
-                with suppress(NodeError):
-                    chain.accept(transaction)
+                if transaction.hash in self._hashes.values():  # `answer` repeats a refused one
+                    chain.advance()
+                    with suppress(NodeError):
+                        chain.accept(transaction)
 
 
 @dataclass
