@@ -6,6 +6,7 @@ An executor in shadow mode only records.
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
+from functools import partial
 from typing import TypeVar
 
 import trio
@@ -20,6 +21,7 @@ from keeper.common.units import ChainId
 from keeper.guard.lending_directory import LendingVenues
 from keeper.guard.margin.directory import AllVenues
 from keeper.guard.margin.store import MarginStore
+from keeper.guard.outages import Outages, outlasting
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.retries import with_retrying_chains
 from keeper.guard.service import Guard
@@ -71,6 +73,8 @@ async def inspect(
     funds: bytes,
     work: Callable[[Guard], Awaitable[T]],
     changed: Sequence[GuardedAccount] | None = (),
+    outages: Outages | None = None,
+    has_gap: Callable[[T], object] = lambda _: False,
 ) -> T:
     """Read and plan for all accounts as the running keeper would, and pass the guard to `work`.
 
@@ -79,6 +83,8 @@ async def inspect(
         funds: the address of the guard's account.
         work: extracts a result.
         changed: accounts that are added to the stored ones, or replace them. None reads no account.
+        outages: if given, the command waits them out, and `work` must be safe to repeat.
+        has_gap: see `outlasting`.
 
     Raises:
         ConfigError: a bridge section is invalid.
@@ -100,7 +106,9 @@ async def inspect(
                 await guard.inspect()
             return await work(guard)
 
-    result: T = await with_retrying_chains(config.endpoints, read)
+    result: T = await with_retrying_chains(
+        config.endpoints, lambda chains: outlasting(partial(read, chains), has_gap), outages
+    )
     return result
 
 

@@ -1,22 +1,27 @@
 """Repeat a command's failed request, so that the user need not repeat the whole command.
 
-A running keeper does not use this, because its next reading repeats every request.
+A request whose repeat fails too is left to outages.py. A running keeper uses neither, because its
+next reading repeats every request.
 """
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
 import trio
 
 from keeper.chain.batching import AdaptiveBatcher
+from keeper.chain.evm import aggregator
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chains
 from keeper.chain.provider_limits import EndpointRefusal
-from keeper.chain.rpc import Request, Rpc, RpcError
+from keeper.chain.rpc import Request, Rpc, RpcError, malformed
 from keeper.common.errors import RemoteFault
+from keeper.common.formatting import chain_name
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
+from keeper.guard.outages import FailedRequest, Outages, failed_requests, is_timeout, waiting_out
 
 T = TypeVar("T")
 PAUSES_S, LAG_PAUSES_S = (1.0,), (1.0, 2.0, 4.0)
@@ -25,6 +30,7 @@ MAX_PAUSE_S = 10.0
 """A command does not wait for a longer Retry-After."""
 _PASSING = (None, EndpointRefusal.KEY, EndpointRefusal.QUOTA, EndpointRefusal.PRUNED)
 """One server of a provider can give these. `AdaptiveBatcher` itself waits out a rate limit."""
+_AGGREGATOR = "0x" + aggregator.ADDRESS.hex()
 _RESULT_TYPES: dict[str, type | tuple[type, ...]] = {
     "eth_blockNumber": str,
     "eth_call": str,
@@ -59,7 +65,7 @@ def _pauses_after(fault: RemoteFault) -> tuple[float, ...]:
 
 def _pauses_after_search(fault: RemoteFault) -> tuple[float, ...]:
     """A log query over all blocks is optional, and would time out again."""
-    return () if "no answer within" in str(fault) else _pauses_after(fault)
+    return () if is_timeout(fault) else _pauses_after(fault)
 
 
 async def retrying(
@@ -85,20 +91,48 @@ async def retrying(
         repeats += 1
 
 
-def _pauses_for(methods: Sequence[str], results: Sequence[Any]) -> tuple[float, ...]:
+def _failed(requests: Sequence[Request], results: Sequence[Any]) -> Iterator[tuple[str, Any]]:
+    """Yield the method and the result of each failed call that `Multicaller` does not handle.
+
+    It repeats an aggregated call after an unknown error itself, and then reads in another way.
+    """
+    for (method, params), result in zip(requests, results, strict=True):
+        is_unknown = not isinstance(result, RemoteFault) or (
+            isinstance(result, RpcError) and not (result.refusal or result.retry_after_s)
+        )
+        is_aggregated = method == "eth_call" and params and params[0].get("to") == _AGGREGATOR
+        if not (isinstance(result, _RESULT_TYPES[method]) or (is_aggregated and is_unknown)):
+            yield method, result
+
+
+def _pauses_for(requests: Sequence[Request], results: Sequence[Any]) -> tuple[float, ...]:
     pauses = (
         _pauses_after(result) if isinstance(result, RpcError) else PAUSES_S
-        for method, result in zip(methods, results, strict=True)
-        if not isinstance(result, _RESULT_TYPES[method])
+        for _, result in _failed(requests, results)
     )
     return max(pauses, default=())
+
+
+def _outage_in(
+    requests: Sequence[Request], results: Sequence[Any], name: str
+) -> RemoteFault | None:
+    """Return the first failure among some results that the same request may not have later."""
+    for method, result in _failed(requests, results):
+        if not isinstance(result, RemoteFault):
+            return malformed(name, f"no result of {method}")
+        refusal = result.refusal if isinstance(result, RpcError) else None
+        if result.reason is not Reason.REVERTED and refusal in (*_PASSING, EndpointRefusal.RATE):
+            return result
+    return None
 
 
 class RetryingEndpoint(AdaptiveBatcher):
     """An endpoint that repeats a failed read, unless another endpoint can take it."""
 
-    def __init__(self, rpc: Rpc) -> None:
+    def __init__(self, rpc: Rpc, chain: EvmChain, outages: Outages | None) -> None:
         super().__init__(rpc)
+        self._endpoints, self._service = chain.endpoints, chain_name(chain.id)
+        self._outages = outages
         self._failing: set[frozenset[str]] = set()
         """The methods of requests whose repeat failed too. They get none until they succeed."""
 
@@ -109,23 +143,67 @@ class RetryingEndpoint(AdaptiveBatcher):
         async def request() -> list[Any]:
             return [await call(method, params)]
 
-        searches = method == "eth_getLogs" and any(one.get("fromBlock") == "0x0" for one in params)
-        pauses_after = _pauses_after_search if searches else _pauses_after
-        return (await self._retrying([method], request, pauses_after))[0]
+        if method != "eth_getLogs" or not any(one.get("fromBlock") == "0x0" for one in params):
+            return (await self._retrying([(method, params)], request))[0]
+        # An endpoint may never serve all blocks. It has an outage only if one block fails too.
+        narrow = [(method, [params[0] | {"fromBlock": "latest"}])]
+        failures = failed_requests()
+        earlier = len(failures)
+        try:
+            return (await self._retrying(narrow, request, _pauses_after_search))[0]
+        except RemoteFault:
+            for failed in failures[earlier:]:
+                if failed.service == self._service and not failed.retry_after_s:
+                    with suppress(RemoteFault):
+                        await call(*narrow[0])
+                        failures.remove(failed)
+            raise
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         """Return results in order; a failed one is its `RpcError`."""
-        methods = [method for method, _ in requests]
-        return await self._retrying(methods, partial(super().batch, requests))
+        return await self._retrying(requests, partial(super().batch, requests))
+
+    async def _probe(self, requests: Sequence[Request]) -> None:
+        """Make a failed request once more, at any endpoint of the chain."""
+
+        async def ask(rpc: Rpc) -> None:
+            assert isinstance(rpc, AdaptiveBatcher)
+            if fault := _outage_in(requests, await AdaptiveBatcher.batch(rpc, requests), rpc.name):
+                raise fault
+
+        await self._endpoints.first_answer(ask)
 
     async def _retrying(
         self,
-        methods: Sequence[str],
-        request: Callable[[], Awaitable[list[Any]]],
+        requests: Sequence[Request],
+        send: Callable[[], Awaitable[list[Any]]],
         pauses_after: Callable[[RemoteFault], Sequence[float]] = _pauses_after,
     ) -> list[Any]:
-        kind, pauses_for = frozenset(methods), partial(_pauses_for, methods)
-        if not (kind.issubset(_RESULT_TYPES) and self.is_last_resort()):
+        methods = [method for method, _ in requests]
+        kind, pauses_for = frozenset(methods), partial(_pauses_for, requests)
+        if not kind.issubset(_RESULT_TYPES):
+            return await send()
+        failures, probe = failed_requests(), partial(self._probe, requests)
+
+        def record(results: Sequence[Any]) -> None:
+            """Record each attempt at once, because a caller's timeout may cancel the next."""
+            failures[:] = [failed for failed in failures if failed.probe is not probe]
+            fault = _outage_in(requests, results, self.name)
+            if fault and self._outages and self.is_last_resort():
+                failures.append(FailedRequest(self._service, fault, probe))
+            elif self._outages and not any(isinstance(one, RemoteFault) for one in results):
+                self._outages.answered.add(self._service)
+
+        async def request() -> list[Any]:
+            try:
+                results = await send()
+            except RemoteFault as fault:
+                record([fault] * len(requests))
+                raise
+            record(results)
+            return results
+
+        if not self.is_last_resort():
             return await request()
         try:
             results = await (
@@ -142,17 +220,31 @@ class RetryingEndpoint(AdaptiveBatcher):
         return results
 
 
+async def retrying_api(service: str, request: Callable[[], Awaitable[T]]) -> T:
+    """Make a request to an HTTP service, and treat its failure like an endpoint's."""
+    try:
+        return await retrying(request)
+    except RemoteFault as fault:
+        failed_requests().append(FailedRequest(service, fault, request))
+        raise
+
+
 async def with_retrying_chains(
     endpoints: Mapping[ChainId, Sequence[str | Rpc]],
     work: Callable[[dict[ChainId, EvmChain]], Awaitable[T]],
+    outages: Outages | None = None,
 ) -> T:
-    """Run `work` as `with_chains` does, on endpoints that repeat a failed read."""
+    """Run `work` as `with_chains` does, on endpoints that repeat a failed read.
+
+    With `outages`, the steps that `work` passes to `outlasting` also wait out a longer failure.
+    """
 
     async def run(chains: dict[ChainId, EvmChain]) -> T:
         for chain in chains.values():
             for endpoint in chain.endpoints.health:
-                endpoint.rpc = RetryingEndpoint(endpoint.rpc.inner)
+                endpoint.rpc = RetryingEndpoint(endpoint.rpc.inner, chain, outages)
             chain.endpoints.wait_for_rate_limits()
-        return await work(chains)
+        with waiting_out(outages):
+            return await work(chains)
 
     return await with_chains(endpoints, run)

@@ -14,7 +14,8 @@ A process locks its calls until it ends them, so no other process sends them or 
 While a command waits, it sends an unmined transaction again, or replaces it at the current fee if
 the base fee has passed its offer. The note then holds every attempt, all with one nonce. A fee far
 above the one at the command's start is paid only if the user repeats the command. The wait ends
-early at a nonce gap, which a reorg leaves when it drops an earlier transaction of the account.
+early at a nonce gap, which a reorg leaves when it drops an earlier transaction of the account,
+unless the command has that transaction and can send it again.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -53,11 +54,24 @@ _NONCE_TRIES = 3
 _NONCE_CLASH = (Rejection.NONCE_USED, Rejection.UNDERPRICED)
 _LOOKUP_PAUSES_S = (1, 3, 4)
 """A refused transaction is looked up after each of these pauses, to outlast a node that lags."""
-_RESEND_PAUSES_S = (2, 6, 16)
-"""A refusal that names no defect of the transaction, such as a full pool, may pass. The same bytes
-are sent again after each of these pauses."""
 _FEE_SCHEDULE = Schedule()
 """The default fee settings. `gas_ppm` is the gas limit as a share of the estimate."""
+
+
+@dataclass(frozen=True, slots=True)
+class Pacing:
+    """How often a waiting command makes its requests.
+
+    Args:
+        resend_pauses_s: a refusal that names no defect of the transaction, such as a full pool, may
+            pass. The same bytes are sent again after each of these pauses.
+        poll_share: the pause between polls for receipts, as a share of the wait so far.
+        max_poll_s: the longest such pause.
+    """
+
+    resend_pauses_s: Sequence[float] = (2, 6, 16)
+    poll_share: float = 0.25
+    max_poll_s: float = _MAX_POLL_S
 
 
 class WouldRevert(LocalError):
@@ -90,6 +104,8 @@ class CliSender:
         extra_gas: added to each gas limit.
         waits_for_fees: whether to wait while the fee is far above the offer. If not, the command
             ends, so that a user who cannot wait repeats it at that fee.
+        pacing: see `Pacing`.
+        mined: collects the command's mined transactions by nonce, to send them again after a reorg.
     """
 
     chain: EvmChain
@@ -99,6 +115,10 @@ class CliSender:
     extra_wait_s: float = 0
     extra_gas: int = 0
     waits_for_fees: bool = True
+    pacing: Pacing = field(default_factory=Pacing)
+    mined: dict[int, bytes] | None = None
+    unanswered: bytes = field(default=b"", init=False)
+    """The noted transaction whose broadcast had no result, if that has ended `execute`."""
     _signed_at: int = field(default=0, init=False)
     """The head's number when this sender last prepared a transaction."""
 
@@ -113,6 +133,30 @@ class CliSender:
     def is_noted(self, send: BatchCall) -> bool:
         """Return whether a call has a note for this chain and key."""
         return bool(self.notes.find(self._call_key(send)))
+
+    async def resend(self, raw: bytes) -> None:
+        """Broadcast `unanswered` again. `execute` finds out what a refusal means.
+
+        Raises:
+            RemoteFault: the result of this broadcast is unknown too.
+        """
+        try:
+            await self.chain.submit(raw)
+        except RemoteFault as fault:
+            if fault.reason is not Reason.TX_REFUSED:
+                raise
+
+    async def resend_undone(self, missing: int) -> bool:
+        """Send those of `mined` again that a reorg has undone, from a missing nonce on.
+
+        Return False if this command has not sent the transaction with that nonce.
+        """
+        mined, nonce = self.mined or {}, missing
+        while raw := mined.get(nonce):
+            self.report(f"the chain no longer shows 0x{keccak(raw).hex()}, so it is sent again")
+            await self.chain.submit(raw)
+            nonce += 1
+        return nonce > missing
 
     async def resumes(self, sends: Sequence[BatchCall]) -> bool:
         """Return whether these calls resume an earlier run, and delete expired notes.
@@ -152,6 +196,7 @@ class CliSender:
     async def execute(self, sends: Sequence[BatchCall]) -> list[Receipt]:
         """Like `send`, but the caller holds the lock, and gets the receipts."""
         names = [self._call_key(send) for send in sends]
+        self.unanswered = b""
         await self.resumes(sends)
         attempts: dict[str, list[bytes]] = {}
         for send, name in zip(sends, names, strict=True):
@@ -159,6 +204,8 @@ class CliSender:
                 await self._send_noted(noted, name)
             attempts[name] = noted or [await self._send_new(send, name, attempts)]
         receipts = await self._confirm(attempts)
+        if self.mined is not None:
+            self.mined.update({nonce_of(raws[-1]): raws[-1] for raws in attempts.values()})
         with suppress(LocalError):  # the calls have succeeded, and a note expires by itself
             for name in names:
                 self.notes.drop(name)
@@ -182,6 +229,7 @@ class CliSender:
             await self.chain.submit(raw)
         except RemoteFault as fault:
             if fault.reason is not Reason.TX_REFUSED:
+                self.unanswered = raw
                 raise
             # An earlier attempt may be pending, or mined in a block that the endpoint lacks.
             may_be_mined = len(raws) > 1 or rejection_of(fault.detail) in _NONCE_CLASH
@@ -216,7 +264,8 @@ class CliSender:
         tries = 0
         while True:
             nonce = await self.chain.pending_nonce(self.signer.address)
-            nonce = max([nonce, *(nonce_of(raws[0]) + 1 for raws in earlier.values())])
+            used = [*(self.mined or ()), *(nonce_of(raws[0]) for raws in earlier.values())]
+            nonce = max(nonce, max(used, default=-1) + 1)
             unsigned = UnsignedTransaction(
                 self.chain.id, nonce, send.to, send.data, send.value, gas, offer
             )
@@ -236,11 +285,12 @@ class CliSender:
 
     async def _submit(self, raw: bytes, name: str) -> None:
         self.notes.put(name, raw)
-        for pause_s in (*_RESEND_PAUSES_S, None):
+        for pause_s in (*self.pacing.resend_pauses_s, None):
             try:
                 await self.chain.submit(raw)
             except RemoteFault as fault:
                 if fault.reason is not Reason.TX_REFUSED:
+                    self.unanswered = raw
                     raise
                 if pause_s and rejection_of(fault.detail) is Rejection.OTHER:
                     self.report(f"the transaction was refused; sending it again in {pause_s} s")
@@ -281,6 +331,7 @@ class CliSender:
             except RemoteFault as fault:
                 doubt = str(fault)
         if doubt:
+            self.unanswered = raw
             detail = f"the result of the broadcast is unknown: {refusal.detail}; {doubt}"
             raise RemoteFault(refusal.culprit, Reason.ENDPOINT_DOWN, detail)
         return False
@@ -334,7 +385,7 @@ class CliSender:
         if (await self.chain.head()).ref.number <= self._signed_at:
             return  # endpoints that lag show a gap too
         missing = await self.chain.pending_nonce(self.signer.address)
-        if missing < nonce_of(raw):
+        if missing < nonce_of(raw) and not await self.resend_undone(missing):
             raise LocalError(
                 f"sent with nonce {nonce_of(raw)}, but the endpoints have no transaction with nonce"
                 f" {missing}; a reorg may have undone this account's last transactions",
@@ -419,7 +470,8 @@ class CliSender:
                             if name not in displaced:
                                 await self._replace_if_underpriced(name, raws, caps[name])
                                 await self.chain.submit(raws[-1])
-                await trio.sleep(min(max(POLL_S, (trio.current_time() - began) / 4), _MAX_POLL_S))
+                pause_s = (trio.current_time() - began) * self.pacing.poll_share
+                await trio.sleep(min(max(POLL_S, pause_s), self.pacing.max_poll_s))
         raise LocalError(
             f"sent, and not mined in {WAIT_S + self.extra_wait_s:g} s",
             where=", ".join(f"0x{keccak(raws[-1]).hex()}" for raws in attempts.values()),

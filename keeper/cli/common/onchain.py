@@ -4,29 +4,37 @@ A key file is a keystore or holds 64 hex digits. It belongs to the owner of the 
 own keys never sign for a trader.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 import typer
 from eth_utils.address import to_checksum_address
 
-from keeper.chain.evm.connect import with_chain
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.evm.connect import with_chain, with_chains
+from keeper.chain.port import Receipt
+from keeper.chain.rejections import Rejection, rejection_of
 from keeper.cli.common.passwords import ask_password
 from keeper.common.abi import balance_of
-from keeper.common.errors import UnreachableError
+from keeper.common.chain_facts import FACTS
+from keeper.common.errors import RemoteFault, UnreachableError
+from keeper.common.formatting import chain_name
 from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call
+from keeper.guard.outages import PAUSES_S, FailedRequest, Outages, failed_requests, outlasting
+from keeper.guard.retries import with_retrying_chains
 from keeper.settings import config, keys
 from keeper.transactions.batch_sender import BatchCall
-from keeper.transactions.cli_sender import CliSender
+from keeper.transactions.cli_sender import CliSender, Pacing
 from keeper.transactions.notes import PendingTransactions
 from keeper.transactions.signer import Sender, sender_of
 from keeper.transactions.web3signer import NotSigned
 
-T = TypeVar("T")
+_OUTAGE_PACING = Pacing(PAUSES_S, poll_share=1.25, max_poll_s=11)
+"""A minute in which transactions are refused or dropped then costs about ten polls."""
 
 
 def read_secret(path: Path) -> bytes:
@@ -46,35 +54,69 @@ def pending_transactions_of(settings: config.Config) -> PendingTransactions:
     return PendingTransactions(settings.home / "under-way.json")
 
 
-async def _with_sender(
-    settings: config.Config,
-    chain: ChainId,
-    key: bytes | Sender,
-    work: Callable[[CliSender], Awaitable[T]],
-) -> T:
-    pending = pending_transactions_of(settings)
-    report = partial(typer.echo, err=True)
-    return await with_chain(
-        settings.endpoints[chain],
-        chain,
-        lambda client: work(CliSender(client, sender_of(key), pending, report)),
-    )
+async def _raise_during_fee_spike(chain: EvmChain, refusal: RemoteFault) -> None:
+    """Raise a refusal again while the base fee is above the level of a crash."""
+    if chain.id in FACTS and (await chain.head()).base_fee > FACTS[chain.id].crash_fee:
+        detail = f"the fees are unusually high: {refusal.detail}"
+        raise RemoteFault(refusal.culprit, refusal.reason, detail)
+
+
+async def execute_despite_outages(sender: CliSender, calls: Sequence[BatchCall]) -> list[Receipt]:
+    """Send calls as a step of `outlasting`. A repeat resumes with the same signed bytes."""
+    name = chain_name(sender.chain.id)
+
+    async def execute() -> list[Receipt]:
+        try:
+            return await sender.execute(calls)
+        except RemoteFault as fault:
+            if sender.unanswered:
+                resend = partial(sender.resend, sender.unanswered)
+                failed_requests().append(FailedRequest(name, fault, resend))
+            elif rejection_of(fault.detail) in (Rejection.OVERPRICED, Rejection.NO_FUNDS):
+                probe = partial(_raise_during_fee_spike, sender.chain, fault)
+                try:
+                    await probe()
+                except RemoteFault as spike:
+                    failed_requests().append(FailedRequest(name, spike, probe))
+                    raise UnreachableError(fault.detail, where=name) from spike
+            raise
+
+    sender.pacing = _OUTAGE_PACING
+    with sender.lock(calls):
+        return await outlasting(execute)
 
 
 def send(
-    settings: config.Config, chain: ChainId, key: bytes | Sender, calls: Sequence[BatchCall]
+    settings: config.Config,
+    chain: ChainId,
+    key: bytes | Sender,
+    calls: Sequence[BatchCall],
+    outages: Outages | None = None,
 ) -> list[str]:
     """Send transactions on one chain, wait until they are mined, and return their hashes.
 
     Each hash is printed to stderr as soon as it is known. A repeated command waits for the pending
-    transactions of the earlier attempt; see `CliSender`.
+    transactions of the earlier attempt; see `CliSender`. With `outages`, failed requests are
+    repeated.
 
     Raises:
         LocalError: a transaction was rejected, reverted, or is not mined yet.
         RemoteFault: no endpoint answers.
     """
+
+    async def run(chains: dict[ChainId, EvmChain]) -> list[str]:
+        report = partial(typer.echo, err=True)
+        sender = CliSender(chains[chain], sender_of(key), pending_transactions_of(settings), report)
+        if outages is None:
+            return await sender.send(calls)
+        receipts = await execute_despite_outages(sender, calls)
+        return ["0x" + receipt.transaction.hex() for receipt in receipts]
+
+    endpoints = {chain: settings.endpoints[chain]}
     try:
-        return trio.run(_with_sender, settings, chain, key, lambda sender: sender.send(calls))
+        if outages is None:
+            return trio.run(with_chains, endpoints, run)
+        return trio.run(with_retrying_chains, endpoints, run, outages)
     except NotSigned as fault:
         raise UnreachableError(fault.detail, where=fault.culprit, remedy=fault.remedy) from fault
 

@@ -188,7 +188,7 @@ def add(
         source = context.get_parameter_source(name)
         return source is None or source.name != "DEFAULT"
 
-    guard, owner = GuardContext(home), parse_address_option(address, "ADDRESS")
+    guard, owner = GuardContext(home, waits=True), parse_address_option(address, "ADDRESS")
     wallet = OwnerWallet.of(owner, browser, port, key, signatures or ())
     funds = funds or ([AUTO_FUNDS] if wallet.is_present and not (sell or stop_loss) else [])
     signs = bool(funds or sell or stop_loss)
@@ -205,6 +205,8 @@ def add(
     given = {name: value for name, value in terms.items() if is_given(name)}
     options_of = partial(_options, guard.address, keeper_funds or (), sell, _parse_price(stop_loss))
     options_of(terms)  # refuses a wrong option before any request
+    with guard.open_database() as store:  # a full disk also ends the command before any request
+        guarded = {one.key for one in store.guarded_accounts()}
     copied = read_orders(orders_file, owner) if orders_file else {}
     if venue and len(copied) == 1:  # this home has its own name for the venue
         copied = dict.fromkeys([venue], *copied.values())
@@ -225,13 +227,12 @@ def add(
         forget_revoked_options(guard, accounts)
     with guard.open_database() as store:
         kept = kept_options(store, accounts, purposes[0], given) if signs else {}
-        new = {one.key for one in accounts} - {one.key for one in store.guarded_accounts()}
     if kept:
         console(err=True).print(
             f"note: the new orders keep the earlier {', '.join(map(option_of, kept))}"
         )
     terms |= kept
-    fitted = () if copied or is_given("daily_limit") else new
+    fitted = () if copied or is_given("daily_limit") else {one.key for one in accounts} - guarded
     plan = plan_orders(guard, accounts, options_of(terms), fitted) if searches else None
     if plan and kept and forget_revoked_options(guard, accounts, plan.planners[0].epochs):
         raise UnreachableError(
@@ -332,7 +333,10 @@ def _parse_price(text: str) -> Decimal:
 def _find_venues(guard: GuardContext, owner: bytes) -> list[str]:
     """Return the `--venue` of each of an owner's loans, and warn of what was not searched."""
     guard.check_endpoints()
-    found = guard.on_chains(lambda chains: find_loans(chains, guard.settings.venues, owner))
+    found = guard.on_chains(
+        lambda chains: find_loans(chains, guard.settings.venues, owner),
+        lambda found: found.failures,
+    )
     failures = unsearched(found.failures).values()
     if not found.loans:
         places = ", ".join(map(chain_name, guard.settings.endpoints)) or "no chain"

@@ -106,13 +106,15 @@ def rehearse(
 
     The exit status is 1 if a source that has funds would fail, or if no source has funds.
     """
-    guard = GuardContext(home)
+    guard = GuardContext(home, waits=True)
     account = guard.account(address, venue)
 
     async def simulate(running: Guard) -> tuple[AccountStatus, list[report.SourceSimulation]]:
         return read_status(running, account), await report.rehearse(running, account)
 
-    status, results = guard.inspect(simulate)
+    status, results = guard.inspect(
+        simulate, has_gap=lambda found: not found[1] or any(one.error for one in found[1])
+    )
     assert status.planned is not None
     assert status.decision is not None
     # `planned` is the planner's input, with the position's `state`, and `decision` is its result.

@@ -6,11 +6,13 @@ A section is a table of `keeper.toml`.
 import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
 import trio
+import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.settings import bridges_of_home
@@ -22,11 +24,13 @@ from keeper.cli.wallet.addresses import account_addresses
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.files import read_text
 from keeper.common.reasons import Reason
+from keeper.common.text import printable
 from keeper.common.units import ChainId, symbol_text
 from keeper.guard.inspection import inspect
 from keeper.guard.lending import LendingChain
 from keeper.guard.margin.directory import exchange_section
 from keeper.guard.market import LendingProtocol, read_position
+from keeper.guard.outages import Outages, outlasting
 from keeper.guard.position import Position
 from keeper.guard.protocols import BUILT_IN, lending_protocol
 from keeper.guard.rescue import GuardedAccount
@@ -51,9 +55,15 @@ IS_MARKET_ID = re.compile("0x[0-9a-f]{64}").fullmatch
 
 
 class GuardContext:
-    """The settings, the stored accounts and the chains of one home."""
+    """The settings, the stored accounts and the chains of one home.
 
-    def __init__(self, home: Path) -> None:
+    With `waits`, the command waits out outages, so its work on the chains must be safe to repeat.
+    """
+
+    def __init__(self, home: Path, *, waits: bool = False) -> None:
+        self.outages = (
+            Outages(lambda text: typer.echo(printable(text), err=True)) if waits else None
+        )
         self.settings = config.load(home.expanduser().resolve())
         self.where = str(self.settings.home / "keeper.toml")
         self._proposed_sections: list[str] = []
@@ -299,7 +309,11 @@ class GuardContext:
         trio.run(with_chains, self.settings.endpoints, check_chain_ids)
 
     def inspect(
-        self, work: Callable[[Guard], Awaitable[T]], *changed: GuardedAccount, read: bool = True
+        self,
+        work: Callable[[Guard], Awaitable[T]],
+        *changed: GuardedAccount,
+        read: bool = True,
+        has_gap: Callable[[T], object] = lambda _: False,
     ) -> T:
         """Read all accounts, with some added or replaced, and return the result of `work`.
 
@@ -307,13 +321,30 @@ class GuardContext:
         """
         funds = self.address
         with self._user_errors():
-            result: T = trio.run(inspect, self.settings, funds, work, changed if read else None)
+            result: T = trio.run(
+                inspect,
+                self.settings,
+                funds,
+                work,
+                changed if read else None,
+                self.outages,
+                has_gap,
+            )
         return result
 
-    def on_chains(self, work: Callable[[dict[ChainId, EvmChain]], Awaitable[T]]) -> T:
+    def on_chains(
+        self,
+        work: Callable[[dict[ChainId, EvmChain]], Awaitable[T]],
+        has_gap: Callable[[T], object] = lambda _: False,
+    ) -> T:
         """Return the result of `work`, which gets a client of each chain."""
         with self._user_errors():
-            result: T = trio.run(with_retrying_chains, self.settings.endpoints, work)
+            result: T = trio.run(
+                with_retrying_chains,
+                self.settings.endpoints,
+                lambda chains: outlasting(partial(work, chains), has_gap),
+                self.outages,
+            )
         return result
 
     def position(self, account: GuardedAccount) -> Position:

@@ -5,6 +5,7 @@ health factor, so that the guard can reduce a long together with the short that 
 """
 
 import time
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -36,6 +37,7 @@ from keeper.contracts import encode_call
 from keeper.guard import repay_helper
 from keeper.guard.orders import calls as order_calls
 from keeper.guard.orders import reads as order_reads
+from keeper.guard.outages import outlasting
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.retries import with_retrying_chains
 from keeper.guard.unwind_check import quote_unwind
@@ -131,7 +133,7 @@ def order(
             where=f"--{explicit[0]}",
             remedy="leave out --below and --above, or --hedge",
         )
-    guard = GuardContext(home)
+    guard = GuardContext(home, waits=True)
     account, previous = _account(guard, address, venue)
     pool, position = guard.pool(account.venue), guard.position(account)
     chain = ChainId(int(guard.venue(account.venue)["chain"]))
@@ -189,7 +191,10 @@ def order(
     spec = specs[account.venue]
     dex, routes = (spec.dex, spec.routes) if isinstance(spec, AaveSpec) else (None, None)
     quote = _on_chain(
-        guard, chain, lambda client: quote_unwind(client, signed, position, dex, sender, routes)
+        guard,
+        chain,
+        lambda client: quote_unwind(client, signed, position, dex, sender, routes),
+        lambda quote: quote.reason,
     )
     _accept(guard, account, inputs, quote)
     draft.unlink(missing_ok=True)
@@ -218,10 +223,20 @@ def _account(
         return account, store.order(account)
 
 
-def _on_chain(guard: GuardContext, chain: ChainId, work: Any) -> Any:
+def _on_chain(
+    guard: GuardContext,
+    chain: ChainId,
+    work: Any,
+    has_gap: Callable[[Any], object] = lambda _: False,
+) -> Any:
     try:
         endpoints = {chain: guard.settings.endpoints[chain]}
-        return trio.run(with_retrying_chains, endpoints, lambda chains: work(chains[chain]))
+        return trio.run(
+            with_retrying_chains,
+            endpoints,
+            lambda chains: outlasting(lambda: work(chains[chain]), has_gap),
+            guard.outages,
+        )
     except ValueError as error:
         raise ConfigError(
             str(error), where=guard.where, remedy="`keeper guard explain` shows the position"
@@ -353,7 +368,7 @@ def deploy_helper(
 
     The operator account pays the gas, or the guard account if it holds more.
     """
-    guard = GuardContext(home)
+    guard = GuardContext(home, waits=True)
     name = guard.propose_section(venue)
     row = guard.settings.venues[name]
     chain = ChainId(int(row["chain"]))
@@ -386,7 +401,7 @@ def deploy_helper(
         if not output
     ]
     payer = sender_for(own_keys, roles[balances[1] > balances[0]])
-    sent = send(guard.settings, chain, payer, calls) if calls else []
+    sent = send(guard.settings, chain, payer, calls, guard.outages) if calls else []
     print_rows(
         "Unwind is deployed" if "pool" in row else "The repayment helper is deployed",
         [

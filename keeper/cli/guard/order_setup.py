@@ -45,6 +45,7 @@ from keeper.guard.order_funding.published import LOOKBACK_S
 from keeper.guard.orders import calls, reads
 from keeper.guard.orders.model import Loan, Order, ProtectionOrder, SignedProtectOrder, Source
 from keeper.guard.orders.typed_data import digest, dumps, loads
+from keeper.guard.outages import outlasting
 from keeper.guard.position import Position
 from keeper.guard.protocols import BUILT_IN
 from keeper.guard.rescue import GuardedAccount
@@ -248,8 +249,12 @@ async def _planners(
         for order in earlier
         if order.terms.funds.source is Source.SHARES
     ]
-    found = await find_funds(chains, settings.venues, payer, named, bridged, vaults)
-    epochs = await _epochs(chains, found, payer)
+
+    async def search() -> tuple[FoundFunds, dict[ChainId, int]]:
+        found = await find_funds(chains, settings.venues, payer, named, bridged, vaults)
+        return found, await _epochs(chains, found, payer)
+
+    found, epochs = await outlasting(search, lambda result: result[0].failures)
     for position in positions.values():
         if position.chain not in epochs:
             cause = found.failures[known.chain_name(position.chain)]
@@ -334,7 +339,7 @@ def grant_orders(
             if wallet.is_present and not plan.is_queued:
                 requests += ask.cancellations(ending, {o.order.terms.chain for o in plan.orders})
             else:
-                postponed.extend(ending)
+                postponed[:] = ending
             unpaid = await _unaffordable(requests, chains, owner) if plan.is_queued else []
             page = _page(plan, guard.address, [r for r in requests if r not in unpaid], changes)
             if not await wallet.fulfil(page, chains, guard.settings):
@@ -540,7 +545,7 @@ def _publish(guard: GuardContext, store: GuardStore, draft: Path, orders: Sequen
             call = calls.publish_call(SignedProtectOrder(order, stored[order].signature))
             batches[call.chain].append(BatchCall(call.to, call.data, min_gas=PUBLISH_GAS))
     for chain, batch in batches.items():
-        send(guard.settings, chain, sender, batch)
+        send(guard.settings, chain, sender, batch, guard.outages)
         drafted |= {key: one for key, one in by_key.items() if one.terms.chain == chain}
         _write_draft(draft, drafted)
     if batches:

@@ -6,6 +6,7 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated
 
+import trio
 import typer
 from eth_utils.address import to_checksum_address
 
@@ -33,6 +34,7 @@ from keeper.guard.discovery.search import noting, on_each_chain
 from keeper.guard.market import read_outputs
 from keeper.guard.orders import calls, reads
 from keeper.guard.orders.model import Order, SignedProtectOrder
+from keeper.guard.outages import outlasting, waiting_out
 from keeper.guard.protocols import BUILT_IN
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.store import UNCANCELLED, GuardStore
@@ -106,7 +108,7 @@ def revoke(
     It also cancels orders that this keeper does not have, so every run revokes anew. Without
     --browser or --key, the transactions are printed. The accounts stay under guard.
     """
-    guard, owner = GuardContext(home), parse_address_option(address, "ADDRESS")
+    guard, owner = GuardContext(home, waits=True), parse_address_option(address, "ADDRESS")
     wallet, failures = OwnerWallet.of(owner, browser, port, key), dict[str, str]()
     covered, allowances = set(guard.settings.endpoints), dict[str, str]()
 
@@ -118,23 +120,26 @@ def revoke(
         lacking_gas: set[ChainId] = set()
 
         async def read(chain: EvmChain) -> None:
-            (epoch,) = await read_outputs(chain, [reads.epoch_read(owner)])
-            (balance,) = await chain.balances([owner])
+            (epoch,) = await outlasting(partial(read_outputs, chain, [reads.epoch_read(owner)]))
+            (balance,) = await outlasting(partial(chain.balances, [owner]))
             if not wallet.is_present:  # a printed transaction may have been sent since
-                await ask.review_orders(chain.id)
-            unwinds[chain.id] = await ask.unwind_revocations(
-                chain.id,
-                _aave_pools(guard, chain.id),
-                _known_unwinds(guard, store, owner, chain.id),
-            )
-            is_contract = await is_contract_wallet(chain, owner)
+                await outlasting(partial(ask.review_orders, chain.id))
+            known = _aave_pools(guard, chain.id), _known_unwinds(guard, store, owner, chain.id)
+            unwinds[chain.id] = await outlasting(partial(ask.unwind_revocations, chain.id, *known))
+            is_contract = await outlasting(partial(is_contract_wallet, chain, owner))
             if wallet.port and not is_contract:
-                fees = await chain.fees()
+                fees = await outlasting(chain.fees)
                 if balance < REVOCATION_GAS * (fees.base + fees.tip):
                     lacking_gas.add(chain.id)
             facts[chain.id] = epoch, is_contract, balance
 
-        await on_each_chain(chains, read, failures)
+        if len(chains) == 1:
+            (only,) = chains.values()
+            with noting(failures, chain_name(only.id)):
+                await read(only)
+        else:
+            with waiting_out(None):  # a wait for one chain would delay the revocation on the others
+                await on_each_chain(chains, read, failures)
         stored = [signed.order for signed in owners_orders(store, accounts)]
         queued = any(is_contract for _, is_contract, _ in facts.values())
         requests: list[WalletRequest] = []
@@ -190,15 +195,25 @@ def revoke(
                     await wallet.fulfil(replace(page, requests=[request]), chains, guard.settings)
         return True
 
+    async def run_each(chains: Chains, store: GuardStore) -> bool:
+        async def run_one(chain: EvmChain) -> None:
+            with noting(failures, chain_name(chain.id)):
+                await run({chain.id: chain}, store)
+
+        async with trio.open_nursery() as nursery:
+            for chain in chains.values():
+                nursery.start_soon(run_one, chain)
+        return True
+
     with guard.open_database() as store:
-        is_done = guard.on_chains(lambda chains: run(chains, store))
+        is_done = guard.on_chains(partial(run_each if wallet.secret else run, store=store))
     if failures or allowances:
         left = {
             "orders on these chains are not revoked": failures,
             "allowances on these chains are not removed": allowances,
         }
         texts = [
-            f"{what}: " + "; ".join(f"{chain}: {cause}" for chain, cause in causes.items())
+            f"{what}: " + "; ".join(f"{chain}: {cause}" for chain, cause in sorted(causes.items()))
             for what, causes in left.items()
             if causes
         ]
@@ -226,7 +241,7 @@ def remove(
     Its orders stay valid until they are cancelled on chain. With --browser or --key, the command
     does that first; otherwise it prints the transactions.
     """
-    guard, owner = GuardContext(home), parse_address_option(address, "ADDRESS")
+    guard, owner = GuardContext(home, waits=True), parse_address_option(address, "ADDRESS")
     with guard.open_database() as store:
         if _was_removed(guard, store, owner, guard.section(venue)):
             wallet = OwnerWallet.of(owner, browser, port, key)

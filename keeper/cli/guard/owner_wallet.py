@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -16,7 +16,7 @@ from eth_utils.address import to_checksum_address
 from keeper.bridges.port import BridgeCall
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Receipt
-from keeper.cli.common.onchain import pending_transactions_of, read_secret
+from keeper.cli.common.onchain import execute_despite_outages, pending_transactions_of, read_secret
 from keeper.cli.common.output import console, print_json
 from keeper.cli.common.wallet import (
     WalletPage,
@@ -28,7 +28,7 @@ from keeper.cli.common.wallet import (
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.text import printable
 from keeper.common.units import ChainId
-from keeper.guard.retries import PAUSES_S
+from keeper.guard.outages import outlasting
 from keeper.settings.config import Config
 from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.cli_sender import WAIT_S, CliSender
@@ -63,11 +63,13 @@ class OwnerWallet:
         port: of the browser's page, or 0.
         secret: the owner's private key, or nothing.
         signatures: answers to requests that an earlier run printed, in any order.
+        mined: the transactions that the key has sent in this command, by chain and nonce.
     """
 
     port: int = 0
     secret: bytes = b""
     signatures: tuple[bytes, ...] = ()
+    mined: dict[ChainId, dict[int, bytes]] = field(default_factory=dict)
 
     def __repr__(self) -> str:
         return "OwnerWallet(…)"
@@ -115,7 +117,11 @@ class OwnerWallet:
             LocalError: a request was refused, or was not done in time.
             RemoteFault: a chain cannot be read.
         """
-        requests = [request for request in page.requests if not await request.check(None)]
+        requests = [
+            request
+            for request in page.requests
+            if not await outlasting(partial(request.check, None))
+        ]
         for signature in self.signatures:
             await _take_signature(signature, page.requests, requests)
         page = replace(page, requests=requests)
@@ -147,26 +153,30 @@ class OwnerWallet:
     ) -> None:
         report = partial(typer.echo, err=True)
         report(printable(request.text))
-        mined: tuple[EvmChain, Receipt] | None = None
+        mined: tuple[CliSender, Receipt] | None = None
         if isinstance(call := request.content, BridgeCall):
             notes = pending_transactions_of(settings)
             sender = CliSender(
-                chains[call.chain], sender_of(self.secret), notes, report, waits_for_fees=False
+                chains[call.chain],
+                sender_of(self.secret),
+                notes,
+                report,
+                waits_for_fees=False,
+                mined=self.mined.setdefault(call.chain, {}),
             )
-            receipt = await _send(sender, BatchCall(call.to, call.data, call.value))
-            answer, mined = receipt.transaction, (sender.chain, receipt)
+            (receipt,) = await execute_despite_outages(
+                sender, [BatchCall(call.to, call.data, call.value)]
+            )
+            answer, mined = receipt.transaction, (sender, receipt)
         else:
             message = encode_typed_data(full_message=dict(call))
             answer = bytes(Account.sign_message(message, self.secret).signature)
         answered_at = trio.current_time()
         with trio.move_on_after(WAIT_S):
-            while not await request.check(answer):  # an endpoint may lag
-                if mined and await _is_undone(*mined):
-                    raise ConfigError(
-                        f"a reorg has undone this: {request.text}",
-                        where="--key",
-                        remedy="repeat the command",
-                    )
+            while not await outlasting(partial(request.check, answer)):  # an endpoint may lag
+                if mined and await _is_undone(mined[0].chain, mined[1]):
+                    await _send_again(mined[0], request)
+                    mined = None
                 await trio.sleep(poll_interval_s(answered_at))
             return
         raise ConfigError(
@@ -176,17 +186,14 @@ class OwnerWallet:
         )
 
 
-async def _send(sender: CliSender, call: BatchCall) -> Receipt:
-    """Send a call, and resume it with the same signed bytes if its broadcast had no result."""
-    with sender.lock([call]):
-        for pause_s in PAUSES_S:
-            try:
-                return (await sender.execute([call]))[0]
-            except RemoteFault:
-                if not sender.is_noted(call):
-                    raise
-            await trio.sleep(pause_s)
-        return (await sender.execute([call]))[0]
+async def _send_again(sender: CliSender, request: WalletRequest) -> None:
+    """Send the same bytes of all this command's transactions that a reorg has undone."""
+    with suppress(RemoteFault):
+        if await sender.resend_undone(await sender.chain.pending_nonce(sender.signer.address)):
+            return
+    raise ConfigError(
+        f"a reorg has undone this: {request.text}", where="--key", remedy="repeat the command"
+    )
 
 
 async def _is_undone(chain: EvmChain, receipt: Receipt) -> bool:

@@ -30,7 +30,7 @@ from keeper.guard.discovery.search import (
 from keeper.guard.market import read_outputs
 from keeper.guard.orders.reads import vault_v2_read
 from keeper.guard.position import TokenPosition
-from keeper.guard.retries import retrying
+from keeper.guard.retries import retrying_api
 from keeper.venues import morpho_api
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.calls import first_word
@@ -145,7 +145,7 @@ async def find_funds(
                 with noting(found.failures, f"Morpho's vaults on {known.chain_name(chain.id)}"):
                     url = morpho_api.MORPHO_API
                     find = partial(morpho_api.find_morpho_vaults, url, chain.id, owner)
-                    listed += await retrying(find)
+                    listed += await retrying_api("Morpho's API", find)
         with noting(found.failures, part := f"other vaults on {known.chain_name(chain.id)}"):
             logs = await logs_about(chain, _DEPOSIT_TOPIC, owner)
             for log in list({log.address: log for log in logs}.values())[-MAX_DEPOSITS:]:

@@ -287,6 +287,20 @@ async def test_a_nonce_gap_ends_the_wait_unless_the_endpoints_lag(
     assert [call_of(raw)[1] for raw in ledger.pool] == [APPROVE.data, DEPOSIT.data]
 
 
+async def test_a_command_sends_its_own_undone_transaction_again(owner, ledger, autojump_clock):
+    async def head():
+        return replace(before, ref=replace(REF, number=int(trio.current_time())))
+
+    async def no_transactions(account):
+        return 0
+
+    before, owner.mined = await ledger.head(), {}
+    await owner.send([APPROVE])
+    undone, ledger.head, ledger.pending_nonce = ledger.pool.pop(), head, no_transactions
+    await owner.send([DEPOSIT])
+    assert (nonce_of(ledger.pool[0]), ledger.pool[1:]) == (1, [undone])
+
+
 async def test_a_refusal_that_cannot_be_confirmed_keeps_the_note(owner, ledger, autojump_clock):
     ledger.arrives, ledger.mines = True, False
     ledger.lookups = [None, *[RemoteFault("endpoints", Reason.ENDPOINT_DOWN, "HTTP 503")] * 99]
