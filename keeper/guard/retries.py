@@ -245,6 +245,12 @@ async def with_retrying_chains(
                 endpoint.rpc = RetryingEndpoint(endpoint.rpc.inner, chain, outages)
             chain.endpoints.wait_for_rate_limits()
         with waiting_out(outages):
-            return await work(chains)
+            result = await work(chains)
+        # The command's next clients know no Retry-After, so it is waited out here.
+        for chain in chains.values() if outages else ():
+            for endpoint in chain.endpoints.health:
+                if endpoint.rpc.is_last_resort():
+                    await endpoint.rpc.limiter.acquire(0)
+        return result
 
     return await with_chains(endpoints, run)

@@ -127,6 +127,11 @@ async def read_signing_inputs(
         for version, pool_output in zip(CONTRACT_BY_VERSION, pools, strict=True)
         if pool_output[12:] == pool
     ]
+    if not deployed and chain.head_age.stale:
+        raise ValueError(
+            f"it is not known whether the helper contract exists, because {chain.head_age.stale}."
+            " Repeat the command; if it is missing, `keeper guard deploy-helper` deploys it"
+        )
     if not deployed:
         raise ValueError(
             f"there is no helper contract at 0x{helper_of(pool).hex()} on chain {chain.id}:"

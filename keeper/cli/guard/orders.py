@@ -10,6 +10,7 @@ import trio
 import typer
 from eth_utils.address import to_checksum_address
 
+from keeper.bridges.known import chain_name as name_with_id
 from keeper.bridges.port import BridgeCall
 from keeper.chain.evm.client import EvmChain
 from keeper.cli.common import reload
@@ -135,7 +136,7 @@ def revoke(
 
         if len(chains) == 1:
             (only,) = chains.values()
-            with noting(failures, chain_name(only.id)):
+            with noting(failures, name_with_id(only.id)):
                 await read(only)
         else:
             with waiting_out(None):  # a wait for one chain would delay the revocation on the others

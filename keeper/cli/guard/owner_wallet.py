@@ -19,6 +19,7 @@ from keeper.chain.port import Receipt
 from keeper.cli.common.onchain import execute_despite_outages, pending_transactions_of, read_secret
 from keeper.cli.common.output import console, print_json
 from keeper.cli.common.wallet import (
+    PENDING_POLL_S,
     WalletPage,
     WalletRequest,
     ask_in_browser,
@@ -26,9 +27,11 @@ from keeper.cli.common.wallet import (
     safe_batches,
 )
 from keeper.common.errors import ConfigError, RemoteFault
+from keeper.common.formatting import chain_name
+from keeper.common.reasons import Reason
 from keeper.common.text import printable
 from keeper.common.units import ChainId
-from keeper.guard.outages import outlasting
+from keeper.guard.outages import FailedRequest, failed_requests, outlasting
 from keeper.settings.config import Config
 from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.cli_sender import WAIT_S, CliSender
@@ -117,6 +120,10 @@ class OwnerWallet:
             LocalError: a request was refused, or was not done in time.
             RemoteFault: a chain cannot be read.
         """
+        if self.signatures:  # a node that lags would have the sent transactions printed again
+            calls = [one.content for one in page.requests if isinstance(one.content, BridgeCall)]
+            for chain in dict.fromkeys(call.chain for call in calls):
+                await outlasting(partial(_lags, chains[chain]), has_gap=bool)
         requests = [
             request
             for request in page.requests
@@ -184,6 +191,27 @@ class OwnerWallet:
             where="--key",
             remedy="repeat the command",
         )
+
+
+async def _lags(chain: EvmChain) -> bool:
+    """Return whether a chain's blocks are old although they advance, which counts as an outage."""
+
+    async def probe() -> None:
+        await chain.head()
+        if chain.head_age.stale:
+            raise RemoteFault("endpoints", Reason.MISSING_BLOCK, chain.head_age.stale)
+
+    if not chain.head_age.stale:
+        return False
+    number = chain.latest.number
+    await trio.sleep(PENDING_POLL_S)
+    try:
+        await probe()
+    except RemoteFault as fault:
+        if chain.latest.number != number:
+            failed_requests().append(FailedRequest(chain_name(chain.id), fault, probe))
+            return True
+    return False
 
 
 async def _send_again(sender: CliSender, request: WalletRequest) -> None:

@@ -208,7 +208,8 @@ class WatchedOrder(Generic[OrderT]):
             approved=available.allowance, is_estimate=available.is_estimate,
             allowance=UNLIMITED if self.is_own else available.allowance,
             left=min(standing.daily_left, standing.total_left), total_left=standing.total_left,
-            unusable=self._obstacle(standing, available, is_blocked=is_blocked), block=funds.number,
+            unusable=self._obstacle(standing, available, funds.age.stale, is_blocked=is_blocked),
+            block=funds.number,
         )  # fmt: skip
         if 0 <= (left_s := terms.until - funds.timestamp) < EXPIRY_WARNING_S:
             view = replace(view, warning=f"the order for {view.name} expires in {duration(left_s)}")
@@ -228,12 +229,14 @@ class WatchedOrder(Generic[OrderT]):
             return replace(view, unusable=view.unusable or OrderProblem.NOT_DEPLOYED.sentence)
 
     def _obstacle(
-        self, standing: reads.Standing, available: reads.Available, *, is_blocked: bool
+        self, standing: reads.Standing, available: reads.Available, stale: str, *, is_blocked: bool
     ) -> str:
         """Return the first reason against the order, as the owner would have to resolve them."""
         terms = self.order.terms
         waived = (OrderProblem.BAD_SIGNATURE, OrderProblem.NO_ALLOWANCE) if self.is_own else ()
         if standing.problem is OrderProblem.BAD_SIGNATURE and not waived:
+            if stale and not self.signed.signature:  # the owner accepted it in a transaction
+                return f"the owner's acceptance of the order is not visible, and {stale}"
             return (
                 f"{standing.problem.sentence}; a contract wallet, such as a Safe, must exist on"
                 f" {chain_name(terms.chain)} with the same signers"

@@ -38,7 +38,7 @@ async def facts(versions=(1, 2), code="0x", allowance=0, collateral=" weth"):
         return code
 
     chain = StubAave(StubChain()).chain
-    chain.endpoints = SimpleNamespace(call=call)
+    chain.endpoints, chain.head_age = SimpleNamespace(call=call), SimpleNamespace(stale="")
     for version in versions:
         chain.on(helper_of(POOL, version), "pool()", [POOL])
         chain.on(helper_of(POOL, version), "nonces(address)", 10 * version)

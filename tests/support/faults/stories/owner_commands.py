@@ -247,8 +247,8 @@ class OwnerCommands(Story):
         self.wallet.sent.clear()
 
     def store(self, home: Path | None = None) -> closing[GuardStore]:
-        """Open the guard's database."""
-        return closing(GuardStore(Store((home or self.home) / "guard.db")))
+        """Open the guard's database for reading, which also works while the disk is full."""
+        return closing(GuardStore(Store((home or self.home) / "guard.db", read_only=True)))
 
     def orders(self, home: Path | None = None) -> Orders:
         """Return the stored orders of each loan in turn."""
