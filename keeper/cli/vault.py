@@ -36,7 +36,7 @@ from keeper.cli.common.output import (
     print_table,
 )
 from keeper.cli.network import MINING_TIMEOUT_S
-from keeper.cli.vault_moves import Move, move_balances
+from keeper.cli.vault_moves import BalanceMove, move_balances
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts import decode_result, encode_call
@@ -316,9 +316,11 @@ def _check_successor(vaults: _ChainVaults, old: VaultStatus, to: bytes) -> None:
 def move(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Move the remaining balances out of replaced vaults. Any account may do this."""
     vaults, secret = _ChainVaults(home, chain), read_secret(key)
-    moves = [Move(old.vault, *balance) for old in vaults.vaults[:-1] for balance in old.balances]
+    moves = [
+        BalanceMove(old.vault, *balance) for old in vaults.vaults[:-1] for balance in old.balances
+    ]
 
-    async def work(client: EvmChain) -> tuple[list[str], dict[Move, str]]:
+    async def work(client: EvmChain) -> tuple[list[str], dict[BalanceMove, str]]:
         notes, report = pending_transactions_of(vaults.settings), partial(typer.echo, err=True)
         listed = {token.address for token in vaults.spec.tokens}
         return await move_balances(CliSender(client, Signer(secret), notes, report), moves, listed)

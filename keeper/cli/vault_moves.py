@@ -22,7 +22,7 @@ MAX_UNLISTED_GAS = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
-class Move:
+class BalanceMove:
     """One balance of a replaced vault."""
 
     vault: bytes
@@ -49,17 +49,17 @@ class _GasLimitedSigner(Sender):
 
 
 async def move_balances(
-    sender: CliSender, moves: Sequence[Move], listed: Collection[bytes]
-) -> tuple[list[str], dict[Move, str]]:
+    sender: CliSender, moves: Sequence[BalanceMove], listed: Collection[bytes]
+) -> tuple[list[str], dict[BalanceMove, str]]:
     """Return the hashes of the successful moves, and the reason for each skipped one.
 
     Raises:
         LocalError: a transaction is not mined yet, or a listed token failed after its simulation.
         RemoteFault: a transaction could not be sent.
     """
-    sent, skipped = list[str](), dict[Move, str]()
+    sent, skipped = list[str](), dict[BalanceMove, str]()
 
-    async def send_possible(by: CliSender, batch: Sequence[Move]) -> None:
+    async def send_possible(by: CliSender, batch: Sequence[BalanceMove]) -> None:
         skipped.update({move: why for move in batch if (why := await _obstacle(by, move))})
         if calls := [move.call for move in batch if move not in skipped]:
             sent.extend(await by.send(calls))
@@ -82,7 +82,7 @@ async def move_balances(
     return sent, skipped
 
 
-async def _obstacle(sender: CliSender, move: Move) -> str:
+async def _obstacle(sender: CliSender, move: BalanceMove) -> str:
     """Return why a move fails in a simulation, or an empty string."""
     try:
         result = await sender.chain.simulate(

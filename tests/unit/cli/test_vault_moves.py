@@ -6,13 +6,13 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.chain.port import Simulation
-from keeper.cli.vault_moves import MAX_UNLISTED_GAS, Move, move_balances
+from keeper.cli.vault_moves import MAX_UNLISTED_GAS, BalanceMove, move_balances
 from keeper.common.errors import LocalError
 from keeper.transactions.signer import Signer
 
 HOSTILE, SOUND, LISTED = (bytes([number]) * 20 for number in (1, 2, 3))
 MOVES = [
-    Move(bytes(20), bytes([at]) * 32, token)
+    BalanceMove(bytes(20), bytes([at]) * 32, token)
     for at, token in enumerate((HOSTILE, HOSTILE, SOUND, LISTED))
 ]
 

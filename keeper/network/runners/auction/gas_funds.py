@@ -25,7 +25,7 @@ MARGIN_PPM = 1_500_000
 _ROLES = (LIQUIDATION_PROFILE.role, ORDER_FILL_PROFILE.role)
 
 
-class GasFunds:
+class BidderGas:
     """The native token balances of the accounts that execute awards and deliver orders."""
 
     def __init__(self, chains: Mapping[ChainId, Chain], executor: Executor) -> None:

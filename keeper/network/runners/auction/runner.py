@@ -29,7 +29,7 @@ from keeper.contracts.records import bonds
 from keeper.network.objects import AuctionStatus
 from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
-from keeper.network.runners.auction.gas_funds import GasFunds
+from keeper.network.runners.auction.gas_funds import BidderGas
 from keeper.network.runners.auction.market_view import ExecutionCosts, desired_bids_of, market_view
 from keeper.network.runners.auction.store import BidStorage
 from keeper.network.runners.context import NodeContext
@@ -108,7 +108,7 @@ class AuctionRunner:
             node.executor.gas,
         )
         evm_chains = (spec.id for spec in node.network.chains if not spec.ledger)
-        self._gas_funds = GasFunds(
+        self._gas_funds = BidderGas(
             {at: node.watchers[at].chain for at in evm_chains if at in node.watchers}, node.executor
         )
         self._on_state = on_state
