@@ -21,6 +21,7 @@ from keeper.contracts.records.vault import exits
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots
+from keeper.snapshot.breaker_levels import reliable_legs
 from keeper.snapshot.clearing.outstanding import Place, active_limits
 from keeper.snapshot.clearing.write_off import collateral_value
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
@@ -107,6 +108,9 @@ def _has_obligations(context: Context, account: bytes, limits: Mapping[Place, in
     legs = context.legs.get(account, ())
     if any(limits.values()) or any(leg.size for leg in legs if leg.kind is not LegKind.COLLATERAL):
         return True
+    if context.rule_set >= 3 and any(leg.quote < 0 for leg in legs):
+        # A profit that may never be paid offsets no loss.
+        legs = reliable_legs(context, context.engine, account, legs)
     # A perp leg of size 0 holds unsettled profit or loss in its quote.
     unsettled = sum(leg.quote for leg in legs if leg.kind is LegKind.PERP)
     return unsettled <= -context.parameters.clearing.transfer_minimum

@@ -180,6 +180,8 @@ class Lenders:
         clearing, account = self.context.parameters.clearing, request.account
         legs = self.context.legs.get(account, ())
         perp_legs = [leg for leg in legs if leg.kind is LegKind.PERP]
+        if self.context.rule_set >= 3:  # a profit that may never be paid offsets no loss
+            perp_legs = list(reliable_legs(self.context, self.context.engine, account, perp_legs))
         amount = request.lend + self._lent[account]
         # `quote` is a position's dollar balance. If the position is closed, a negative balance is
         # an unsettled loss. A source's `rank` is its asset's priority for payments.

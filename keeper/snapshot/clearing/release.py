@@ -228,7 +228,8 @@ def _allowed(
     if stopped(context, RestrictedAction.WITHDRAW, request.chain, token_scope(request.token)):
         return False
     held_back = 0
-    if has_exposure:
+    has_unsettled_loss = context.rule_set >= 3 and any(leg.quote < 0 for leg in remaining)
+    if has_exposure or has_unsettled_loss:
         try:
             remaining, held_back = _discount_stale_legs(context, engine, request.chain, remaining)
         except Unpriced:

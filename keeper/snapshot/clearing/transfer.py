@@ -249,11 +249,11 @@ class VenueClearing:
         remaining = owed
         for spec in self.context.network.chains:
             perps_address = spec.contract("Perps")
-            if (
-                perps_address is None
-                or perps_address == venue
-                or spec.id not in self.context.tables
-            ):
+            # Venues on two chains can have the same address.
+            is_own = perps_address == venue and (
+                self.context.rule_set < 3 or spec.id == self.spec.id
+            )
+            if perps_address is None or is_own or spec.id not in self.context.tables:
                 continue
             claim = min(
                 remaining, _due_at(self.context, spec, self.ledger, {account}).get(account, 0)

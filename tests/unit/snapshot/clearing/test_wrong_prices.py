@@ -3,7 +3,10 @@
 import pytest
 
 from keeper.contracts.records.ledger import decode
+from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.clearing.breakers import BreakerRule
+from keeper.snapshot.clearing.exit_challenge import ExitChallengeRule
+from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
 from tests.support.clearing_model import (
     E8,
@@ -89,3 +92,50 @@ def test_a_loss_is_neither_collected_nor_written_off_at_a_disputed_price(rule_se
     restore_price(env, WETH)
     ((payer, _, _, amount, *_),) = decided(env, "Transfer")
     assert (payer, amount < 10**18 // 3) == (ALICE, True)
+
+
+def realise(env, chain, dollars):
+    env.chains[chain].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
+    env.chains[chain].add_realised(ALICE, dollars * USD)
+    env.chains[chain].add_realised(pool_account(env.network, chain), -dollars * USD)
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "pool", "offsets"), [(2, 100, True), (3, 100, False), (3, 2_000, True)]
+)
+@pytest.mark.parametrize("action", ["lend", "exit"])
+def test_a_profit_offsets_a_loss_only_if_its_pool_can_pay(rule_set, pool, offsets, action):
+    env = ClearingEnv(rule_set=rule_set, rules=(TransferRule(), ExitChallengeRule()))
+    env.deposit(HOUSE, B, pool * USD)
+    env.deposit(ALICE, A, 1_000 * USD)
+    realise(env, A, -800)
+    realise(env, B, 800)
+    if action == "exit":
+        ready = env.chains[A].now + 1_000
+        env.chains[A].log("Vault", "Exit(bytes32,uint64)", [ALICE], ["uint64"], ready)
+        assert bool(decided(env, "Stay")) is not offsets
+    else:
+        env.request_pool(ALICE, lend=900 * USD, chain=A)
+        for chain in env.chains.values():
+            chain.elapse(10)
+        decided(env, "Transfer", 14)
+        shares = decode(env.snapshot.state.rules["transfer"]).pool_shares[A]
+        assert (ALICE in shares.lenders) is offsets
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "loss", "waits"), [(2, 800, False), (3, 800, True), (3, 0, False)]
+)
+def test_collateral_at_a_stale_price_secures_no_unsettled_loss(rule_set, loss, waits):
+    env = ClearingEnv(rule_set=rule_set, rules=(ReleaseRule(),))
+    env.deposit(ALICE, A, 1_000 * USD)
+    env.deposit(ALICE, A, 10**18, WETH)
+    realise(env, B, -loss)
+    env.view()
+    del env.prices[WETH]
+    env.view()
+    env.request_withdraw(ALICE, A, 1_000 * USD)
+    assert bool(decided(env, "Release")) is not waits
+    if waits:
+        restore_price(env, WETH)
+        assert decided(env, "Release")
