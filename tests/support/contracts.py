@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 import boa
 import pytest
 from coincurve import PrivateKey, PublicKey
+from eth.vm.opcode_values import SHA3, SSTORE
 from eth_abi.abi import decode, encode
 from eth_account import Account
 
@@ -163,11 +164,25 @@ def compiled(path: Path) -> tuple[bytes, tuple[Any, ...]]:
     return bytes.fromhex(out["bytecode"][2:]), tuple(out["abi"])
 
 
+def _untraced_env() -> boa.Env:
+    """Return a new chain without titanoboa's traces of storage slots, which no test reads.
+
+    Each `boa.Env` wraps two opcodes again in a table that all chains share. Every new chain would
+    slow all others, and none would be freed.
+    """
+    env = boa.Env()
+    opcodes = env.evm.vm.state.computation_class.opcodes
+    for code, wrapped in ((SHA3, "sha3"), (SSTORE, "sstore")):
+        while hasattr(opcodes[code], wrapped):
+            opcodes[code] = getattr(opcodes[code], wrapped)
+    return env
+
+
 @dataclass
 class ContractEnv:
     """One chain. Contracts are named; every actor is a 20-byte address with coin."""
 
-    boa_env: boa.Env = field(default_factory=boa.Env)
+    boa_env: boa.Env = field(default_factory=_untraced_env)
     at: dict[str, bytes] = field(default_factory=dict)
     abis: dict[str, tuple[Any, ...]] = field(default_factory=dict)
     group: PrivateKey = field(default_factory=lambda: PrivateKey(keccak(b"dealer")))
