@@ -16,14 +16,13 @@ has broken finality. See docs/explanation/standby.md.
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import accumulate, islice, zip_longest
-from itertools import chain as concatenate
+from itertools import accumulate, islice
 from typing import TypeVar
 
 from keeper.common.hashing import keccak
 from keeper.contracts.leaves import STANDBY_CLAIM, STANDBY_WITHDRAWAL, LeafKind
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import free_slots
+from keeper.snapshot.bounds import free_slots, in_turns
 from keeper.snapshot.breaker_levels import usable_chains
 from keeper.snapshot.competition.duty_state import Roster
 from keeper.snapshot.decisions import Context, Decision
@@ -71,7 +70,7 @@ def standby_decisions(context: Context, roster: Roster) -> Iterator[Decision]:
         new_claims(_premiums_due(context, book, roster)),
         (one for due in _drawn(context, book) for one in islice(new_claims(due), 1)),
     ]
-    for order, payee in islice(_in_turns(context, sources), slots[STANDBY_CLAIM.name]):
+    for order, payee in islice(in_turns(context, sources), slots[STANDBY_CLAIM.name]):
         premiums = max(roster.premiums.get((order.id, payee), 0), order.claimed(payee)[1])
         totals = (payee, order.fills.get(payee, 0), premiums)
         yield _decision(context, STANDBY_CLAIM, order, order.id + payee, totals)
@@ -83,17 +82,10 @@ def standby_decisions(context: Context, roster: Roster) -> Iterator[Decision]:
 
     largest = book.largest(StandbyStage.ENDED, context.prices)
     oldest = filter(None, (book.get(order_id) for _, order_id in book.ended))
-    settled = _in_turns(context, [filter(is_due, largest), filter(is_due, oldest)])
+    settled = in_turns(context, [filter(is_due, largest), filter(is_due, oldest)])
     for order in islice(settled, slots[STANDBY_WITHDRAWAL.name]):
         total = sum(map(sum, order.claims.values()))
         yield _decision(context, STANDBY_WITHDRAWAL, order, order.id, (total,))
-
-
-def _in_turns(context: Context, sources: Sequence[Iterable[_Item]]) -> Iterator[_Item]:
-    """Yield one item of each source in turn. Each view begins with another source."""
-    first = context.view % len(sources)
-    turns = zip_longest(*sources[first:], *sources[:first])
-    return filter(None, concatenate.from_iterable(turns))
 
 
 def _fills_due(order: StandbyOrder) -> list[_Claim]:
