@@ -6,8 +6,6 @@ The order lets the guard repay an Aave loan by selling the loan's own collateral
 from dataclasses import dataclass
 from typing import Any
 
-from eth_account import Account
-from eth_account.messages import encode_typed_data
 from eth_keys.exceptions import BadSignature
 from eth_utils.exceptions import ValidationError
 
@@ -93,6 +91,9 @@ class SigningInputs:
 
 def verified_signature(name: str, typed: dict[str, Any], signature: bytes, owner: bytes) -> bytes:
     """Return an ECDSA signature with v = 27 or 28; raise `ValueError` if it is not the owner's."""
+    from eth_account import Account  # takes half a second to import
+    from eth_account.messages import encode_typed_data
+
     signature = normalized(signature)  # turns v = 0 or 1 into 27 or 28
     if len(signature) != 65 or signature[64] not in (27, 28):
         raise ValueError(f"there is no signature of the {name}: 65 bytes in hex")

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, cast
 
 import trio
 from eth_abi.abi import decode
-from eth_account import Account
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm import rlp
@@ -24,9 +23,10 @@ from keeper.chain.rpc import Rpc, RpcError
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.text import printable
-from keeper.common.units import ChainId
+from keeper.common.units import ChainId, Wei
 from keeper.settings.keys import address_of
-from keeper.transactions.fees import gas_limit
+from keeper.transactions.fees import FeeOffer, gas_limit
+from keeper.transactions.signer import Signer, UnsignedTransaction
 
 if TYPE_CHECKING:
     from web3.eth import AsyncEth
@@ -171,23 +171,14 @@ class BatchSender:
         if isinstance(price, RpcError):
             raise price
         tip = _FALLBACK_TIP_WEI if isinstance(tip, RpcError) else max(1, int(tip, 16))
-        fees = 2 * int(price, 16) + tip, tip
-        return [self._sign(first + at, call, fees) for at, call in enumerate(calls)]
+        offer = FeeOffer(tip=Wei(tip), max_fee=Wei(2 * int(price, 16) + tip))
+        return [self._sign(first + at, call, offer) for at, call in enumerate(calls)]
 
-    def _sign(self, nonce: int, call: BatchCall, fees: tuple[int, int]) -> str:
-        fields: dict[str, Any] = {
-            "chainId": self.chain,
-            "nonce": nonce,
-            "gas": call.gas,
-            "maxFeePerGas": fees[0],
-            "maxPriorityFeePerGas": fees[1],
-            "value": call.value,
-            "data": "0x" + call.data.hex(),
-            "type": 2,
-        }
-        if call.to is not None:
-            fields["to"] = to_checksum_address(call.to)
-        return "0x" + bytes(Account.sign_transaction(fields, self._secret).raw_transaction).hex()
+    def _sign(self, nonce: int, call: BatchCall, offer: FeeOffer) -> str:
+        unsigned = UnsignedTransaction(
+            self.chain, nonce, call.to or b"", call.data, call.value, call.gas, offer
+        )
+        return to_hex(Signer(self._secret).sign(unsigned)[1])
 
     async def send(self, *calls: BatchCall) -> list[MinedCall]:
         """Send and wait until all are mined.

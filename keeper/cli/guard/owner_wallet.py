@@ -9,8 +9,6 @@ from typing import Annotated
 
 import trio
 import typer
-from eth_account import Account
-from eth_account.messages import encode_typed_data
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.port import BridgeCall
@@ -33,6 +31,7 @@ from keeper.common.text import printable
 from keeper.common.units import ChainId
 from keeper.guard.outages import FailedRequest, failed_requests, outlasting
 from keeper.settings.config import Config
+from keeper.settings.keys import address_of
 from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.cli_sender import WAIT_S, CliSender
 from keeper.transactions.signer import sender_of
@@ -98,7 +97,8 @@ class OwnerWallet:
                 remedy="give one of them",
             )
         secret = b"" if key is None else read_secret(key)
-        if secret and (address := Account.from_key(secret).address) != to_checksum_address(owner):
+        if secret and address_of(secret) != owner:
+            address = to_checksum_address(address_of(secret))
             raise ConfigError(
                 f"this is the key of {address}, not of {to_checksum_address(owner)}",
                 where="--key",
@@ -176,6 +176,9 @@ class OwnerWallet:
             )
             answer, mined = receipt.transaction, (sender, receipt)
         else:
+            from eth_account import Account  # takes half a second to import
+            from eth_account.messages import encode_typed_data
+
             message = encode_typed_data(full_message=dict(call))
             answer = bytes(Account.sign_message(message, self.secret).signature)
         answered_at = trio.current_time()

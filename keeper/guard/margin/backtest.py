@@ -16,7 +16,6 @@ from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
-from scipy.ndimage import maximum_filter1d, minimum_filter1d
 
 from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT, USD
@@ -73,6 +72,8 @@ class PricePath:
     """Mark prices, `TICK_S` apart, and the slippage of an order at each of them."""
 
     def __init__(self, prices: Floats, slippage: Floats) -> None:
+        from scipy.ndimage import maximum_filter1d, minimum_filter1d  # slow to import
+
         self.prices, self.slippage = prices, slippage
         # This computes `trigger.Swing` for all prices at once; the decay is linear in log space.
         ticks = WINDOW_S // TICK_S

@@ -52,3 +52,10 @@ def test_a_keeper_loads_only_its_configured_parts(tmp_path):
     )
     assert guard & (UNUSED | GUARD | LIQUIDATOR) == GUARD
     assert liquidator & (UNUSED | GUARD | LIQUIDATOR) == GUARD | LIQUIDATOR
+
+
+def test_everyday_commands_start_without_the_slowest_libraries():
+    commands = "keeper.cli.init, keeper.cli.guard.app, keeper.cli.account.app"
+    code = f"import sys, {commands}; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert {"eth_account", "scipy", "web3"} & {*loaded} == set()
