@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 import trio
 
 from keeper.chain.batching import AdaptiveBatcher
+from keeper.chain.endpoints import HEAVY_TIMEOUT_S
 from keeper.chain.evm import aggregator
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chains
@@ -28,6 +29,8 @@ PAUSES_S, LAG_PAUSES_S = (1.0,), (1.0, 2.0, 4.0)
 """The pause before each repeat: usually, and while a node lacks a block that it has announced."""
 MAX_PAUSE_S = 10.0
 """A command does not wait for a longer Retry-After."""
+_SEARCH_REPEAT_S = HEAVY_TIMEOUT_S + 25
+"""The time for a second timeout of a log query, and for the reads that follow it."""
 _PASSING = (None, EndpointRefusal.KEY, EndpointRefusal.QUOTA, EndpointRefusal.PRUNED)
 """One server of a provider can give these. `AdaptiveBatcher` itself waits out a rate limit."""
 _AGGREGATOR = "0x" + aggregator.ADDRESS.hex()
@@ -64,8 +67,9 @@ def _pauses_after(fault: RemoteFault) -> tuple[float, ...]:
 
 
 def _pauses_after_search(fault: RemoteFault) -> tuple[float, ...]:
-    """A log query over all blocks is optional, and would time out again."""
-    return () if is_timeout(fault) else _pauses_after(fault)
+    """A log query over all blocks is optional, so its repeat must leave time for the rest."""
+    left_s = trio.current_effective_deadline() - trio.current_time()
+    return () if is_timeout(fault) and left_s < _SEARCH_REPEAT_S else _pauses_after(fault)
 
 
 async def retrying(

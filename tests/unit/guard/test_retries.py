@@ -83,11 +83,13 @@ async def test_a_lasting_fault_costs_one_repeat(autojump_clock):
     assert await node.serve(look_up) == [None, None, None, {}, {}]
 
 
-async def test_a_log_query_over_all_blocks_is_not_repeated_after_a_timeout(autojump_clock):
+async def test_a_log_query_over_all_blocks_is_repeated_only_if_time_is_left(autojump_clock):
     def logs_from(block):
         return lambda rpc: rpc.call("eth_getLogs", [{"fromBlock": block}])
 
-    with pytest.raises(RemoteFault):
+    with pytest.raises(RemoteFault), trio.fail_after(40):
         await Node(SILENT, []).serve(logs_from("0x0"))
+    with trio.fail_after(60):
+        assert await Node(SILENT, []).serve(logs_from("0x0")) == []
     assert await Node(SILENT, []).serve(logs_from("0x9")) == []
     assert await Node(HttpStatusError("node", 503), []).serve(logs_from("0x0")) == []
