@@ -81,6 +81,9 @@ def test_the_real_process_agrees_with_virtual_time(story, fault):
         ("standby", "clock-behind@*@*@19+0"),
         ("duty", "sequencer-outage@venue@eth_call:many-88ed@0+60"),
         ("duty", "empty-list@venue@eth_getLogs:3e1615f1@20+60"),
+        ("member", "too-many-logs@*@*@19+0"),
+        ("standby-browser-cancel", "empty-list@venue@eth_getLogs:496930c7@6+60"),
+        ("standby-browser-escape", "lag@hub@eth_getTransactionReceipt@6+60"),
         ("deposit-order", "answer-lost@arbitrum@*@15+60"),
         ("plug-in-rescue", "gas-cap@base@eth_call:many-a653@20+60"),
         ("sudden-liquidation", "http-503@base@eth_call:many-7c3e@0+60"),
@@ -97,6 +100,13 @@ def test_a_passing_fault_neither_ends_a_service_nor_multiplies_its_requests(stor
     [
         ("order-search", "null@base@eth_getTransactionByHash@2+0"),
         ("order-search", "http-429@morpho-api@*@2+0"),
+        ("order-search", "no-answer@base@eth_getLogs:8e822729@2+0"),
+        ("order-removal", "reorg@base@eth_call:many-f014@2+0"),
+        ("safe-orders", "lag@base@eth_call:many-259f@2+60"),
+        ("order-signature", "lag@base@eth_call:many-5bdb@2+60"),
+        ("absent-safe", "http-429@base@eth_call:many-c050@2+60"),
+        ("unwind-commands", "alternating-nodes@base@eth_call:many-694a@2+0"),
+        ("hyperliquid-commands", "fee-spike-extreme@arbitrum@eth_call:many-0a1c@2+60"),
         # The publication fails, or the node lacks the contract.
         ("order-commands", "http-503@base@eth_estimateGas:1d86c1b1@2+5"),
         ("order-commands", "lag@base@eth_sendRawTransaction:1d86c1b1@2+60"),
