@@ -139,6 +139,8 @@ def _changed_accounts(
     """Return the accounts whose legs may have changed, or None if all must be read again."""
     if current.tables.keys() != before.tables.keys() or current.dust != before.dust:
         return None
+    if decode(current.ledger).default_market != decode(before.ledger).default_market:
+        return None
     changed = _changed_in_ledger(current, before)
     changed |= current.corrections.keys() | before.corrections.keys()
     paying = current.releases.keys() | before.releases.keys()

@@ -54,6 +54,8 @@ class LossLedger:
         pool_shares: venue's chain → its liquidity pool's shares, once a provider has used it.
         credits_queued: whether a queued transfer counts in its receiver's equity (rule set 2). The
             ledger records this so that every reader of a stored state computes the same legs.
+        default_market: the market that an unsettled leg names at a venue that has not traded yet
+            (rule set 3). While it is empty, such a venue has no unsettled legs.
     """
 
     settled: Mapping[Inline[Key], BigInt] = field(default_factory=SettledAmounts)
@@ -63,6 +65,7 @@ class LossLedger:
     window: int = 0
     pool_shares: OmitDefault[Mapping[ChainId, PoolShares]] = field(default_factory=dict)
     credits_queued: OmitDefault[bool] = False
+    default_market: OmitDefault[bytes] = b""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "settled", self.amounts)

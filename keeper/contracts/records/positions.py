@@ -12,7 +12,7 @@ position. It includes transfers to the account that wait in a vault's queue for 
 An auction price, or task price, is a keeper's payment for a task that it has won.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from enum import IntEnum
 from functools import partial
 
@@ -103,8 +103,8 @@ def accounts(
         for reader in READERS:
             for account, legs in reader(spec, records).items():
                 by_account.setdefault(account, []).extend(legs)
-        markets = perps.markets(spec, (all_tables or tables)[spec.id])
-        for account, leg in _unsettled_legs(spec, records, ledger, markets, only).items():
+        market = unsettled_market(spec, (all_tables or tables)[spec.id], ledger)
+        for account, leg in _unsettled_legs(spec, records, ledger, market, only).items():
             by_account.setdefault(account, []).append(leg)
     return {
         account: tuple(sorted(by_account[account], key=lambda leg: leg.key))
@@ -140,22 +140,27 @@ def unsettled(
     return amounts
 
 
+def unsettled_market(spec: ChainSpec, records: Records, ledger: LossLedger) -> bytes:
+    """Return the market that a venue's unsettled legs name, or empty bytes if it has none."""
+    return next(iter(perps.markets(spec, records)), ledger.default_market)
+
+
 def _unsettled_legs(
     spec: ChainSpec,
     records: Records,
     ledger: LossLedger,
-    markets: Sequence[bytes],
+    market: bytes,
     only: Collection[bytes] | None,
 ) -> dict[bytes, Leg]:
     vault_address = spec.contract("Vault")
-    if vault_address is None or not markets:
+    if vault_address is None or not market:
         return {}
     amounts = unsettled(spec, records, ledger, only)
     for (chain, _, account), amount in ledger.in_transit().items():
         if chain == spec.id:
             amounts[account] = amounts.get(account, 0) + amount
     return {
-        account: Leg(spec.id, vault_address, markets[0], LegKind.PERP, 0, amount)
+        account: Leg(spec.id, vault_address, market, LegKind.PERP, 0, amount)
         for account, amount in amounts.items()
         if amount
     }

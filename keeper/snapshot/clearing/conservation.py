@@ -23,7 +23,7 @@ from keeper.common.units import ChainId, symbol_text
 from keeper.contracts.port import Tables
 from keeper.contracts.records import perps, vault
 from keeper.contracts.records.ledger import decode
-from keeper.contracts.records.positions import LEDGER_STATE, accounts
+from keeper.contracts.records.positions import LEDGER_STATE, accounts, unsettled_market
 from keeper.settings.network import NetworkSpec
 
 
@@ -85,10 +85,10 @@ def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, byte
     for (chain, _, _), amount in ledger.settled.items():
         settled[chain] = settled.get(chain, 0) + amount
     assets: dict[bytes, int] = {}
-    unsettled = -sum(  # a venue without any market on record has no unsettled legs
+    unsettled = -sum(
         amount
         for (chain, _, _), amount in ledger.in_transit().items()
-        if chain in tables and perps.markets(network.chain(chain), tables[chain])
+        if chain in tables and unsettled_market(network.chain(chain), tables[chain], ledger)
     )
     for legs in accounts(network, tables, rules).values():
         for leg in legs:

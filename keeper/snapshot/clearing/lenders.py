@@ -32,7 +32,7 @@ from keeper.contracts.records import perps
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.ledger import Key, LossLedger
 from keeper.contracts.records.pool import PoolRequest, PoolShares, pool_requests
-from keeper.contracts.records.positions import pool_account
+from keeper.contracts.records.positions import pool_account, unsettled_market
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.margin.breaker import RestrictedAction
 from keeper.settings.network import ChainSpec
@@ -82,6 +82,8 @@ class Lenders:
                 and `high` with them at face value.
             reserved: the part of it that cannot be withdrawn.
         """
+        if self.context.rule_set >= 3 and not unsettled_market(spec, records, ledger):
+            return ledger, value  # the pool's value may omit deposits and payments in flight
         before = ledger.pool_shares.get(spec.id, PoolShares())
         has_bad_debt = 0 <= value.high < BAD_DEBT_DIVISOR * (value.high - value.low)
         shares = replace(

@@ -13,7 +13,7 @@ are those that hold more than collateral.
 """
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from keeper.common.legs import Leg, LegKind
@@ -21,7 +21,7 @@ from keeper.common.units import ChainId, ceil_div
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.pool import PoolShares
 from keeper.contracts.records.positions import pool_account, system_accounts
-from keeper.margin.engine import FUNDING_UNIT, Engine
+from keeper.margin.engine import FUNDING_UNIT, AccountMargin, Engine
 from keeper.margin.incremental import IncrementalMargins
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import NetworkSpec
@@ -114,9 +114,27 @@ def pool_holdings(
                 debt = -margin.equity
                 if has_rule_set_3:
                     rows = engine.rows([leg for leg in perp_legs if leg.chain == chain])
+                    debt = unpayable_debt(parameters, engine, incremental.legs[account], margin)
                     debt = min(debt, max(0, -engine.margin(rows).equity))
                 by_chain[chain].bad_debt += debt
     return by_chain
+
+
+def unpayable_debt(
+    parameters: Parameters, engine: Engine, legs: Iterable[Leg], margin: AccountMargin
+) -> int:
+    """Return an account's negative equity with its settlement assets at par, µUSD (rule set 3).
+
+    Transfers take those assets without a haircut, so a lender of its whole balance can pay.
+    """
+    if margin.equity >= 0:
+        return 0
+    assets = parameters.clearing.settlement_assets
+    rows = engine.rows(
+        leg for leg in legs if leg.kind is LegKind.COLLATERAL and leg.market in assets
+    )
+    at_par = sum(size * PAR_E8 // rate.divisor for rate, size, _, _ in rows)
+    return max(0, engine.margin(rows).equity - at_par - margin.equity)
 
 
 def holdings_at(context: Context) -> Mapping[ChainId, PoolHoldings]:

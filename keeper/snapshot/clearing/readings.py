@@ -50,6 +50,7 @@ from keeper.margin.readings import (
 from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import age_s
 from keeper.snapshot.breaker_levels import PAUSE_CHANGED_TOPIC
+from keeper.snapshot.clearing.pool_value import unpayable_debt
 from keeper.snapshot.decisions import AgreedPrice, Context
 from keeper.snapshot.prices import fresh_answers, max_ages_by_market
 
@@ -216,9 +217,9 @@ def readings_of(context: Context, samples: Samples) -> list[Reading]:
     system, fund = system_accounts(context.network), _insurance_equity(context)
     minimum = MIN_DEFICIT if context.rule_set >= 2 else 0
     deficits = (
-        -margin.equity
+        _deficit(context, account)
         for account, margin in context.exposed_margins.items()
-        if account not in system
+        if margin.equity < 0 and account not in system
     )
     owed = sum(deficit for deficit in deficits if deficit >= minimum)
     readings += [
@@ -228,15 +229,28 @@ def readings_of(context: Context, samples: Samples) -> list[Reading]:
     incremental, cache_key = context.incremental, (context.parameters,)
     readings += [
         ExposureReading(_collateral_by_bridge_class(context)),
-        incremental.cached("cascade", cache_key, lambda: cascade_of(context)),
+        incremental.cached(f"cascade {context.rule_set}", cache_key, lambda: cascade_of(context)),
     ]
     return readings
+
+
+def _deficit(context: Context, account: bytes) -> int:
+    """Return the debt that an account with negative equity cannot pay, µUSD."""
+    margin = context.margins[account]
+    if context.rule_set < 3:
+        return -margin.equity
+    return unpayable_debt(context.parameters, context.engine, context.legs[account], margin)
 
 
 def cascade_of(context: Context) -> CascadeReading:
     """Return whether liquidations would cascade, and whether insurance covers the shortfall."""
     engine, system = context.engine, system_accounts(context.network)
-    traders = [account for account in context.exposed_margins if account not in system]
+    traders = [
+        account
+        for account, margin in context.exposed_margins.items()
+        if account not in system
+        and (margin.requirement or margin.equity >= 0 or _deficit(context, account))
+    ]
     exposed = _price_exposures(context)
     margins = cascade.margins_of(
         [(context.margins[trader], *exposed[trader]) for trader in traders]

@@ -91,6 +91,9 @@ class TransferRule(DecisionRule):
         ledger, decisions = self._clear(context, _advanced_ledger(context, state))
         # `credits_queued`: a transfer that waits in a vault's queue counts for its receiver.
         ledger = replace(ledger, credits_queued=context.rule_set >= 2)
+        if context.rule_set >= 3:
+            priced = context.prices.keys() & context.parameters.margin.market_of.keys()
+            ledger = replace(ledger, default_market=min(priced, default=b""))
         return ledger.encode(), tuple(sorted(decisions, key=lambda decision: decision.order))
 
     def after_failure(self, context: Context, state: bytes) -> bytes:
