@@ -1,7 +1,8 @@
 # pragma version 0.4.3
 # pragma evm-version prague
 # pragma optimize codesize
-# This is the largest contract, and EIP-170 allows 24,576 bytes.
+# This is the largest contract, and EIP-170 allows 24,576 bytes. It writes `0 - x` for `-x`,
+# which has the same overflow check but compiles to a 32-byte constant.
 """
 @title Perps
 @license Apache-2.0
@@ -175,7 +176,7 @@ MAX_MARKETS: constant(uint256) = 16
 MIN_DECIMALS: constant(uint8) = 4  # keeps the funding index within its field for centuries
 MAX_DECIMALS: constant(uint8) = 10  # keeps the funding index of one size unit above 10^-12
 PPM: constant(uint256) = 1_000_000
-DAY: constant(int256) = 86_400
+PPM_DAY: constant(int256) = 1_000_000 * 86_400  # the divisor of a rate in ppm per day
 FUNDING_ONE: constant(int256) = 10**12
 FLAG_LIFE: constant(uint64) = 1_000  # seconds for which a flag stays usable after `public_after`
 FEED_RETIRED: constant(uint256) = 3 * 86_400  # seconds without an update after which a feed counts as retired
@@ -367,8 +368,7 @@ def waiting(account: bytes32) -> uint256:
     """
     @notice Number of an account's pending orders.
     """
-    queue: uint256 = self.queues[account]
-    return (queue >> 128) - (queue & MASK_128)
+    return self._waiting(account)
 
 
 @external
@@ -447,7 +447,7 @@ def engaged(account: bytes32) -> bool:
     """
     credit: Credit = self._credit(account)
     return credit.markets != 0 or self._has_pending(account) or (
-        credit.limit != 0 and self._now() <= self._valid_until(account)
+        credit.limit != 0 and convert(block.timestamp, uint64) <= self._valid_until(account)
     )
 
 
@@ -482,13 +482,13 @@ def apply_credit(
         request.
     @param expiry Last second of the credit. It is capped at MAX_CREDIT_LIFE from now.
     """
-    self._require(self._now() <= expiry, "perps: decision expired")
+    self._require(convert(block.timestamp, uint64) <= expiry, "perps: decision expired")
     credit: Credit = self._credit(account)
     requested: uint64 = self.request_nonce[account]
     self._require(nonce > credit.nonce, "perps: decision used")
     self._require(nonce <= max(credit.nonce, requested) + MAX_NONCE_STEP, "perps: nonce too far ahead")
     if limit != 0:  # the owner must not be able to block the cancellation of a forged credit
-        self._require(not self._has_pending(account), "perps: order pending")
+        self._require_no_pending(account)
         self._require(nonce >= requested, "perps: a newer request is open")
     sealing._require(seal)
     leaf: bytes32 = keccak256(
@@ -516,7 +516,7 @@ def apply_credit(
         self.best_realised[account] = max(self.realised_at_request[account], self.realised[account])
     credit.limit = limit
     credit.nonce = nonce
-    credit.expiry = min(expiry, self._now() + MAX_CREDIT_LIFE)
+    credit.expiry = min(expiry, convert(block.timestamp, uint64) + MAX_CREDIT_LIFE)
     # Keepers replace a forged credit of the pool at once, and an honest one must not end early.
     epoch: uint32 = seal.epoch if seal.s != 0 and account != HOUSE else 0
     self.credits[account] = convert(epoch, uint256) << 224 | self._pack_credit(credit)
@@ -529,7 +529,7 @@ def apply_credit(
         token=empty(address),
         amount=0,
     )
-    log CreditSet(account=account, limit=limit, nonce=nonce, expiry=credit.expiry)
+    self._log_credit(account, credit)
 
 
 @external
@@ -540,11 +540,12 @@ def lower_credit(index: uint256, limit: uint256):
     account: bytes32 = self._account(msg.sender, index)
     credit: Credit = self._credit(account)
     self._require(limit < credit.limit, "perps: limit is not lower")
-    self._require(not self._has_pending(account), "perps: order pending")
-    self._require(self._used_credit(account, credit.markets) <= limit, "perps: credit is in use")
+    self._require_no_pending(account)
+    used: uint256 = self._used_credit(account, credit.markets)
+    self._require(used <= limit, "perps: credit is in use")
     credit.limit = limit
-    self._store_credit(account, credit)
-    log CreditSet(account=account, limit=limit, nonce=credit.nonce, expiry=credit.expiry)
+    self.credits[account] = self.credits[account] >> 224 << 224 | self._pack_credit(credit)  # keeps the epoch
+    self._log_credit(account, credit)
 
 
 # ------------------------------------------------------------------ trading
@@ -559,10 +560,9 @@ def order(index: uint256, id: bytes32, size: int256, closes: bool, limit_price: 
     @param limit_price Worst accepted price in 1e-8 USD; 0 for any.
     """
     self._require(size != 0, "perps: zero size")
-    self._require(limit_price < FLOW_PRICE, "perps: number too large")
+    self._require_fits(limit_price < FLOW_PRICE)
     account: bytes32 = self._account(msg.sender, index)
-    queue: uint256 = self.queues[account]
-    queued: uint256 = (queue >> 128) - (queue & MASK_128)
+    queued: uint256 = self._waiting(account)
     self._require(queued < MAX_WAITING, "perps: too many pending orders")
     i: uint256 = self._index(id)
     market: Market = self._market(i)
@@ -570,19 +570,18 @@ def order(index: uint256, id: bytes32, size: int256, closes: bool, limit_price: 
     change: int256 = size
     if closes:
         self._require(0 < size and self._abs(size) <= self._abs(held), "perps: size exceeds position")
-        change = -size if held > 0 else size
+        change = 0 - size if held > 0 else size
     else:
-        self._credit_to_increase(account, i, size, queued + 1, self._now())
+        self._credit_to_increase(account, i, size, queued + 1, convert(block.timestamp, uint64))
         # After an outage, the order ahead can lack a price for hours while this one has its own.
-        self._require(queued == 0 or self._sequencer_up(block.timestamp), "perps: order pending")
+        if queued != 0 and not self._sequencer_up(block.timestamp):
+            self._require_no_pending(account)
         # An opening that the pool cannot cover fails here, where that costs no fee.
         interest: uint256 = self.open_interest[i]
-        risk: uint256 = self._pool_risk(
-            ((interest >> 96) & MASK_96) + self._abs(size),
-            self._signed(self.funding_states[i], 24, 88) + size,
-            self._price(market),
-            market,
-        )
+        gross_size: uint256 = ((interest >> 96) & MASK_96) + self._abs(size)
+        skew: int256 = self._signed(self.funding_states[i], 24, 88) + size
+        price: uint256 = self._price(market)
+        risk: uint256 = self._pool_risk(gross_size, skew, price, market)
         self._require_pool_credit(self.at_risk - (interest & MASK_96) + risk)
     self._place(account, i, market, change, closes, limit_price)
 
@@ -627,18 +626,19 @@ def fill(account: bytes32, payee: bytes32) -> uint256:
             why = extract32(answer, 68)
         if not pending.closes:
             # Cancel even if the fee is unpaid, or the order could be filled later at a stale price.
-            fee = self._pay(account, payee, min(FILL_FEE, self._unspent_credit(account)))
+            fee = self._pay_within_credit(account, payee, FILL_FEE)
         if why == convert(ABOVE_CREDIT, bytes32) or why == convert(ABOVE_POOL_CREDIT, bytes32):
-            forfeit: uint256 = self._mul_ppm(self._notional(pending.size, price, market), market.fee_ppm)
-            self._pay(account, HOUSE, min(forfeit, self._unspent_credit(account)))
+            forfeit: uint256 = self._notional_share(pending.size, price, market, market.fee_ppm)
+            self._pay_within_credit(account, HOUSE, forfeit)
         if pending.limit_price == FLOW_PRICE:
             self._reserve_credit(account, 0)
     queue: uint256 = self.queues[account] + 1
     self.queues[account] = queue
-    self.orders[account][queue & MASK_128] = 0
+    finished: uint256 = queue & MASK_128
+    self.orders[account][finished] = 0
     log Filled(
         account=account,
-        number=convert(queue & MASK_128, uint64),
+        number=convert(finished, uint64),
         market=market.market,
         size=traded,
         price=price,
@@ -668,17 +668,23 @@ def carry_out(account: bytes32, payee: bytes32, price: uint256) -> (int256, uint
     size: int256 = pending.size
     fee: uint256 = FILL_FEE
     if pending.closes:
-        size = min(size, -held.size) if size > 0 else max(size, -held.size)
+        size = min(size, 0 - held.size) if size > 0 else max(size, 0 - held.size)
         # Only the margin of the closed size backs this fee.
-        fee = min(fee, self._mul_ppm(self._notional(size, price, market), market.bonus_ppm))
+        fee = min(fee, self._notional_share(size, price, market, market.bonus_ppm))
     self._pay(account, payee, fee)
     if pending.closes:
-        self._reduce(account, pending.market, market, price, held, self._abs(size))
+        closed: uint256 = self._abs(size)
+        profit: int256 = self._close(account, pending.market, market, price, held, closed)
+        self._trade(account, profit - self._trading_fee(size, price, market))
     else:
         self.fill_at = pending.at
         self.fill_market = pending.market
         self.fill_price = price
-        self._increase(account, pending.market, market, price, held, size, for_flow)
+        self._increase(account, pending.market, market, price, held, size)
+        if for_flow:
+            self._reserve_credit(account, 0)
+        else:
+            self._require_credit(account, market.market, convert(block.timestamp, uint64), 0)
         self.fill_at = 0
     return size, fee
 
@@ -727,7 +733,8 @@ def reduce_for(owner: address, index: uint256, id: bytes32, size: uint256) -> ui
     closed: uint256 = min(size, self._abs(held))
     if closed != 0:
         part: int256 = convert(closed, int256)
-        self._place(account, i, self._market(i), -part if held > 0 else part, True, 0)
+        market: Market = self._market(i)
+        self._place(account, i, market, 0 - part if held > 0 else part, True, 0)
     return closed
 
 
@@ -740,8 +747,9 @@ def promise(owner: address, index: uint256, id: bytes32, size: int256, until: ui
     @param until Time until which the credit must be valid.
     """
     account: bytes32 = self._leg_account(owner, index)
-    self._require(not self._has_pending(account), "perps: order pending")
-    self._reserve_credit(account, self._credit_to_increase(account, self._index(id), size, 1, until))
+    self._require_no_pending(account)
+    i: uint256 = self._index(id)
+    self._reserve_credit(account, self._credit_to_increase(account, i, size, 1, until))
 
 
 @external
@@ -753,7 +761,8 @@ def open_for(owner: address, index: uint256, id: bytes32, size: int256, opens: b
     account: bytes32 = self._leg_account(owner, index)
     if opens:
         i: uint256 = self._index(id)
-        self._place(account, i, self._market(i), size, False, FLOW_PRICE)
+        market: Market = self._market(i)
+        self._place(account, i, market, size, False, FLOW_PRICE)
     else:
         self._reserve_credit(account, 0)
 
@@ -774,10 +783,12 @@ def settle(account: bytes32, id: bytes32):
     """
     i: uint256 = self._index(id)
     market: Market = self._market(i)
-    state: int256[2] = self._update_market(i, market, self._price(market), 0, 0)
+    price: uint256 = self._price(market)
+    state: int256[2] = self._update_market(i, market, price, 0, 0)
     held: Holding = self._holding(account, i)
     if held.size != 0:
-        self._store(account, i, id, self._with_funding(held, state[1]))
+        held = self._with_funding(held, state[1])
+        self._store(account, i, id, held)
 
 
 # ------------------------------------------------------------------ liquidation
@@ -810,12 +821,11 @@ def flag(account: bytes32):
     """
     @notice Start the public liquidation timer for an account that exceeds its credit.
     """
-    self._require(self._exceeds_credit(account), "perps: within its credit")
-    now: uint64 = self._now()
+    self._require_exceeds_credit(account)
+    now: uint64 = convert(block.timestamp, uint64)
     at: uint64 = self.flagged_at[account]
     self._require(at == 0 or now > at + PUBLIC_AFTER + FLAG_LIFE, "perps: flagged already")
-    self.flagged_at[account] = now
-    log Flagged(account=account, at=now)
+    self._set_flag(account, now)
 
 
 @external
@@ -823,10 +833,9 @@ def unflag(account: bytes32):
     """
     @notice Stop the timer for an account that is within its credit again.
     """
-    self._require(self.flagged_at[account] != 0, "perps: not flagged")
+    self._require_flagged(account)
     self._require(not self._exceeds_credit(account), "perps: beyond its credit")
-    self.flagged_at[account] = 0
-    log Flagged(account=account, at=0)
+    self._set_flag(account, 0)
 
 
 @external
@@ -838,14 +847,14 @@ def liquidate_public(account: bytes32, market: bytes32, size: uint256, payee: by
     @return The bonus in µUSD.
     """
     at: uint64 = self.flagged_at[account]
-    now: uint64 = self._now()
-    self._require(at != 0, "perps: not flagged")
+    now: uint64 = convert(block.timestamp, uint64)
+    self._require_flagged(account)
     self._require(now >= at + PUBLIC_AFTER, "perps: flag delay not over")
     self._require(now <= at + PUBLIC_AFTER + FLAG_LIFE, "perps: flag is stale")
     alive: uint64 = max(self._credit(HOUSE).expiry, staticcall IAwards(AWARDS).alive_until())
     self._require(now > alive + PUBLIC_AFTER, "perps: keepers still active")
     self._require_sequencer_up()
-    self._require(self._exceeds_credit(account), "perps: within its credit")
+    self._require_exceeds_credit(account)
     return self._liquidate(account, market, size, payee, 0, PPM)[2]
 
 
@@ -858,7 +867,7 @@ def distribute() -> uint256:
     """
     total: int256 = self.realised[POT]
     self._require(total > 0, "perps: nothing to split")
-    self._realise(POT, -total)
+    self._realise(POT, 0 - total)
     left: int256 = total
     for k: uint256 in range(3):
         share: int256 = total * convert(SPLIT_PERCENT[3 - k], int256) // 100
@@ -882,10 +891,9 @@ def _require(holds: bool, why: String[32]):
 
 
 @internal
-@view
-def _now() -> uint64:
-    # The clock for all expiries and delays.
-    return convert(block.timestamp, uint64)
+@pure
+def _require_fits(fits: bool):
+    self._require(fits, "perps: number too large")
 
 
 @internal
@@ -907,7 +915,7 @@ def _leg_account(owner: address, index: uint256) -> bytes32:
 def _index(id: bytes32) -> uint256:
     at: uint256 = self.market_number[id]
     self._require(at != 0, "perps: unknown market")
-    return at - 1
+    return unsafe_sub(at, 1)
 
 
 @internal
@@ -934,7 +942,7 @@ def _market(i: uint256) -> Market:
 
 @internal
 @view
-def _latest(feed: address) -> (uint80, int256, uint256, uint256, uint80):
+def _latest(feed: address) -> AggregatorV3.RoundData:
     return staticcall AggregatorV3(feed).latestRoundData()
 
 
@@ -955,35 +963,24 @@ def _has_price(feed: address) -> bool:
 @view
 def _latest_round(market: Market) -> Round:
     # The feed's latest round, regardless of its age.
-    id: uint80 = 0
-    answer: int256 = 0
-    observed_at: uint256 = 0
-    arrived_at: uint256 = 0
-    answered: uint80 = 0
-    id, answer, observed_at, arrived_at, answered = self._latest(market.feed)
-    return self._as_round(id, answer, observed_at, arrived_at)
+    return self._as_round(self._latest(market.feed))
 
 
 @internal
 @view
 def _round(market: Market, round: uint256) -> Round:
     # The round must exist.
-    id: uint80 = 0
-    answer: int256 = 0
-    observed_at: uint256 = 0
-    arrived_at: uint256 = 0
-    answered: uint80 = 0
-    id, answer, observed_at, arrived_at, answered = staticcall AggregatorV3(market.feed).getRoundData(
-        convert(round, uint80)
-    )
-    return self._as_round(id, answer, observed_at, arrived_at)
+    return self._as_round(staticcall AggregatorV3(market.feed).getRoundData(convert(round, uint80)))
 
 
 @internal
 @pure
-def _as_round(id: uint80, answer: int256, observed_at: uint256, arrived_at: uint256) -> Round:
+def _as_round(given: AggregatorV3.RoundData) -> Round:
     return Round(
-        id=convert(id, uint256), price=convert(max(answer, 0), uint256), observed_at=observed_at, arrived_at=arrived_at
+        id=convert(given.id, uint256),
+        price=convert(max(given.answer, 0), uint256),
+        observed_at=given.started_at,
+        arrived_at=given.updated_at,
     )
 
 
@@ -993,13 +990,8 @@ def _sequencer_up(at: uint256) -> bool:
     # Whether the sequencer has been up since GRACE before the given time.
     if SEQUENCER == empty(address):
         return True
-    id: uint80 = 0
-    down: int256 = 0
-    since: uint256 = 0
-    updated: uint256 = 0
-    answered: uint80 = 0
-    id, down, since, updated, answered = self._latest(SEQUENCER)
-    return down == 0 and since + GRACE <= at
+    status: AggregatorV3.RoundData = self._latest(SEQUENCER)  # the answer 0 means up
+    return status.answer == 0 and status.started_at + GRACE <= at
 
 
 @internal
@@ -1036,6 +1028,12 @@ def _delays_another_market(account: bytes32, i: uint256) -> bool:
 
 @internal
 @view
+def _require_wait_over(until: uint256):
+    self._require(block.timestamp > until, "perps: price not yet available")
+
+
+@internal
+@view
 def _order_price(account: bytes32, pending: Order, market: Market) -> uint256:
     # The order's price. Returns 0 if the order must end without one, and reverts while it waits.
     newest: Round = self._latest_round(market)
@@ -1058,7 +1056,7 @@ def _order_price(account: bytes32, pending: Order, market: Market) -> uint256:
         last = after.id
     if last != newest.id:
         return 0
-    self._require(block.timestamp > until, "perps: price not yet available")
+    self._require_wait_over(until)
     if not late:
         price: uint256 = self._unchanged_price(pending, market, last)
         if price != 0:
@@ -1067,24 +1065,19 @@ def _order_price(account: bytes32, pending: Order, market: Market) -> uint256:
     if pending.limit_price != FLOW_PRICE and self._sequencer_up(pending.at):
         if self._delays_another_market(account, pending.market):
             return 0
-    self._require(block.timestamp > newest.arrived_at + FEED_RETIRED, "perps: price not yet available")
+    self._require_wait_over(newest.arrived_at + FEED_RETIRED)
     return 0
 
 
 @internal
 @view
 def _price(market: Market) -> uint256:
-    round: uint80 = 0
-    answer: int256 = 0
-    started: uint256 = 0
-    updated: uint256 = 0
-    answered: uint80 = 0
-    round, answer, started, updated, answered = self._latest(market.feed)
-    self._require(answer > 0, "perps: no price")
-    self._require(updated <= block.timestamp, "perps: price from the future")
-    self._require(block.timestamp - updated <= convert(market.max_age, uint256), "perps: stale price")
-    self._require(answered >= round, "perps: unfinished round")
-    return convert(answer, uint256)
+    latest: AggregatorV3.RoundData = self._latest(market.feed)
+    self._require(latest.answer > 0, "perps: no price")
+    self._require(latest.updated_at <= block.timestamp, "perps: price from the future")
+    self._require(block.timestamp - latest.updated_at <= convert(market.max_age, uint256), "perps: stale price")
+    self._require(latest.answered_in >= latest.id, "perps: unfinished round")
+    return convert(latest.answer, uint256)
 
 
 @internal
@@ -1114,21 +1107,27 @@ def _unit(market: Market) -> int256:
 @internal
 @pure
 def _floor(a: int256, b: int256) -> int256:
-    q: int256 = a // b
-    return q - 1 if a < 0 and q * b != a else q
+    # `//` rounds towards zero, and the remainder has the sign of a.
+    return a // b - convert(a % b < 0, int256)
 
 
 @internal
 @pure
 def _ceil(a: int256, b: int256) -> int256:
-    q: int256 = a // b
-    return q + 1 if a > 0 and q * b != a else q
+    return a // b + convert(a % b > 0, int256)
 
 
 @internal
 @pure
 def _abs(a: int256) -> uint256:
-    return convert(a if a >= 0 else -a, uint256)
+    return convert(abs(a), uint256)
+
+
+@internal
+@pure
+def _value(size: int256, price: uint256, market: Market) -> int256:
+    # The signed value in µUSD, rounded down.
+    return self._floor(size * convert(price, int256), self._unit(market))
 
 
 @internal
@@ -1148,17 +1147,23 @@ def _mul_ppm(amount: uint256, ppm: uint32) -> uint256:
 
 @internal
 @pure
+def _notional_share(size: int256, price: uint256, market: Market, ppm: uint32) -> uint256:
+    return self._mul_ppm(self._notional(size, price, market), ppm)
+
+
+@internal
+@pure
 def _signed(word: uint256, above: uint256, bits: uint256) -> int256:
     # Reads the signed field of `bits` bits that starts `above` bits from the top.
-    return convert(convert(word << above, bytes32), int256) >> (256 - bits)
+    return convert(convert(word << above, bytes32), int256) >> unsafe_sub(256, bits)
 
 
 @internal
 @pure
 def _pack_signed(number: int256, bits: uint256) -> uint256:
     # Encodes a number as two's complement in `bits` bits.
-    half: int256 = convert(1 << (bits - 1), int256)
-    self._require(-half <= number and number < half, "perps: number too large")
+    half: int256 = convert(1 << unsafe_sub(bits, 1), int256)
+    self._require_fits(0 - half <= number and number < half)
     return convert(convert(number, bytes32), uint256) & ((1 << bits) - 1)
 
 
@@ -1209,15 +1214,14 @@ def _valid_until(account: bytes32) -> uint64:
 
 
 @internal
-def _store_credit(account: bytes32, credit: Credit):
-    # Keeps the epoch.
-    self.credits[account] = self.credits[account] >> 224 << 224 | self._pack_credit(credit)
+def _log_credit(account: bytes32, credit: Credit):
+    log CreditSet(account=account, limit=credit.limit, nonce=credit.nonce, expiry=credit.expiry)
 
 
 @internal
 @pure
 def _pack_credit(credit: Credit) -> uint256:
-    self._require(credit.limit < 2**104, "perps: number too large")
+    self._require_fits(credit.limit < 2**104)
     return (
         (credit.limit << 120)
         | (convert(credit.nonce, uint256) << 56)
@@ -1228,9 +1232,21 @@ def _pack_credit(credit: Credit) -> uint256:
 
 @internal
 @view
-def _has_pending(account: bytes32) -> bool:
+def _waiting(account: bytes32) -> uint256:
     queue: uint256 = self.queues[account]
-    return queue >> 128 != queue & MASK_128
+    return (queue >> 128) - (queue & MASK_128)
+
+
+@internal
+@view
+def _has_pending(account: bytes32) -> bool:
+    return self._waiting(account) != 0
+
+
+@internal
+@view
+def _require_no_pending(account: bytes32):
+    self._require(not self._has_pending(account), "perps: order pending")
 
 
 @internal
@@ -1263,21 +1279,22 @@ def _credit_to_increase(
     held: int256 = self._holding(account, i).size
     self._require(held == 0 or (held > 0) == (size > 0), "perps: reduce first")
     self._require(self.promised[account] == 0, "perps: credit reserved by a flow")
-    extra: uint256 = orders * FILL_FEE + self._mul_ppm(
-        self._notional(size, self._price(market), market), market.im_ppm + market.fee_ppm
-    )
-    self._require_credit(account, market.market, self._credit(account), until, extra)
+    price: uint256 = self._price(market)
+    extra: uint256 = orders * FILL_FEE + self._notional_share(size, price, market, market.im_ppm + market.fee_ppm)
+    self._require_credit(account, market.market, until, extra)
     return extra
 
 
 @internal
 @view
-def _require_credit(account: bytes32, id: bytes32, credit: Credit, until: uint64, extra: uint256):
+def _require_credit(account: bytes32, id: bytes32, until: uint64, extra: uint256):
     # Reverts unless a position may be increased.
     gated._require_open(id, gated.INCREASE)
     self._require_pool_credit(self.at_risk)
     self._require(until <= self._valid_until(account), "perps: credit expired")  # keepers may have released the collateral
-    self._require(self._used_credit(account, credit.markets) + extra <= credit.limit, "perps: above the credit")
+    credit: Credit = self._credit(account)
+    used: uint256 = self._used_credit(account, credit.markets)
+    self._require(used + extra <= credit.limit, "perps: above the credit")
 
 
 @internal
@@ -1317,24 +1334,31 @@ def _realise(account: bytes32, amount: int256):
 def _pay(account: bytes32, payee: bytes32, fee: uint256) -> uint256:
     # Moves a fee from one account to another.
     if fee != 0:
-        self._realise(account, -convert(fee, int256))
+        self._realise(account, 0 - convert(fee, int256))
         self._realise(payee, convert(fee, int256))
     return fee
 
 
 @internal
 @view
-def _unspent_credit(account: bytes32) -> uint256:
-    # The amount that an account may still lose; 0 once its credit has expired.
-    credit: Credit = self._credit(account)
-    lost: uint256 = convert(max(0, self.best_realised[account] - self.realised[account]), uint256)
-    return credit.limit - min(lost, credit.limit) if self._now() <= self._valid_until(account) else 0
+def _realised_loss(account: bytes32) -> int256:
+    return max(0, self.best_realised[account] - self.realised[account])
+
+
+@internal
+def _pay_within_credit(account: bytes32, payee: bytes32, fee: uint256) -> uint256:
+    # Pays at most the amount that the account may still lose, and nothing once its credit has expired.
+    limit: uint256 = self._credit(account).limit
+    lost: uint256 = convert(self._realised_loss(account), uint256)
+    if convert(block.timestamp, uint64) > self._valid_until(account):
+        return 0
+    return self._pay(account, payee, min(fee, limit - min(lost, limit)))
 
 
 @internal
 def _trading_fee(size: int256, price: uint256, market: Market) -> int256:
     # Returns the fee that the trader pays the house, and passes the members' share on to their pool.
-    fee: uint256 = self._mul_ppm(self._notional(size, price, market), market.fee_ppm)
+    fee: uint256 = self._notional_share(size, price, market, market.fee_ppm)
     self._pay(HOUSE, RECEIVERS[1], fee * MEMBER_FEE_PERCENT // 100)
     return convert(fee, int256)
 
@@ -1343,7 +1367,7 @@ def _trading_fee(size: int256, price: uint256, market: Market) -> int256:
 def _trade(account: bytes32, amount: int256):
     # Books the trader's side of a trade and the pool's.
     self._realise(account, amount)
-    self._realise(HOUSE, -amount)
+    self._realise(HOUSE, 0 - amount)
     total: int256 = self.realised[account]
     if total > self.best_realised[account]:
         self.best_realised[account] = total
@@ -1360,12 +1384,12 @@ def _funding_state(i: uint256, market: Market, price: uint256) -> int256[2]:
     if elapsed == 0 or skew == 0:
         return [skew, index]
     scale: int256 = convert(market.skew_scale, int256)
-    pressure: int256 = max(-scale, min(scale, skew))
+    pressure: int256 = max(0 - scale, min(scale, skew))
     per_unit: int256 = convert(price, int256) * FUNDING_ONE // self._unit(market)
     rate: int256 = convert(market.max_funding_ppm, int256) * pressure
     return [
         skew,
-        index + self._floor(per_unit * rate * elapsed, scale * convert(PPM, int256) * DAY),
+        index + self._floor(per_unit * rate * elapsed, scale * PPM_DAY),
     ]
 
 
@@ -1398,7 +1422,7 @@ def _update_market(
 def _pool_risk(gross_size: uint256, skew: int256, price: uint256, market: Market) -> uint256:
     # The pool's risk in one market. The larger side is (long + short + |skew|) / 2.
     larger: int256 = convert((gross_size + self._abs(skew)) // 2, int256)
-    risk: uint256 = self._mul_ppm(self._notional(larger, price, market), market.gap_ppm)
+    risk: uint256 = self._notional_share(larger, price, market, market.gap_ppm)
     return min(risk, MASK_96)  # above any credit
 
 
@@ -1416,7 +1440,7 @@ def _with_funding(held: Holding, index: int256) -> Holding:
     # Folds the funding accrued since `held.funding` into the quote.
     return Holding(
         size=held.size,
-        quote=held.quote + self._floor(-held.size * (index - held.funding), FUNDING_ONE),
+        quote=held.quote + self._floor((0 - held.size) * (index - held.funding), FUNDING_ONE),
         funding=index,
     )
 
@@ -1427,20 +1451,18 @@ def _close(
 ) -> int256:
     # Reduces a position by `size` and returns the realised profit in µUSD.
     part: int256 = convert(size, int256)
-    whole: int256 = convert(self._abs(was.size), int256)
-    signed_part: int256 = part if was.size > 0 else -part
-    state: int256[2] = self._update_market(i, market, price, -signed_part, -part)
+    whole: int256 = abs(was.size)
+    signed_part: int256 = part if was.size > 0 else 0 - part
+    state: int256[2] = self._update_market(i, market, price, 0 - signed_part, 0 - part)
     held: Holding = self._with_funding(was, state[1])
     quote: int256 = self._floor(held.quote * part, whole)
     held.size -= signed_part
     held.quote -= quote
     if held.size == 0:
         held.funding = 0
-        credit: Credit = self._credit(account)
-        credit.markets &= ~(1 << i)
-        self._store_credit(account, credit)
+        self.credits[account] &= ~(1 << i)  # the market's bit in `markets`
     self._store(account, i, market.market, held)
-    return self._floor(signed_part * convert(price, int256), self._unit(market)) + quote
+    return self._value(signed_part, price, market) + quote
 
 
 @internal
@@ -1451,31 +1473,27 @@ def _increase(
     price: uint256,
     was: Holding,
     size: int256,
-    for_flow: bool,
 ):
-    state: int256[2] = self._update_market(i, market, price, size, convert(self._abs(size), int256))
+    state: int256[2] = self._update_market(i, market, price, size, abs(size))
     held: Holding = self._with_funding(was, state[1])
     held.size += size
     # Rounds against the account: a long pays more, a short receives less.
     held.quote -= self._ceil(size * convert(price, int256), self._unit(market))
     self._store(account, i, market.market, held)
-    credit: Credit = self._credit(account)
-    credit.markets |= 1 << i
-    self._store_credit(account, credit)
-    self._trade(account, -self._trading_fee(size, price, market))
-    if for_flow:
-        self._reserve_credit(account, 0)
-        return
-    self._require_credit(account, market.market, credit, self._now(), 0)
+    self.credits[account] |= 1 << i  # the market's bit in `markets`
+    self._trade(account, 0 - self._trading_fee(size, price, market))
 
 
 @internal
-def _reduce(
-    account: bytes32, i: uint256, market: Market, price: uint256, held: Holding, size: uint256
-):
-    # A voluntary close, which pays the trading fee.
-    profit: int256 = self._close(account, i, market, price, held, size)
-    self._trade(account, profit - self._trading_fee(convert(size, int256), price, market))
+@view
+def _require_flagged(account: bytes32):
+    self._require(self.flagged_at[account] != 0, "perps: not flagged")
+
+
+@internal
+def _set_flag(account: bytes32, at: uint64):
+    self.flagged_at[account] = at
+    log Flagged(account=account, at=at)
 
 
 @internal
@@ -1499,7 +1517,7 @@ def _liquidate(
     paid: uint256 = min(auction_price, bonus)  # the bonus may have shrunk since the auction
     profit: int256 = self._close(account, i, market, price, held, closed)
     self._realise(account, profit - convert(bonus, int256))
-    self._realise(HOUSE, -profit)
+    self._realise(HOUSE, 0 - profit)
     self._realise(payee, convert(bonus - paid, int256))
     if paid != 0:
         self._realise(POT, convert(paid, int256))
@@ -1517,16 +1535,20 @@ def _exposure(account: bytes32, held_markets: uint256) -> Exposure:
             continue
         market: Market = self._market(i)
         price: uint256 = self._mark_price(i, market)
-        held: Holding = self._with_funding(
-            self._holding(account, i), self._funding_state(i, market, price)[1]
-        )
+        held: Holding = self._holding(account, i)
+        index: int256 = self._funding_state(i, market, price)[1]
+        held = self._with_funding(held, index)
         notional: uint256 = self._notional(held.size, price, market)
         sum.imr += self._mul_ppm(notional, market.im_ppm)
         sum.mmr += self._mul_ppm(notional, market.mm_ppm)
-        sum.unrealised += held.quote + self._floor(
-            held.size * convert(price, int256), self._unit(market)
-        )
+        sum.unrealised += held.quote + self._value(held.size, price, market)
     return sum
+
+
+@internal
+@view
+def _loss(account: bytes32, unrealised: int256) -> uint256:
+    return convert(max(0, 0 - unrealised) + self._realised_loss(account), uint256)
 
 
 @internal
@@ -1534,8 +1556,7 @@ def _exposure(account: bytes32, held_markets: uint256) -> Exposure:
 def _used_credit(account: bytes32, held_markets: uint256) -> uint256:
     # Credit in use: initial margin, unrealised loss, and the realised loss since the request.
     sum: Exposure = self._exposure(account, held_markets)
-    lost: int256 = max(0, self.best_realised[account] - self.realised[account])
-    return sum.imr + convert(max(0, -sum.unrealised) + lost, uint256)
+    return sum.imr + self._loss(account, sum.unrealised)
 
 
 @internal
@@ -1545,5 +1566,10 @@ def _exceeds_credit(account: bytes32) -> bool:
     if credit.markets == 0:
         return False
     sum: Exposure = self._exposure(account, credit.markets)
-    lost: int256 = max(0, self.best_realised[account] - self.realised[account])
-    return convert(max(0, -sum.unrealised) + lost, uint256) + sum.mmr > credit.limit
+    return self._loss(account, sum.unrealised) + sum.mmr > credit.limit
+
+
+@internal
+@view
+def _require_exceeds_credit(account: bytes32):
+    self._require(self._exceeds_credit(account), "perps: within its credit")
