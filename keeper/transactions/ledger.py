@@ -75,7 +75,8 @@ _TABLES = (
 housekeeping. `effect_*` is a view call and the result that it returns once the request has taken
 effect."""
 _OPTIONS_TABLE = """CREATE TABLE tx_options (
-    key BLOB PRIMARY KEY, urgent INTEGER NOT NULL, min_gas INTEGER NOT NULL) WITHOUT ROWID"""
+    key BLOB PRIMARY KEY, urgent INTEGER NOT NULL, min_gas INTEGER NOT NULL,
+    is_exclusive INTEGER NOT NULL) WITHOUT ROWID"""
 """A task has a row only if its request sets one of these."""
 
 RETENTION_S = 2 * 24 * 3600
@@ -217,7 +218,8 @@ _COLUMNS = (
     " effect_expect, state, sender, nonce, reason, detail, transaction_hash, block, block_hash,"
     " success, fee, (SELECT MAX(at) FROM tx_event WHERE tx_event.key = tx_task.key),"
     " (SELECT urgent FROM tx_options WHERE tx_options.key = tx_task.key),"
-    " (SELECT min_gas FROM tx_options WHERE tx_options.key = tx_task.key)"
+    " (SELECT min_gas FROM tx_options WHERE tx_options.key = tx_task.key),"
+    " (SELECT is_exclusive FROM tx_options WHERE tx_options.key = tx_task.key)"
 )
 
 
@@ -282,9 +284,9 @@ class TransactionLedger:
             ),
         )
         if added.rowcount == 1:
-            if request.urgent or request.min_gas:
-                options = request.key, request.urgent, request.min_gas
-                rows.execute("INSERT OR REPLACE INTO tx_options VALUES (?,?,?)", options)
+            if request.urgent or request.min_gas or request.exclusive:
+                options = request.key, request.urgent, request.min_gas, request.exclusive
+                rows.execute("INSERT OR REPLACE INTO tx_options VALUES (?,?,?,?)", options)
             if change.gas_label:
                 gas_history.expect(rows, request.key, request.chain, change.gas_label, at)
             self._record_event(rows, request.key, at, TaskState.PLANNED, request.why)
@@ -494,6 +496,7 @@ class TransactionLedger:
             None if effect_columns[0] is None else Effect(*effect_columns),  # type: ignore[arg-type]
             urgent=bool(values[23]),
             min_gas=int(str(values[24] or 0)),
+            exclusive=bool(values[25]),
         )
         outcome = TaskOutcome(
             request.key,
