@@ -2,7 +2,7 @@
 
     first     max fee = base fee · headroom + tip    tip = median tip · `tip_ppm`, at least 1 wei
     bump      both fields ≥ old · 113 %, and ≥ the current `first_offer`
-    cap       gas · max fee ≤ the request's fee cap, at every attempt
+    cap       gas · max fee ≤ the request's fee cap, which rises if it blocks an urgent one
     balance   gas · max fee ≤ what the account can spend; the tip is lowered if it must be
 
 Nodes replace a pending transaction only if both fields rise by 10 %. A rise of 13 % allows for

@@ -58,7 +58,8 @@ class ChainObservation:
             show pending transactions: it may balance several nodes, and rollups have no mempool.
         would_revert: why it would now revert, if a private relay holds it; otherwise empty.
         held_nonces: the nonces of the account's open tasks, except those offered to other tasks.
-        blocked_cap: the largest fee cap among the later tasks that can pay the base fee.
+        blocked_cap: the largest fee cap among the later tasks that can pay the base fee. For a
+            task that is not urgent, only the urgent ones count.
         rejection: why the last broadcast of the newest attempt failed, if it did.
         spendable: the balance less the cost of the account's earlier unmined transactions, or None
             if it was not read.

@@ -226,9 +226,12 @@ def _receipt(task: LedgerTask, receipt_by_hash: Mapping[bytes, Receipt | None]) 
 
 def _blocked_caps(pending: Sequence[LedgerTask], market: Fees) -> dict[bytes, int]:
     """Return each unmined task's `ChainObservation.blocked_cap`, by key."""
-    caps, largest = {}, 0
+    caps, largest, largest_urgent = {}, 0, 0
     for task in sorted(pending, key=lambda task: task.nonce or 0, reverse=True):
-        caps[task.request.key], last = largest, task.attempts[-1]
+        request, last = task.request, task.attempts[-1]
+        caps[request.key] = largest if request.urgent else largest_urgent
         if last.offer.max_fee >= market.base and not (last.cancels or task.released):
-            largest = max(largest, task.request.fee_cap)
+            largest = max(largest, request.fee_cap)
+            if request.urgent:
+                largest_urgent = max(largest_urgent, request.fee_cap)
     return caps

@@ -42,6 +42,8 @@ class PlannedTasks:
         self._priced_out: tuple[dict[bytes, TaskState], int, float] | None = None
         """The open tasks if all unsigned ones were too expensive, the base fee then, and the time
         of their next preflight."""
+        self._priced_out_gas: dict[bytes, int] = {}
+        """Unsigned task → its gas limit when it was last too expensive."""
 
     def take_prepared(self, tasks: Sequence[LedgerTask]) -> dict[bytes, PreparedTransaction]:
         """Return the submitters' simulations that are still fresh, and use them up."""
@@ -65,15 +67,28 @@ class PlannedTasks:
         if all([await self._awaits_predecessor(task, head) for task in unsigned]):
             return True
         planned = [task for task in unsigned if await self._can_simulate(task)]
+        planned.sort(key=lambda task: self._simulation_rank(task, head.base_fee))
         chosen = [task.request for task in planned[: _capacity(tasks)]]
         state, prepared = await self._preparer.prepare_batch(chosen)
+        is_new = any(request.key not in self._priced_out_gas for request in chosen)
         await self.start(tasks, state, prepared)
+        if is_new and len(chosen) < len(planned):
+            self._priced_out = None  # a task that was left out may be affordable
         faults = [result for result in state.simulations if isinstance(result, RemoteFault)]
         for fault in faults[1:]:
             self._progress.metrics.faults.labels(fault.reason.value).inc()
         if faults:
             self._progress.fault(faults[0])
         return not faults
+
+    def _simulation_rank(self, task: LedgerTask, base_fee: int) -> tuple[bool, bool, bool, int]:
+        """Return a sort key that puts tasks above their cap last, and otherwise urgent ones first.
+
+        Of the tasks that were too expensive before, the one that may pay most per gas is first.
+        """
+        request, gas = task.request, self._priced_out_gas.get(task.request.key, 0)
+        is_over_cap = (gas or request.min_gas) * base_fee > request.fee_cap
+        return is_over_cap, not request.urgent, gas > 0, -(request.fee_cap // gas) if gas else 0
 
     def _is_still_priced_out(self, tasks: Sequence[LedgerTask], head: Header) -> bool:
         """Return whether the head alone shows that another preflight is not worth its calls yet."""
@@ -132,6 +147,8 @@ class PlannedTasks:
         if spendable is not None:
             spendable -= admission.committed(tasks, state.nonce, market)
         unsigned = _unsigned(tasks)
+        for key in self._priced_out_gas.keys() - {task.request.key for task in unsigned}:
+            del self._priced_out_gas[key]
         for task in unsigned:
             request, hints = task.request, self._broadcaster.hints_of(task)
             preflight = prepared.get(request.key)
@@ -148,7 +165,7 @@ class PlannedTasks:
                 await self._broadcaster.write_changes(refusal)
             elif isinstance(offer, Reason):
                 self._progress.too_expensive(task, offer, market)
-                is_priced_out = True
+                is_priced_out, self._priced_out_gas[request.key] = True, gas
             elif offer is not None and len(signed) < capacity:
                 signed[request.key] = await self._broadcaster.sign(
                     request, nonce, offer, gas, head.ref.number
@@ -210,13 +227,14 @@ class PlannedTasks:
 
 
 def queued_cap(tasks: Sequence[LedgerTask], base_fee: int) -> int:
-    """Return the largest fee cap of the tasks that wait for a place and can pay the base fee.
+    """Return the largest cap of the urgent tasks that wait for a place and can pay the base fee.
 
     Such a task is not simulated, so it counts only if it states its `min_gas`.
     """
     queued = [] if _capacity(tasks) else [task.request for task in _unsigned(tasks)]
     return max(
-        (one.fee_cap for one in queued if 0 < one.min_gas * base_fee <= one.fee_cap), default=0
+        (one.fee_cap for one in queued if one.urgent and 0 < one.min_gas * base_fee <= one.fee_cap),
+        default=0,
     )
 
 

@@ -73,7 +73,8 @@ class TransactionRequest:
         data: call data.
         deadline: the block time, in unix seconds, after which it must not be mined. It never
             changes. A value below `MIN_TIMESTAMP` is a block number.
-        fee_cap: the maximum gas cost, derived from the task's value.
+        fee_cap: the maximum gas cost, derived from the task's value. If a task that is not urgent
+            blocks an urgent one, it may also spend a share of that task's cap.
         value: native token sent along.
         why: one sentence for the operator.
         effect: shows after a crash whether it was executed; None if the hashes are enough.

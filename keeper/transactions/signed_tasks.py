@@ -1,7 +1,7 @@
 """Follow a sender's signed tasks: resend, replace, cancel or close each as `lifecycle` decides."""
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -11,7 +11,7 @@ from keeper.chain.port import Call, Header
 from keeper.chain.rejections import Rejection, rejection_of
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.units import ppm_ceil
+from keeper.common.units import Wei, ppm_ceil
 from keeper.transactions import admission, fees, lifecycle
 from keeper.transactions.broadcaster import TaskBroadcaster
 from keeper.transactions.fees import FeeOffer
@@ -103,7 +103,7 @@ class SignedTasks:
     ) -> list[tuple[LedgerTask, lifecycle.ChainObservation, lifecycle.Action]]:
         """Return each task's action, with the observation on which it rests."""
         reclaimed, actions = frozenset[int](), []
-        for task, observation in pairs:
+        for task, observation in _with_raised_caps(pairs, balance):
             fault = self._broadcaster.rejections.get(task.attempts[-1].hash)
             hints = self._broadcaster.hints_of(task)
             current = replace(
@@ -196,3 +196,32 @@ class SignedTasks:
         )
         await self._journal.write(signed)
         await self._broadcaster.send(task, signed.attempt, fresh=True)
+
+
+def _with_raised_caps(
+    pairs: Sequence[tuple[LedgerTask, lifecycle.ChainObservation]], balance: int | None
+) -> Iterator[tuple[LedgerTask, lifecycle.ChainObservation]]:
+    """Add an urgent task's cap to those of the ordinary tasks that block it, for one round.
+
+    Their submitters may not try again, so they are not cancelled. They share the addition by
+    their gas limits, and it is at most the balance that no signed transaction needs.
+    """
+    tasks = [task for task, _ in pairs]
+    blocking_gas = {
+        task.request.key: task.attempts[-1].gas
+        for task, observed in pairs
+        if observed.blocked_cap
+        and observed.nonce <= (task.nonce or 0)
+        and task.attempts[-1].offer.max_fee < observed.market.base
+        and not (task.request.urgent or task.released or task.attempts[-1].cancels)
+    }
+    for task, observed in pairs:
+        if gas := blocking_gas.get(task.request.key):
+            extra = observed.blocked_cap
+            if balance is not None:
+                free = balance - admission.committed(tasks, observed.nonce, observed.market)
+                extra = min(extra, max(0, free))
+            cap = Wei(task.request.fee_cap + extra * gas // sum(blocking_gas.values()))
+            yield replace(task, request=replace(task.request, fee_cap=cap)), observed
+        else:
+            yield task, observed

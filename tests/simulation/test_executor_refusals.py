@@ -80,14 +80,21 @@ async def test_a_task_above_its_cap_gives_way_to_a_more_valuable_one(blocks_anot
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize("min_gas", [0, FILL_GAS])
+@pytest.mark.parametrize("urgent", [False, True])
 @pytest.mark.parametrize("are_signed", [False, True])
-async def test_a_full_queue_of_tasks_above_their_cap_does_not_block_a_fill(are_signed):
+async def test_a_full_queue_of_tasks_above_their_cap_does_not_block_a_fill(
+    are_signed, urgent, min_gas
+):
     fill = make_request(0, urgent=True, min_gas=FILL_GAS)
+    if are_signed and not urgent:  # its cap must pay for the whole queue
+        fill = replace(fill, fee_cap=MAX_IN_FLIGHT * 50 * GWEI * FILL_GAS)
     async with rig() as at:
-        cap, at.chain.base_fee = 10 * GWEI * FILL_GAS, GWEI if are_signed else 50 * GWEI
+        cap = 10 * GWEI * (min_gas or 30_000)
+        at.chain.base_fee = GWEI if are_signed else 50 * GWEI
         await at.block()
         small = [
-            make_request(1 + number, fee_cap=cap, urgent=are_signed, min_gas=FILL_GAS)
+            make_request(1 + number, fee_cap=cap, urgent=urgent, min_gas=min_gas)
             for number in range(MAX_IN_FLIGHT)
         ]
         at.ledger.apply(map(NewTask, small), 0)
@@ -96,6 +103,53 @@ async def test_a_full_queue_of_tasks_above_their_cap_does_not_block_a_fill(are_s
         at.ledger.apply([NewTask(fill)], 0)
         await at.block(5)
         assert at.ledger.task(fill.key).outcome.succeeded
+
+
+async def test_a_fill_that_was_above_its_cap_is_sent_when_only_it_can_pay_the_fee():
+    caps = [10] * MAX_IN_FLIGHT + [100]
+    requests = [
+        make_request(number, fee_cap=gwei * GWEI * FILL_GAS, urgent=True, min_gas=FILL_GAS)
+        for number, gwei in enumerate(caps)
+    ]
+    async with rig() as at:
+        at.chain.base_fee = 200 * GWEI
+        await at.block()
+        at.ledger.apply(map(NewTask, requests), 0)
+        await at.block(3)
+        assert at.executor.obstacle(requests[-1].key).reason is Reason.OVER_CAP
+        at.chain.base_fee = 50 * GWEI
+        await at.block(3)
+        assert at.ledger.task(requests[-1].key).outcome.succeeded
+
+
+@pytest.mark.parametrize(
+    ("count", "balance_gwei", "passes"),
+    [(1, 1_000, True), (2, 1_000, True), (3, 1_000, False), (1, 120, False)],
+)
+async def test_the_cap_of_a_fill_pays_for_the_tasks_that_block_it(count, balance_gwei, passes):
+    unit = GWEI * FILL_GAS
+    fill = make_request(0, fee_cap=100 * unit, urgent=True, min_gas=FILL_GAS)
+    trades = [make_request(1 + n, fee_cap=10 * unit, min_gas=FILL_GAS) for n in range(count)]
+    async with rig() as at:
+        at.chain._blocks[-1].state.balances[URGENT.address] = balance_gwei * unit
+        at.ledger.apply(map(NewTask, trades), 0)
+        await sent(at, trades[-1])
+        at.chain.base_fee = 50 * GWEI
+        at.ledger.apply([NewTask(fill)], 0)
+        await at.block(5)
+        tasks = [at.ledger.task(one.key) for one in (*trades, fill)]
+        assert {task.outcome.succeeded for task in tasks} == {passes}
+        assert await at.chain.nonce(URGENT.address) == passes * len(tasks)
+        offered = sum(FILL_GAS * task.attempts[-1].offer.max_fee for task in tasks[:-1])
+        assert offered <= sum(task.request.fee_cap for task in tasks)
+
+
+def test_the_ledger_keeps_that_a_task_is_exclusive():
+    store, request = Store(":memory:"), make_request(1, exclusive=True)
+    ledger = TransactionLedger(store)
+    ledger.apply([NewTask(request)], 0)
+    assert ledger.task(request.key).request == request
+    store.close()
 
 
 async def test_a_restart_keeps_the_gas_floor_and_the_urgency_of_a_task():
