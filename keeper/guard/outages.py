@@ -24,6 +24,8 @@ from keeper.web.client import RequestTimeout
 T = TypeVar("T")
 PAUSES_S = (2, 8, 20, 32)
 """They outlast a limit per minute or the restart of a node, with few requests."""
+_PROBE_S = 10
+"""The time for one probe, which an endpoint's rate limiter would otherwise repeat for minutes."""
 _MAX_REPEATS = 2
 """A step that keeps failing while its request is answered has another problem."""
 _FINAL = (Reason.REVERTED, Reason.TX_REFUSED)
@@ -36,6 +38,13 @@ class FailedRequest:
     service: str
     fault: RemoteFault
     probe: Callable[[], Awaitable[object]]
+    is_search: bool = False
+    """An endpoint may always refuse a search of its logs, and still serve all other requests."""
+
+    @property
+    def subject(self) -> str:
+        """What a command gives up if it waits for this request in vain."""
+        return f"the logs of {self.service}" if self.is_search else self.service
 
     @property
     def retry_after_s(self) -> float:
@@ -60,23 +69,27 @@ class Outages:
         )
         return (
             (failed.service in self.answered if has_no_connection else bool(self.answered))
-            and failed.service not in self.given_up
+            and self.given_up.isdisjoint((failed.service, failed.subject))
             and failed.retry_after_s <= max(PAUSES_S)
         )
 
     async def wait(self, failures: list[FailedRequest], pauses_s: Iterator[float]) -> bool:
         """Return whether one of a step's failed requests is answered before the pauses end."""
         newest = {failed.service: failed for failed in failures if self.may_end(failed)}
+        ends_at = trio.current_time() + sum(PAUSES_S)
         for least_s in pauses_s if newest else ():
             pause_s = max(least_s, *(failed.retry_after_s for failed in newest.values()))
             causes = "; ".join(f"{name} fails: {one.fault}" for name, one in newest.items())
             self.report(f"warning: {causes}; trying again in {pause_s:.0f} s")
             await trio.sleep(pause_s)
+            is_last = trio.current_time() >= ends_at
             for failed in newest.values():
-                with suppress(RemoteFault), _set(_failures, []):
+                with suppress(RemoteFault), _set(_failures, []), trio.move_on_after(_PROBE_S):
                     await failed.probe()
                     return True
-        self.given_up.update(newest)
+            if is_last:
+                break
+        self.given_up.update(failed.subject for failed in newest.values())
         return False
 
 

@@ -5,7 +5,6 @@ next reading repeats every request.
 """
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -33,6 +32,8 @@ _SEARCH_REPEAT_S = HEAVY_TIMEOUT_S + 25
 """The time for a second timeout of a log query, and for the reads that follow it."""
 _PASSING = (None, EndpointRefusal.KEY, EndpointRefusal.QUOTA, EndpointRefusal.PRUNED)
 """One server of a provider can give these. `AdaptiveBatcher` itself waits out a rate limit."""
+_UNSUPPORTED_CODES = (-32601, -32602, -32701)
+"""An unknown method, invalid parameters, and PublicNode's code for a query without an address."""
 _AGGREGATOR = "0x" + aggregator.ADDRESS.hex()
 _RESULT_TYPES: dict[str, type | tuple[type, ...]] = {
     "eth_blockNumber": str,
@@ -66,8 +67,19 @@ def _pauses_after(fault: RemoteFault) -> tuple[float, ...]:
     return PAUSES_S
 
 
+def _is_unsupported(fault: RemoteFault) -> bool:
+    """Return whether the refusal of a log query shows that the endpoint never serves it."""
+    return (
+        isinstance(fault, RpcError)
+        and fault.code in _UNSUPPORTED_CODES
+        and fault.refusal not in (EndpointRefusal.RATE, EndpointRefusal.NO_BLOCK)
+    )
+
+
 def _pauses_after_search(fault: RemoteFault) -> tuple[float, ...]:
     """A log query over all blocks is optional, so its repeat must leave time for the rest."""
+    if _is_unsupported(fault):
+        return ()
     left_s = trio.current_effective_deadline() - trio.current_time()
     return () if is_timeout(fault) and left_s < _SEARCH_REPEAT_S else _pauses_after(fault)
 
@@ -124,6 +136,8 @@ def _outage_in(
     for method, result in _failed(requests, results):
         if not isinstance(result, RemoteFault):
             return malformed(name, f"no result of {method}")
+        if method == "eth_getLogs" and _is_unsupported(result):
+            continue
         refusal = result.refusal if isinstance(result, RpcError) else None
         if result.reason is not Reason.REVERTED and refusal in (*_PASSING, EndpointRefusal.RATE):
             return result
@@ -151,16 +165,19 @@ class RetryingEndpoint(AdaptiveBatcher):
             return (await self._retrying([(method, params)], request))[0]
         # An endpoint may never serve all blocks. It has an outage only if one block fails too.
         narrow = [(method, [params[0] | {"fromBlock": "latest"}])]
-        failures = failed_requests()
-        earlier = len(failures)
+        failures, probe = failed_requests(), partial(self._probe, narrow)
         try:
-            return (await self._retrying(narrow, request, _pauses_after_search))[0]
+            return (await self._retrying(narrow, request, probe))[0]
         except RemoteFault:
-            for failed in failures[earlier:]:
-                if failed.service == self._service and not failed.retry_after_s:
-                    with suppress(RemoteFault):
-                        await call(*narrow[0])
-                        failures.remove(failed)
+            if any(failed.probe is probe and not failed.retry_after_s for failed in failures):
+                try:
+                    await call(*narrow[0])
+                except RemoteFault as fault:
+                    has_outage = _outage_in(narrow, [fault], self.name) is not None
+                else:
+                    has_outage = False
+                if not has_outage:
+                    failures[:] = [failed for failed in failures if failed.probe is not probe]
             raise
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
@@ -181,20 +198,22 @@ class RetryingEndpoint(AdaptiveBatcher):
         self,
         requests: Sequence[Request],
         send: Callable[[], Awaitable[list[Any]]],
-        pauses_after: Callable[[RemoteFault], Sequence[float]] = _pauses_after,
+        search_probe: Callable[[], Awaitable[None]] | None = None,
     ) -> list[Any]:
+        is_search = search_probe is not None
+        pauses_after = _pauses_after_search if is_search else _pauses_after
         methods = [method for method, _ in requests]
         kind, pauses_for = frozenset(methods), partial(_pauses_for, requests)
         if not kind.issubset(_RESULT_TYPES):
             return await send()
-        failures, probe = failed_requests(), partial(self._probe, requests)
+        failures, probe = failed_requests(), search_probe or partial(self._probe, requests)
 
         def record(results: Sequence[Any]) -> None:
             """Record each attempt at once, because a caller's timeout may cancel the next."""
             failures[:] = [failed for failed in failures if failed.probe is not probe]
             fault = _outage_in(requests, results, self.name)
             if fault and self._outages and self.is_last_resort():
-                failures.append(FailedRequest(self._service, fault, probe))
+                failures.append(FailedRequest(self._service, fault, probe, is_search))
             elif self._outages and not any(isinstance(one, RemoteFault) for one in results):
                 self._outages.answered.add(self._service)
 

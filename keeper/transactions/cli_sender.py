@@ -106,6 +106,7 @@ class CliSender:
             ends, so that a user who cannot wait repeats it at that fee.
         pacing: see `Pacing`.
         mined: collects the command's mined transactions by nonce, to send them again after a reorg.
+        fee_caps: collects the fee cap of each call, which also holds when `execute` is repeated.
     """
 
     chain: EvmChain
@@ -117,6 +118,7 @@ class CliSender:
     waits_for_fees: bool = True
     pacing: Pacing = field(default_factory=Pacing)
     mined: dict[int, bytes] | None = None
+    fee_caps: dict[str, int] = field(default_factory=dict)
     unanswered: bytes = field(default=b"", init=False)
     """The noted transaction whose broadcast had no result, if that has ended `execute`."""
     _signed_at: int = field(default=0, init=False)
@@ -191,6 +193,8 @@ class CliSender:
             RemoteFault: the chain cannot be asked.
         """
         with self.lock(sends):
+            for send in sends:  # only a user repeats `send`, and so accepts the current fee
+                self.fee_caps.pop(self._call_key(send), None)
             return ["0x" + receipt.transaction.hex() for receipt in await self.execute(sends)]
 
     async def execute(self, sends: Sequence[BatchCall]) -> list[Receipt]:
@@ -223,7 +227,7 @@ class CliSender:
             self.report(f"already mined, so not sent again: 0x{mined[name].transaction.hex()}")
             return
         with suppress(RemoteFault):  # the same bytes can be sent without knowing the fees
-            await self._replace_if_underpriced(name, raws, cap=None)
+            await self._replace_if_underpriced(name, raws, self.fee_caps.get(name))
         raw = raws[-1]
         try:
             await self.chain.submit(raw)
@@ -270,6 +274,7 @@ class CliSender:
                 self.chain.id, nonce, send.to, send.data, send.value, gas, offer
             )
             transaction, raw = await self.signer.signed(unsigned)
+            self.fee_caps[name] = _fee_cap(unsigned)
             try:
                 await self._submit(raw, name)
             except RemoteFault as fault:
@@ -423,6 +428,7 @@ class CliSender:
             transaction, raw = await self.signer.signed(replace(last, offer=offer))
             self.notes.put(name, raw)
             raws.append(raw)
+            self.fee_caps.setdefault(name, _fee_cap(unsigned_of(raw)))
             self.report(f"the fee has risen, so it is replaced by 0x{transaction.hex()}")
 
     async def _simulate(self, send: BatchCall, head: Header) -> Simulation:
@@ -448,6 +454,7 @@ class CliSender:
         began = trio.current_time()
         displaced, check_at = set[str](), began + _OVERDUE_S
         caps = {name: _fee_cap(unsigned_of(raws[-1])) for name, raws in attempts.items()}
+        caps |= self.fee_caps
         with trio.move_on_after(WAIT_S + self.extra_wait_s):
             while True:
                 with suppress(RemoteFault):  # a new block reaches the endpoints at different times

@@ -1,6 +1,6 @@
 """`keeper guard revoke`, `remove` and `serve`: end an owner's orders, or execute other people's."""
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -10,7 +10,6 @@ import trio
 import typer
 from eth_utils.address import to_checksum_address
 
-from keeper.bridges.known import chain_name as name_with_id
 from keeper.bridges.port import BridgeCall
 from keeper.chain.evm.client import EvmChain
 from keeper.cli.common import reload
@@ -23,7 +22,14 @@ from keeper.cli.guard.options import Address, OneVenue
 from keeper.cli.guard.order_requests import OwnerRequests, by_allowance, unwind_cancel_call
 from keeper.cli.guard.order_setup import Chains, draft_file, forget_draft
 from keeper.cli.guard.order_text import date_text
-from keeper.cli.guard.owner_wallet import DEFAULT_PORT, Browser, KeyFile, OwnerWallet, Port
+from keeper.cli.guard.owner_wallet import (
+    DEFAULT_PORT,
+    Browser,
+    KeyFile,
+    OwnerWallet,
+    Port,
+    open_requests,
+)
 from keeper.cli.wallet.addresses import account_addresses
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.formatting import chain_name
@@ -35,7 +41,7 @@ from keeper.guard.discovery.search import noting, on_each_chain
 from keeper.guard.market import read_outputs
 from keeper.guard.orders import calls, reads
 from keeper.guard.orders.model import Order, SignedProtectOrder
-from keeper.guard.outages import outlasting, waiting_out
+from keeper.guard.outages import PAUSES_S, outlasting, waiting_out
 from keeper.guard.protocols import BUILT_IN
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.store import UNCANCELLED, GuardStore
@@ -97,6 +103,30 @@ def _sent_on(request: WalletRequest) -> ChainId:
     return request.content.chain
 
 
+async def _read_each(
+    chains: Chains, read: Callable[[EvmChain], Awaitable[None]], failures: dict[str, str]
+) -> None:
+    """Read each chain within a time limit, and wait out an outage only if there is one chain."""
+    if len(chains) == 1:
+        await on_each_chain(chains, read, failures, extra_s=sum(PAUSES_S))
+    else:
+        with waiting_out(None):  # a wait for one chain would delay the revocation on the others
+            await on_each_chain(chains, read, failures)
+
+
+async def _open_on_readable_chains(
+    chains: Chains, requests: Sequence[WalletRequest], failures: dict[str, str]
+) -> list[WalletRequest]:
+    """Return the requests that are not done yet, in order, without those of a chain that fails."""
+    found: list[WalletRequest] = []
+
+    async def check(chain: EvmChain) -> None:
+        found.extend(await open_requests([one for one in requests if _sent_on(one) == chain.id]))
+
+    await _read_each({chain: chains[chain] for chain in map(_sent_on, requests)}, check, failures)
+    return [request for request in requests if request in found]
+
+
 def revoke(
     address: Address,
     browser: Browser = False,
@@ -134,13 +164,7 @@ def revoke(
                     lacking_gas.add(chain.id)
             facts[chain.id] = epoch, is_contract, balance
 
-        if len(chains) == 1:
-            (only,) = chains.values()
-            with noting(failures, name_with_id(only.id)):
-                await read(only)
-        else:
-            with waiting_out(None):  # a wait for one chain would delay the revocation on the others
-                await on_each_chain(chains, read, failures)
+        await _read_each(chains, read, failures)
         stored = [signed.order for signed in owners_orders(store, accounts)]
         queued = any(is_contract for _, is_contract, _ in facts.values())
         requests: list[WalletRequest] = []
@@ -189,14 +213,20 @@ def revoke(
             queued,
         )  # fmt: skip
         if not wallet.secret:
-            return await wallet.fulfil(page, chains, guard.settings)
+            requests = await _open_on_readable_chains(chains, requests, failures)
+            return await wallet.ask(replace(page, requests=requests), chains, guard.settings)
         for request in requests:  # a failure ends only the requests of its own chain
             if (name := chain_name(_sent_on(request))) not in failures | allowances:
                 with noting(allowances if request in removals else failures, name):
                     await wallet.fulfil(replace(page, requests=[request]), chains, guard.settings)
         return True
 
-    async def run_each(chains: Chains, store: GuardStore) -> bool:
+    async def run_all(chains: Chains, store: GuardStore) -> bool:
+        failures.clear()  # this step may be repeated after an outage
+        covered.update(chains)
+        if not wallet.secret:
+            return await run(chains, store)
+
         async def run_one(chain: EvmChain) -> None:
             with noting(failures, chain_name(chain.id)):
                 await run({chain.id: chain}, store)
@@ -207,7 +237,7 @@ def revoke(
         return True
 
     with guard.open_database() as store:
-        is_done = guard.on_chains(partial(run_each if wallet.secret else run, store=store))
+        is_done = guard.on_chains(partial(run_all, store=store))
     if failures or allowances:
         left = {
             "orders on these chains are not revoked": failures,

@@ -66,12 +66,14 @@ class OwnerWallet:
         secret: the owner's private key, or nothing.
         signatures: answers to requests that an earlier run printed, in any order.
         mined: the transactions that the key has sent in this command, by chain and nonce.
+        fee_caps: see `CliSender`.
     """
 
     port: int = 0
     secret: bytes = b""
     signatures: tuple[bytes, ...] = ()
     mined: dict[ChainId, dict[int, bytes]] = field(default_factory=dict)
+    fee_caps: dict[str, int] = field(default_factory=dict)
 
     def __repr__(self) -> str:
         return "OwnerWallet(…)"
@@ -124,14 +126,16 @@ class OwnerWallet:
             calls = [one.content for one in page.requests if isinstance(one.content, BridgeCall)]
             for chain in dict.fromkeys(call.chain for call in calls):
                 await outlasting(partial(_lags, chains[chain]), has_gap=bool)
-        requests = [
-            request
-            for request in page.requests
-            if not await outlasting(partial(request.check, None))
-        ]
+        requests = await open_requests(page.requests)
         for signature in self.signatures:
             await _take_signature(signature, page.requests, requests)
-        page = replace(page, requests=requests)
+        return await self.ask(replace(page, requests=requests), chains, settings)
+
+    async def ask(
+        self, page: WalletPage, chains: Mapping[ChainId, EvmChain], settings: Config
+    ) -> bool:
+        """Like `fulfil`, for a page that has only open requests."""
+        requests = page.requests
         if requests and self.port:
             await ask_in_browser(page, self.port)
         elif self.secret:
@@ -170,6 +174,7 @@ class OwnerWallet:
                 report,
                 waits_for_fees=False,
                 mined=self.mined.setdefault(call.chain, {}),
+                fee_caps=self.fee_caps,
             )
             (receipt,) = await execute_despite_outages(
                 sender, [BatchCall(call.to, call.data, call.value)]
@@ -185,7 +190,7 @@ class OwnerWallet:
         with trio.move_on_after(WAIT_S):
             while not await outlasting(partial(request.check, answer)):  # an endpoint may lag
                 if mined and await _is_undone(mined[0].chain, mined[1]):
-                    await _send_again(mined[0], request)
+                    await _send_again(mined[0], answer, request)
                     mined = None
                 await trio.sleep(poll_interval_s(answered_at))
             return
@@ -194,6 +199,11 @@ class OwnerWallet:
             where="--key",
             remedy="repeat the command",
         )
+
+
+async def open_requests(requests: Sequence[WalletRequest]) -> list[WalletRequest]:
+    """Return the requests that are not done yet, or raise `RemoteFault`."""
+    return [one for one in requests if not await outlasting(partial(one.check, None))]
 
 
 async def _lags(chain: EvmChain) -> bool:
@@ -217,11 +227,14 @@ async def _lags(chain: EvmChain) -> bool:
     return False
 
 
-async def _send_again(sender: CliSender, request: WalletRequest) -> None:
+async def _send_again(sender: CliSender, transaction: bytes, request: WalletRequest) -> None:
     """Send the same bytes of all this command's transactions that a reorg has undone."""
     with suppress(RemoteFault):
         if await sender.resend_undone(await sender.chain.pending_nonce(sender.signer.address)):
             return
+    with suppress(RemoteFault):
+        if any(await sender.chain.known([transaction])):
+            return  # the node has put it back into its mempool
     raise ConfigError(
         f"a reorg has undone this: {request.text}", where="--key", remedy="repeat the command"
     )

@@ -100,14 +100,16 @@ async def on_each_chain(
     chains: Mapping[ChainId, EvmChain],
     search: Callable[[EvmChain], Awaitable[None]],
     failures: dict[str, str],
+    extra_s: float = 0,
 ) -> None:
     """Search all chains at once, and record those that fail or take too long."""
+    timeout_s = TIMEOUT_S + extra_s
 
     async def attempt(chain: EvmChain) -> None:
-        with noting(failures, chain_name(chain.id)), trio.move_on_after(TIMEOUT_S) as scope:
+        with noting(failures, chain_name(chain.id)), trio.move_on_after(timeout_s) as scope:
             await search(chain)
         if scope.cancelled_caught:
-            failures[chain_name(chain.id)] = f"the search did not end within {TIMEOUT_S:.0f} s"
+            failures[chain_name(chain.id)] = f"the search did not end within {timeout_s:.0f} s"
 
     async with trio.open_nursery() as nursery:
         for chain in chains.values():

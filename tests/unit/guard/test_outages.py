@@ -1,12 +1,17 @@
 """A command waits out an outage with few requests, and does not wait for a wrong endpoint."""
 
 from contextlib import suppress
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 
+from keeper.bridges.port import BridgeCall
 from keeper.chain.rpc import HttpStatusError, RpcError, endpoint_down
-from keeper.common.errors import RemoteFault
+from keeper.cli.guard.orders import _open_on_readable_chains, _read_each
+from keeper.cli.guard.owner_wallet import _send_again
+from keeper.common.errors import ConfigError, RemoteFault
 from keeper.guard.outages import Outages, outlasting
 from keeper.guard.retries import retrying_api, with_retrying_chains
 from tests.unit.guard.test_retries import SILENT, Node
@@ -79,3 +84,53 @@ async def test_a_query_over_all_blocks_causes_a_wait_only_if_one_block_fails_too
 
     assert await run(Node("0x", UNKNOWN, UNKNOWN, []), search) == (None, [])
     assert (await run(Node("0x", *[UNKNOWN] * 3, [], "0x", ["log"]), search))[0] == ["log"]
+
+
+@pytest.mark.parametrize("retry_after_s", [None, 10, 30])
+async def test_a_lasting_rate_limit_does_not_prolong_the_wait(autojump_clock, retry_after_s):
+    node = Node("0x", *[RpcError("node", 429, "slow down", retry_after_s=retry_after_s)] * 500)
+    warned_at = []
+    with pytest.raises(RemoteFault):
+        await with_retrying_chains(
+            {1: [node]},
+            lambda chains: outlasting(lambda: read_twice(chains[1].endpoints)),
+            Outages(lambda _: warned_at.append(trio.current_time())),
+        )
+    assert 60 < trio.current_time() - warned_at[0] < 120
+
+
+@pytest.mark.parametrize(("code", "waits"), [(-32601, False), (-32701, False), (-1, True)])
+async def test_a_refused_log_query_does_not_give_up_the_chain(autojump_clock, code, waits):
+    async def search(chains):
+        await chains[1].endpoints.call("eth_call")
+        await outlasting(lambda: chains[1].endpoints.call("eth_getLogs", [{"fromBlock": "0x0"}]))
+
+    node, outages = Node("0x", *[RpcError("node", code, "no")] * 20), Outages(lambda _: None)
+    with pytest.raises(RemoteFault):
+        await with_retrying_chains({1: [node]}, search, outages)
+    assert (trio.current_time() > 0) == waits
+    assert "Ethereum" not in outages.given_up
+
+
+async def test_revoke_limits_the_read_of_a_single_chain(autojump_clock):
+    failures = {}
+    await _read_each({1: Mock(id=1)}, lambda _: trio.Event().wait(), failures)
+    assert (trio.current_time(), len(failures)) == (122, 1)
+
+
+async def test_revoke_keeps_the_requests_of_the_chains_that_answer():
+    bad, good = (
+        SimpleNamespace(content=Mock(BridgeCall, chain=chain), check=AsyncMock(side_effect=[done]))
+        for chain, done in ((1, DOWN), (10, False))
+    )
+    chains, failures = {chain: Mock(id=chain) for chain in (1, 10)}, {}
+    assert await _open_on_readable_chains(chains, [bad, good], failures) == [good]
+    assert len(failures) == 1
+
+
+async def test_an_undone_transaction_that_is_pending_again_is_awaited():
+    sender = AsyncMock()
+    sender.resend_undone.return_value, sender.chain.known.side_effect = False, [(True,), (False,)]
+    await _send_again(sender, bytes(32), Mock())
+    with pytest.raises(ConfigError, match="a reorg has undone"):
+        await _send_again(sender, bytes(32), Mock())

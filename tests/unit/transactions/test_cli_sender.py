@@ -452,3 +452,13 @@ async def test_the_lock_of_a_killed_process_is_released(owner, ledger, tmp_path)
         await process.wait()
     await owner.send([DEPOSIT])
     assert len(ledger.pool) == 1
+
+
+async def test_an_automatic_repeat_keeps_the_fee_cap(owner, ledger, autojump_clock):
+    ledger.base_fee, ledger.faults = 10**9, [RemoteFault("node", Reason.ENDPOINT_DOWN, "HTTP 503")]
+    with owner.lock([DEPOSIT]):
+        with pytest.raises(RemoteFault):
+            await owner.execute([DEPOSIT])
+        first, ledger.base_fee = owner.unanswered, 500 * 10**9
+        await owner.execute([DEPOSIT])
+    assert ledger.pool == [first]
