@@ -31,3 +31,11 @@ def test_finished_records_do_not_accumulate():
 
 def test_no_deviation_earns_more_than_honest_play():
     assert list(property_auctions.violations(range(80, 81))) == []
+
+
+def test_a_payout_reads_no_other_accounts_balance():
+    few, many = (
+        property_floods.measure_abandoned("refused credit", count, rounds=0).calls
+        for count in (200, 2_000)
+    )
+    assert many < 1.1 * few

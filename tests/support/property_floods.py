@@ -65,7 +65,7 @@ _NEED_COLLATERAL = ("Position", "Promised", "CreditSet")
 """Only finished records of these events are cheap, as `abandoned_violation` checks."""
 CHEAP_UUSD = 50 * USD
 """An account is cheap if it locks less than this."""
-VIEWS = 8
+VIEWS = 10
 """Views that are measured together. They include every rule that runs only now and then."""
 _FAR = 2**31
 _MINIMUM = MIN_GAS_MULTIPLE * FAST_CHAIN_COST_UUSD

@@ -21,7 +21,7 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts.leaves import STANDBY_CLAIM, TRANSFER_LEAF
 from keeper.contracts.records.awards import executions, no_shows
 from keeper.contracts.records.positions import SystemAccount, system_account
-from keeper.contracts.records.vault import balances
+from keeper.contracts.records.vault import balance
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots
 from keeper.snapshot.clearing.balances import min_transfer
@@ -213,10 +213,10 @@ def _pay(
         vault = spec.vault
         minimum = max(context.parameters.clearing.transfer_minimum, min_transfer(context, spec.id))
         units = {t.address: 10**t.decimals for t in spec.tokens if t.asset in assets}
-        for owner, token, balance in balances(spec, records):
-            if owner != account or token not in units:
+        for token in sorted(units):
+            if not (held := balance(spec, records, account, token)):
                 continue
-            free = max(0, balance - _in_flight(context, (spec.id, vault, token), account))
+            free = max(0, held - _in_flight(context, (spec.id, vault, token), account))
             free_value = free * PPM // units[token]
             shares = pool_shares(
                 min(free_value, sum(left.values())) if capped else free_value, left
