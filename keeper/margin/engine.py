@@ -24,7 +24,7 @@ Floats are not deterministic enough: five summation orders disagree on a third o
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 
 from keeper.common.legs import Leg, LegKind
@@ -142,6 +142,14 @@ class Engine:
         """
         rate = self.marks.rate
         return [(rate(leg), leg.size, leg.quote, leg.funding) for leg in legs]
+
+    def with_funding(self, leg: Leg) -> Leg:
+        """Return a leg with its accrued funding added to its quote, or raise `Unpriced`."""
+        index = self.marks.rate(leg).funding
+        if index == leg.funding:
+            return leg
+        accrued = -leg.size * (index - leg.funding) // FUNDING_UNIT
+        return replace(leg, quote=leg.quote + accrued, funding=index)
 
     def margin(self, rows: Iterable[Row]) -> AccountMargin:
         """Return one account's margin.

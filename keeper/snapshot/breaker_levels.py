@@ -106,30 +106,31 @@ def reliable_legs(
     reliable = []
     for leg in legs:
         if context.rule_set >= 3 and _has_unpayable_gain(context, engine, leg):
-            reliable.append(without_gain(engine, leg))
+            reliable.append(without_gain(context, engine, leg))
         elif leg.chain not in unreliable:
             reliable.append(capped_by_bonds(context, without_stranded(context, account, leg)))
         elif leg.kind is LegKind.PERP:
-            reliable.append(without_gain(engine, leg))
+            reliable.append(without_gain(context, engine, leg))
         elif leg.kind is LegKind.DEBT:
             reliable.append(leg)
     return tuple(reliable)
 
 
 def _has_unpayable_gain(context: Context, engine: Engine, leg: Leg) -> bool:
-    has_gain = leg.kind is LegKind.PERP and without_gain(engine, leg) != leg
+    has_gain = leg.kind is LegKind.PERP and without_gain(context, engine, leg) != leg
     return has_gain and is_insolvent(context, leg.chain)  # only then are all positions read
 
 
-def without_gain(engine: Engine, leg: Leg) -> Leg:
-    """Return a position without its unrealised profit. Its loss and its funding still count."""
+def without_gain(context: Context, engine: Engine, leg: Leg) -> Leg:
+    """Return a position without its unrealised profit, which from rule set 3 includes funding."""
     try:
         rate = engine.marks.rate(leg)
     except Unpriced:
         return leg
     # The quote is the position's cash balance, negative for a long.
     # size · price / divisor is its value in µUSD.
-    gain = max(0, leg.size * rate.price // rate.divisor + leg.quote)
+    quote = engine.with_funding(leg).quote if context.rule_set >= 3 else leg.quote
+    gain = max(0, leg.size * rate.price // rate.divisor + quote)
     return replace(leg, quote=leg.quote - gain)
 
 

@@ -265,7 +265,7 @@ def _discount_stale_legs(
         ):
             counted.append(leg)
         elif leg.kind is not LegKind.COLLATERAL:
-            counted.append(without_gain(engine, leg))
+            counted.append(without_gain(context, engine, leg))
             rate = engine.marks.rate(leg)
             value = ceil_div(abs(leg.size) * rate.price, rate.divisor)
             # `leg.quote` is the µUSD paid or received to open a perp: its entry value.

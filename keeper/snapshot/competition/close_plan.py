@@ -45,7 +45,10 @@ def notional_of(engine: Engine, leg: Leg, size: int | None = None) -> int:
 
 
 def after_close(engine: Engine, leg: Leg, size: int, bonus: int = 0) -> Leg:
-    """Return the leg after closing `size` at the agreed price for a `bonus` in ppm."""
+    """Return the leg after closing `size` at the agreed price for a `bonus` in ppm.
+
+    The closed part loses its accrued funding, unless `Engine.with_funding` has settled it.
+    """
     rate = engine.marks.rate(leg)
     part = size if leg.size > 0 else -size
     cash = part * rate.price // rate.divisor
@@ -92,9 +95,9 @@ class ClosePlan:
     ) -> None:
         self._caps_bonus, self._gas_doublings = caps_bonus, gas_doublings
         self._engine, self._rules, self._actual = engine, rules, margin
-        self._legs = list(legs)
+        self._legs = list(map(engine.with_funding, legs))
         for index, (size, bonus) in awarded.items():
-            leg = legs[index]
+            leg = self._legs[index]
             self._legs[index] = after_close(engine, leg, min(size, abs(leg.size)), bonus)
         self._margin = self._evaluate(self._legs) if awarded else margin
         self._underlyings = {

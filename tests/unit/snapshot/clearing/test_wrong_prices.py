@@ -139,3 +139,18 @@ def test_collateral_at_a_stale_price_secures_no_unsettled_loss(rule_set, loss, w
     if waits:
         restore_price(env, WETH)
         assert decided(env, "Release")
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "pool", "secures"), [(2, 100, True), (3, 100, False), (3, 2_000, True)]
+)
+def test_earned_funding_secures_a_withdrawal_only_if_its_pool_can_pay(rule_set, pool, secures):
+    env = ClearingEnv(rule_set=rule_set, rules=(ReleaseRule(),))
+    env.deposit(HOUSE, B, pool * USD)
+    env.deposit(ALICE, A, 1_000 * USD)
+    position = "Position(bytes32,bytes32,int256,int256,int256)"
+    env.chains[B].log("Perps", position, [ALICE, ETH], ["int256"] * 3, -UNIT, 2_000 * USD, 0)
+    index = 500 * USD * 10**12 // UNIT
+    env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], index)
+    env.request_withdraw(ALICE, A, 1_000 * USD)
+    assert bool(decided(env, "Release")) is secures

@@ -309,3 +309,15 @@ def test_a_price_after_the_winners_turn_is_no_excuse(rule_set, event, is_fined):
     finalize_late(env, 2_100 * E8)
     assert not env.competition.awards
     assert any(decision.kind == "Penalty" for decision in env.sealed) is is_fined
+
+
+@pytest.mark.parametrize("percent", [3, 10, -10])
+@pytest.mark.parametrize("thousands", [(1_000,), (1_000, -900), (1_000, 0, 500)])
+@pytest.mark.parametrize("awarded", [{}, {0: PositionClose(10 * UNIT, RULES.bonus_max_ppm)}])
+def test_the_closes_are_the_same_whether_or_not_funding_is_settled(percent, thousands, awarded):
+    account = Account(thousands, health=0.8)
+    expected, long = account.closes(awarded=awarded), account.legs[0]
+    earned = notional_of(account.engine, long) * percent // 100
+    account.legs[0] = replace(long, quote=long.quote - earned, funding=earned * 10**12 // long.size)
+    assert account.after({}) == account.margin
+    assert account.closes(awarded=awarded) == expected
