@@ -1,5 +1,7 @@
 """The `keeper` command. It imports a subcommand's module only when that subcommand is used."""
 
+import atexit
+import gc
 import os
 import re
 import sys
@@ -27,6 +29,8 @@ ABOUT = (
 RECURSION_LIMIT = 1_000
 """Python's default limit. py_ecc, which eth-account imports, raises it to 100,000, and a deeply
 nested response of an endpoint or plug-in would then overflow the C stack and end the process."""
+GC_THRESHOLD = 20_000
+"""Net new objects between two garbage collections: a few megabytes."""
 
 
 class _Members(TyperGroup):
@@ -210,6 +214,9 @@ def root(
 
 def main() -> None:
     """Run the command; an expected error is one paragraph on stderr and status 1."""
+    # Collections during the imports and at the exit would take a quarter of a short command's time.
+    gc.set_threshold(GC_THRESHOLD)
+    atexit.register(gc.freeze)
     try:
         if sys.argv[1:] != ["--version"]:  # it logs nothing, and structlog is slow to import
             from keeper.cli.common.logs import configure_command_logs

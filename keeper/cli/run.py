@@ -20,6 +20,7 @@ import trio
 import typer
 from msgspec.structs import replace
 
+from keeper.cli.main import GC_THRESHOLD
 from keeper.cli.wallet.addresses import remember_addresses
 from keeper.common.encrypted_file import PRODUCTION_KDF_COST, TEST_KDF_COST
 from keeper.common.errors import ConfigError
@@ -38,8 +39,6 @@ if TYPE_CHECKING:
 app = typer.Typer()
 log = structlog.get_logger(__name__)
 
-_GC_THRESHOLD = 20_000
-"""Net new objects between two collections: a few megabytes."""
 _M_ARENA_MAX, _MALLOC_ARENAS = -8, 2
 
 
@@ -59,7 +58,7 @@ def tune_garbage_collector() -> None:
     default threshold of 700 they trigger collections that traverse every account again and again.
     """
     gc.freeze()
-    gc.set_threshold(_GC_THRESHOLD)
+    gc.set_threshold(GC_THRESHOLD)
 
 
 def log_threshold(level: str) -> int:
