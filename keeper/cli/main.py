@@ -110,6 +110,7 @@ class LazyGroup(TyperGroup):
 
 def _load(name: str, entry: Command) -> Any:
     command: Any = typer.main.get_command(import_module(f"keeper.cli.{entry.module}").app)
+    import_module("py_ecc")  # now, because a command may import eth-account or web3 later
     sys.setrecursionlimit(RECURSION_LIMIT)
     command.name, command.short_help = name, entry.summary
     _use_plain_help(command)

@@ -59,3 +59,12 @@ def test_everyday_commands_start_without_the_slowest_libraries():
     code = f"import sys, {commands}; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
     assert {"eth_account", "scipy", "web3"} & {*loaded} == set()
+
+
+def test_a_commands_late_import_keeps_the_recursion_limit():
+    code = (
+        "import sys; from keeper.cli.main import app;"
+        " app(['init', '--help'], standalone_mode=False);"
+        " import eth_account; print(sys.getrecursionlimit())"
+    )
+    assert subprocess.check_output([sys.executable, "-c", code], text=True).split()[-1] == "1000"
