@@ -329,6 +329,7 @@ def rule_defects(founded_with: int) -> str:
         " auction's winner can avoid its price, the governor can have any collateral valued"
         " at one dollar a token and can shorten its own delay, a stolen key from before the"
         " previous epoch is not revoked, no circuit breaker applies to a Bitcoin chain,"
+        " a lender can take the pool of a venue that has not traded yet,"
         " and a keeper can escape a penalty by paying"
         f" a small fine.{lasting if founded_with == 1 else ''} See docs/how-to/upgrade.md"
     )
