@@ -204,6 +204,10 @@ async def _restart_keeper_and_wait(
     cluster: Cluster, options: Options, record: RunRecord, announce: Announce
 ) -> RunRecord:
     """Kill and restart a keeper in the middle of the work; wait until everything is done."""
+    heads = {
+        chain: int(await anvil.rpc.call("eth_blockNumber"), 16)
+        for chain, anvil in cluster.chains.items()
+    }
     if options.kill:
         victim = cluster.keepers[-1]
         await trio.sleep(2.0)
@@ -215,6 +219,8 @@ async def _restart_keeper_and_wait(
         await victim.start()
         record = replace(record, restarts=record.restarts + 1)
         announce(f"keeper-{victim.index} restarts; the others continued")
+    for chain, head in heads.items():  # keepers that have not seen the new price are idle too
+        await cluster.wait("a cut with the price", cut_passed(chain, head), options.timeout_s(180))
     # an account with credit may still gain, so bad debt is shared only when the credit expires
     await wait_until_idle(cluster, "liquidations and claims", options.timeout_s(180))
     return record
