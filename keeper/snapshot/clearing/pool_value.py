@@ -133,7 +133,7 @@ def unpayable_debt(
     rows = engine.rows(
         leg for leg in legs if leg.kind is LegKind.COLLATERAL and leg.market in assets
     )
-    at_par = sum(size * PAR_E8 // rate.divisor for rate, size, _, _ in rows)
+    at_par: int = sum(size * PAR_E8 // rate.divisor for rate, size, _, _ in rows)
     return max(0, engine.margin(rows).equity - at_par - margin.equity)
 
 
