@@ -12,7 +12,9 @@ peer and verify it. `SelfKeyed`, `CacheEncoding` and `Inline` affect only the en
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from hashlib import sha256
+
+from nacl.encoding import RawEncoder
+from nacl.hash import blake2b
 
 from keeper.common.codec import CacheEncoding, Codec, Inline, SelfKeyed
 from keeper.common.hashing import keccak
@@ -57,17 +59,22 @@ class SnapshotState:
         return _encoded(self)
 
     def hash(self) -> bytes:
-        """Return keccak of the canonical bytes, or from rule set 3 on their SHA-256.
+        """Return keccak of the canonical bytes, or from rule set 3 on their BLAKE2b-256.
 
-        Every view hashes the whole ledger of settled results, and processors compute SHA-256 about
-        five times as fast. No contract computes this hash.
+        Every view hashes the whole ledger of settled results, and BLAKE2b is fast without special
+        instructions in the processor. No contract computes this hash.
         """
-        return sha256(self.encode()).digest() if self.has_rule_set_3 else keccak(self.encode())
+        return _blake2b(self.encode()) if self.has_rule_set_3 else keccak(self.encode())
+
+
+def _blake2b(raw: bytes) -> bytes:
+    """Return BLAKE2b-256 from libsodium, which is up to twice as fast as `hashlib`."""
+    return blake2b(raw, digest_size=32, encoder=RawEncoder)
 
 
 def has_hash(raw: bytes, state_hash: bytes) -> bool:
     """Return whether bytes are the state with this hash under any rule set. Nothing is decoded."""
-    return sha256(raw).digest() == state_hash or keccak(raw) == state_hash
+    return _blake2b(raw) == state_hash or keccak(raw) == state_hash
 
 
 EMPTY_STATE = SnapshotState({}, {}, {}, ())

@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 from dataclasses import replace
-from hashlib import sha256
+from hashlib import blake2b
 from random import Random
 
 import msgspec
@@ -124,7 +124,8 @@ def test_a_peers_state_is_checked_against_the_hash_of_its_rule_set(rule_set):
     env = ClearingEnv(rule_set=rule_set)
     snapshot, keeper = env.view(), SnapshotApplication(env.setting, env)
     raw = snapshot.state.encode()
-    assert snapshot.header.book_hash == (sha256(raw).digest() if rule_set == 3 else keccak(raw))
+    expected = blake2b(raw, digest_size=32).digest() if rule_set == 3 else keccak(raw)
+    assert snapshot.header.book_hash == expected
     keeper.missing[b"block"] = MissingState(snapshot.header, snapshot.decisions)
     assert keeper.restore_missing(b"block", env.view().state.encode() + b"\0") is None
     assert keeper.restore_missing(b"block", raw).state.hash() == snapshot.header.book_hash

@@ -123,7 +123,10 @@ class LossLedger:
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""
-        rest = _CODEC.encode(replace(self, settled=SettledAmounts()))
+        rest = _encode_rest(self)
+        same = next((e for e in tuple(_recent) if e[1].settled is self.settled), None)
+        if same is not None and _encode_rest(same[1]) == rest:  # most views change nothing
+            return _remember(same)[0]
         # One byte opens the list of fields, and the second is the empty list of settled amounts.
         raw = b"".join([rest[:1], *self.amounts.encoded_parts(), rest[2:]])
         # The other fields are read back, so that their order is the same as after a restart.
@@ -161,9 +164,15 @@ _recent = deque[tuple[bytes, LossLedger]](maxlen=8)
 """The ledgers that were last encoded or decoded: those of open views and competing proposals."""
 
 
+def _encode_rest(ledger: LossLedger) -> bytes:
+    """Return the canonical bytes of a ledger without its settled amounts."""
+    return _CODEC.encode(replace(ledger, settled=SettledAmounts()))
+
+
 def _recall(raw: bytes) -> tuple[bytes, LossLedger] | None:
     """Return the recent entry with these bytes. Comparing them is faster than hashing them."""
-    return next((entry for entry in tuple(_recent) if entry[0] == raw), None)
+    end = raw[-256:]  # ledgers of equal length mostly differ after their settled amounts
+    return next((e for e in tuple(_recent) if e[0].endswith(end) and e[0] == raw), None)
 
 
 def _remember(entry: tuple[bytes, LossLedger]) -> tuple[bytes, LossLedger]:
