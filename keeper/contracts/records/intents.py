@@ -9,9 +9,11 @@ The `Intents` contract, the settler, logs these events.
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
 from operator import itemgetter
 from struct import Struct
+
+import msgspec
+from msgspec.structs import replace
 
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import ChainId
@@ -35,9 +37,10 @@ _layout_of = itemgetter(*_LAYOUT)
 _LAYOUT_WORDS = tuple(value.to_bytes(WORD_BYTES) for value in _LAYOUT.values())
 
 
-@dataclass(frozen=True, slots=True)
-class OpenOrder:
+class OpenOrder(msgspec.Struct, frozen=True, gc=False):
     """An order as its `Open` event describes it.
+
+    A starting keeper builds one for every open order, and a struct is cheaper than a dataclass.
 
     Args:
         id: order id.

@@ -13,7 +13,7 @@ It leaves out orders with a chain, settler or input token that network.json does
 import threading
 from bisect import bisect_left, insort
 from collections.abc import Collection, Iterator, Mapping
-from enum import Enum, auto
+from enum import IntEnum, auto
 from heapq import merge
 
 from keeper.chain.index.table import Table
@@ -41,7 +41,7 @@ _ONE_DOLLAR_E8 = 10**PRICE_DECIMALS
 _NO_ROWS = Rows()
 
 
-class OrderStage(Enum):
+class OrderStage(IntEnum):
     """An open order's state in the tables."""
 
     WAITING, FILLED, EXPIRED = auto(), auto(), auto()
@@ -49,7 +49,7 @@ class OrderStage(Enum):
 
 _Key = tuple[bytes, ChainId]
 """An order's id and origin."""
-_Bucket = tuple[OrderStage, bool, ChainId, ChainId, Token]
+_Bucket = tuple[OrderStage, bool, ChainId, ChainId, bytes]
 """Status, whether overdue, origin, destination and input token: within these, amounts are ordered
 like values."""
 
@@ -81,9 +81,12 @@ class OrderBook:
     def __init__(self, network: NetworkSpec) -> None:
         self.network = network
         self._specs = {spec.id: spec for spec in network.chains if spec.contract("Intents")}
+        self._settlers = {at: word(s.contract("Intents") or b"") for at, s in self._specs.items()}
+        self._tokens = {(s.id, t.address): t for s in network.chains for t in reversed(s.tokens)}
+        """By chain and address. The first entry of an address that is listed twice applies."""
         self._tables: Mapping[ChainId, Table] = {}
         self._times: Mapping[ChainId, int] = {}
-        self._orders: dict[_Key, tuple[OpenOrder, Token]] = {}
+        self._orders: dict[_Key, OpenOrder] = {}
         self._bucket_of: dict[_Key, _Bucket] = {}
         self._buckets: dict[_Bucket, list[tuple[int, bytes]]] = {}
         """Sorted (−input amount, id)."""
@@ -94,7 +97,7 @@ class OrderBook:
         """Follow these tables. No order expires on a destination that has no time."""
         old_tables, old_times = self._tables, self._times
         self._tables, self._times = dict(tables), dict(times)
-        touched: set[_Key] = set()
+        touched: list[_Key] = []
         for chain, spec in self._specs.items():
             before, after = old_tables.get(chain), tables.get(chain)
             if before is not after:
@@ -103,22 +106,23 @@ class OrderBook:
                     # Sorted ids are faster to look up and to insert.
                     for order_id in sorted(changed_ids(settler + topic, before, after)):
                         self._reread(spec, order_id)
-                        touched.add((order_id, chain))
+                        touched.append((order_id, chain))
                 filled = changed_ids(settler + FILLED_TOPIC, before, after)
-                touched.update((order_id, origin) for order_id in filled for origin in self._specs)
+                touched.extend((order_id, origin) for order_id in filled for origin in self._specs)
             first, last = sorted((old_times.get(chain, 0), times.get(chain, 0)))
             deadlines = self._deadlines[chain]
             for delay in (0, OVERDUE_S):
                 start, end = (bisect_left(deadlines, (at - delay,)) for at in (first, last))
-                touched.update(key for _, key in deadlines[start:end])
-        for key in sorted(touched & self._orders.keys()):
-            self._shelve(key)
+                touched.extend(key for _, key in deadlines[start:end])
+        for key in dict.fromkeys(touched):
+            if key in self._orders:
+                self._shelve(key)
 
     def get(self, order_id: bytes, status: OrderStage) -> OpenOrder | None:
         """Return an order if it has this status."""
         for key in ((order_id, origin) for origin in self._specs):
             if key in self._bucket_of and self._bucket_of[key][0] is status:
-                return self._orders[key][0]
+                return self._orders[key]
         return None
 
     def largest(
@@ -148,31 +152,29 @@ class OrderBook:
                 yield not overdue, -value, negated, (order_id, origin)
 
         buckets = [
-            valued(overdue, origin, token, bucket)
+            valued(overdue, origin, self._tokens[origin, token], bucket)
             for (kind, overdue, origin, destination, token), bucket in self._buckets.items()
             if kind is status and origin not in without and destination not in without
         ]
-        return (self._orders[key][0] for *_, key in merge(*buckets))
+        return (self._orders[key] for *_, key in merge(*buckets))
 
     def _reread(self, origin: ChainSpec, order_id: bytes) -> None:
         key, table = (order_id, origin.id), self._tables.get(origin.id)
         if key in self._orders:
             self._unshelve(key)
-            old, _ = self._orders.pop(key)
+            old = self._orders.pop(key)
             deadlines = self._deadlines[old.destination]
             del deadlines[bisect_left(deadlines, (old.fill_deadline, key))]
         order = None if table is None else find_order(origin, table, order_id)
-        if order is None or order.closed or order.destination not in self._specs:
+        if order is None or order.closed or order.settler != self._settlers.get(order.destination):
             return
-        token = next((t for t in origin.tokens if t.address == order.input_token), None)
-        settler = self._specs[order.destination].contract("Intents") or b""
-        if token is not None and order.settler == word(settler):
-            self._orders[key] = order, token
+        if (origin.id, order.input_token) in self._tokens:
+            self._orders[key] = order
             insort(self._deadlines[order.destination], (order.fill_deadline, key))
 
     def _shelve(self, key: _Key) -> None:
         self._unshelve(key)
-        order, token = self._orders[key]
+        order = self._orders[key]
         table = self._tables.get(order.destination)
         payee = None if table is None else fill_payee(self._specs[order.destination], table, order)
         past_deadline = self._times.get(order.destination, 0) - order.fill_deadline
@@ -183,12 +185,13 @@ class OrderBook:
         else:
             return
         overdue = status is OrderStage.FILLED and past_deadline > OVERDUE_S
-        bucket = self._bucket_of[key] = status, overdue, order.origin, order.destination, token
+        bucket = status, overdue, order.origin, order.destination, order.input_token
+        self._bucket_of[key] = bucket
         insort(self._buckets.setdefault(bucket, []), (-order.input_amount, order.id))
 
     def _unshelve(self, key: _Key) -> None:
         if (bucket := self._bucket_of.pop(key, None)) is not None:
-            order, rows = self._orders[key][0], self._buckets[bucket]
+            order, rows = self._orders[key], self._buckets[bucket]
             del rows[bisect_left(rows, (-order.input_amount, order.id))]
 
 
