@@ -79,11 +79,15 @@ def _raw(text: str) -> bytes:
 
 async def read_events(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
     """Read only a chain's logs and its account table, up to its head."""
+    return await _read_events(rpc, spec, "latest")
+
+
+async def _read_events(rpc: HttpRpc, spec: ChainSpec, last_block: str) -> ChainFacts:
     facts = ChainFacts(spec)
     addresses = ["0x" + address.hex() for _, address in spec.contracts]
     rows = await rpc.call(
         "eth_getLogs",
-        [{"address": addresses, "fromBlock": hex(spec.start_block), "toBlock": "latest"}],
+        [{"address": addresses, "fromBlock": hex(spec.start_block), "toBlock": last_block}],
     )
     for row in rows:
         facts.logs.append(
@@ -102,15 +106,16 @@ async def read_events(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
 
 
 async def read_chain(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
-    """Read a chain from its contracts' first block to its head."""
-    facts = await read_events(rpc, spec)
-    await _read_blocks(rpc, facts)
-    await _read_receipts(rpc, facts)
+    """Read a chain from its contracts' first block to its head. Every fact is as of that head."""
+    head = int(await rpc.call("eth_blockNumber"), 16)
+    facts = await _read_events(rpc, spec, hex(head))
     vault = spec.contract("Vault")
     for token in spec.tokens:
         if vault is not None:
-            held = await view(rpc, "DevToken", token.address, "balanceOf", vault)
+            held = await view(rpc, "DevToken", token.address, "balanceOf", vault, block=head)
             facts.vault_balances[token.address] = held
+    await _read_blocks(rpc, facts)
+    await _read_receipts(rpc, facts, head)
     return facts
 
 
@@ -122,9 +127,8 @@ async def _read_blocks(rpc: HttpRpc, facts: ChainFacts) -> None:
     }
 
 
-async def _read_receipts(rpc: HttpRpc, facts: ChainFacts) -> None:
+async def _read_receipts(rpc: HttpRpc, facts: ChainFacts, head: int) -> None:
     """Read the receipts of every block, so that reverted transactions are counted too."""
-    head = int(await rpc.call("eth_blockNumber"), 16)
     first = facts.spec.start_block
     answers = await rpc.batch(
         [("eth_getBlockReceipts", [hex(number)]) for number in range(first, head + 1)]

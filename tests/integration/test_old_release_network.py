@@ -21,7 +21,7 @@ from keeper.contracts.records.positions import system_accounts
 from keeper.contracts.records.vault import balances
 from keeper.contracts.releases import release_of
 from keeper.devnet.chains import Anvil, free_port
-from keeper.devnet.results import read_chain
+from keeper.devnet.results import read_chain, read_events
 from keeper.settings import network
 from keeper.settings.network import NetworkSpec
 from keeper.transactions.batch_sender import BatchCall, BatchSender
@@ -74,10 +74,7 @@ async def vault_balances(spec: NetworkSpec, chains: dict[ChainId, Anvil]) -> Lef
     """Return what every account has in the vaults."""
     amounts = {}
     for chain_spec in spec.chains:
-        facts = await read_chain(chains[chain_spec.id].rpc, chain_spec)
-        assert sum(facts.vault_balances.values()) == sum(
-            n for *_, n in balances(chain_spec, facts.table)
-        )
+        facts = await read_events(chains[chain_spec.id].rpc, chain_spec)
         for account, token, amount in balances(chain_spec, facts.table):
             amounts[chain_spec.id, account, token] = amount
     return amounts
@@ -146,6 +143,10 @@ async def test_owners_withdraw_everything_from_a_network_of_the_first_release(
                             requested[place] = amount
                     await trio.sleep(1)
             nursery.cancel_scope.cancel()
+        for chain_spec in spec.chains:
+            facts = await read_chain(chains[chain_spec.id].rpc, chain_spec)
+            recorded = sum(n for *_, n in balances(chain_spec, facts.table))
+            assert sum(facts.vault_balances.values()) == recorded
     house = {place: n for place, n in before.items() if place[1] not in owners}
     assert now.keys() == house.keys(), "nothing is left but what nobody can sign for"
 

@@ -34,13 +34,19 @@ def transaction(
 
 
 async def view(
-    rpc: Rpc | Endpoints, name: str, to: bytes | None, function: str, *args: object
+    rpc: Rpc | Endpoints,
+    name: str,
+    to: bytes | None,
+    function: str,
+    *args: object,
+    block: int | None = None,
 ) -> Any:
-    """Return a view function's result at the head: one value, or a list of several."""
+    """Return a view function's result at a block or the head: one value, or a list of several."""
     from keeper.chain.trio_web3 import plain_web3
 
     assert to is not None, f"the chain has no {name}"
-    return await bound_function(plain_web3(rpc), to, artifact(name).abi, function, *args).call()
+    bound = bound_function(plain_web3(rpc), to, artifact(name).abi, function, *args)
+    return await bound.call(block_identifier=block)
 
 
 async def bulk_view(
