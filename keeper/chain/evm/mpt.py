@@ -9,12 +9,16 @@ with no node or with the empty node.
 """
 
 from collections.abc import Sequence
+from functools import lru_cache
 
 from keeper.chain.evm import rlp
 from keeper.common.hashing import keccak
 
 EMPTY_ROOT = keccak(b"\x80")
 EMPTY_CODE = keccak(b"")
+_NIBBLE_OF_DIGIT = bytes.maketrans(b"0123456789abcdef", bytes(range(16)))
+_decode_node = lru_cache(maxsize=256)(rlp.decode)
+"""The proofs of a batch of slots share their upper nodes. Only nodes under the root get here."""
 
 
 class BadProof(ValueError):
@@ -23,7 +27,7 @@ class BadProof(ValueError):
 
 def nibbles(raw: bytes) -> bytes:
     """Return the hex digits of bytes, one per byte."""
-    return bytes.fromhex("".join(["0" + digit for digit in raw.hex()]))
+    return raw.hex().encode().translate(_NIBBLE_OF_DIGIT)
 
 
 def _segment(packed: rlp.Item) -> tuple[bytes, bool]:
@@ -59,7 +63,7 @@ def prove(root: bytes, key: bytes, proof: Sequence[bytes]) -> bytes | None:
                 raise BadProof(f"node {used} does not match the hash in its parent")
             used += 1
             try:
-                node = rlp.decode(raw)
+                node = _decode_node(raw)
             except ValueError as error:
                 raise BadProof(f"node {used - 1}: {error}") from error
         else:

@@ -15,6 +15,7 @@ entirely is not; verifying receipts covers that case.
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import islice
+from typing import NamedTuple
 
 from keeper.chain.index.table import Table
 from keeper.chain.port import Chain, Header
@@ -31,14 +32,20 @@ PERPS_MARKET_INDEX, PERPS_HOLDINGS, PERPS_REALISED = 19, 23, 28
 _WORD_MODULUS = 1 << 256
 
 
-@dataclass(frozen=True, slots=True)
-class AuditEntry:
-    """A record of the index, and its storage slot in the contract."""
+class AuditEntry(NamedTuple):
+    """A record of the index, and its place in a mapping of the contract."""
 
-    description: str
+    noun: str
     contract: bytes
-    slot: int
+    mapping: int
+    account: bytes
+    further_keys: tuple[bytes | int, ...]
     value: int
+
+    @property
+    def slot(self) -> int:
+        """The storage slot."""
+        return vyper_slot(self.mapping, self.account, *self.further_keys)
 
 
 @dataclass(slots=True)
@@ -78,9 +85,9 @@ class Auditor:
             entries = {entry.slot: entry for entry in batch if entry.contract == contract}
             expected = {slot: entry.value for slot, entry in entries.items()}
             for mismatch in await audit(self.chain, contract, expected, at):
-                description = entries[mismatch.slot].description
+                wrong = entries[mismatch.slot]
                 mismatches.append(
-                    f"{description} is {mismatch.proven:#x} by proof,"
+                    f"the {wrong.noun} of 0x{wrong.account.hex()} is {mismatch.proven:#x} by proof,"
                     f" {mismatch.expected:#x} by logs"
                 )
         # Advance only now, so that a batch whose proof failed is retried.
@@ -108,24 +115,18 @@ class Auditor:
             for (account, token), data in rows(
                 records, vault.vault, BALANCE_TOPIC, topics=2, words=1
             ):
-                slot = vyper_slot(VAULT_BALANCES, account, address(token))
-                description = f"the balance of 0x{account.hex()}"
-                yield AuditEntry(description, vault.vault, slot, unsigned(data, 0))
+                keys, amount = (address(token),), unsigned(data, 0)
+                yield AuditEntry("balance", vault.vault, VAULT_BALANCES, account, keys, amount)
         for (account,), data in rows(records, venue, REALISED_TOPIC, topics=1, words=1):
             assert venue is not None
-            slot = vyper_slot(PERPS_REALISED, account)
-            yield AuditEntry(
-                f"the realised PnL of 0x{account.hex()}",
-                venue,
-                slot,
-                signed(data, 0) % _WORD_MODULUS,
-            )
+            yield AuditEntry("realised PnL", venue, PERPS_REALISED, account, (), unsigned(data, 0))
         for (account, market), data in rows(records, venue, POSITION_TOPIC, topics=2, words=3):
             assert venue is not None
             if market in self._market_indices:  # the venue stores index + 1, or 0 if unknown
                 index = (self._market_indices[market] - 1) % _WORD_MODULUS
-                slot = vyper_slot(PERPS_HOLDINGS, account, index)
-                yield AuditEntry(f"the position of 0x{account.hex()}", venue, slot, _packed(data))
+                yield AuditEntry(
+                    "position", venue, PERPS_HOLDINGS, account, (index,), _packed(data)
+                )
 
 
 def _packed(data: bytes) -> int:

@@ -55,6 +55,10 @@ log = structlog.get_logger(__name__)
 
 AUDIT_S = 10.0
 """The interval between audit batches. A proof of 256 slots is an expensive request."""
+AUDIT_SHARE = 0.04
+"""The share of the time that audits may take, so that a busy keeper and its endpoints send
+transactions first. They still pause no longer than an endpoint could cause by refusing proofs.
+"""
 REAUDIT_S = 60.0
 """The audit interval while the index is fully proven and unchanged, to detect withheld events.
 It is also the pause after a failed audit, since an endpoint may have pruned every final state.
@@ -456,7 +460,7 @@ class Watcher:
 
     async def _audit(self) -> None:
         """Audit a batch of the index periodically, and distrust the index after a mismatch."""
-        audited_at, proven_at = -math.inf, b""
+        audited_at, proven_at, pause_s = -math.inf, b"", 0.0
         while (
             not self._audit_error and not self.spec.ledger
         ):  # a Bitcoin-family chain has no proofs
@@ -467,7 +471,7 @@ class Watcher:
             too_soon = newest.hash == proven_at or trio.current_time() < audited_at + REAUDIT_S
             if self._auditor.has_proven(newest.table) and too_soon:
                 continue
-            if self.unproven and trio.current_time() < audited_at + REAUDIT_S:
+            if trio.current_time() < audited_at + pause_s:
                 continue
             audited_at = trio.current_time()
             try:
@@ -476,8 +480,9 @@ class Watcher:
             except RemoteFault as fault:
                 if not self.unproven:  # the text may name a new block every time
                     log.warning("index_unproven", chain=self.spec.id, error=str(fault))
-                self.unproven = str(fault)
+                self.unproven, pause_s = str(fault), REAUDIT_S
                 continue
+            pause_s = min(REAUDIT_S, (trio.current_time() - audited_at) / AUDIT_SHARE)
             self.unproven, proven_at = "", newest.hash
             if mismatches:
                 self.index.distrusted = True

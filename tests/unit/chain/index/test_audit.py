@@ -157,6 +157,25 @@ async def test_a_disproven_index_is_no_longer_served(
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize(("takes_s", "interval_s"), [(0.1, 10), (1.0, 25), (9.0, 60)])
+async def test_slow_audits_are_spread_out_up_to_a_minute(
+    autojump_clock, monkeypatch, takes_s, interval_s
+):
+    starts = []
+
+    async def check(*_):
+        starts.append(trio.current_time())
+        await trio.sleep(takes_s)
+        return ()
+
+    monkeypatch.setattr(audit.Auditor, "check", check)
+    chain = ForgingChain(CHAIN, DepthFinality(1))
+    chain.mine(3)
+    with trio.move_on_after(100):
+        await Watcher(SPEC, chain).run()
+    assert interval_s <= round(starts[1] - starts[0]) < interval_s + AUDIT_S
+
+
 async def test_has_proven_holds_until_the_table_changes() -> None:
     chain, table = chain_with(STATE), EMPTY_TABLE.apply(LOGS)
     auditor = Auditor(SPEC, chain)
