@@ -39,9 +39,10 @@ SCALE = 10**18
 def sizes(legs: Iterable[Leg]) -> dict[RateKey, int]:
     """Return Σ |size| of perps per key."""
     totals: dict[RateKey, int] = {}
+    perp = int(LegKind.PERP)
     for leg in legs:
-        if leg.kind == LegKind.PERP and leg.size:
-            key = (int(leg.kind), leg.chain, leg.venue, leg.market)
+        if leg.kind == perp and leg.size:
+            key = (perp, leg.chain, leg.venue, leg.market)
             totals[key] = totals.get(key, 0) + abs(leg.size)
     return totals
 
@@ -90,15 +91,12 @@ def margins_of(accounts: Sequence[tuple[AccountMargin, int, int]]) -> Margins:
     # `imr` and `mmr` are the initial and maintenance margin, summed over venues.
     # `initial_requirement` and `requirement` are the same after offsets between venues and price
     # scenarios. `initial_equity` counts only a part of unrealised profit.
-    rows = [
-        (
-            *(m.equity, m.initial_equity, m.imr, m.mmr, m.requirement, m.initial_requirement),
-            *(m.health_ppm, gross, direction),
-        )
-        for m, gross, direction in accounts
-    ]
-    if all(-HEALTH_LIMIT <= value <= HEALTH_LIMIT for row in rows for value in row):  # fits int64
-        values = np.array(rows, np.int64).reshape(count, 9).T
+    cells: list[int] = []
+    for m, gross, direction in accounts:
+        cells += m.equity, m.initial_equity, m.imr, m.mmr, m.requirement, m.initial_requirement
+        cells += m.health_ppm, gross, direction
+    if max(map(abs, cells), default=0) <= HEALTH_LIMIT:  # fits int64
+        values = np.array(cells, np.int64).reshape(count, 9).T
         # `healthy_local`: each venue holds the share of its own margin that must be held there.
         local = np.array([margin.healthy_local for margin, _, _ in accounts], np.bool_)
         return Margins.of(np.ascontiguousarray(values), local)

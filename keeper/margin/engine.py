@@ -24,8 +24,10 @@ Floats are not deterministic enough: five summation orders disagree on a third o
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cached_property
+from operator import attrgetter
+from typing import Final
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.memoize import memoize_by_identity
@@ -49,19 +51,20 @@ Row = tuple[Rate, int, int, int]
 """(rate, size, quote, funding index at the last settlement): a leg with its rate resolved."""
 
 
-@dataclass(frozen=True, slots=True)
+# A view makes thousands of margins, and a frozen dataclass takes five times as long to make.
+@dataclass(slots=True, unsafe_hash=True)
 class VenueMargin:
     """An account's margin at one venue, without any funds from other chains."""
 
-    chain: ChainId
-    venue: bytes
-    equity: int
-    imr: int
-    mmr: int
-    healthy: bool
+    chain: Final[ChainId]
+    venue: Final[bytes]
+    equity: Final[int]
+    imr: Final[int]
+    mmr: Final[int]
+    healthy: Final[bool]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class AccountMargin:
     """One account at one tick, µUSD.
 
@@ -77,16 +80,16 @@ class AccountMargin:
         venues: by (chain, venue).
     """
 
-    equity: int
-    initial_equity: int
-    imr: int
-    mmr: int
-    requirement: int
-    initial_requirement: int
-    healthy_global: bool
-    healthy_local: bool
-    health_ppm: int
-    venues: tuple[VenueMargin, ...]
+    equity: Final[int]
+    initial_equity: Final[int]
+    imr: Final[int]
+    mmr: Final[int]
+    requirement: Final[int]
+    initial_requirement: Final[int]
+    healthy_global: Final[bool]
+    healthy_local: Final[bool]
+    health_ppm: Final[int]
+    venues: Final[tuple[VenueMargin, ...]]
 
     @property
     def healthy(self) -> bool:
@@ -103,7 +106,8 @@ def health_ppm(equity: int, requirement: int) -> int:
     """Return the health factor in ppm, rounded down and clamped to ± `HEALTH_LIMIT`."""
     if requirement == 0:
         return HEALTH_LIMIT if equity >= 0 else -HEALTH_LIMIT
-    return max(-HEALTH_LIMIT, min(HEALTH_LIMIT, equity * PPM // requirement))
+    health = equity * PPM // requirement
+    return health if 0 <= health <= HEALTH_LIMIT else max(-HEALTH_LIMIT, min(HEALTH_LIMIT, health))
 
 
 def ratios(rate: Rate, size: int) -> tuple[int, int]:
@@ -115,6 +119,8 @@ def ratios(rate: Rate, size: int) -> tuple[int, int]:
 
 
 _scenarios = memoize_by_identity(Scenarios, maxsize=8)
+_PERP, _COLLATERAL = LegKind.PERP, LegKind.COLLATERAL  # an enum lookup is slow
+_place = attrgetter("chain", "venue")
 
 
 class Engine:
@@ -149,7 +155,7 @@ class Engine:
         if index == leg.funding:
             return leg
         accrued = -leg.size * (index - leg.funding) // FUNDING_UNIT
-        return replace(leg, quote=leg.quote + accrued, funding=index)
+        return Leg(leg.chain, leg.venue, leg.market, leg.kind, leg.size, leg.quote + accrued, index)
 
     def margin(self, rows: Iterable[Row]) -> AccountMargin:
         """Return one account's margin.
@@ -167,7 +173,7 @@ class Engine:
             if sums is None:
                 sums = venues[rate.venue] = [0, 0, 0]
             value = size * rate.price // rate.divisor
-            if rate.kind == LegKind.PERP:
+            if rate.kind == _PERP:
                 pnl = value + quote + -size * (rate.funding - last_funding) // FUNDING_UNIT
                 sums[0] += pnl
                 initial_equity += pnl * positive_pnl_ppm // PPM if pnl > 0 else pnl
@@ -190,7 +196,7 @@ class Engine:
                 hedge[4] |= self._chain_bit[self.marks.venues[rate.venue][0]]
             elif size < 0:
                 raise ValueError(f"a collateral or a debt has a negative size {size}")
-            elif rate.kind == LegKind.COLLATERAL:
+            elif rate.kind == _COLLATERAL:
                 collateral_value = value * rate.weight // PPM  # the weight is 1 − h − λ
                 sums[0] += collateral_value
                 initial_equity += collateral_value
@@ -206,6 +212,50 @@ class Engine:
                 deltas[rate.group] -= notional
         maintenance, initial = self._netted_requirements(hedges, deltas, debt_haircut)
         return self._account(venues, initial_equity, maintenance + costs, initial + costs)
+
+    def after_funding(
+        self, margin: AccountMargin, legs: Iterable[Leg], before: Marks
+    ) -> AccountMargin:
+        """Return the margin of `legs`, from their `margin` at marks that differ only in funding.
+
+        Every trade moves a funding index, which changes no requirement.
+        """
+        weight, initial_equity = self.parameters.positive_pnl_ppm, margin.initial_equity
+        equity, parts, healthy_local = margin.equity, list(margin.venues), True
+        for leg in legs:
+            if leg.kind != _PERP or not leg.size:
+                continue
+            key = leg.kind, leg.chain, leg.venue, leg.market
+            rate = self.marks.rate_of(key)
+            value = leg.size * rate.price // rate.divisor + leg.quote
+            old = value + -leg.size * (before.rates[key].funding - leg.funding) // FUNDING_UNIT
+            new = value + -leg.size * (rate.funding - leg.funding) // FUNDING_UNIT
+            equity += new - old
+            initial_equity += new * weight // PPM if new > 0 else new
+            initial_equity -= old * weight // PPM if old > 0 else old
+            for at, part in enumerate(parts):
+                if part.chain == leg.chain and part.venue == leg.venue:
+                    parts[at] = self._venue(
+                        _place(part), part.equity + new - old, part.imr, part.mmr
+                    )
+        for part in parts:
+            healthy_local &= part.healthy
+        return AccountMargin(
+            equity,
+            initial_equity,
+            margin.imr,
+            margin.mmr,
+            margin.requirement,
+            margin.initial_requirement,
+            equity >= margin.requirement,
+            healthy_local,
+            health_ppm(equity, margin.requirement),
+            tuple(parts),
+        )
+
+    def _venue(self, place: tuple[ChainId, bytes], equity: int, imr: int, mmr: int) -> VenueMargin:
+        local = self.parameters.local_of.get(place, self.parameters.local_ppm)
+        return VenueMargin(*place, equity, imr, mmr, local == 0 or equity * PPM >= mmr * local)
 
     def _netted_requirements(
         self, hedges: Mapping[int, list[int]], deltas: Sequence[int], debt_haircut: int
@@ -240,26 +290,25 @@ class Engine:
         maintenance_total: int,
         initial_total: int,
     ) -> AccountMargin:
-        parts = []
+        parts, healthy_local = [], True
         equity = imr = mmr = 0
         for index, (venue_equity, initial, maintenance) in venues.items():
-            chain, venue = self.marks.venues[index]
-            local = self.parameters.local_of.get((chain, venue), self.parameters.local_ppm)
-            is_healthy = local == 0 or venue_equity * PPM >= maintenance * local
-            parts.append(VenueMargin(chain, venue, venue_equity, initial, maintenance, is_healthy))
+            part = self._venue(self.marks.venues[index], venue_equity, initial, maintenance)
+            parts.append(part)
+            healthy_local &= part.healthy
             equity += venue_equity
             imr += initial
             mmr += maintenance
-        parts.sort(key=lambda part: (part.chain, part.venue))
+        parts.sort(key=_place)
         return AccountMargin(
-            equity=equity,
-            initial_equity=initial_equity,
-            imr=imr,
-            mmr=mmr,
-            requirement=maintenance_total,
-            initial_requirement=initial_total,
-            healthy_global=equity >= maintenance_total,
-            healthy_local=all(part.healthy for part in parts),
-            health_ppm=health_ppm(equity, maintenance_total),
-            venues=tuple(parts),
+            equity,
+            initial_equity,
+            imr,
+            mmr,
+            maintenance_total,
+            initial_total,
+            equity >= maintenance_total,
+            healthy_local,
+            health_ppm(equity, maintenance_total),
+            tuple(parts),
         )

@@ -1,6 +1,7 @@
 """Update margins from one view to the next, recomputing only accounts whose inputs changed.
 
     before ─┬─ same legs and same rates ─▶ reuse the margin
+            ├─ only funding differs ─────▶ engine.after_funding
             └─ anything else ────────────▶ engine.margin, the reference
 
 A leg's rate holds the constants that value it. A margin depends only on an account's legs and their
@@ -13,7 +14,8 @@ thousands of them.
 
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from functools import cached_property
+from functools import cache, cached_property, partial
+from operator import itemgetter
 from typing import Any, TypeVar
 
 from keeper.common.legs import Leg, LegKind
@@ -41,6 +43,8 @@ class IncrementalMargins:
         self._parent_cache = {} if before is None else before._cache
         self.changed: frozenset[bytes] | None = None
         """Accounts whose legs or rates differ from the parent's; None where it is not known."""
+        self._revalued: frozenset[bytes] | None = None
+        """Those of `changed` for which more than a funding index differs."""
         changed_rates = (
             None
             if before is None
@@ -54,13 +58,17 @@ class IncrementalMargins:
         self._accounts_by_rate = _index_by_rate(
             before._accounts_by_rate, differing, before.legs, legs
         )
-        self.changed = frozenset(differing).union(
-            *(self._accounts_by_rate.get(key, ()) for key in changed_rates)
+        repriced, funded = (
+            [self._accounts_by_rate.get(key, ()) for key in keys] for keys in changed_rates
         )
-        if self.changed:
-            self.margins = _margins(engine, legs, before.margins, self.changed)
-        else:
+        self._revalued = frozenset(differing).union(*repriced)
+        self.changed = self._revalued.union(*funded)
+        if not self.changed:
             self.margins, self._cache = before.margins, before._cache
+            return
+        self.margins = margins = _margins(engine, legs, before.margins, self._revalued)
+        for account in sorted(self.changed - self._revalued):
+            margins[account] = engine.after_funding(margins[account], legs[account], before.marks)
 
     @cached_property
     def exposed_accounts(self) -> tuple[bytes, ...]:
@@ -83,6 +91,8 @@ class IncrementalMargins:
         inputs: tuple[object, ...],
         make: Callable[[], T],
         renew: Callable[[T, frozenset[bytes]], T] | None = None,
+        *,
+        uses_funding: bool = True,
     ) -> T:
         """Return a cached value that is derived from these margins and from `inputs`.
 
@@ -91,18 +101,20 @@ class IncrementalMargins:
             inputs: the other inputs, which are compared by identity.
             make: computes the value from scratch.
             renew: updates the parent view's value, given the accounts that changed.
+            uses_funding: whether a new funding index counts as a change for `renew`.
         """
+        changed = self.changed if uses_funding else self._revalued
         entry, parent_entry = self._cache.get(name), self._parent_cache.get(name)
         if entry is None or not _same(entry[0], inputs):
             if (
                 renew is None
                 or parent_entry is None
-                or self.changed is None
+                or changed is None
                 or not _same(parent_entry[0], inputs)
             ):
                 entry = inputs, make()
             else:
-                entry = inputs, renew(parent_entry[1], self.changed)
+                entry = inputs, renew(parent_entry[1], changed)
             self._cache[name] = entry
         value: T = entry[1]
         return value
@@ -113,21 +125,24 @@ class IncrementalMargins:
         inputs: tuple[object, ...],
         width: int,
         values: Callable[[bytes], tuple[int, ...]],
+        *,
+        uses_funding: bool = True,
     ) -> tuple[int, ...]:
         """Sum `width` values over all accounts with a margin, cached as in `cached`."""
         zeros = (0,) * width
 
         def renew(previous: _Sums, changed: Iterable[bytes]) -> _Sums:
-            by_account, sums = dict(previous[0]), previous[1]
+            by_account, added, removed = dict(previous[0]), [previous[1]], [zeros]
             for account in changed:
-                new = values(account) if account in self.margins else zeros
-                old = by_account.pop(account, zeros)
-                if new != zeros:
+                removed.append(by_account.pop(account, zeros))
+                if account in self.margins and (new := values(account)) != zeros:
                     by_account[account] = new
-                sums = tuple([total + b - a for total, a, b in zip(sums, old, new, strict=True)])
-            return by_account, sums
+                    added.append(new)
+            columns = map(itemgetter, range(width))
+            return by_account, tuple(sum(map(at, added)) - sum(map(at, removed)) for at in columns)
 
-        return self.cached(name, inputs, lambda: renew(({}, zeros), self.margins), renew)[1]
+        make = partial(renew, ({}, zeros), self.margins)
+        return self.cached(name, inputs, make, renew, uses_funding=uses_funding)[1]
 
 
 _Sums = tuple[Mapping[bytes, tuple[int, ...]], tuple[int, ...]]
@@ -142,8 +157,8 @@ def _same(cached_inputs: tuple[object, ...], inputs: tuple[object, ...]) -> bool
 
 def _changed_rates(
     before: Marks, now: Marks, accounts_by_rate: _AccountsByRate
-) -> frozenset[RateKey] | None:
-    """Return the (kind, chain, venue, market) keys whose rate changed.
+) -> tuple[set[RateKey], set[RateKey]] | None:
+    """Return the keys whose rate changed in more than its funding index, and in that alone.
 
     The result is None if the parameters differ. Rates are resolved in their previous order, so that
     venues keep their indices. A key that was unpriced counts as changed: it may have a rate now.
@@ -151,13 +166,14 @@ def _changed_rates(
     if before.parameters is not now.parameters:
         return None
     changed_rates = {key for key in accounts_by_rate if key not in before.rates}
+    funded = set()
     for key, rate in before.rates.items():
         try:
-            if now.rate_of(key) != rate:
-                changed_rates.add(key)
+            if (new := now.rate_of(key)) != rate:
+                (funded if new._replace(funding=rate.funding) == rate else changed_rates).add(key)
         except Unpriced:
             changed_rates.add(key)
-    return frozenset(changed_rates)
+    return changed_rates, funded
 
 
 def _differing(before: Legs, now: Legs) -> set[bytes]:
@@ -192,16 +208,14 @@ def _margins(
 ) -> dict[bytes, AccountMargin]:
     """Return the margins after those of some accounts have changed, sorted by account."""
     margins = dict(previous)
-    by_legs: dict[tuple[Leg, ...], AccountMargin] = {}  # many accounts may have identical legs
+    margin_of = cache(lambda held: engine.margin(engine.rows(held)))  # many may hold the same
     for account in sorted(changed):
-        account_legs = legs.get(account, ())
         try:
-            if account_legs and account_legs not in by_legs:
-                by_legs[account_legs] = engine.margin(engine.rows(account_legs))
+            margin = margin_of(legs[account]) if legs.get(account) else None
         except Unpriced:
-            account_legs = ()
-        if account_legs:
-            margins[account] = by_legs[account_legs]
+            margin = None
+        if margin is not None:
+            margins[account] = margin
         else:
             margins.pop(account, None)
     return margins if margins.keys() <= previous.keys() else dict(sorted(margins.items()))

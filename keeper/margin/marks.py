@@ -93,7 +93,8 @@ class Marks:
         Raises:
             Unpriced: there is no price or parameter for it.
         """
-        return self.rate_of((leg.kind, leg.chain, leg.venue, leg.market))
+        key = leg.kind, leg.chain, leg.venue, leg.market
+        return self.rates.get(key) or self.rate_of(key)
 
     def rate_of(self, key: RateKey) -> Rate:
         """Return the rate of a key; see `rate`."""

@@ -18,7 +18,8 @@ group, the lowest and the highest shock. `Scenarios` precomputes them for each s
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from keeper.common.units import PPM, ceil_div
 from keeper.settings.parameters import MarginParameters, RiskGroup
@@ -26,8 +27,7 @@ from keeper.settings.parameters import MarginParameters, RiskGroup
 GROUP_COUNT = len(RiskGroup)
 
 
-@dataclass(frozen=True, slots=True)
-class Hedge:
+class Hedge(msgspec.Struct, frozen=True):
     """One underlying's positions over all venues of an account.
 
     Args:

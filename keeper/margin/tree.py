@@ -54,10 +54,10 @@ def watch_leaf(
         _WATCH,
         account,
         equity.to_bytes(32, "big", signed=True),
-        _word(imr),
-        _word(mmr),
-        _word(max(0, health_ppm)),
-        _word(epoch),
+        imr.to_bytes(32, "big"),
+        mmr.to_bytes(32, "big"),
+        health_ppm.to_bytes(32, "big") if health_ppm > 0 else ZERO,
+        epoch.to_bytes(32, "big"),
     )
     return keccak(keccak(b"".join(fields)))
 

@@ -301,6 +301,7 @@ class MissingState:
     decisions: tuple[Decision, ...]
 
 
+@lru_cache(maxsize=2)  # a proposal is validated again until its derivation has finished
 def decode_payload(payload: bytes) -> Payload | None:
     """Return header, decisions and attached bodies of a payload, or None when malformed."""
     try:

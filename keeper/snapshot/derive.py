@@ -506,6 +506,7 @@ def watch_root(context: Context) -> bytes:
         indices, tree = cache
         if (
             len(margins) != len(indices)
+            or 2 * len(changed) > len(margins)  # a new tree is then faster than the changed paths
             or not margins.keys() >= changed
             or not indices.keys() >= changed
         ):

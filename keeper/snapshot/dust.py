@@ -114,5 +114,7 @@ def next_state(used: DustFilter, accounts: IncrementalMargins, rule_set: int) ->
     if rule_set < 3 or used.omits_small or len(legs) <= MAX_SMALL:
         return state
     # `decode` returns the same object for the same bytes, which the cache compares by identity.
-    (small,) = accounts.total("small", (decode(state),), 1, lambda at: (used.is_small(legs[at]),))
+    (small,) = accounts.total(
+        "small", (decode(state),), 1, lambda at: (used.is_small(legs[at]),), uses_funding=False
+    )
     return replace(used, omits_small=True).encode() if small > MAX_SMALL else state

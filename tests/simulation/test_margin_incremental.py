@@ -69,6 +69,28 @@ def test_incremental_margins_equal_a_full_recomputation(seed: int) -> None:
     assert saved > 40 * 80 // 3
 
 
+@pytest.mark.parametrize("local", [False, True])
+def test_new_funding_alone_gives_the_reference_margins_without_a_full_computation(local):
+    draw, parameters = random.Random(3), support.parameters(local=local)
+    held = {}
+    for number in range(200):
+        by_key = {leg.key: leg for _ in range(3) for leg in legs(draw)}
+        held[keccak(bytes([number]))] = tuple(by_key[key] for key in sorted(by_key))
+    live, flips = None, set()
+    for _ in range(12):
+        funding = {key: draw.randrange(-(10**15), 10**15) for key in support.funding(draw)}
+        inputs = support.PRICES, funding, parameters, support.AGES
+        engine, before = CountingEngine(Marks(*inputs)), live
+        live = IncrementalMargins(engine, held, before)
+        assert live.margins == IncrementalMargins(Engine(Marks(*inputs)), held).margins
+        if before is not None:
+            assert engine.computed == 0
+            flips |= {
+                at for at, m in live.margins.items() if m.healthy != before.margins[at].healthy
+            }
+    assert flips
+
+
 def test_derived_values_are_cached_while_margins_and_inputs_are_unchanged() -> None:
     marks = Marks(support.PRICES, {}, support.parameters(), support.AGES)
     held = {keccak(b"a"): legs(random.Random(5))}

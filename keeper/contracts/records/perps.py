@@ -23,7 +23,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
 from keeper.contracts.port import Records
 from keeper.contracts.records.events import Piece, rows, signed, unsigned, well_formed
-from keeper.contracts.records.request_index import cached_index, per_piece
+from keeper.contracts.records.request_index import AccountRecords, cached_index, per_piece
 from keeper.settings.network import ChainSpec
 
 CACHED_VENUES = 64
@@ -87,11 +87,11 @@ def markets(spec: ChainSpec, records: Records) -> tuple[bytes, ...]:
     return tuple(sorted(known))
 
 
-def credit_request_index(spec: ChainSpec, records: Records) -> Mapping[bytes, CreditRequest]:
+def credit_request_index(spec: ChainSpec, records: Records) -> AccountRecords[CreditRequest]:
     """Return account → its last request, sorted by account."""
     venue = spec.contract("Perps")
     if venue is None:
-        return {}
+        return AccountRecords([])
     return _requests_at(spec.id, venue)(records.pieces(venue, CREDIT_REQUESTED_TOPIC))
 
 
@@ -110,17 +110,32 @@ def credit_limits(spec: ChainSpec, records: Records, now: int = 0) -> dict[bytes
     return dict(sorted(active.items()))
 
 
+def credit_nonces(spec: ChainSpec, records: Records) -> AccountRecords[int]:
+    """Return account → the nonce of its last credit, which may have expired."""
+    venue = spec.contract("Perps") or b""
+    return _nonces_at(spec.id, venue)(records.pieces(venue, CREDIT_SET_TOPIC))
+
+
 # Many rules read these records in each view, so each piece is decoded only once.
 
 
 @lru_cache(maxsize=CACHED_VENUES)
 def _requests_at(
     chain: ChainId, venue: bytes
-) -> Callable[[Iterable[Piece]], Mapping[bytes, CreditRequest]]:
+) -> Callable[[Iterable[Piece]], AccountRecords[CreditRequest]]:
     return cached_index(
         lambda piece: {
             account: CreditRequest(chain, venue, account, unsigned(data, 0), unsigned(data, 1))
             for (account,), data in well_formed(piece, topics=1, words=2)
+        }
+    )
+
+
+@lru_cache(maxsize=CACHED_VENUES)
+def _nonces_at(chain: ChainId, venue: bytes) -> Callable[[Iterable[Piece]], AccountRecords[int]]:
+    return cached_index(
+        lambda piece: {
+            account: unsigned(data, 1) for (account,), data in well_formed(piece, topics=1, words=3)
         }
     )
 

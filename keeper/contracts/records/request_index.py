@@ -38,22 +38,27 @@ def per_piece(decode: Callable[[Piece], Result]) -> Callable[[Iterable[Piece]], 
 
 def cached_index(
     decode: Callable[[Piece], Mapping[bytes, Request]],
-) -> Callable[[Iterable[Piece]], Mapping[bytes, Request]]:
+) -> Callable[[Iterable[Piece]], "AccountRecords[Request]"]:
     """Return a cached function that turns the pieces of one event into account → request."""
     decoded = per_piece(decode)
 
-    def index(pieces: Iterable[Piece]) -> Mapping[bytes, Request]:
-        return _AccountIndex(decoded(pieces))
+    def index(pieces: Iterable[Piece]) -> AccountRecords[Request]:
+        return AccountRecords(decoded(pieces))
 
     return memoize_by_identity(index, CACHED_VERSIONS)
 
 
-class _AccountIndex(Mapping[bytes, Request]):
+class AccountRecords(Mapping[bytes, Request]):
     """The requests of sorted pieces. Merging them would copy every request for each version."""
 
     def __init__(self, parts: list[Mapping[bytes, Request]]) -> None:
         self._parts, self._length = parts, sum(map(len, parts))
         self._firsts = list(map(next, map(iter, parts)))
+
+    def of(self, accounts: Iterable[bytes]) -> list[Request | None]:
+        """Return the request of each account, or None. This is faster than one lookup each."""
+        parts, firsts = self._parts or [{}], self._firsts
+        return [parts[bisect_right(firsts, account) - 1].get(account) for account in accounts]
 
     def __contains__(self, account: object) -> bool:
         at = bisect_right(self._firsts, account) if isinstance(account, bytes) else 0

@@ -248,21 +248,25 @@ def _open_requests(context: Context, spec: ChainSpec, records: Records) -> list[
     }
     in_flight_count = Counter(account for account, _ in in_flight)
     requests, index = [], perps.credit_request_index(spec, records)
-    accounts: Iterable[bytes] = index
+    accounts: Collection[bytes] = index
     now = clock.at_cut(context, spec.id) if context.rule_set >= 3 else 0
     granted = perps.credit_limits(spec, records, now)  # these are decoded already
     if context.rule_set >= 2:  # an account without funds can only give a credit back
         groups = (_funded(context), granted, in_flight_count)
-        accounts = sorted(
-            {account for group in groups for account in indexed_accounts(index, group)}
+        accounts = set[bytes]().union(
+            *(
+                group if len(group) < len(index) else indexed_accounts(index, group)
+                for group in groups
+            )
         )
-    for request in map(index.__getitem__, accounts):
+    pairs = zip(index.of(accounts), perps.credit_nonces(spec, records).of(accounts), strict=True)
+    unanswered = [request for request, nonce in pairs if request and request.nonce > (nonce or 0)]
+    for request in sorted(unanswered, key=lambda request: request.account):
         account = request.account
         if (account, request.nonce) in in_flight or in_flight_count[account] >= MAX_PER_ACCOUNT:
             continue
         credit = granted.get(account) or perps.credit_limit(spec, records, account)
-        has_effect = request.limit or account in in_flight_count or credit.limit
-        if request.nonce > credit.nonce and has_effect:
+        if request.limit or account in in_flight_count or credit.limit:
             requests.append(request)
     return requests
 

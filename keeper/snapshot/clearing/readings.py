@@ -252,9 +252,8 @@ def cascade_of(context: Context) -> CascadeReading:
         and (margin.requirement or margin.equity >= 0 or _deficit(context, account))
     ]
     exposed = _price_exposures(context)
-    margins = cascade.margins_of(
-        [(context.margins[trader], *exposed[trader]) for trader in traders]
-    )
+    by_account = context.margins
+    margins = cascade.margins_of([(by_account[trader], *exposed[trader]) for trader in traders])
     sizes = cascade.sizes(leg for account in traders for leg in context.legs[account])
     return cascade.reading(
         cascade.curves(margins),
@@ -277,7 +276,9 @@ def _price_exposures(context: Context) -> Mapping[bytes, tuple[int, int]]:
             for account in context.exposed_margins
         }
 
-    return context.incremental.cached("exposures", (), lambda: renew({}, frozenset()), renew)
+    return context.incremental.cached(
+        "exposures", (), lambda: renew({}, frozenset()), renew, uses_funding=False
+    )
 
 
 def _insurance_equity(context: Context) -> int:
@@ -300,4 +301,6 @@ def _collateral_by_bridge_class(context: Context) -> tuple[int, ...]:
                 classes[table.chain_of[leg.chain].bridge_class] += value
         return tuple(classes)
 
-    return context.incremental.total("exposure", (context.parameters,), width, collateral_by_class)
+    return context.incremental.total(
+        "exposure", (context.parameters,), width, collateral_by_class, uses_funding=False
+    )

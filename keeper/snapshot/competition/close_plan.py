@@ -12,7 +12,6 @@ award caps the later ones in its underlying. Values are in µUSD, and an `index`
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
 from typing import NamedTuple
 
 from keeper.common.legs import Leg, LegKind
@@ -52,7 +51,8 @@ def after_close(engine: Engine, leg: Leg, size: int, bonus: int = 0) -> Leg:
     rate = engine.marks.rate(leg)
     part = size if leg.size > 0 else -size
     cash = part * rate.price // rate.divisor
-    return replace(leg, size=leg.size - part, quote=leg.quote + cash - ppm_ceil(abs(cash), bonus))
+    quote = leg.quote + cash - ppm_ceil(abs(cash), bonus)
+    return Leg(leg.chain, leg.venue, leg.market, leg.kind, leg.size - part, quote, leg.funding)
 
 
 def shortfall_basis(margin: AccountMargin, leg: Leg) -> tuple[int, int]:

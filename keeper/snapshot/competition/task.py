@@ -19,6 +19,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
+from functools import lru_cache
 from itertools import accumulate
 from typing import Annotated
 
@@ -72,8 +73,13 @@ class Target:
     @property
     def subject(self) -> bytes:
         """Return the 32 bytes that bids name it by."""
-        types = ("bytes32", "uint64", "bytes32", "address", "bytes32")
-        return abi_hash(types, (_SUBJECT, self.chain, self.account, self.venue, self.market))
+        return _subject(self.chain, self.account, self.venue, self.market)
+
+
+@lru_cache(maxsize=4 * MAX_TASKS)  # the open tasks and awards, which every view names many times
+def _subject(chain: ChainId, account: bytes, venue: bytes, market: bytes) -> bytes:
+    types = ("bytes32", "uint64", "bytes32", "address", "bytes32")
+    return abi_hash(types, (_SUBJECT, chain, account, venue, market))
 
 
 @dataclass(frozen=True, slots=True)
