@@ -14,10 +14,11 @@ from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.snapshot.competition.auction import MAX_BIDDERS, MAX_REVEALS_PER_VIEW
 from keeper.snapshot.competition.rounds import COMMIT_VIEWS, MAX_REVEALING
-from p2p.port import Network, StreamProtocol
+from p2p.port import Limits, Network, StreamProtocol
 
-TIMEOUT_S = 2.0
-"""The timeout of one request. A late answer still serves this member's next proposal."""
+TIMEOUT_S = Limits().dead_s
+"""The timeout of one request is that of a link, because no view is final until a fetch succeeds. An
+answer that is too late for its view still serves this member's next proposal."""
 PAUSE_S = 0.1
 """The pause between fetches, which keeps them at half of a peer's rate limit."""
 MAX_FETCHED = (MAX_REVEALING + COMMIT_VIEWS) * MAX_BIDDERS

@@ -75,3 +75,15 @@ def test_only_members_get_reveals_and_only_for_a_bounded_request():
     for frame in (digest[1:], digest * 33):
         with pytest.raises(RemoteFault):
             serve(PEERS[0], frame)
+
+
+async def test_an_answer_that_takes_several_views_is_still_used(nursery, autojump_clock):
+    async def request(*_):
+        await trio.sleep(4)
+        return msgpack.packb(BIDS)
+
+    exchange = RevealExchange(Mock(request=request), PEERS, dict, AsyncMock())
+    nursery.start_soon(exchange.run)
+    exchange.want(frozenset(map(keccak, BIDS)))
+    await trio.sleep(5)
+    assert list(exchange.bodies().values()) == BIDS
