@@ -31,7 +31,7 @@ import trio
 from keeper.chain.batching import AdaptiveBatcher, request_timeout_s
 from keeper.chain.provider_limits import NEEDS_COOLDOWN, EndpointRefusal
 from keeper.chain.rate_limit import Priority, current_priority
-from keeper.chain.rpc import HttpStatusError, Request, Rpc, RpcError
+from keeper.chain.rpc import HttpStatusError, Request, Rpc, RpcError, malformed
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
 
@@ -624,7 +624,14 @@ class Endpoints:
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
         """Return the first good raw result: for hints, tools and plug-ins."""
-        return await self.first_answer(lambda rpc: rpc.call(method, params))
+
+        async def ask(rpc: Rpc) -> Any:
+            result = await rpc.call(method, params)
+            if method in ("eth_call", "eth_getCode") and not isinstance(result, str):
+                raise malformed(rpc.name, f"no result of {method}")
+            return result
+
+        return await self.first_answer(ask)
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         """Return the first good batch."""

@@ -9,6 +9,7 @@ from typing import Any
 from eth_abi.exceptions import EncodingError
 from eth_utils.address import to_checksum_address
 
+from keeper.chain.evm import codec
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.releases import CURRENT_VERSION, release_of
 from keeper.network.deploy.creation import VaultRules, chain_creations, successor_creations
@@ -31,7 +32,7 @@ async def _read_vault(call: RpcCall, vault: bytes, function: str, *args: object)
 
 async def has_code(call: RpcCall, address: bytes) -> bool:
     """Return whether there is a contract at an address."""
-    return bool(await call("eth_getCode", "0x" + address.hex(), "latest") != "0x")
+    return bool(codec.data(await call("eth_getCode", "0x" + address.hex(), "latest")))
 
 
 async def vault_in_use(call: RpcCall, vault: bytes, now_s: int) -> tuple[bytes, bytes]:

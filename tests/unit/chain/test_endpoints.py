@@ -335,7 +335,7 @@ async def test_the_wait_for_a_connection_is_no_part_of_the_timeout(
 ) -> None:
     async def answer(*_: object, pooled: bool) -> Mock:
         await trio.sleep(1.5)
-        return Mock(status=200, body=b'{"jsonrpc": "2.0", "id": 1, "result": 1}')
+        return Mock(status=200, body=b'{"jsonrpc": "2.0", "id": 1, "result": "0x"}')
 
     rpc = HttpRpc("http://127.0.0.1:1")
     monkeypatch.setattr(rpc, "_connect", AsyncMock())
@@ -364,3 +364,10 @@ async def test_a_poll_without_enough_current_answers_counts_with_its_whole_time(
     endpoints.record_lag(endpoints.health[0], 20)
     await endpoints.poll(lambda rpc: rpc.call("eth_blockNumber"), endpoints.quorum)
     assert endpoints.quorum_latency_s == trio.current_time() >= 2
+
+
+@pytest.mark.parametrize(("method", "empty"), [("eth_call", None), ("eth_getCode", [])])
+async def test_a_read_without_data_is_the_endpoints_fault(method, empty, autojump_clock):
+    assert await Endpoints([Fake("empty", empty), Fake("sound", "0x")]).call(method) == "0x"
+    with pytest.raises(RemoteFault, match="no result"):
+        await Endpoints([Fake("empty", empty)]).call(method)

@@ -1,6 +1,7 @@
 """`keeper doctor` shows the founder's choices that a proven address does not judge."""
 
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -8,6 +9,7 @@ from keeper.common.units import symbol
 from keeper.contracts import encode_call
 from keeper.margin.breaker import chain_scope
 from keeper.network.deploy.creation import Arguments, Delays
+from keeper.network.deploy.provenance import has_code
 from keeper.network.doctor.contracts import (
     check_breaker,
     describe_arguments,
@@ -53,3 +55,8 @@ async def test_a_guard_is_limited_only_if_limits_are_set(limit, text):
 
     unlimited = await unlimited_assets(call, CHAIN, bytes(20))
     assert text in grade_guard(CHAIN.id, bytes(20), True, unlimited).message
+
+
+async def test_a_null_answer_does_not_prove_that_a_contract_exists():
+    with pytest.raises(ValueError, match="expected hex data"):
+        await has_code(AsyncMock(return_value=None), bytes(20))
