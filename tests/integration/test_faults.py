@@ -82,6 +82,10 @@ def test_the_real_process_agrees_with_virtual_time(story, fault):
         ("duty", "sequencer-outage@venue@eth_call:many-88ed@0+60"),
         ("duty", "empty-list@venue@eth_getLogs:3e1615f1@20+60"),
         ("member", "too-many-logs@*@*@19+0"),
+        ("full-block", "empty-list@venue@eth_getBlockReceipts@20+60"),
+        ("network-verify", "null@hub@eth_call:0f41e0d2@2+0"),
+        ("network-doctor", "null@hub@eth_call:0f41e0d2@2+0"),
+        ("vault-hand-over", "null@hub@eth_call:0f41e0d2@2+0"),
         ("standby-browser-cancel", "empty-list@venue@eth_getLogs:496930c7@6+60"),
         ("standby-browser-escape", "lag@hub@eth_getTransactionReceipt@6+60"),
         ("deposit-order", "answer-lost@arbitrum@*@15+60"),
@@ -150,3 +154,11 @@ def test_a_loan_is_rescued_while_every_service_is_slow(story):
     faults = (f"slow@{service}@*@5+150" for service in ("base", "base-2", "arbitrum", "circle"))
     (outcome,) = harness(f"--story={story}", "--replay", *faults)
     assert outcome["handled_s"] < 90
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("fault", "halts"), [("no-answer", True), ("slow", False)])
+def test_withheld_reveals_halt_a_committee_only_while_no_peer_answers(fault, halts):
+    (outcome,) = harness("--story=withheld-reveals", "--replay", f"{fault}@peers@reveals/1@20+60")
+    assert outcome["struck"] == 1
+    assert outcome["handled_s"] > 60 if halts else outcome["handled_s"] < 30

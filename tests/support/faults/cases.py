@@ -6,12 +6,14 @@ import random
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from fnmatch import fnmatch
 from functools import cache
 from itertools import pairwise
 from pathlib import Path
 
 from tests.support.faults import catalog
 from tests.support.faults.catalog import ANY, Fault
+from tests.support.faults.peers import PEER_FAULTS, Peers
 from tests.support.faults.runner import Runner
 from tests.support.faults.services import Endpoint
 from tests.support.faults.websocket import PUSH, WebSocketEndpoint
@@ -55,6 +57,7 @@ def sweep(runner: Runner) -> list[Fault]:
                 faults += [Fault(event, name, kind, after_s) for event in catalog.WEBSOCKET_EVENTS]
     instant = catalog.INSTANT | runner.story.instant_events
     faults += [replace(f, lasts_s=LONG_S) for f in faults if not (f.lasts_s or f.name in instant)]
+    faults = [fault for fault in faults if fnmatch(str(fault), runner.story.swept)]
     return sorted(faults, key=lambda fault: random.Random(str(fault)).random())
 
 
@@ -72,12 +75,15 @@ def _first_to_strike(runner: Runner, indexes: Sequence[int], from_s: float) -> t
 
 
 def _request_faults(runner: Runner, service: str) -> Sequence[str]:
+    if isinstance(runner.world.services[service], Peers):
+        return PEER_FAULTS
     matter = runner.world.services[service].answers_matter
     return list(catalog.REQUEST_FAULTS) if matter else catalog.UNAVAILABLE
 
 
 def _call_faults(runner: Runner, service: str, kind: str) -> Iterator[str]:
-    if runner.world.services[service].answers_matter:
+    called = runner.world.services[service]
+    if called.answers_matter and not isinstance(called, Peers):
         yield from (name for name, (at, _) in catalog.CALL_FAULTS.items() if kind.startswith(at))
 
 

@@ -41,6 +41,8 @@ class Machine:
         self.starts = 0
         self.program: Callable[[], Awaitable[None]] | None = None
         """Runs in place of the node, for a story about a command."""
+        self.other_homes: dict[Path, keys.Keys] = {}
+        """Those of further nodes on virtual time, which share every fault of the machine."""
         self._scope, self._down_s = trio.CancelScope(), RESTART_S
         self._files: dict[Path, bytes] = {}
         self._databases: list[sqlite3.Connection] = []
@@ -86,7 +88,8 @@ class Machine:
                 file.truncate()
 
     def _paths(self) -> list[Path]:
-        files = (Path(folder, name) for folder, _, names in os.walk(self.home) for name in names)
+        folders = (row for home in (self.home, *self.other_homes) for row in os.walk(home))
+        files = (Path(folder, name) for folder, _, names in folders for name in names)
         return [path for path in files if path.name != disk_reserve.NAME]
 
     def kill(self, down_s: float) -> None:
@@ -107,7 +110,7 @@ class Machine:
             self.running, self._down_s = True, RESTART_S
             with trio.CancelScope() as self._scope:
                 try:
-                    node = self._run_node if clock.CLOCKS.virtual else self._run_process
+                    node = self.run_nodes if clock.CLOCKS.virtual else self._run_process
                     await (self.program or node)()
                 except Exception as error:  # noqa: BLE001  the checker reports it
                     if self.running:
@@ -120,10 +123,19 @@ class Machine:
             self.running = False
             await trio.sleep(self._down_s)
 
-    async def _run_node(self) -> None:
+    async def run_nodes(self) -> None:
+        """Run the node of each home in this process."""
+        assert self._keys is not None
+        if not self.other_homes:
+            await self._run_node(self.home, self._keys)
+            return
+        async with trio.open_nursery() as nursery:
+            for home, own_keys in {self.home: self._keys, **self.other_homes}.items():
+                nursery.start_soon(self._run_node, home, own_keys)
+
+    async def _run_node(self, home: Path, own_keys: keys.Keys) -> None:
         """Assemble the node as `keeper run` does."""
-        settings, own_keys = config.load(self.home), self._keys
-        assert own_keys is not None
+        settings = config.load(home)
 
         def make() -> Node | StandaloneNode:
             PROCESS.give_up_if_branch()

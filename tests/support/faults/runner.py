@@ -38,8 +38,6 @@ from tests.support.faults.inline_policy import instant_policies
 from tests.support.faults.story import Story
 from tests.support.faults.world import Sent, World
 
-CALM_RUN_S = 300
-"""The length of the run without faults, which cases are compared with."""
 _MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None
 
 
@@ -86,10 +84,11 @@ class Runner:
 
     def run_calm(self) -> Outcome:
         """Run the story without faults, and record its requests."""
-        outcome, self.calm_requests = self._from_the_start(Case(), CALM_RUN_S)
-        self.calm_over_s, per_second = outcome.over_s, [0] * (CALM_RUN_S + 1)
+        length_s = self.story.calm_run_s
+        outcome, self.calm_requests = self._from_the_start(Case(), length_s)
+        self.calm_over_s, per_second = outcome.over_s, [0] * (length_s + 1)
         for sent in self.calm_requests:
-            per_second[min(int(sent.at), CALM_RUN_S)] += len(sent.kinds)
+            per_second[min(int(sent.at), length_s)] += len(sent.kinds)
         self._calm_calls = list(accumulate(per_second))
         return outcome
 

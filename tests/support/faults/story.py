@@ -39,12 +39,16 @@ class Story(ABC):
     """When `incident` begins, after the keeper's start."""
     outside_s = 0.0
     """How long the keeper must wait for others, such as a bridge, before it can be done."""
+    calm_run_s = 300
+    """The length of the run without faults, which cases are compared with."""
     warm_up_s = 0.0
     """If not 0, the keeper first runs `warm_up` for at most this long, once for all cases."""
     can_branch = True
     """False if the node has child processes, which forked cases could not share."""
     daily_calls: tuple[str, int] | None = None
     """A service, and the most calls a day that it may get while there is no incident."""
+    swept = "*"
+    """The pattern of the sweep's faults, if another story makes all other kinds of request."""
     instant_events: frozenset[str] = frozenset()
     """Those of `events` that have no duration."""
 

@@ -168,7 +168,7 @@ class World:
         injection.ended = self.elapsed()
         self.log(f"ends: {injection.fault}")
 
-    def _strike(self, service: str, kinds: Sequence[str]) -> list[Fault]:
+    def strike(self, service: str, kinds: Sequence[str]) -> list[Fault]:
         """Begin the faults that a request triggers, and return those that act on it."""
         now, acting = self.elapsed(), []
 
@@ -223,7 +223,7 @@ class World:
         paused_s = now - self._pauses.get(caller, -math.inf)
         if LATENCY_S < paused_s < catalog.RETRY_AFTER_S - LATENCY_S:
             self.ignored_pauses.append(f"{service.name} got {kinds[0]} after {paused_s:.1f} s")
-        faults = self._strike(service.name, kinds)
+        faults = self.strike(service.name, kinds)
 
         def serve() -> HttpReply:
             tampers = [self._tamper(service, kind, faults) for kind in kinds]

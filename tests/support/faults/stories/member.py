@@ -16,6 +16,7 @@ import trio
 
 from keeper.chain.http import HttpRpc
 from keeper.common.units import ChainId, symbol, symbol_text
+from keeper.contracts import encode_call
 from keeper.devnet import launch
 from keeper.devnet.chains import AnvilSpec, free_port, run_anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess
@@ -34,7 +35,7 @@ NAMES = {ChainId(launch.FIRST_CHAIN): "hub", ChainId(launch.FIRST_CHAIN + 1): "v
 RULES = replace(ARBITRUM_RULES, block_ms=1_000, final_s=2, has_pool=True)
 MARKET, TICK_MS, REPUBLISH_S = "ETH-USD", 1_000, 30
 LEVERAGES_PPM = (7_200_000, 1_500_000)
-FALL = 0.88
+FALL, DEPOSIT = 0.88, 10_000 * USD
 STATUS, TOMBSTONED = 4, 4
 """The position of the status in a stake of `Bonds`, and the status of a keeper that voted twice."""
 
@@ -78,6 +79,7 @@ async def register_committee(world: World, cluster: Cluster) -> None:
 class Member(Story):
     """See the module."""
 
+    members = 1
     warm_up_s = 600.0
     outside_s = 7.0
     """The rounds of the auction."""
@@ -92,7 +94,7 @@ class Member(Story):
             spec = AnvilSpec(chain, block_time_s=None, accounts=12)
             anvils[chain] = await stack.enter_async_context(run_anvil(anvil_binary(), spec))
         cluster = self._cluster = await launch._deploy(
-            world.machine.home.parent, anvils, 1, [2, 2], TICK_MS, [], HOURLY_LIMIT_UUSD
+            world.machine.home.parent, anvils, self.members, [2, 2], TICK_MS, [], HOURLY_LIMIT_UUSD
         )
         self._prices = first_prices(cluster)
         self._traders = [
@@ -102,10 +104,15 @@ class Member(Story):
         actions = TraderActions(cluster, self._traders)
         await actions.fund()
         await actions.deposit()
-        self._keeper = await join(world, cluster, dict.fromkeys(NAMES.values(), RULES))
+        self._keepers: list[bytes] = []
+        await self.join(world, stack)
         self._admin = cluster.wallets[cluster.spec.hub].address
         self._sizes: list[int] = []
         self._fell = False
+
+    async def join(self, world: World, stack: AsyncExitStack) -> None:
+        """Create and bond the members, and add the chains."""
+        self._keepers.append(await join(world, self._cluster, dict.fromkeys(NAMES.values(), RULES)))
 
     async def warm_up(self, world: World) -> None:
         """Register the generated key, and open the positions."""
@@ -154,9 +161,10 @@ class Member(Story):
         risky, safe = self._positions(world)
         bonds = _hex(self._cluster.contracts[0].contract("Bonds"))
         done, unsafe = risky < self._sizes[0], ""
+        stakes = (world.chains[0].read(bonds, "stake(address)", one) for one in self._keepers)
         if safe != self._sizes[1] or (done and not self._fell):
             unsafe = "a safe position was liquidated"
-        elif world.chains[0].read(bonds, "stake(address)", self._keeper)[STATUS] == TOMBSTONED:
+        elif any(stake[STATUS] == TOMBSTONED for stake in stakes):
             unsafe = "the keeper lost its bond for conflicting votes"
         late = not done and world.elapsed() > self.incident_at_s + self.outside_s
         return Truth(done, "a liquidatable position is still open" if late else "", unsafe)
@@ -165,7 +173,7 @@ class Member(Story):
         """Return the fault of a block that exceeds the provider's limit on logs."""
         return {"too-many-logs": self._too_many_logs}
 
-    async def _too_many_logs(self, world: World, fault: Fault) -> None:
+    async def _too_many_logs(self, world: World, fault: Fault | None = None) -> None:
         """Refuse every query for the logs of the next block that has some, on each chain.
 
         The block stays too large for good and the keeper must pass it, so the fault ends at once.
@@ -185,6 +193,38 @@ class Member(Story):
     def is_green(self, status: Mapping[str, Any]) -> bool:
         """Return whether the member says that it is ready."""
         return bool(status["health"]["ready"])
+
+
+class FullBlock(Member):
+    """On each chain, a new account deposits in a block with too many logs as the price falls."""
+
+    swept, calm_run_s = "*@eth_getBlockReceipts@*", 120
+    _is_credited = False
+
+    async def incident(self, world: World, prices: Sequence[float]) -> None:
+        """Deposit, and let the price fall."""
+        await self._too_many_logs(world)
+        for at, (chain, spec) in enumerate(zip(world.chains, self._cluster.contracts, strict=True)):
+            send, token = partial(chain.send, _hex(self._admin)), spec.tokens[0].address
+            send(_hex(token), "mint(address,uint256)", self._admin, DEPOSIT)
+            send(_hex(token), "approve(address,uint256)", spec.vault, DEPOSIT)
+            send(_hex(spec.vault), _hex(encode_call("Vault", "deposit", 1 + at, token, DEPOSIT)))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(super().incident, world, prices)
+            await _until(partial(self._has_accounts, world))
+            self._is_credited = True
+
+    async def _has_accounts(self, world: World) -> bool:
+        page = await world.network.get(f"/accounts?owner={_hex(self._admin)}")
+        return isinstance(page, list) and {1, 2} <= {row["number"] for row in page}
+
+    def events(self) -> Mapping[str, Event]:
+        """Return none, because the block is part of the incident."""
+        return {}
+
+    def audit(self, world: World, status: Mapping[str, Any]) -> str:
+        """Check that a sealed view has had both new accounts."""
+        return "" if self._is_credited else "no view has the deposits of the full blocks"
 
 
 def _hex(address: bytes | None) -> str:

@@ -74,6 +74,17 @@ async def run_in_thread(work: Callable[[], Any]) -> Any:
     return call.unwrap()
 
 
+async def invoke(world: World, command: Any, words: Sequence[str], output: io.StringIO) -> bool:
+    """Run a `keeper` command as a new process would, and return whether it failed."""
+    world.machine.starts += 1
+    run = partial(command.main, list(words), standalone_mode=False)
+    with redirect_stdout(output), redirect_stderr(output):
+        try:
+            return bool(await run_in_thread(run))
+        except FlowkeeperError as error:
+            return bool(output.write(f"error: {error}"))
+
+
 @dataclass(frozen=True, slots=True)
 class Step:
     """One command of a story.
@@ -180,18 +191,13 @@ class OwnerCommands(Story):
         await trio.sleep_forever()
 
     async def _invoke(self, words: Sequence[str]) -> tuple[str, bool]:
-        """Run a command as a new process would, and return its output and whether it failed."""
-        self.world.machine.starts += 1
-        invoke = partial(self._command.main, ["guard", *words], standalone_mode=False)
-        with redirect_stdout(io.StringIO()) as output, redirect_stderr(output):
-            async with trio.open_nursery() as nursery:
-                if "--browser" in words:
-                    nursery.start_soon(self.wallet.visit, self.world.network, output)
-                try:
-                    failed = bool(await run_in_thread(invoke))
-                except FlowkeeperError as error:
-                    failed = bool(output.write(f"error: {error}"))
-                nursery.cancel_scope.cancel()
+        """Run `keeper guard`, and return its output and whether it failed."""
+        output = io.StringIO()
+        async with trio.open_nursery() as nursery:
+            if "--browser" in words:
+                nursery.start_soon(self.wallet.visit, self.world.network, output)
+            failed = await invoke(self.world, self._command, ["guard", *words], output)
+            nursery.cancel_scope.cancel()
         return output.getvalue(), failed
 
     async def _run(self, step: Step) -> bool:
