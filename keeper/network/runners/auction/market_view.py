@@ -194,8 +194,11 @@ def market_view(
     decimals |= {asset.symbol: asset.decimals for asset in margin.assets}
     underlyings = {market.symbol: market.underlying for market in margin.markets}
     underlyings |= {asset.symbol: asset.underlying for asset in margin.assets}
-    accounts = {task.target.account for task in tasks}
-    accounts |= {margin_account, *watched, *near_limit(parameters, snapshot.margins)}
+    accounts = {margin_account, *watched, *(task.target.account for task in tasks)}
+    near = [at for at in near_limit(parameters, snapshot.margins) if at not in accounts]
+    near.sort(key=lambda account: snapshot.margins[account].health_ppm)
+    # No policy receives a view with more accounts, so the keeper would not bid at all.
+    accounts.update(near[: max(0, api.MAX_ACCOUNTS - len(accounts))])
     return api.MarketView(
         view=snapshot.header.view,
         now_ms=setting.network.genesis_time_ms + snapshot.header.tick * setting.network.tick_ms,
