@@ -71,14 +71,18 @@ class Rows:
             return self
         pieces = list(self.pieces) or [()]
         bounds = [piece[0][0] for piece in pieces[1:]]
-        touched: dict[int, dict[Topics, bytes | None]] = {}
-        for topics, data in changes.items():
-            touched.setdefault(bisect_right(bounds, topics), {})[topics] = data
+        touched: dict[int, list[Topics]] = {}
+        for topics in sorted(changes):
+            touched.setdefault(bisect_right(bounds, topics), []).append(topics)
         for at in sorted(touched, reverse=True):
-            after = dict(pieces[at]) | touched[at]
-            rows = [(topics, data) for topics, data in after.items() if data is not None]
-            if len(after) > len(pieces[at]):  # a replaced row keeps its place
-                rows.sort()
+            rows, place = list(pieces[at]), 0
+            for topics in touched[at]:
+                place = bisect_left(rows, (topics,), place)
+                if place < len(rows) and rows[place][0] == topics:
+                    del rows[place]
+                if (data := changes[topics]) is not None:
+                    rows.insert(place, (topics, data))
+                    place += 1
             size = PIECE if len(rows) > 2 * PIECE else len(rows)
             pieces[at : at + 1] = [
                 tuple(rows[first : first + size]) for first in range(0, len(rows), size or 1)
