@@ -10,6 +10,8 @@ In an idle process, waking up costs more CPU time than the periodic work itself.
 import trio
 
 ALIGNMENT_S = 0.5
+BACKGROUND_SHARE = 0.04
+"""The share of the time that a periodic check may take, so that a busy keeper acts first."""
 
 
 async def aligned_sleep(seconds: float) -> None:

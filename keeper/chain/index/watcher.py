@@ -43,7 +43,7 @@ from keeper.chain.port import (
     Log,
 )
 from keeper.chain.rate_limit import Priority, priority
-from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.aligned_sleep import BACKGROUND_SHARE, aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
@@ -55,10 +55,6 @@ log = structlog.get_logger(__name__)
 
 AUDIT_S = 10.0
 """The interval between audit batches. A proof of 256 slots is an expensive request."""
-AUDIT_SHARE = 0.04
-"""The share of the time that audits may take, so that a busy keeper and its endpoints send
-transactions first. They still pause no longer than an endpoint could cause by refusing proofs.
-"""
 REAUDIT_S = 60.0
 """The audit interval while the index is fully proven and unchanged, to detect withheld events.
 It is also the pause after a failed audit, since an endpoint may have pruned every final state.
@@ -482,7 +478,8 @@ class Watcher:
                     log.warning("index_unproven", chain=self.spec.id, error=str(fault))
                 self.unproven, pause_s = str(fault), REAUDIT_S
                 continue
-            pause_s = min(REAUDIT_S, (trio.current_time() - audited_at) / AUDIT_SHARE)
+            # A slow endpoint causes no longer pause than it could by refusing the proof.
+            pause_s = min(REAUDIT_S, (trio.current_time() - audited_at) / BACKGROUND_SHARE)
             self.unproven, proven_at = "", newest.hash
             if mismatches:
                 self.index.distrusted = True

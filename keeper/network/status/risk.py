@@ -15,7 +15,7 @@ import structlog
 import trio
 
 from keeper.chain.index.table import Table
-from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.aligned_sleep import BACKGROUND_SHARE, aligned_sleep
 from keeper.common.units import ChainId
 from keeper.margin import dump, positions
 from keeper.margin.dump import TickFile
@@ -30,8 +30,8 @@ from keeper.snapshot.marks import FIXED_LATENCY_KEY, marks_of
 
 log = structlog.get_logger(__name__)
 
-REPORT_INTERVAL_S = 10.0
-"""The report interval. A million accounts take under a second, which leaves the CPU to consensus.
+REPORT_INTERVAL_S, MAX_INTERVAL_S = 10.0, 60.0
+"""The range of the pause between reports. A report reads every account, so a slow one waits longer.
 """
 AGE_TOLERANCE_S = 10
 """An otherwise unchanged snapshot is reported again once a chain's state age differs by this much.
@@ -57,11 +57,13 @@ class RiskReporter:
 
     async def run(self) -> None:
         """Report until cancelled."""
+        pause_s = 0.0
         while True:
-            await aligned_sleep(REPORT_INTERVAL_S)
-            snapshot = self._newest()
+            await aligned_sleep(max(REPORT_INTERVAL_S, pause_s))
+            snapshot, began = self._newest(), trio.current_time()
             if snapshot is not None and snapshot.header.view != self._seen:
                 await self._examine(snapshot)
+            pause_s = min(MAX_INTERVAL_S, (trio.current_time() - began) / BACKGROUND_SHARE)
 
     async def _examine(self, snapshot: Snapshot) -> None:
         self._log_parameters(snapshot)
