@@ -150,6 +150,6 @@ def test_insurance_never_funds_a_gain() -> None:
 
 def test_control_insuring_each_venue_separately_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(VenueClearing, "_assign_claims", lambda *_: 0)
-    monkeypatch.setattr(write_off, "incoming", lambda *_: 0)
+    monkeypatch.setattr(write_off, "incoming", lambda _: Counter())
     with pytest.raises(AssertionError, match="with a net gain"):
         evening(seed=0, rounds=20)

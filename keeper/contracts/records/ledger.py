@@ -17,8 +17,9 @@ that holds the collateral, settle it later. A vault delays large transfers in a 
 """
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cache
 
 from keeper.common.codec import BigInt, Codec, Inline, OmitDefault
 from keeper.common.units import ChainId
@@ -98,8 +99,10 @@ class LossLedger:
         """
         entries: list[tuple[Key, int]] = []
         still_pending, queued = [], []
+        # A crash can queue thousands of transfers, so each vault's queue is read only once.
+        queue_of = cache(lambda chain, vault: queued_leaves(tables[chain], vault))
         for transfer in self.queued:
-            state = _queue_state(tables, transfer)
+            state = _queue_state(tables, transfer, queue_of)
             if state == _STOPPED:
                 entries += ((key, -amount) for key, amount in transfer.entries)
             elif state == _WAITING:
@@ -107,7 +110,7 @@ class LossLedger:
         for transfer in self.pending:
             records = tables.get(transfer.chain)
             if records is not None and leaf_used(records, transfer.contract, transfer.leaf):
-                state = _queue_state(tables, transfer)
+                state = _queue_state(tables, transfer, queue_of)
                 if state != _STOPPED:
                     entries += transfer.entries
                 if state == _WAITING:
@@ -137,7 +140,11 @@ class LossLedger:
 _WAITING, _STOPPED, _DONE = "waiting", "stopped", "done"
 
 
-def _queue_state(tables: Tables, transfer: PendingTransfer) -> str:
+def _queue_state(
+    tables: Tables,
+    transfer: PendingTransfer,
+    queue_of: Callable[[ChainId, bytes], Container[bytes]],
+) -> str:
     """Return the state of an executed transfer in its vault's queue for large decisions."""
     records = tables.get(transfer.chain)
     if records is None:
@@ -146,8 +153,7 @@ def _queue_state(tables: Tables, transfer: PendingTransfer) -> str:
         return _STOPPED
     if records.get(transfer.contract, FINISHED_TOPIC, transfer.leaf) is not None:
         return _DONE
-    waiting = any(leaf == transfer.leaf for leaf in queued_leaves(records, transfer.contract))
-    return _WAITING if waiting else _DONE
+    return _WAITING if transfer.leaf in queue_of(transfer.chain, transfer.contract) else _DONE
 
 
 def _add(totals: dict[Key, int], entries: tuple[tuple[Key, int], ...]) -> None:

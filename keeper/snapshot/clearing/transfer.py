@@ -148,6 +148,11 @@ class VenueClearing:
         self.capacity, self.pool_value = capacity, pool_value
         self.pool = pool_account(context.network, spec.id)
         self.insurance = system_account(context.network, SystemAccount.INSURANCE)
+        # These are read once for all debtors. This netting pays none of them, and its transfers
+        # have no entries at another venue.
+        self._in_flight, self._incoming = ledger.in_flight(), write_off.incoming(ledger)
+        self._uncovered: dict[bytes, int] = {}
+        """Debtor → µUSD that traders' profits have yet to bear."""
 
     def clear(self) -> tuple[list[Decision], LossLedger]:
         """Return the transfers, and the ledger with them pending."""
@@ -159,9 +164,10 @@ class VenueClearing:
         loss, gain = self.context.parameters.clearing.transfer_minimum, self._smallest_payout()
         records = self.context.tables[self.spec.id]
         large = large_results(self.spec, records, self.ledger.amounts, loss, gain)
+        large.update(account for chain, _, account in self._in_flight if chain == self.spec.id)
         due = {
             account: amount
-            for account, amount in _due_at(self.context, self.spec, self.ledger, large).items()
+            for account, amount in self._due_at(self.spec, venue, large).items()
             if account not in not_traders and not -loss < amount < gain
         }
         decisions, shares = list[Decision](), self._payouts(due)
@@ -175,7 +181,18 @@ class VenueClearing:
                 decisions += self._issue(self._collect(venue, account, -due[account]))
             elif account in shares and self.capacity > 0:
                 decisions += self._issue(self._pay(venue, account, shares[account]))
+        self._charge_profits(venue)
         return decisions, self.ledger
+
+    def _due_at(
+        self, spec: ChainSpec, venue: bytes, accounts: Collection[bytes]
+    ) -> dict[bytes, int]:
+        """Return account → unsettled µUSD at a chain's venue that no transfer in flight clears."""
+        due = unsettled(spec, self.context.tables[spec.id], self.ledger, accounts)
+        for account in accounts:
+            if amount := self._in_flight.get((spec.id, venue, account)):
+                due[account] = due.get(account, 0) - amount
+        return due
 
     def _smallest_payout(self) -> int:
         """Return the smallest profit that this netting considers, µUSD.
@@ -218,7 +235,8 @@ class VenueClearing:
         if remaining == 0:
             return
         remaining -= self._assign_claims(venue, account, remaining)
-        remaining -= write_off.incoming(self.context, self.ledger, account, remaining)
+        if incoming := self._incoming[account]:
+            remaining = max(0, remaining - incoming) if self.context.rule_set >= 2 else 0
         for movement in self._pay_from(venue, self.insurance, account, remaining):
             remaining -= movement.value
             yield movement
@@ -258,9 +276,7 @@ class VenueClearing:
             )
             if perps_address is None or is_own or spec.id not in self.context.tables:
                 continue
-            claim = min(
-                remaining, _due_at(self.context, spec, self.ledger, {account}).get(account, 0)
-            )
+            claim = min(remaining, self._due_at(spec, perps_address, {account}).get(account, 0))
             if claim > 0:
                 remaining -= claim
                 other_venue = (
@@ -314,17 +330,25 @@ class VenueClearing:
             self.pool_value, loss = self.pool_value + loss - pool_loss, loss - pool_loss
         elif self.context.network.generation == GENERATION_2:  # the contract version with lenders
             return  # a price is in doubt: the pool's value is not known yet
-        if not loss:
+        if loss:
+            self._uncovered[account] = loss
+        if self.context.rule_set < 3:
+            self._charge_profits(venue)
+
+    def _charge_profits(self, venue: bytes) -> None:
+        """Book the uncovered losses against other traders' profits, both pro rata.
+
+        This reads every account, so from rule set 3 on it runs once for all debtors of a netting.
+        """
+        losses, self._uncovered = self._uncovered, {}
+        if not losses:
             return
-        profits = self._profits()
-        profits.pop(account, None)
-        shares = pro_rata(loss, profits)
-        shared = sum(shares.values())
-        entries = [((self.spec.id, venue, account), -shared)]
-        entries += [
-            ((self.spec.id, venue, trader), share) for trader, share in shares.items() if share
-        ]
-        self.ledger = self.ledger.book(tuple(entries))
+        profits = {trader: gain for trader, gain in self._profits().items() if trader not in losses}
+        shares = pro_rata(sum(losses.values()), profits)
+        shares |= {debtor: -part for debtor, part in pro_rata(sum(shares.values()), losses).items()}
+        self.ledger = self.ledger.book(
+            tuple(((self.spec.id, venue, account), share) for account, share in shares.items())
+        )
 
     def _profits(self) -> dict[bytes, int]:
         """Return account → profit at this venue, unrealised and unsettled together; no losses."""
@@ -414,20 +438,3 @@ class VenueClearing:
             expiry=expiry,
             holds=((source.account, movement.value),),  # counts against the payer while in flight
         )
-
-
-def _due_at(
-    context: Context, spec: ChainSpec, ledger: LossLedger, accounts: Collection[bytes]
-) -> dict[bytes, int]:
-    """Return account → unsettled µUSD at a chain's venue that no transfer in flight clears.
-
-    It covers these accounts, and those with a transfer in flight.
-    """
-    records = context.tables[spec.id]
-    in_flight = [
-        (key[2], amount) for key, amount in ledger.in_flight().items() if key[0] == spec.id
-    ]
-    due = unsettled(spec, records, ledger, {*accounts, *(account for account, _ in in_flight)})
-    for account, amount in in_flight:
-        due[account] = due.get(account, 0) - amount
-    return due

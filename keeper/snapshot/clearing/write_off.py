@@ -7,6 +7,8 @@ Under rule set 1 any holding, position or incoming payment postpones the whole w
 set 2 on each postpones only its own value, so dust cannot keep a bad debt open.
 """
 
+from collections import Counter
+
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts.records.ledger import LossLedger
@@ -67,19 +69,17 @@ def collateral_value(context: Context, account: bytes, chain: ChainId | None = N
     return total
 
 
-def incoming(context: Context, ledger: LossLedger, account: bytes, debt: int) -> int:
-    """Return how much of a debt is covered by transfers on their way to the account, µUSD.
+def incoming(ledger: LossLedger) -> Counter[bytes]:
+    """Return account → µUSD of the transfers on their way to it.
 
     Pending transfers are sealed and not yet executed, and queued ones are large ones that a vault
     delays. An entry's key is (chain, venue, account).
     """
-    total = sum(
-        amount
-        for transfer in (*ledger.pending, *ledger.queued)
-        for key, amount in transfer.entries
-        if key[2] == account and amount > 0
-    )
-    return debt if total and context.rule_set < 2 else min(debt, total)
+    totals = Counter[bytes]()
+    for transfer in (*ledger.pending, *ledger.queued):
+        for (_, _, account), amount in transfer.entries:
+            totals[account] += max(0, amount)
+    return totals
 
 
 def _positions(context: Context, account: bytes) -> list[Leg]:

@@ -1,0 +1,78 @@
+"""After a crash, a view does not read all accounts or transfers again for each debtor."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from keeper.contracts.records import ledger
+from keeper.contracts.records.positions import LEDGER_STATE, unsettled
+from keeper.contracts.records.vault import queued_leaves
+from keeper.snapshot.clearing import transfer
+from tests.support.clearing_model import (
+    ETH,
+    HOUSE,
+    INSURANCE,
+    UNIT,
+    USD,
+    A,
+    B,
+    ClearingEnv,
+    fields,
+    trader,
+)
+
+DEBTORS = [trader(number) for number in range(20)]
+
+
+def crashed(chains=(B,)) -> ClearingEnv:
+    """Return a network in which each debtor has lost 1,000 dollars at each of these venues."""
+    env = ClearingEnv(rule_set=3)
+    for chain in chains:
+        for debtor in DEBTORS:
+            env.chains[chain].set_position(debtor, ETH, UNIT, -3_000 * USD)
+            env.close(debtor, chain=chain)
+    return env
+
+
+def after_netting(env: ClearingEnv) -> ledger.LossLedger:
+    for _ in range(env.parameters.clearing.netting_ticks):
+        env.view()
+    return ledger.decode(env.snapshot.state.rules[LEDGER_STATE])
+
+
+def test_the_ledger_reads_a_queue_once_for_all_transfers_in_it(monkeypatch):
+    env = crashed()
+    env.deposit(INSURANCE, B, 100_000 * USD)
+    before, chain = after_netting(env), env.chains[B]
+    for decision in env.sealed:
+        if decision.kind == "Transfer":
+            payer, _, token, amount, _, _ = fields(decision)
+            chain.use("Vault", decision.leaf)
+            event = "Queued(bytes32,bytes32,address,uint256,uint64)"
+            types = ["address", "uint256", "uint64"]
+            chain.log("Vault", event, [decision.leaf, payer], types, token, amount, 2**40)
+    monkeypatch.setattr(ledger, "queued_leaves", read := Mock(wraps=queued_leaves))
+    after = before.advance({B: chain.table}, {}).advance({B: chain.table}, {})
+    assert len(after.queued) == len(DEBTORS)
+    assert read.call_count == 2
+
+
+def test_a_write_off_reads_no_other_account_at_another_venue(monkeypatch):
+    env = crashed((A, B))
+    env.deposit(INSURANCE, B, 100_000 * USD)
+    monkeypatch.setattr(transfer, "unsettled", read := Mock(wraps=unsettled))
+    assert len(after_netting(env).pending) == 2 * len(DEBTORS)
+    assert sum(len(call.args[3]) for call in read.call_args_list) <= 5 * len(DEBTORS)
+
+
+@pytest.mark.parametrize(("gain", "shared"), [(10_000, 20_000), (1_000, 4_000)])
+def test_profits_bear_all_bad_debts_of_a_netting_in_one_pass(monkeypatch, gain, shared):
+    env, winners = crashed(), {trader(100): 1, trader(101): 3}
+    for winner, weight in winners.items():
+        env.chains[B].set_position(winner, ETH, -UNIT, (2_000 + weight * gain) * USD)
+    monkeypatch.setattr(transfer, "unsettled", read := Mock(wraps=unsettled))
+    settled = {key[2]: amount for key, amount in after_netting(env).settled.items()}
+    assert [settled[winner] for winner in winners] == [shared * USD // 4, 3 * shared * USD // 4]
+    assert {settled[debtor] for debtor in DEBTORS} == {-1_000 * USD}
+    assert settled.get(HOUSE, 0) == (20_000 - shared) * USD
+    assert sum(len(call.args) == 3 for call in read.call_args_list) == 1  # a read of all accounts
