@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from functools import lru_cache
-from itertools import accumulate
+from itertools import accumulate, islice
 from typing import Annotated
 
 from keeper.common.codec import BigInt, Grouped, Inline, OmitDefault
@@ -185,7 +185,16 @@ def required_closes(
             for leg in context.legs[account]
         )
     ]
-    largest = [account for _, account in sorted(closable)[:MAX_TASKS]]
+    with_award = {target.account for target in awarded if context.rule_set >= 3}
+
+    def needs_task(account: bytes) -> bool:
+        # An account looks unhealthy until its awards are final, even if they close enough.
+        if account not in with_award:
+            return True
+        inputs = (context, engine, account, markets, dict(windows), awarded, max_value)
+        return any(_account_closes(*inputs, gas_doublings.get(account, 0), rates))
+
+    largest = list(islice((at for _, at in sorted(closable) if needs_task(at)), MAX_TASKS))
     if context.rule_set >= 3:
         # Small accounts with several positions each could otherwise fill the list first.
         counts = (sum(_is_closable(leg, markets) for leg in context.legs[at]) for at in largest)
