@@ -3,7 +3,6 @@
 The checks of a network are imported only for a home that has one.
 """
 
-import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -15,6 +14,7 @@ import typer
 from keeper.chain.batching import AdaptiveBatcher, request_timeout_s
 from keeper.chain.evm.client import connect
 from keeper.cli.common.keeper_api import PortTakenError, ask_if_running
+from keeper.cli.common.onchain import print_wait
 from keeper.cli.common.output import JsonFlag, console, print_json
 from keeper.cli.common.reload import is_running
 from keeper.common import formatting
@@ -23,6 +23,7 @@ from keeper.margin.batch import available_engines
 from keeper.node.doctor import chains, guard, home, light_clients, machine, signer
 from keeper.node.doctor.chains import ChainFindings
 from keeper.node.doctor.finding import Finding, Grade, can_start, failure, ok, warning
+from keeper.node.doctor.outages import CheckedEndpoint
 from keeper.settings.config import Config, policy_modes_text
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
@@ -127,7 +128,7 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
             yield trio.run(light_clients.check_trust, ChainId(chain), client, settings.store_file)
             # Gloas is a hard fork of the beacon chain.
             yield trio.run(light_clients.check_gloas, ChainId(chain), client)
-        yield machine.clock(time.time(), chain_findings.head_timestamps)
+        yield machine.clock(chain_findings.sampled_at, chain_findings.head_timestamps)
         yield from trio.run(guard.examine, settings, keys, is_running(settings.home), status)
 
 
@@ -221,6 +222,7 @@ async def _chains(
     batchers = {url: AdaptiveBatcher(connect(url)) for url in urls}
     for rpc in batchers.values():
         rpc.is_last_resort = lambda: True  # there is no other endpoint to fail over to
+    checked = {url: CheckedEndpoint(rpc, print_wait) for url, rpc in batchers.items()}
     request_timeout_s.set(TIMEOUT_S)
     network = None
     if not settings.standalone:
@@ -229,7 +231,7 @@ async def _chains(
         network = NetworkChainChecks(spec)
 
     async def ask(url: str, method: str, params: Sequence[Any]) -> Any:
-        return await batchers[url].call(method, params)
+        return await checked[url].call(method, params)
 
     try:
         async with trio.open_nursery() as nursery:
@@ -240,4 +242,7 @@ async def _chains(
     finally:
         for rpc in batchers.values():
             await rpc.aclose()
+    for chain, chain_urls in sorted(settings.endpoints.items()):
+        for url in chain_urls:
+            findings.findings += checked[url].findings(chain)
     return findings

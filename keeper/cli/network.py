@@ -27,7 +27,7 @@ from keeper.chain.port import Header, Level
 from keeper.cli import first_committee
 from keeper.cli.common.amounts import with_chain_ids
 from keeper.cli.common.keeper_api import fetch
-from keeper.cli.common.onchain import read_secret
+from keeper.cli.common.onchain import ChainReader, read_secret
 from keeper.cli.common.options import chain_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows
 from keeper.cli.network_contracts import (
@@ -102,7 +102,11 @@ def new(
     typer.echo(f"{path}: add tokens, feeds and markets, then run keeper network verify {path}")
 
 
-async def _block_timings(plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
+def _reader(plan: NetworkPlan) -> ChainReader:
+    return ChainReader({chain.id: chain.rpc for chain in plan.chains})
+
+
+def _block_timings(reader: ChainReader, plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
     timings = {}
     for chain in plan.chains:
         feeds = [
@@ -111,7 +115,7 @@ async def _block_timings(plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
         ]
         feeds += [feed.address for feed in plan.ledger_feeds(chain.id)]
         measure = partial(block_timing.measure, feeds=feeds)
-        timings[chain.id] = await with_chain(chain.rpc, chain.id, measure)
+        timings[chain.id] = reader.read(chain.id, measure)
     return timings
 
 
@@ -120,14 +124,14 @@ def _check_pins(plan: NetworkPlan) -> dict[str, str]:
 
 
 def _check_plan(
-    plan: NetworkPlan, deployed: NetworkSpec | None = None
+    reader: ChainReader, plan: NetworkPlan, deployed: NetworkSpec | None = None
 ) -> tuple[dict[ChainId, BlockTiming], Parameters, dict[str, str]]:
     """Return the chains' measured block timings, the parameter set, and rows about the tokens.
 
     Raises:
         ConfigError: a token, a feed or the parameters do not work on one of the chains.
     """
-    timings = trio.run(_block_timings, plan)
+    timings = _block_timings(reader, plan)
     parameters = plan_parameters.parameters(plan, timings)
     # Contracts before version 4 read no block history on any chain, which is a listed defect.
     older = {chain.id for chain in deployed.chains if not chain.version} if deployed else set()
@@ -142,7 +146,7 @@ def _check_plan(
     tokens = {}
     for chain in plan.chains:
         read = partial(checked_tokens, plan=chain, parameters=parameters)
-        tokens[f"tokens on chain {chain.id}"] = trio.run(with_chain, chain.rpc, chain.id, read)
+        tokens[f"tokens on chain {chain.id}"] = reader.read(chain.id, read)
     return timings, parameters, tokens
 
 
@@ -167,7 +171,8 @@ def verify(
     plan = network_plan.read(path)
     pins = _check_pins(plan)
     deployed = descriptor.load(_descriptor(path)) if _descriptor(path).exists() else None
-    timings, parameters, tokens = _check_plan(plan, deployed)
+    reader = _reader(plan)
+    timings, parameters, tokens = _check_plan(reader, plan, deployed)
     rows: dict[str, Any] = {
         f"chain {chain}": f"a block in {timing.block_ms / 1000:g} s, final after {timing.final_s} s"
         for chain, timing in timings.items()
@@ -197,7 +202,7 @@ def verify(
     if _progress_file(path).exists():
         rows["deployment"] = "interrupted: repeat `keeper network deploy` to finish it"
     if deployed is not None:
-        rows |= deployed_rows(plan, timings, parameters, deployed)
+        rows |= deployed_rows(reader, plan, timings, parameters, deployed)
     warning = plan_parameters.bond_value_warning(plan, timings)
     if as_json:
         print_json(rows | ({"warning": warning} if warning else {}))
@@ -284,7 +289,7 @@ def deploy(
             where=str(path),
             remedy="remove the chain, or accept this risk with --quorum-can-take-bitcoin",
         )
-    timings, parameters, _ = _check_plan(plan)
+    timings, parameters, _ = _check_plan(_reader(plan), plan)
     secret, progress_file = read_secret(key), _progress_file(path)
     deployer = BatchSender.account(secret)
     fingerprint = {"plan": _digest(plan), "key": deployer.hex()}

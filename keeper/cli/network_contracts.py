@@ -10,12 +10,11 @@ from functools import partial
 from itertools import starmap
 from typing import Any
 
-import trio
 from eth_abi.abi import decode
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chain
+from keeper.cli.common.onchain import ChainReader
 from keeper.cli.network_tokens import existing_contracts
 from keeper.common.abi import word
 from keeper.common.errors import ConfigError, LocalError
@@ -156,8 +155,11 @@ async def argument_changes(
     return changes
 
 
-async def descriptor_changes(
-    plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming], spec: NetworkSpec
+def descriptor_changes(
+    reader: ChainReader,
+    plan: NetworkPlan,
+    timings: Mapping[ChainId, BlockTiming],
+    spec: NetworkSpec,
 ) -> list[str]:
     """Return the fields of a descriptor with published arguments that differ from the plan."""
     starts, existing = {}, {}
@@ -168,7 +170,7 @@ async def descriptor_changes(
             (starts[chain.id],) = await client.by_number([number])
             existing[chain.id] = await existing_contracts(client, chain)
 
-        await with_chain(planned.rpc, planned.id, read)
+        reader.read(planned.id, read)
     founders = {Arguments.of(spec.chain(chain.id)).founder for chain in plan.chains}
     if len(founders) > 1:
         return ["the chains have different founders"]
@@ -336,6 +338,7 @@ def rule_defects(founded_with: int) -> str:
 
 
 def deployed_rows(
+    reader: ChainReader,
     plan: NetworkPlan,
     timings: Mapping[ChainId, BlockTiming],
     parameters: Parameters,
@@ -344,6 +347,7 @@ def deployed_rows(
     """Return the rows of `keeper network verify` that describe a deployed network.
 
     Args:
+        reader: reads the plan's chains.
         plan: the network's plan.
         timings: today's measurements of its chains.
         parameters: those that the plan would give today.
@@ -353,45 +357,35 @@ def deployed_rows(
         ConfigError: the plan and the descriptor have different chains.
         LocalError: the contracts are not as released, or the chains' first committees differ.
     """
-    urls = {chain.id: chain.rpc for chain in plan.chains}
     chains = [chain for chain in spec.chains if not chain.ledger]
-    if urls.keys() != {chain.id for chain in chains}:
+    if {chain.id for chain in plan.chains} != {chain.id for chain in chains}:
         raise ConfigError("the plan names other chains than the descriptor beside it")
     versions = {
-        chain_spec.id: trio.run(
-            with_chain,
-            urls[chain_spec.id],
-            chain_spec.id,
-            partial(contract_versions, spec=spec, chain=chain_spec),
-        )
-        for chain_spec in chains
+        chain.id: reader.read(chain.id, partial(contract_versions, spec=spec, chain=chain))
+        for chain in chains
     }
-    on_hub = partial(trio.run, with_chain, urls[spec.hub], spec.hub)
-    changed = on_hub(partial(plan_changes, plan=plan, spec=spec))
+    changed = reader.read(spec.hub, partial(plan_changes, plan=plan, spec=spec))
     for planned in plan.chains:
         deployed = spec.chain(planned.id)
-        changed += trio.run(
-            with_chain, planned.rpc, planned.id, partial(guard_changes, chain=deployed)
-        )
+        changed += reader.read(planned.id, partial(guard_changes, chain=deployed))
         if deployed.arguments:
             work = partial(
                 argument_changes, plan=plan, chain=deployed, planned=planned, parameters=parameters
             )
-            changed += trio.run(with_chain, planned.rpc, planned.id, work)
+            changed += reader.read(planned.id, work)
             check = partial(
                 breaker_changes, chain=deployed, parameters=Parameters.decode(spec.parameters)
             )
-            changed += trio.run(with_chain, planned.rpc, planned.id, check)
+            changed += reader.read(planned.id, check)
     if all(chain.arguments for chain in chains):
-        changed += trio.run(descriptor_changes, plan, timings, spec)
-        changed += on_hub(partial(committee_changes, spec=spec))
+        changed += descriptor_changes(reader, plan, timings, spec)
+        changed += reader.read(spec.hub, partial(committee_changes, spec=spec))
     if any(chain.arguments for chain in chains) and (  # older releases had other sets
         names := unplanned(plan, parameters, Parameters.decode(spec.parameters))
     ):
         changed.append(f"other initial parameters: {', '.join(names)}")
     committees = {
-        chain.id: trio.run(with_chain, urls[chain.id], chain.id, partial(first_epoch, chain=chain))
-        for chain in chains
+        chain.id: reader.read(chain.id, partial(first_epoch, chain=chain)) for chain in chains
     }
     release = releases.describe_versions(
         v for chain_versions in versions.values() for v in chain_versions.values()
@@ -421,7 +415,7 @@ def deployed_rows(
         rows[UNPROVEN_ROW] = UNPROVEN
     if spec.rule_set < 3:
         rows["rules"] = rule_defects(spec.rule_set)
-    for finding in on_hub(partial(seat_findings, spec=spec)):
+    for finding in reader.read(spec.hub, partial(seat_findings, spec=spec)):
         label = SEATS if finding.check == "seats" else finding.check.replace("_", " ")
         rows[label] = "; ".join(
             filter(None, (finding.message.removeprefix(SEAT_COST_PREFIX), finding.remedy))

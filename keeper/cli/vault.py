@@ -24,7 +24,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chain
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
-from keeper.cli.common.onchain import call_view, pending_transactions_of, read_secret, send
+from keeper.cli.common.onchain import ChainReader, pending_transactions_of, read_secret, send
 from keeper.cli.common.options import chain_option
 from keeper.cli.common.output import (
     Home,
@@ -125,10 +125,11 @@ class _ChainVaults:
                 f"no vault on chain {chain}", where="--chain", remedy=f"choose one of {chains}"
             )
         self.spec, self.id = matching[0], matching[0].id
-        self.vaults: list[VaultStatus] = self.on_chain(partial(read_vaults, chain=self.spec))
+        self.reader = ChainReader(self.settings.endpoints)
+        self.vaults = self.reader.read(self.id, partial(read_vaults, chain=self.spec))
 
     def on_chain(self, work: Any) -> Any:
-        """Run a job on the chain and return its result."""
+        """Run a job that is not safe to repeat, and return its result."""
         return trio.run(with_chain, self.settings.endpoints[self.id], self.id, work)
 
     @property
@@ -147,14 +148,18 @@ class _ChainVaults:
             )
         return last
 
-    def read(self, vault: bytes, function: str, *args: object) -> tuple[Any, ...]:
-        """Call a view function of a vault."""
-        return call_view(self.settings, self.id, vault, "Vault", function, *args)
+    def read(self, to: bytes, name: str, function: str, *args: object) -> tuple[Any, ...]:
+        """Call a view function at the latest block."""
+        call = {"to": "0x" + to.hex(), "data": "0x" + encode_call(name, function, *args).hex()}
+        raw = self.reader.read(
+            self.id, lambda client: client.endpoints.call("eth_call", (call, "latest"))
+        )
+        return decode_result(name, function, bytes.fromhex(raw[2:]))
 
     def send(self, key: bytes, to: bytes, name: str, function: str, *args: object) -> str:
         """Send one call and return its hash."""
         call = BatchCall(to, encode_call(name, function, *args), min_gas=MIN_GAS)
-        return send(self.settings, self.id, key, [call])[0]
+        return send(self.settings, self.id, key, [call], self.reader.outages[self.id])[0]
 
 
 @app.command()
@@ -229,9 +234,7 @@ def guard(
     except LocalError as refused:
         if not any(reason in str(refused) for reason in ("steps: not announced", "steps: expired")):
             raise
-        (change,) = call_view(
-            vaults.settings, vaults.id, breaker, "Breaker", "guard_change", to, True
-        )
+        (change,) = vaults.read(breaker, "Breaker", "guard_change", to, True)
         vaults.send(secret, breaker, "Breaker", "announce", change)
         typer.echo("announced: repeat the command when the breaker's delay is over")
         return
@@ -249,6 +252,7 @@ def hand_over(
 ) -> None:
     """Vote as this member for a successor vault. A quorum of votes starts the migration delay."""
     to = bytes(20) if successor == "none" else parse_address_option(successor, "SUCCESSOR")
+    pending_transactions_of(config.load(home.resolve())).check_writable()
     vaults = _ChainVaults(home, chain)
     old = vaults.current
     if any(to):
@@ -262,7 +266,7 @@ def hand_over(
             )
     own_keys = keys.load(vaults.settings.keys, vaults.settings.password())
     sent = vaults.send(own_keys.operator, old.vault, "Vault", "hand_over", to)
-    voted_for, ready, _ = vaults.read(old.vault, "successor")
+    voted_for, ready, _ = vaults.read(old.vault, "Vault", "successor")
     decided = bool(ready) and bytes.fromhex(voted_for[2:]) == to
     if as_json:
         print_json({"transaction": sent, "decided": decided, "ready": ready if decided else 0})
@@ -291,7 +295,7 @@ def _check_successor(vaults: _ChainVaults, old: VaultStatus, to: bytes) -> None:
             )
         return await genuine_successor(call, vaults.spec, old.vault), await has_code(call, to)
 
-    genuine, deployed = vaults.on_chain(work)
+    genuine, deployed = vaults.reader.read(vaults.id, work)
     if to != genuine:
         raise LocalError(
             "this is not a vault of this release with the current vault's rules, which would be at"
@@ -303,8 +307,8 @@ def _check_successor(vaults: _ChainVaults, old: VaultStatus, to: bytes) -> None:
         raise LocalError(
             "this vault is not deployed", where="0x" + to.hex(), remedy="keeper network vault new"
         )
-    breaker = bytes.fromhex(vaults.read(to, "breaker")[0][2:])
-    if not call_view(vaults.settings, vaults.id, breaker, "Breaker", "guards", to)[0]:
+    breaker = bytes.fromhex(vaults.read(to, "Vault", "breaker")[0][2:])
+    if not vaults.read(breaker, "Breaker", "guards", to)[0]:
         raise LocalError(
             "the breaker would neither limit this vault nor count its deposits",
             where="0x" + to.hex(),

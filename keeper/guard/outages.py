@@ -43,7 +43,7 @@ class FailedRequest:
 
     @property
     def subject(self) -> str:
-        """What a command gives up if it waits for this request in vain."""
+        """The service, or its logs, that a command gives up after waiting in vain."""
         return f"the logs of {self.service}" if self.is_search else self.service
 
     @property
@@ -54,7 +54,7 @@ class FailedRequest:
 
 @dataclass(slots=True)
 class Outages:
-    """What one command has learnt about its services. `report` tells the user of a wait."""
+    """The services that one command has reached or given up. `report` tells the user of a wait."""
 
     report: Callable[[str], None]
     answered: set[str] = field(default_factory=set)

@@ -35,7 +35,7 @@ _PASSING = (None, EndpointRefusal.KEY, EndpointRefusal.QUOTA, EndpointRefusal.PR
 _UNSUPPORTED_CODES = (-32601, -32602, -32701)
 """An unknown method, invalid parameters, and PublicNode's code for a query without an address."""
 _AGGREGATOR = "0x" + aggregator.ADDRESS.hex()
-_RESULT_TYPES: dict[str, type | tuple[type, ...]] = {
+RESULT_TYPES: dict[str, type | tuple[type, ...]] = {
     "eth_blockNumber": str,
     "eth_call": str,
     "eth_chainId": str,
@@ -67,8 +67,8 @@ def _pauses_after(fault: RemoteFault) -> tuple[float, ...]:
     return PAUSES_S
 
 
-def _is_unsupported(fault: RemoteFault) -> bool:
-    """Return whether the refusal of a log query shows that the endpoint never serves it."""
+def is_unsupported(fault: RemoteFault) -> bool:
+    """Return whether the refusal of a request shows that the endpoint never serves it."""
     return (
         isinstance(fault, RpcError)
         and fault.code in _UNSUPPORTED_CODES
@@ -78,7 +78,7 @@ def _is_unsupported(fault: RemoteFault) -> bool:
 
 def _pauses_after_search(fault: RemoteFault) -> tuple[float, ...]:
     """A log query over all blocks is optional, so its repeat must leave time for the rest."""
-    if _is_unsupported(fault):
+    if is_unsupported(fault):
         return ()
     left_s = trio.current_effective_deadline() - trio.current_time()
     return () if is_timeout(fault) and left_s < _SEARCH_REPEAT_S else _pauses_after(fault)
@@ -117,7 +117,7 @@ def _failed(requests: Sequence[Request], results: Sequence[Any]) -> Iterator[tup
             isinstance(result, RpcError) and not (result.refusal or result.retry_after_s)
         )
         is_aggregated = method == "eth_call" and params and params[0].get("to") == _AGGREGATOR
-        if not (isinstance(result, _RESULT_TYPES[method]) or (is_aggregated and is_unknown)):
+        if not (isinstance(result, RESULT_TYPES[method]) or (is_aggregated and is_unknown)):
             yield method, result
 
 
@@ -129,14 +129,12 @@ def _pauses_for(requests: Sequence[Request], results: Sequence[Any]) -> tuple[fl
     return max(pauses, default=())
 
 
-def _outage_in(
-    requests: Sequence[Request], results: Sequence[Any], name: str
-) -> RemoteFault | None:
+def outage_in(requests: Sequence[Request], results: Sequence[Any], name: str) -> RemoteFault | None:
     """Return the first failure among some results that the same request may not have later."""
     for method, result in _failed(requests, results):
         if not isinstance(result, RemoteFault):
             return malformed(name, f"no result of {method}")
-        if method == "eth_getLogs" and _is_unsupported(result):
+        if method == "eth_getLogs" and is_unsupported(result):
             continue
         refusal = result.refusal if isinstance(result, RpcError) else None
         if result.reason is not Reason.REVERTED and refusal in (*_PASSING, EndpointRefusal.RATE):
@@ -173,7 +171,7 @@ class RetryingEndpoint(AdaptiveBatcher):
                 try:
                     await call(*narrow[0])
                 except RemoteFault as fault:
-                    has_outage = _outage_in(narrow, [fault], self.name) is not None
+                    has_outage = outage_in(narrow, [fault], self.name) is not None
                 else:
                     has_outage = False
                 if not has_outage:
@@ -189,7 +187,7 @@ class RetryingEndpoint(AdaptiveBatcher):
 
         async def ask(rpc: Rpc) -> None:
             assert isinstance(rpc, AdaptiveBatcher)
-            if fault := _outage_in(requests, await AdaptiveBatcher.batch(rpc, requests), rpc.name):
+            if fault := outage_in(requests, await AdaptiveBatcher.batch(rpc, requests), rpc.name):
                 raise fault
 
         await self._endpoints.first_answer(ask)
@@ -204,17 +202,21 @@ class RetryingEndpoint(AdaptiveBatcher):
         pauses_after = _pauses_after_search if is_search else _pauses_after
         methods = [method for method, _ in requests]
         kind, pauses_for = frozenset(methods), partial(_pauses_for, requests)
-        if not kind.issubset(_RESULT_TYPES):
+        if not kind.issubset(RESULT_TYPES):
             return await send()
         failures, probe = failed_requests(), search_probe or partial(self._probe, requests)
 
         def record(results: Sequence[Any]) -> None:
             """Record each attempt at once, because a caller's timeout may cancel the next."""
             failures[:] = [failed for failed in failures if failed.probe is not probe]
-            fault = _outage_in(requests, results, self.name)
+            fault = outage_in(requests, results, self.name)
             if fault and self._outages and self.is_last_resort():
                 failures.append(FailedRequest(self._service, fault, probe, is_search))
-            elif self._outages and not any(isinstance(one, RemoteFault) for one in results):
+            elif (
+                self._outages
+                and methods != ["eth_chainId"]  # a gateway answers it without its node
+                and not any(isinstance(one, RemoteFault) for one in results)
+            ):
                 self._outages.answered.add(self._service)
 
         async def request() -> list[Any]:

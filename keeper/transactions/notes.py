@@ -98,6 +98,10 @@ class PendingTransactions:
                 remedy="make it writable, or free some disk space, and repeat the command",
             ) from error
 
+    def check_writable(self) -> None:
+        """Raise the `LocalError` that `put` would raise, before a command makes its requests."""
+        self._set("", None)
+
     def find(self, name: str) -> list[bytes]:
         """Return the signed attempts of a pending call, oldest first."""
         rows = self._read().items()

@@ -4,10 +4,10 @@ A key file is a keystore or holds 64 hex digits. It belongs to the owner of the 
 own keys never sign for a trader.
 """
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import trio
 import typer
@@ -17,11 +17,13 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chain, with_chains
 from keeper.chain.port import Receipt
 from keeper.chain.rejections import Rejection, rejection_of
+from keeper.chain.rpc import Rpc
 from keeper.cli.common.passwords import ask_password
 from keeper.common.abi import balance_of
 from keeper.common.chain_facts import FACTS
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.formatting import chain_name
+from keeper.common.text import printable
 from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call
 from keeper.guard.outages import PAUSES_S, FailedRequest, Outages, failed_requests, outlasting
@@ -33,8 +35,32 @@ from keeper.transactions.notes import PendingTransactions
 from keeper.transactions.signer import Sender, sender_of
 from keeper.transactions.web3signer import NotSigned
 
+T = TypeVar("T")
 _OUTAGE_PACING = Pacing(PAUSES_S, poll_share=1.25, max_poll_s=11)
 """A minute in which transactions are refused or dropped then costs about ten polls."""
+
+
+class ChainReader:
+    """Runs the reads of one command, and waits out an outage of a chain that has answered it."""
+
+    def __init__(self, endpoints: Mapping[ChainId, Sequence[str | Rpc]]) -> None:
+        self._endpoints = endpoints
+        self.outages = {chain: Outages(print_wait) for chain in endpoints}
+        """Each chain has its own, so that a wrong endpoint of a later chain causes no wait."""
+
+    def read(self, chain: ChainId, step: Callable[[EvmChain], Awaitable[T]]) -> T:
+        """Return the result of a step that is safe to repeat."""
+
+        async def run(chains: dict[ChainId, EvmChain]) -> T:
+            return await outlasting(partial(step, chains[chain]))
+
+        endpoints = {chain: self._endpoints[chain]}
+        return trio.run(with_retrying_chains, endpoints, run, self.outages[chain])
+
+
+def print_wait(text: str) -> None:
+    """Tell the user that a command waits out an outage."""
+    typer.echo(printable(text), err=True)
 
 
 def read_secret(path: Path) -> bytes:

@@ -3,8 +3,10 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from keeper.chain.batching import request_timeout_s
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Level
+from keeper.chain.rpc import malformed
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import feed_price_e8
@@ -12,6 +14,8 @@ from keeper.common.units import feed_price_e8
 _ROUND_TYPES = ("uint80", "int256", "uint256", "uint256", "uint80")
 _MAX_DESCRIPTION_BYTES = 64
 """Messages quote a feed's description, whose length the feed chooses."""
+_CHAIN_ID_TIMEOUT_S = 10.0
+"""A request to one chosen endpoint does not get the timeout of the chain's client."""
 _SPAN = 1_000
 """The number of blocks over which the block time is measured."""
 _ARB_SYS = "0x" + (bytes(19) + b"\x64").hex()
@@ -48,7 +52,13 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
         RemoteFault: too few endpoints answer, or they serve another chain.
     """
     for endpoint in chain.endpoints.health:
-        served = int(await endpoint.rpc.call("eth_chainId"), 16)
+        token = request_timeout_s.set(_CHAIN_ID_TIMEOUT_S)
+        try:
+            served = int(await endpoint.rpc.call("eth_chainId"), 16)
+        except (TypeError, ValueError):
+            raise malformed(endpoint.rpc.name, "no result of eth_chainId") from None
+        finally:
+            request_timeout_s.reset(token)
         if served != chain.id:
             detail = f"it serves chain {served}, not {chain.id}"
             raise RemoteFault(endpoint.rpc.name, Reason.ENDPOINT_LIED, detail)

@@ -16,7 +16,8 @@ from eth_abi.exceptions import DecodingError
 
 from keeper.chain.evm import codec
 from keeper.common.endpoint_url import redact_url
-from keeper.common.errors import FlowkeeperError
+from keeper.common.errors import FlowkeeperError, RemoteFault
+from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.guard.wiring import sender_roles
 from keeper.node.doctor import endpoints
@@ -36,6 +37,8 @@ class ChainFindings:
 
     findings: list[Finding] = field(default_factory=list)
     head_timestamps: list[int] = field(default_factory=list)
+    sampled_at: float = 0.0
+    """The local time at which the last of them was read. The checks can end a minute later."""
 
 
 class NetworkChecks(Protocol):
@@ -78,6 +81,7 @@ async def examine(
     for _, part in sorted(parts.items()):
         findings.findings += part.findings
         findings.head_timestamps += part.head_timestamps
+        findings.sampled_at = max(findings.sampled_at, part.sampled_at)
     return findings
 
 
@@ -107,7 +111,8 @@ async def _check_chain(
     responding = [sample for sample in ordered if not sample.error and sample.chain == chain.id]
     if not responding:
         return findings
-    findings.findings += endpoints.grade_ages(chain.id, responding, time.time())
+    findings.sampled_at = time.time()
+    findings.findings += endpoints.grade_ages(chain.id, responding, findings.sampled_at)
     findings.head_timestamps.append(median_low(endpoint.timestamp for endpoint in responding))
     best = min(responding, key=lambda endpoint: endpoint.latency_s).url
 
@@ -153,6 +158,8 @@ async def _check_chain(
         if endpoints.is_provider_limit(error):
             text = f"the remaining checks were skipped, because a provider refuses: {error}"
             remedy = "check the provider's plan and key, or use another endpoint"
+        elif isinstance(error, RemoteFault) and error.reason is Reason.ENDPOINT_DOWN:
+            text = f"the remaining checks were skipped, because an endpoint fails: {error}"
         findings.findings.append(failure(f"chain_{chain.id}", text, remedy))
     return findings
 

@@ -203,7 +203,9 @@ async def check_finality_and_forks(
             text = f"{name} reports no finalized block"
             findings.append(failure(f"chain_{chain}_final", text, "use another endpoint, or wait"))
             continue
-        lag = endpoint.timestamp - int(final["timestamp"], 16)
+        # The sample's head is too old if an outage was waited out since.
+        latest = await rpc(endpoint.url, "eth_getBlockByNumber", ("latest", False))
+        lag = int(latest["timestamp"], 16) - int(final["timestamp"], 16)
         findings.append(grade_finality(chain, name, lag, max_state_age_s))
         try:
             await rpc(endpoint.url, "eth_getProof", ("0x" + "00" * 20, [], final["number"]))

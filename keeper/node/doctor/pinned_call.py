@@ -1,5 +1,7 @@
 """Check that an endpoint runs `eth_call` at a block hash, as every venue read requires."""
 
+from keeper.chain.provider_limits import NEEDS_COOLDOWN
+from keeper.chain.rpc import RpcError
 from keeper.common.endpoint_url import redact_url
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
@@ -18,6 +20,8 @@ async def check_pinned_call(chain: ChainId, url: str, rpc: RpcCall) -> list[Find
             url, "eth_call", (_EMPTY_CALL, {"blockHash": block_hash, "requireCanonical": True})
         )
     except RemoteFault as fault:
+        if isinstance(fault, RpcError) and fault.refusal in NEEDS_COOLDOWN:
+            raise  # a quota or a refused key says nothing about this feature
         message = f"{redact_url(url)} cannot run eth_call at a block hash: {fault.detail}"
         return [failure(f"chain_{chain}_calls", message, "use an endpoint that supports EIP-1898")]
     return []

@@ -1,14 +1,17 @@
 """A command waits out an outage with few requests, and does not wait for a wrong endpoint."""
 
 from contextlib import suppress
+from functools import partial
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from keeper.bridges.port import BridgeCall
 from keeper.chain.rpc import HttpStatusError, RpcError, endpoint_down
+from keeper.cli.common.onchain import ChainReader
 from keeper.cli.guard.orders import _open_on_readable_chains, _read_each
 from keeper.cli.guard.owner_wallet import _send_again
 from keeper.common.errors import ConfigError, RemoteFault
@@ -134,3 +137,13 @@ async def test_an_undone_transaction_that_is_pending_again_is_awaited():
     await _send_again(sender, bytes(32), Mock())
     with pytest.raises(ConfigError, match="a reorg has undone"):
         await _send_again(sender, bytes(32), Mock())
+
+
+def test_a_chain_that_has_answered_only_its_id_causes_no_wait(capsys):
+    reader = ChainReader({1: [Node()], 10: [Node("0xa", *[DOWN] * 20)]})
+    with patch("trio.run", partial(trio.run, clock=MockClock(autojump_threshold=0))):
+        reader.read(1, lambda chain: read_twice(chain.endpoints))
+        reader.read(10, lambda chain: chain.endpoints.call("eth_chainId"))
+        with pytest.raises(RemoteFault):
+            reader.read(10, lambda chain: read_twice(chain.endpoints))
+    assert "trying again" not in capsys.readouterr().err
