@@ -55,7 +55,8 @@ class ChainReader:
             return await outlasting(partial(step, chains[chain]))
 
         endpoints = {chain: self._endpoints[chain]}
-        return trio.run(with_retrying_chains, endpoints, run, self.outages[chain])
+        result: T = trio.run(with_retrying_chains, endpoints, run, self.outages[chain])
+        return result
 
 
 def print_wait(text: str) -> None:
