@@ -166,7 +166,7 @@ def _changed_rates(
     if before.parameters is not now.parameters:
         return None
     changed_rates = {key for key in accounts_by_rate if key not in before.rates}
-    funded = set()
+    funded = set[RateKey]()
     for key, rate in before.rates.items():
         try:
             if (new := now.rate_of(key)) != rate:
