@@ -16,9 +16,11 @@ returns those of one kind, in chunks. `context.outstanding` are the decisions in
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from functools import partial
 
 from keeper.common.hashing import type_hash
 from keeper.common.legs import Leg, LegKind
+from keeper.common.memoize import memoize_by_identity
 from keeper.common.units import ChainId
 from keeper.contracts.records.events import unsigned
 from keeper.margin.breaker import (
@@ -34,7 +36,7 @@ from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
 from keeper.snapshot.bitcoin import age_s, capped_by_bonds, without_stranded
 from keeper.snapshot.clearing.pool_value import is_insolvent
-from keeper.snapshot.decisions import Context
+from keeper.snapshot.decisions import Context, Decision
 
 GRADED_TOPIC = type_hash("Graded(bytes32,uint8,uint8,uint64,uint64)")
 PAUSE_CHANGED_TOPIC = type_hash("PauseChanged(bytes32,bool,uint64)")
@@ -74,9 +76,8 @@ def level(
     relevant = {GLOBAL_SCOPE, chain_scope(chain), *scopes}
     levels = [
         BreakerLevel(decision.fields[2])  # the fields begin with scope, action and level
-        for decision in context.outstanding
-        if decision.kind == "BreakerChange"
-        and decision.chain == chain
+        for decision in _changes_among(context.outstanding)
+        if decision.chain == chain
         and decision.fields[0] in relevant
         and decision.fields[1] == action
         and isinstance(decision.fields[2], int)
@@ -85,6 +86,12 @@ def level(
     if tripped := context.tripped.get(chain):
         levels += (tripped.get((scope, action), BreakerLevel.CLOSED) for scope in relevant)
     return max(levels, default=BreakerLevel.CLOSED)
+
+
+# Each request needs several levels, and thousands of decisions can be in flight.
+@partial(memoize_by_identity, maxsize=2)
+def _changes_among(decisions: tuple[Decision, ...]) -> tuple[Decision, ...]:
+    return tuple(decision for decision in decisions if decision.kind == "BreakerChange")
 
 
 def reliable_legs(

@@ -355,7 +355,7 @@ def _safe_committee(
     newcomers = sorted((keeper for keeper in candidates if keeper not in old), key=rank)
     # A large reduction in seats is spread over several epochs.
     limit = max(context.parameters.rotation.seats, network.committee_size, quorum(len(old)))
-    for joining in range(len(newcomers), -1, -1):
+    for joining in range(min(len(newcomers), limit), -1, -1):
         seats = sorted([*staying, *newcomers[:joining]], key=rank)[:limit]
         if len(seats) >= network.committee_size and _is_safe_change(old, seats):
             return tuple(Member(keeper, candidates[keeper][1]) for keeper in sorted(seats))

@@ -10,7 +10,8 @@ from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.payments import MAX_FEE_BUMPS, bumped_fee_rate
 from keeper.flows.certified_state import CertifiedState
 from keeper.snapshot.bitcoin import fee_reserve, has_unmoved_coins
-from keeper.snapshot.clearing import balances
+from keeper.snapshot.bounds import MAX_IN_FLIGHT
+from keeper.snapshot.clearing import balances, release
 from keeper.snapshot.settlement import bitcoin as settlement
 from tests.simulation import test_bitcoin_clearing as clearing
 from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS, CoinEnv
@@ -270,6 +271,22 @@ def test_frequent_losses_in_coins_are_netted_and_leave_slots_for_other_chains(
     assert [one.kind for one in env.snapshot.state.outstanding].count("Transfer") == queued
     env.views(12)
     assert env.held(HOUSE) == 7 * COIN
+
+
+@pytest.mark.parametrize(("rule_set", "on_evm"), [(2, 0), (3, 1)])
+def test_stalled_withdrawals_of_coins_leave_slots_for_other_chains(monkeypatch, rule_set, on_evm):
+    monkeypatch.setitem(MAX_IN_FLIGHT, "Release", 2)
+    monkeypatch.setattr(release, "MAX_LEDGER_RELEASES", 1)
+    env = clearing.CoinEnv(rule_set=rule_set)
+    env.deposit(ALICE, A, 1_000 * USD)
+    env.pay_in(200 * COIN)
+    env.views(3)
+    for nonce in (1, 2):  # no payment is sent
+        env.coins.asked.append(WithdrawalRequest(ALICE, COIN, PAYEE, nonce))
+        env.view()
+    env.request_withdraw(ALICE, A, 100 * USD)
+    chains = [one.chain for one in env.view().state.outstanding if one.kind == "Release"]
+    assert (len(chains), chains.count(A)) == (2, on_evm)
 
 
 @pytest.mark.parametrize("rule_set", [2, 3])

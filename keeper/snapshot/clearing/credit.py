@@ -50,6 +50,7 @@ from keeper.snapshot.clearing.outstanding import (
     free_collateral,
     is_fresh,
     legs_after_releases,
+    payments_of,
 )
 from keeper.snapshot.clearing.write_off import has_positions
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
@@ -99,6 +100,7 @@ class CreditRule(DecisionRule):
                 if (request.account in funded or not request.limit)
                 and (request.chain, request.account) not in revoked
             ]
+        paying = payments_of(context.outstanding if requests else ())
         for request in shuffled(context, requests, lambda request: request.account)[:MAX_EVALUATED]:
             if len(decisions) >= capacity:
                 break
@@ -106,7 +108,9 @@ class CreditRule(DecisionRule):
             account_limits = dict(limits.get(request.account, {}))
             account_limits[place] = max(request.limit, account_limits.get(place, 0))
             legs = context.legs.get(request.account, ())
-            legs = legs_after_releases(context, request.account, legs, context.outstanding)
+            legs = legs_after_releases(
+                context, request.account, legs, paying.get(request.account, ())
+            )
             counted = [
                 leg
                 for leg in legs

@@ -36,7 +36,13 @@ from keeper.margin.marks import Unpriced
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock, dust
 from keeper.snapshot.bitcoin import min_payment, stranded_balance
-from keeper.snapshot.bounds import MAX_EVALUATED, MAX_PER_ACCOUNT, free_slots, shuffled
+from keeper.snapshot.bounds import (
+    MAX_EVALUATED,
+    MAX_IN_FLIGHT,
+    MAX_PER_ACCOUNT,
+    free_slots,
+    shuffled,
+)
 from keeper.snapshot.breaker_levels import reliable_legs, stopped, without_gain
 from keeper.snapshot.clearing.backoff import (
     ID_BYTES,
@@ -65,6 +71,9 @@ from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 48
 """Maximum releases per view. The rest follow in the next view."""
+MAX_LEDGER_RELEASES = MAX_IN_FLIGHT["Release"] // 2
+"""With this many releases in flight on Bitcoin-family chains, a view adds none (rule set 3). They
+never expire, so stalled payments could otherwise stop the withdrawals of all chains."""
 SMALL_SAMPLE = 16
 """Requests per vault and token among which a view looks for those of omitted small accounts."""
 SMALL_SLOTS = 32
@@ -190,6 +199,9 @@ def _due(
         for spec, _ in context.chains_at_cut()
         if stopped(context, RestrictedAction.WITHDRAW, spec.id)
     }
+    ledgers = {spec.id for spec in context.network.chains if spec.ledger and context.rule_set >= 3}
+    if sum(chain in ledgers for chain, *_ in in_flight) >= MAX_LEDGER_RELEASES:
+        stopped_chains |= ledgers
     due = [
         (name, request)
         for name, request in requests.items()

@@ -170,7 +170,7 @@ class VenueClearing:
             for account, amount in self._due_at(self.spec, venue, large).items()
             if account not in not_traders and not -loss < amount < gain
         }
-        decisions, shares = list[Decision](), self._payouts(due)
+        decisions, shares = list[Decision](), self._payouts(venue, due)
         least = MIN_CAPITAL_UUSD if self.context.rule_set >= 3 else 0
         small = {account for account, amount in due.items() if 0 < amount < least}
         drawn = shuffled(self.context, due, bytes)  # fair order if not all fit in this view
@@ -379,7 +379,7 @@ class VenueClearing:
                     gains[account] = None
         return gains
 
-    def _payouts(self, due: Mapping[bytes, int]) -> dict[bytes, int]:
+    def _payouts(self, venue: bytes, due: Mapping[bytes, int]) -> dict[bytes, int]:
         """Return the winners' payouts, pro rata if the pool holds too little for all."""
         pool_balance = sum(
             paying_value(source) for source in self.balances.spendable(self.pool, self.spec.id)
@@ -387,7 +387,14 @@ class VenueClearing:
         profits = {account: amount for account, amount in due.items() if amount > 0}
         if self.context.rule_set >= 2:  # anyone can name address 0 for a fee; the vault rejects it
             profits.pop(bytes(32), None)
-        return pro_rata(min(pool_balance, sum(profits.values())), profits)
+        if self.context.rule_set < 3:
+            return pro_rata(pool_balance, profits)
+        # One netting pays only some winners. Their payouts in flight count towards their shares,
+        # or the next netting would pay them again from the shares of the others.
+        sent = {at: max(0, self._in_flight.get((self.spec.id, venue, at), 0)) for at in profits}
+        claims = {at: profit + sent[at] for at, profit in profits.items()}
+        shares = pro_rata(pool_balance + sum(sent.values()), claims)
+        return {at: share - sent[at] for at, share in shares.items() if share > sent[at]}
 
     def _pay(self, venue: bytes, account: bytes, remaining: int) -> Iterator[Movement]:
         """Yield payments of a profit."""

@@ -300,6 +300,11 @@ class CompetitionStep:
         award = replace(award, liable=award.liable and not is_excused)
         if not healthy and not award.void_until:
             return award
+        counts_seconds = self.context.network.generation == GENERATION_2
+        has_expired = counts_seconds and clock.now_on(self.context, target.chain) > award.last
+        if self.context.rule_set >= 3 and has_expired:
+            # It only waits for finality, and a void would take the place of a live award's.
+            return replace(award, void_until=award.last)
         if now > award.void_until and self.voids_left:
             self.voids_left -= 1
             until = min(

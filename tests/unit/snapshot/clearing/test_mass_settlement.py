@@ -76,3 +76,16 @@ def test_profits_bear_all_bad_debts_of_a_netting_in_one_pass(monkeypatch, gain, 
     assert {settled[debtor] for debtor in DEBTORS} == {-1_000 * USD}
     assert settled.get(HOUSE, 0) == (20_000 - shared) * USD
     assert sum(len(call.args) == 3 for call in read.call_args_list) == 1  # a read of all accounts
+
+
+def test_a_pool_that_holds_too_little_pays_equal_parts_over_several_nettings(monkeypatch):
+    monkeypatch.setattr(transfer, "MAX_PER_VIEW", 4)
+    env, winners = ClearingEnv(rule_set=3), [trader(number) for number in range(10)]
+    env.deposit(HOUSE, B, 50_000 * USD)
+    for winner in winners:
+        env.chains[B].add_realised(winner, 10_000 * USD)
+        env.chains[B].add_realised(HOUSE, -10_000 * USD)
+    for _ in range(5):
+        after_netting(env)
+    paid = [(fields(one)[1], fields(one)[3]) for one in env.sealed if one.kind == "Transfer"]
+    assert sorted(paid) == sorted((winner, 5_000 * USD) for winner in winners)

@@ -36,7 +36,9 @@ def test_the_zero_account_takes_no_share_of_a_short_pool_from_rule_set_2(
         spec=SimpleNamespace(id=B),
         context=SimpleNamespace(rule_set=rule_set),
     )
-    shares = transfer.VenueClearing._payouts(clearing, {ALICE: 200 * USD, bytes(32): 200 * USD})
+    shares = transfer.VenueClearing._payouts(
+        clearing, b"venue", {ALICE: 200 * USD, bytes(32): 200 * USD}
+    )
     assert shares[ALICE] == share * USD
 
 
