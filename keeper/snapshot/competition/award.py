@@ -38,7 +38,7 @@ from keeper.margin.breaker import RestrictedAction
 from keeper.settings.network import GENERATION_2
 from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import age_s
-from keeper.snapshot.bounds import free_slots
+from keeper.snapshot.bounds import MAX_IN_FLIGHT, free_slots
 from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.competition import orders
 from keeper.snapshot.competition.auction import EligibleBid, settle
@@ -110,6 +110,10 @@ class CompetitionStep:
         self.rules = context.parameters.competition
         self.decisions: list[Decision] = []
         self.voids_left = free_slots(context, "Attestation", MAX_VOIDS_PER_VIEW)
+        most = MAX_IN_FLIGHT["Attestation"]
+        spare = free_slots(context, "Attestation", most) - most // 2
+        self.late_voids_left = min(MAX_VOIDS_PER_VIEW // 2, spare)
+        """Voids of expired awards leave half of the places, in a view and in flight, to others."""
         self.penalties = Penalties(context, before)
         self.sizer = TaskSizer(context, before)
         self.recent = list(before.recent)  # the last winners, to limit one keeper's share
@@ -300,12 +304,11 @@ class CompetitionStep:
         award = replace(award, liable=award.liable and not is_excused)
         if not healthy and not award.void_until:
             return award
-        counts_seconds = self.context.network.generation == GENERATION_2
-        has_expired = counts_seconds and clock.now_on(self.context, target.chain) > award.last
-        if self.context.rule_set >= 3 and has_expired:
-            # It only waits for finality, and a void would take the place of a live award's.
-            return replace(award, void_until=award.last)
         if now > award.void_until and self.voids_left:
+            if self._has_expired(award):
+                if self.late_voids_left <= 0:
+                    return award
+                self.late_voids_left -= 1
             self.voids_left -= 1
             until = min(
                 clock.default_expiry(self.context, target.chain, DELIVERY_BLOCKS), award.last
@@ -313,6 +316,13 @@ class CompetitionStep:
             self.decisions.append(cancellation_decision(self.context, award.task, until))
             award = replace(award, void_until=until)
         return award
+
+    def _has_expired(self, award: OpenAward) -> bool:
+        """Return whether only a chain that resumes with old timestamps can still execute it."""
+        context = self.context
+        if context.rule_set < 3 or context.network.generation != GENERATION_2:
+            return False
+        return clock.now_on(context, award.task.target.chain) > award.last
 
     # --- new awards
 

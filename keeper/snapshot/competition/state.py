@@ -72,8 +72,7 @@ class OpenAward:
             unhealthy, liquidations were allowed, and the state of its chain was not stale. From
             rule set 3 on, a recovery after the winner's turn counts only if the position is closed.
         void_until: the expiry of a pending decision that voids the award because the account has
-            recovered, or 0 if there is none. An award that has expired by then gets no decision
-            from rule set 3 on, and this is its own expiry.
+            recovered, or 0 if there is none.
     """
 
     task: LiquidationTask

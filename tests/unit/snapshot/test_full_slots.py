@@ -20,8 +20,14 @@ def test_a_request_for_credit_reads_only_the_payments_of_its_account(monkeypatch
     assert [fields(payment)[0] for payment in read.call_args.args[3]] == [trader(0)]
 
 
-@pytest.mark.parametrize(("rule_set", "expired", "voids"), [(2, 1, 1), (3, 0, 1), (3, 1, 0)])
-def test_an_award_whose_expiry_is_not_final_takes_no_place_of_a_void(rule_set, expired, voids):
+@pytest.mark.parametrize(
+    ("rule_set", "expired", "places", "voids"),
+    [(2, 1, 1, 1), (3, 0, 1, 1), (3, 1, 1, 0), (3, 1, 2, 1)],
+)
+def test_an_expired_award_is_voided_only_in_a_spare_place(
+    monkeypatch, rule_set, expired, places, voids
+):
+    monkeypatch.setattr("keeper.snapshot.competition.award.MAX_VOIDS_PER_VIEW", places)
     env = ClearingEnv(rule_set=rule_set)
     keepers = env.addresses[:2]
     for keeper in keepers:
@@ -35,4 +41,4 @@ def test_an_award_whose_expiry_is_not_final_takes_no_place_of_a_void(rule_set, e
     env.deposit(trader(0), A, 100_000 * USD)
     ticks = expired * 2 * (award.last - env.chains[B].now + 1)
     assert [one.kind for one in env.view(skip=ticks).decisions].count("Attestation") == voids
-    assert env.competition.awards[0].void_until
+    assert bool(env.competition.awards[0].void_until) == bool(voids)
