@@ -11,7 +11,7 @@ from typing import Annotated, ClassVar
 
 import msgspec
 
-from policies.api import Manifest
+from policies.api import Kind, Manifest
 from policies.liquidation import Liquidation, LiquidationConfig
 
 
@@ -39,8 +39,9 @@ class CloserConfig(LiquidationConfig, frozen=True, forbid_unknown_fields=True):
 class Closer(Liquidation):
     """Closes (liquidates) as much of a position as is profitable, and bids nearly the profit."""
 
-    manifest: ClassVar[Manifest] = msgspec.structs.replace(
-        Liquidation.manifest, config=CloserConfig
+    # `wants` documents the fields of the market view that the policy reads.
+    manifest: ClassVar[Manifest] = Manifest(
+        kind=Kind.LIQUIDATION, config=CloserConfig, wants=Liquidation.manifest.wants
     )
 
     def __init__(self, config: CloserConfig | None = None) -> None:

@@ -106,7 +106,6 @@ class Liquidation:
         kind=Kind.LIQUIDATION,
         config=LiquidationConfig,
         wants=("accounts", "prices", "tasks", "gas", "depth", "inventory", "breakers"),
-        budget_ms=500,  # the fullest views come in a crash, when a killed policy costs most
     )
 
     def __init__(self, config: LiquidationConfig | None = None) -> None:

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -18,7 +19,7 @@ import trio.testing
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.policy_runtime.instance import PolicyInstance
-from policies.api import Act, Skip
+from policies.api import Act, Answer, Skip
 from policies.sandbox.host import ChildProcess, PolicyFault, PolicyHost, PolicySpec
 from tests.support.policy_plugins import VIOLATIONS
 from tests.support.policy_views import market_view, plugin
@@ -256,3 +257,17 @@ async def test_the_backoff_starts_over_after_a_time_without_faults(
         for _ in range(2):
             await host.kill("test")
             assert (await host.outcome(market_view())).source == "Honest"
+
+
+@pytest.mark.parametrize(
+    ("tasks", "accounts", "budget_ms"), [(32, 1_000, 50), (256, 2_000, 284), (999, 20_000, 550)]
+)
+async def test_a_large_view_gets_a_longer_budget(tasks, accounts, budget_ms):
+    view = market_view()
+    view = msgspec.structs.replace(
+        view, tasks=view.tasks[:1] * tasks, accounts=view.accounts[:1] * accounts
+    )
+    async with running("Sleeping", budget_ms=50) as host:
+        host.child.decide = decide = AsyncMock(return_value=Answer(view.view, (), b""))
+        await host.outcome(view)
+    assert decide.call_args.args[2] == pytest.approx(budget_ms / 1_000)
