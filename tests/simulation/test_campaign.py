@@ -81,6 +81,13 @@ def test_seed_8_a_pause_between_views_does_not_excuse_a_miss() -> None:
     assert (run.standby.state.halts, run.counts["standby penalties"]) == ({}, 1)
 
 
+@pytest.mark.long
+def test_seed_169_a_thief_that_repeats_an_honest_decision_has_forged_nothing() -> None:
+    run = Campaign(169)
+    run.play(500)
+    assert run.counts["forged Stay"] > 0
+
+
 def test_a_final_block_is_old_only_after_a_halt() -> None:
     run = Campaign(1, attacks=[])
     steady, halted = run.chains

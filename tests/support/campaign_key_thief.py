@@ -240,7 +240,8 @@ class Thief:
             call = execute(forged, seal, proof, fields[4], payee)
         else:
             call = decision_call(forged, seal, proof)
-        accepted = not run.submit(at, call, "thief")
+        # A leaf that the committee has sealed too is no forgery: anyone may relay it.
+        accepted = not run.submit(at, call, "thief") and leaf not in run.sealed
         run.counts["forged"] += accepted
         run.counts[f"forged {kind}"] += accepted
         return accepted
