@@ -20,6 +20,7 @@ import trio
 
 from keeper.common.errors import LocalError
 from keeper.common.units import ChainId
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
 from keeper.devnet.litecoind import Litecoind
 from keeper.devnet.reaper import RegisterChild, stop_process
@@ -27,7 +28,6 @@ from keeper.settings.keys import Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.sections import LightClientConfig
-from keeper.transactions.batch_sender import BatchSender
 from keeper.web.client import get_json
 
 if TYPE_CHECKING:

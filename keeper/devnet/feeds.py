@@ -15,11 +15,11 @@ from keeper.chain.concurrent import gather
 from keeper.chain.rpc import Rpc
 from keeper.common.errors import ConfigError, LocalError, RemoteFault
 from keeper.common.units import PPM, ChainId, symbol_text
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.control import take_price_requests
 from keeper.devnet.litecoind import FIRST_PRICE
 from keeper.network.deploy.contract_calls import transaction, view
 from keeper.settings.network import ChainSpec
-from keeper.transactions.batch_sender import BatchSender
 from policies.data.series import ReadOptions, read
 
 REPUBLISH_S = 15.0

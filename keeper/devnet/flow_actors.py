@@ -15,12 +15,13 @@ import trio
 from keeper.common.units import ChainId
 from keeper.contracts.port import Call
 from keeper.contracts.records.escrow import Flow
+from keeper.devnet.batch_sender import BatchSender, broadcast
 from keeper.devnet.cluster import Cluster
 from keeper.flows.offers import MakerOffer
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.network.deploy.contract_calls import transaction, view
 from keeper.settings.keys import address_of
-from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall, broadcast
+from keeper.transactions.calls import BatchCall, MinedCall
 
 GAS_LIMIT = 600_000
 UNLIMITED_ALLOWANCE = 2**200

@@ -28,6 +28,7 @@ from keeper.common.encrypted_file import TEST_KDF_COST
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.devnet import previous_release
+from keeper.devnet.batch_sender import BatchSender, broadcast
 from keeper.devnet.beacon_node import run_beacon
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess, Strategy
@@ -57,7 +58,7 @@ from keeper.settings.network import GENERATION_2, ChainSpec, Feed, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
 from keeper.settings.template import section_text
-from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from p2p.identity import peer_id_text

@@ -22,6 +22,7 @@ from keeper.common.errors import LocalError
 from keeper.common.units import ChainId
 from keeper.contracts import artifact
 from keeper.contracts.records.positions import pool_account
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, DevBridge, scaled_timeout
@@ -29,7 +30,7 @@ from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.network.deploy.contract_calls import creation, transaction, view
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.transactions.batch_sender import BatchCall, BatchSender, contract_address
+from keeper.transactions.calls import BatchCall, contract_address
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 

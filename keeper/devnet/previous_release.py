@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from importlib.resources import files
 
 from keeper.contracts import artifact, deploy_data, encode_call
+from keeper.devnet.batch_sender import BatchSender
 from keeper.network.deploy.contracts import breaker_limits
 from keeper.network.deploy.creation import (
     NOBODY,
@@ -19,7 +20,7 @@ from keeper.network.deploy.creation import (
 )
 from keeper.settings.network import ChainSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import BatchCall, BatchSender, contract_address
+from keeper.transactions.calls import BatchCall, contract_address
 
 RULE_SET = 2
 

@@ -18,6 +18,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.concurrent import gather
 from keeper.common.units import ChainId, symbol, symbol_text
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
 from keeper.devnet.feeds import FIRST_PRICES
 from keeper.devnet.launch import FIRST_CHAIN, PASSWORD
@@ -27,7 +28,6 @@ from keeper.network.deploy import network_plan
 from keeper.network.deploy.contract_calls import creation
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, Feed, Token
-from keeper.transactions.batch_sender import BatchSender
 
 PLAN, VARIABLES = "mine.toml", "env.sh"
 DEPLOYER, ADMIN = 2, 3

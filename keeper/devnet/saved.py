@@ -19,6 +19,7 @@ import trio
 from keeper.common.errors import ConfigError
 from keeper.common.files import replace_file
 from keeper.common.units import ChainId
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import AnvilSpec, ensure_anvil, run_anvil
 from keeper.devnet.cluster import Cluster, DevBridge, KeeperProcess
 from keeper.devnet.control import SETUP, new_start
@@ -27,7 +28,6 @@ from keeper.devnet.playground import run_attester
 from keeper.devnet.reaper import run_reaper
 from keeper.settings import keys, network
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import BatchSender
 from p2p.identity import peer_id_text
 
 Option = str | int | float | bool

@@ -19,10 +19,11 @@ from keeper.chain.concurrent import gather
 from keeper.chain.web3_contracts import bulk_call_data
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId, ceil_div, symbol
+from keeper.devnet.batch_sender import BatchSender, broadcast
 from keeper.devnet.cluster import Cluster, scaled_timeout
 from keeper.network.deploy.contract_calls import bulk_view, transaction
 from keeper.settings.network import ChainSpec
-from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall, broadcast
+from keeper.transactions.calls import BatchCall, MinedCall
 
 USD = 10**6
 GAS = 1_000_000

@@ -32,7 +32,7 @@ from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ppm_ceil
 from keeper.transactions import fees
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.fees import Schedule
 from keeper.transactions.notes import OutcomeUnknown, PendingTransactions
 from keeper.transactions.signer import Sender, UnsignedTransaction, nonce_of, unsigned_of

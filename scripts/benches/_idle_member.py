@@ -23,6 +23,7 @@ import trio
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
 from keeper.devnet import launch
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil, AnvilSpec, run_anvil
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.traders import TraderActions, make_traders
@@ -34,7 +35,6 @@ from keeper.settings import config
 from keeper.settings.network import GENERATION_2, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
-from keeper.transactions.batch_sender import BatchSender
 from keeper.transactions.ledger import TransactionLedger
 from tests.support.faults.runner import new_world, warm_up
 from tests.support.faults.stories.member import RULES, join, register_committee

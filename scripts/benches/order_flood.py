@@ -21,7 +21,7 @@ from keeper.devnet.launch import run_cluster
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.traders import USD, TraderActions, make_traders
 from keeper.network.deploy.contract_calls import view
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from scripts.benches._figure import at_least, at_most, figure
 
 ORDERS, PER_CALL, CALLS_PER_BATCH = 20_000, 50, 20

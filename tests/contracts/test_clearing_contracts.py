@@ -39,7 +39,7 @@ from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
 from keeper.snapshot.rotation import CommitteeRule, rotation_of
-from keeper.transactions.batch_sender import contract_address
+from keeper.transactions.calls import contract_address
 from tests.support.contracts import (
     E8,
     EPOCH,

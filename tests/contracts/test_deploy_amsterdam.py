@@ -9,9 +9,10 @@ from keeper.chain.rpc import RpcError
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import decode_result, encode_call
+from keeper.devnet.batch_sender import BatchSender
 from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_committee
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import BatchCall, BatchSender, contract_address
+from keeper.transactions.calls import BatchCall, contract_address
 from keeper.venues.close_contract import CREATE2_DEPLOYER
 from tests.support.amsterdam import Machine, Transaction, node_process
 from tests.support.contracts import E8, NETWORK, USD, ContractEnv, members

@@ -32,7 +32,7 @@ from keeper.flows.terms import read_flow
 from keeper.settings.keys import address_of
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import AgreedPrice
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from tests.support.contracts import (
     E8,
     ETH_USD,

@@ -3,8 +3,9 @@
 import pytest
 import trio
 
+from keeper.devnet.batch_sender import BatchSender, broadcast
 from keeper.devnet.chains import mnemonic_key
-from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast, contract_address
+from keeper.transactions.calls import BatchCall, contract_address
 from tests.support.anvil import anvil_binary, chain_of  # noqa: F401
 
 pytestmark = pytest.mark.anvil
@@ -23,7 +24,7 @@ async def test_a_call_is_estimated_after_its_contract_exists(anvil_binary):  # n
 
 
 async def test_a_transaction_dropped_behind_a_full_block_is_sent_again(anvil_binary, monkeypatch):  # noqa: F811
-    monkeypatch.setattr("keeper.transactions.batch_sender._FIRST_RESEND_S", 0.5)
+    monkeypatch.setattr("keeper.devnet.batch_sender._FIRST_RESEND_S", 0.5)
     burner = b"\xfe" * 20
     calls = [BatchCall(burner, gas=14_000_000)] * 3 + [BatchCall(b"\xb0" * 20, gas=50_000)]
     async with chain_of(anvil_binary, no_mining=True) as anvil, trio.open_nursery() as nursery:
@@ -45,7 +46,7 @@ async def test_a_transaction_dropped_behind_a_full_block_is_sent_again(anvil_bin
 
 async def test_a_transaction_stuck_in_anvils_queue_is_recovered(anvil_binary, monkeypatch):  # noqa: F811
     """Setting the nonce leaves the pool as it is after anvil's race with a mined predecessor."""
-    monkeypatch.setattr("keeper.transactions.batch_sender._FIRST_RESEND_S", 0.2)
+    monkeypatch.setattr("keeper.devnet.batch_sender._FIRST_RESEND_S", 0.2)
     async with chain_of(anvil_binary) as anvil, trio.open_nursery() as nursery:
         sender = BatchSender(anvil.rpc, anvil.chain, mnemonic_key(0))
         raws = await sender.sign([BatchCall(b"\xb0" * 20, gas=50_000)] * 3)

@@ -15,6 +15,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
 from keeper.network.deploy.contracts import deploy_chain
 from keeper.network.deploy.creation import UNBONDING_S
@@ -22,7 +23,7 @@ from keeper.settings import home as home_folder
 from keeper.settings.network import NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.transactions import cli_sender
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.calls import BatchCall
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
 

@@ -19,7 +19,7 @@ from keeper.contracts import encode_call
 from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.competition.false_heads import find_false_heads
 from keeper.snapshot.decisions import Decision
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from tests.support.two_chains import BOND, E8, ETH, HUB, USD, VENUE, TwoChains, two_chains
 
 pytestmark = pytest.mark.anvil

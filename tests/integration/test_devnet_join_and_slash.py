@@ -22,6 +22,7 @@ from keeper.chain.http import HttpRpc
 from keeper.common.errors import FlowkeeperError
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records.bonds import SLASHED_TOPIC, BondStatus
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import ensure_anvil, mnemonic_key
 from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.control import Control, read
@@ -29,7 +30,7 @@ from keeper.devnet.launch import PASSWORD
 from keeper.devnet.traders import FIRST_ACCOUNT
 from keeper.flows.standing.margin_table import MIN_OWNERS
 from keeper.settings import keys, network
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.calls import BatchCall
 from keeper.web.client import get_json
 from p2p.consensus.signing import EcdsaSigner, vote_hash
 from p2p.identity import peer_id_from_text

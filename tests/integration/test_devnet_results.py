@@ -4,11 +4,11 @@ import pytest
 
 from keeper.common.hashing import keccak
 from keeper.contracts.records.vault import balances
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.results import read_chain
 from keeper.network.deploy.contract_calls import transaction
 from keeper.network.deploy.contracts import deploy_chain
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import BatchSender
 from tests.support.anvil import chain_of
 
 pytestmark = pytest.mark.anvil

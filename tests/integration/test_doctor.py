@@ -12,12 +12,13 @@ import trio
 from keeper.cli.doctor import examine
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import encode_call
+from keeper.devnet.batch_sender import BatchSender
 from keeper.network.deploy.contracts import NewMarket, deploy_chain
 from keeper.node.doctor.finding import Finding, Grade
 from keeper.settings import config, home, keys
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from p2p.frost.keyfile import TEST_KDF_COST

@@ -11,10 +11,11 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.reads import read
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import mnemonic_key
 from keeper.devnet.flaky_rpc.profile import load
 from keeper.devnet.flaky_rpc.provider import Provider
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole, TaskState, TransactionRequest

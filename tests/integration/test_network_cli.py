@@ -26,12 +26,13 @@ from keeper.common.errors import LocalError
 from keeper.common.units import symbol
 from keeper.contracts import deploy_data, encode_call
 from keeper.contracts.records.committee import committee_of
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
 from keeper.network.deploy.contracts import install_committee
 from keeper.network.epoch.ceremony import terms_of
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.calls import BatchCall
 from p2p.identity import peer_id_text
 from p2p.types import Member
 from tests.support.anvil import chain_of

@@ -20,11 +20,12 @@ from keeper.contracts import encode_call
 from keeper.contracts.records.positions import system_accounts
 from keeper.contracts.records.vault import balances
 from keeper.contracts.releases import release_of
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil, free_port
 from keeper.devnet.results import read_chain, read_events
 from keeper.settings import network
 from keeper.settings.network import NetworkSpec
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.calls import BatchCall
 from tests.support.anvil import chain_of
 from tests.support.shared_data import FORMAT_1
 from tests.support.timeouts import fail_after

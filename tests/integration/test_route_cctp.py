@@ -18,11 +18,12 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import symbol
 from keeper.devnet import playground
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.cluster import Cluster
 from keeper.network.runners.routing.runner import RoutingRunner
 from keeper.settings.parameters import Parameters
 from keeper.settings.sections import RoutingLimits
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from policies import api

@@ -19,7 +19,7 @@ from keeper.contracts.records.intents import REBATED_TOPIC
 from keeper.contracts.releases import CURRENT_VERSION
 from keeper.settings.network import ChainSpec, Feed, Token
 from keeper.snapshot.decisions import CutBlock
-from keeper.transactions.batch_sender import contract_address
+from keeper.transactions.calls import contract_address
 from tests.support.campaign_committee import SoloCommittee
 from tests.support.contracts import BREAKER_STEPS, E8, ETH_USD, NETWORK, USD, ZERO, account_id
 from tests.support.revm_chain import Swift

@@ -11,6 +11,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
 from keeper.devnet.drill.forks import ChainForks, fork_network
 from keeper.devnet.drill.solo_committee import SoloCommittee
@@ -19,7 +20,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.derive import EpochSetting, genesis
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole

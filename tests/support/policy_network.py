@@ -8,12 +8,13 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import encode_call
 from keeper.contracts.leaves import CREDIT_LEAF
+from keeper.devnet.batch_sender import BatchSender, broadcast
 from keeper.devnet.chains import Anvil
 from keeper.devnet.drill.forks import constant_code
 from keeper.network.deploy.contracts import NewMarket, deploy_chain
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast
+from keeper.transactions.calls import BatchCall
 
 HUB, VENUE = ChainId(31601), ChainId(31602)
 NETWORK = keccak(b"drill test")

@@ -18,12 +18,12 @@ from keeper.common.errors import LocalError
 from keeper.common.hashing import keccak
 from keeper.common.units import symbol
 from keeper.contracts import artifact, deploy_data
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
 from keeper.network.deploy import creation
 from keeper.network.deploy.contracts import NewMarket, deploy_chain
 from keeper.settings.network import NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import BatchSender
 
 NETWORK = keccak(b"creation")
 _IN_SOURCE_HASH = 30

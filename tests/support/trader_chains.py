@@ -15,13 +15,13 @@ from keeper.contracts import encode_call, leaves, topic
 from keeper.contracts.records.events import address_at, unsigned
 from keeper.contracts.records.positions import pool_account
 from keeper.devnet import playground
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil, mnemonic_key
 from keeper.flows.client import Client
 from keeper.flows.client.connection import ContractCall
 from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_committee
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import BatchSender
 from tests.support.anvil import chain_of
 from tests.support.contracts import NETWORK, make_seal, members
 

@@ -25,6 +25,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.calls import SealTuple, decision_call, execute
 from keeper.contracts.port import Call
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
 from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_committee
 from keeper.network.epoch.member import rules
@@ -38,7 +39,7 @@ from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import CutBlock, Decision
 from keeper.snapshot.derive import EpochSetting, Snapshot
-from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall
+from keeper.transactions.calls import BatchCall, MinedCall
 from p2p.consensus.application import Candidate, Proposed, Valid
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.frost.aggregate import Signature, aggregate

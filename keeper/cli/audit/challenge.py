@@ -25,7 +25,7 @@ from keeper.snapshot.clearing.challenge import challenge_call
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.derive import decision_leaves
 from keeper.snapshot.seals import seal_tuple
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 
 app = typer.Typer()
 

@@ -20,7 +20,7 @@ from keeper.common.hex_input import read_bytes
 from keeper.common.store import Store
 from keeper.contracts import encode_call
 from keeper.settings import config, keys, network
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from p2p.consensus.journal import Journal
 from p2p.consensus.signing import Ecdsa, recover, vote_hash
 from p2p.consensus.voting import Evidence, slash_arguments, verify_evidence

@@ -31,7 +31,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol_text
 from keeper.settings import config, keys
 from keeper.transactions.accounts import sender_for
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.cli_sender import CliSender
 from keeper.transactions.ledger import stored_gas_estimates
 from keeper.transactions.request import SenderRole

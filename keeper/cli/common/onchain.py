@@ -29,7 +29,7 @@ from keeper.contracts import decode_result, encode_call
 from keeper.guard.outages import PAUSES_S, FailedRequest, Outages, failed_requests, outlasting
 from keeper.guard.retries import with_retrying_chains
 from keeper.settings import config, keys
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.cli_sender import CliSender, Pacing
 from keeper.transactions.notes import PendingTransactions
 from keeper.transactions.signer import Sender, sender_of

@@ -55,7 +55,7 @@ from keeper.guard.unwind.quote import UnwindQuote
 from keeper.guard.unwind.signing import SigningInputs, read_signing_inputs
 from keeper.settings import keys
 from keeper.transactions.accounts import account_of, sender_for
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.request import SenderRole
 from keeper.venues.aave_v3.section import AaveSpec
 from keeper.venues.close_contract import CREATE2_DEPLOYER

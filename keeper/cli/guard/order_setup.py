@@ -53,7 +53,7 @@ from keeper.guard.store import GuardStore
 from keeper.guard.wiring import Markets
 from keeper.settings import keys
 from keeper.transactions.accounts import sender_for
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.ledger import stored_gas_estimates
 from keeper.transactions.request import SenderRole
 

@@ -32,7 +32,7 @@ from keeper.common.units import ChainId
 from keeper.guard.outages import FailedRequest, failed_requests, outlasting
 from keeper.settings.config import Config
 from keeper.settings.keys import address_of
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.cli_sender import WAIT_S, CliSender
 from keeper.transactions.signer import sender_of
 

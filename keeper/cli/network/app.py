@@ -44,6 +44,7 @@ from keeper.cli.network.tokens import checked_tokens, existing_contracts
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol_text
+from keeper.devnet.batch_sender import BatchSender
 from keeper.network.deploy import block_timing, network_plan, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.contracts import deploy_chain
@@ -60,7 +61,6 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.seats import describe_takeover, takeover_cost
-from keeper.transactions.batch_sender import BatchSender
 
 app = typer.Typer(no_args_is_help=True, help="Plan, deploy and verify your own network.")
 app.command()(costs)

@@ -33,7 +33,7 @@ from keeper.settings import config, keys, network
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.cooldown import Cooldown, cooldown_of
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.cli_sender import WouldRevert
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole

@@ -21,12 +21,12 @@ from keeper.chain.evm.connect import with_chain
 from keeper.common.errors import ConfigError, LocalError
 from keeper.contracts import encode_call
 from keeper.contracts.records.committee import FIRST_EPOCH, committee_of
+from keeper.devnet.batch_sender import BatchSender
 from keeper.network.deploy.contracts import install_committee
 from keeper.network.deploy.network_plan import NetworkPlan
 from keeper.network.epoch.ceremony import terms_of
 from keeper.network.posted_bonds import Bonds, posted_bonds
 from keeper.settings.network import NetworkSpec
-from keeper.transactions.batch_sender import BatchSender
 from p2p.frost.transcript import Recovery
 from p2p.identity import peer_id_text
 from p2p.types import Committee, Member

@@ -42,6 +42,7 @@ from keeper.common.encrypted_file import TEST_KDF_COST
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.devnet import control, playground
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import free_port, mnemonic_key
 from keeper.devnet.launch import KEEPER_FUNDS_WEI, LIGHT_CLIENTS, PASSWORD, SENDER_FUNDS_WEI
 from keeper.devnet.lending import VENUES
@@ -52,7 +53,7 @@ from keeper.node.doctor.finding import Grade
 from keeper.settings import config, network
 from keeper.settings import home as home_folder
 from keeper.settings.keys import Keys, load
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from p2p.transport.multiaddrs import public_address

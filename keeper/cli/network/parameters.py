@@ -25,7 +25,7 @@ from keeper.settings.parameters.json_format import differences, parse, to_json
 from keeper.settings.parameters.proposals import refused_proposal
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot import governance
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 
 app = typer.Typer(no_args_is_help=True, help="Show and propose governance parameters.")
 

@@ -42,12 +42,13 @@ from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records.events import address, unsigned
 from keeper.contracts.records.vault import BALANCE_TOPIC
+from keeper.devnet.batch_sender import BatchSender
 from keeper.network.deploy.contracts import deploy_successor
 from keeper.network.deploy.provenance import genuine_successor, has_code, vault_rules
 from keeper.settings import config, keys, network
 from keeper.settings.network import ChainSpec
 from keeper.settings.rules import RULE_SETS
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.cli_sender import CliSender
 from keeper.transactions.signer import Signer
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from keeper.chain.port import Call
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.contracts import encode_call
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.cli_sender import CliSender
 from keeper.transactions.signer import Sender, UnsignedTransaction
 

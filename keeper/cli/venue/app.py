@@ -44,7 +44,7 @@ from keeper.liquidator.scan_estimate import ScanEstimate, estimate_scan
 from keeper.settings import config, keys
 from keeper.settings.editing import change_settings, one_section
 from keeper.transactions.accounts import sender_for
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.request import SenderRole
 from keeper.venues import close_contract, deployments, scaffold
 from keeper.venues.close_contract import Helper

@@ -40,7 +40,7 @@ from keeper.guard.wiring import request_balance_refresh
 from keeper.settings import config, keys
 from keeper.transactions import fees
 from keeper.transactions.accounts import account_of, sender_for
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 
 NATIVE = WalletToken(b"", "native", 18)
 _FEE_MARGIN_PPM = 1_250_000

@@ -23,10 +23,10 @@ from keeper.chain.index.observation import SeenPrice
 from keeper.chain.index.watcher import Watcher
 from keeper.common.errors import LocalError
 from keeper.common.units import ChainId
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
 from keeper.network.deploy.contract_calls import transaction
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.transactions.batch_sender import BatchSender
 from keeper.transactions.request import MIN_TIMESTAMP, deadline_passed
 
 FUNDS_WEI = 10**26

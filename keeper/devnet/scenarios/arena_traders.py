@@ -20,6 +20,7 @@ from keeper.common.abi import word
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts.order import OnchainOrder, OrderTerms
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds
 from keeper.devnet.scenarios.arena_market import INITIAL_PPM, MARKET, PriceReplay
@@ -27,7 +28,7 @@ from keeper.devnet.scenarios.liquidation import Announce
 from keeper.devnet.traders import FIRST_ACCOUNT, GAS, USD, venue_chain
 from keeper.network.deploy.contract_calls import bulk_view, transaction, view
 from keeper.network.deploy.creation import FEE_PPM
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.calls import BatchCall
 from keeper.web.client import get_json
 
 TURN_S, ORDER_S = 2.0, 10.0

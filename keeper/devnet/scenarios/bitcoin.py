@@ -28,6 +28,7 @@ from keeper.contracts.records.events import signed
 from keeper.contracts.records.perps import POSITION_TOPIC
 from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import balance
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.feeds import Feeds, publishing_prices
@@ -47,7 +48,6 @@ from keeper.devnet.traders import Trader, TraderActions, make_trader, venue_chai
 from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.flows.deposits import deposit_address
 from keeper.network.deploy.contract_calls import transaction
-from keeper.transactions.batch_sender import BatchSender
 
 Announce = Callable[[str], None]
 

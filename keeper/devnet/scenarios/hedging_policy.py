@@ -14,6 +14,7 @@ from typing import Any
 import trio
 
 from keeper.common.units import PPM, ChainId, symbol
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import executions, read_events
@@ -21,7 +22,6 @@ from keeper.devnet.scenarios.liquidation import MARKET, all_sealed, until
 from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TraderActions
 from keeper.network.deploy.contract_calls import transaction, view
 from keeper.settings.network import ChainSpec
-from keeper.transactions.batch_sender import BatchSender
 
 ROLES = ("keeper", "twin")
 COLLATERAL, CREDIT = 11_000 * USD, 3_000 * USD

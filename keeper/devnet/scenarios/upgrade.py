@@ -24,6 +24,7 @@ from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balances, queued_leaves
+from keeper.devnet.batch_sender import BatchSender, broadcast
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import read_chains, read_store
@@ -35,7 +36,6 @@ from keeper.network.deploy.contracts import deploy_successor
 from keeper.settings.network import ChainSpec
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot import governance
-from keeper.transactions.batch_sender import BatchSender, broadcast
 from p2p.consensus.quorum import quorum
 
 HOURLY_LIMIT = 300_000 * USD

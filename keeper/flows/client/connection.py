@@ -21,7 +21,7 @@ from keeper.flows.client.chains import BlockingChain
 from keeper.flows.client.errors import OutcomeUnknownError, RefusedError, StillPendingError, refusal
 from keeper.flows.client.reader import NetworkReader, revert_reason
 from keeper.flows.client.reader import find_token as find_token
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.cli_sender import CliSender, WouldRevert
 from keeper.transactions.notes import OutcomeUnknown, PendingTransactions
 from keeper.transactions.signer import Signer

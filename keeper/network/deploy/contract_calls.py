@@ -1,6 +1,6 @@
 """Build deployments and calls of the project's contracts with web3, and read their views.
 
-`BatchSender` estimates, signs and sends the results, on any chain. `contract_harness.py` instead
+A `Deployer` estimates, signs and sends the results, on any chain. `contract_harness.py` instead
 sends from anvil's unlocked accounts, and takes any ABI. web3 is imported on first use.
 """
 
@@ -17,7 +17,7 @@ from keeper.chain.web3_contracts import (
     decode_call_result,
 )
 from keeper.contracts import artifact
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 
 
 def creation(name: str, *args: object) -> BatchCall:

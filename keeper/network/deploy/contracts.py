@@ -7,9 +7,11 @@ once, and it is the breaker's governor, as which it sets each vault's outflow li
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Protocol
 
 from keeper.bridges.known import native_symbol
+from keeper.chain.endpoints import Endpoints
+from keeper.chain.rpc import Rpc
 from keeper.common.errors import LocalError
 from keeper.common.units import ChainId, symbol
 from keeper.contracts.releases import CURRENT_VERSION
@@ -29,12 +31,13 @@ from keeper.network.deploy.creation import (
 from keeper.network.deploy.provenance import RpcCall, has_code, vault_rules
 from keeper.settings.network import ChainSpec, Feed, Token
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import BatchCall, BatchSender, contract_address
+from keeper.transactions.calls import BatchCall, MinedCall, contract_address
 from keeper.venues.close_contract import CREATE2_DEPLOYER, SALT
 
 __all__ = [
     "HOURLY_LIMIT_UUSD",
     "Delays",
+    "Deployer",
     "ExistingContracts",
     "NewMarket",
     "breaker_limits",
@@ -45,6 +48,28 @@ __all__ = [
     "wrapped_native",
 ]
 _DEVNET_DELAYS = Delays()
+
+
+class Deployer(Protocol):
+    """One funded key on one chain."""
+
+    @property
+    def chain(self) -> ChainId:
+        """The chain's id."""
+
+    @property
+    def address(self) -> bytes:
+        """The key's account."""
+
+    @property
+    def rpc(self) -> Rpc | Endpoints:
+        """The chain's endpoints."""
+
+    async def nonce(self) -> int:
+        """Return the next nonce, including pending transactions."""
+
+    async def send(self, *calls: BatchCall) -> list[MinedCall]:
+        """Send calls in order, and wait until all are mined."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +104,7 @@ def listed_chain(
 
 
 async def deploy_chain(
-    wallet: BatchSender,
+    wallet: Deployer,
     network: bytes,
     parameters: Parameters,
     *,
@@ -144,21 +169,21 @@ async def deploy_chain(
     return replace(chain, start_block=first_block if start_block is None else start_block)
 
 
-async def deploy_successor(wallet: BatchSender, chain: ChainSpec, vault: bytes) -> bytes:
+async def deploy_successor(wallet: Deployer, chain: ChainSpec, vault: bytes) -> bytes:
     """Deploy a vault with the rules of this one, unless it exists, and return its address."""
     made = successor_creations(chain, vault, await vault_rules(_rpc_of(wallet), chain, vault))
     await wallet.send(*await _unsent(wallet, made))
     return made.by_name["Vault"].address
 
 
-def _rpc_of(wallet: BatchSender) -> RpcCall:
+def _rpc_of(wallet: Deployer) -> RpcCall:
     async def call(method: str, *params: object) -> Any:
         return await wallet.rpc.call(method, list(params))
 
     return call
 
 
-async def _unsent(wallet: BatchSender, made: Creations) -> list[BatchCall]:
+async def _unsent(wallet: Deployer, made: Creations) -> list[BatchCall]:
     """Return the calls that create the factory and the contracts that do not exist yet.
 
     Raises:
@@ -221,7 +246,7 @@ def breaker_limits(
 
 
 async def install_committee(
-    wallets: Mapping[ChainId, BatchSender],
+    wallets: Mapping[ChainId, Deployer],
     chains: Sequence[ChainSpec],
     *,
     epoch: int,

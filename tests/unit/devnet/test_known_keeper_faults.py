@@ -21,7 +21,7 @@ from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.devnet.chains import free_port, mnemonic_key
 from keeper.node.startup import until_reached
 from keeper.settings.sections import ChainSection
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.cli_sender import CliSender
 from keeper.transactions.notes import PendingTransactions
 from keeper.transactions.signer import sender_of

@@ -16,7 +16,7 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.cli_sender import REPORT_S, CliSender
 from keeper.transactions.notes import OutcomeUnknown, PendingTransactions
 from keeper.transactions.signer import Signer, call_of, nonce_of, unsigned_of

@@ -33,7 +33,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.seals import SealedView, voted_view
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from p2p.consensus.wal import StoreLog
 
 

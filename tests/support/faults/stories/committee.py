@@ -16,11 +16,11 @@ import trio
 
 from keeper.chain.web3_contracts import call_data
 from keeper.devnet import launch
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import KeeperProcess
 from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG
 from keeper.snapshot.competition.bids import Bid, BidVector, Commit, commit_hash, make_vector
-from keeper.transactions.batch_sender import BatchSender
 from p2p.consensus.signing import EcdsaSigner
 from p2p.identity import peer_id_of
 from p2p.port import Topic

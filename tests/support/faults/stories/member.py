@@ -18,13 +18,13 @@ from keeper.chain.http import HttpRpc
 from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.contracts import encode_call
 from keeper.devnet import launch
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import AnvilSpec, free_port, run_anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.feeds import first_prices
 from keeper.devnet.traders import USD, TraderActions, make_trader
 from keeper.network.deploy.contracts import install_committee
 from keeper.network.deploy.creation import HOURLY_LIMIT_UUSD
-from keeper.transactions.batch_sender import BatchSender
 from tests.support.faults.catalog import Event, Fault
 from tests.support.faults.chain import ARBITRUM_RULES, ChainRules, NodeError
 from tests.support.faults.inline_policy import inline_policies

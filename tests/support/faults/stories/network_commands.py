@@ -20,13 +20,14 @@ from keeper.cli.main import app
 from keeper.common.encrypted_file import TEST_KDF_COST
 from keeper.common.units import ChainId
 from keeper.contracts.records.committee import committee_of
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil, AnvilSpec, free_port, run_anvil
 from keeper.devnet.launch import BOND_WEI, FIRST_CHAIN
 from keeper.network.deploy.contract_calls import creation, transaction
 from keeper.network.deploy.contracts import install_committee
 from keeper.settings import home, network
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.calls import BatchCall
 from p2p.identity import peer_id_of
 from p2p.types import Member
 from tests.support.faults.inline_policy import inline_policies

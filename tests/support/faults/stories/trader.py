@@ -23,11 +23,11 @@ from keeper.chain.evm.connect import with_chain
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import ChainId
+from keeper.devnet.batch_sender import BatchSender
 from keeper.flows.client import Client, RefusedError, connection
 from keeper.flows.client.chains import _Checked
 from keeper.flows.client.connection import hex_of
 from keeper.flows.client.intent import TraderIntent
-from keeper.transactions.batch_sender import BatchSender
 from tests.support.anvil import chain_of
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES
 from tests.support.faults.story import Story, Truth, anvil_binary

@@ -17,7 +17,7 @@ from keeper.common.store import Store
 from keeper.contracts import abi_type, artifact
 from keeper.flows import certified_state
 from keeper.snapshot.archive import Archive
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 from p2p.consensus.journal import Journal
 from p2p.consensus.wal import StoreLog
 from policies.records.auction import AuctionBid, AuctionRecord

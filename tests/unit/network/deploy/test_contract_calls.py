@@ -7,7 +7,7 @@ import pytest
 from keeper.chain.rpc import RpcError
 from keeper.contracts import deploy_data, encode_call
 from keeper.network.deploy.contract_calls import bulk_view, creation, transaction
-from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.calls import BatchCall
 
 ONE, TWO = b"\xab" * 20, b"\xcd" * 20
 

@@ -16,7 +16,8 @@ from keeper.chain.rpc import Request, RpcError
 from keeper.common.abi import calldata
 from keeper.common.errors import LocalError
 from keeper.common.hashing import keccak
-from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall, broadcast
+from keeper.devnet.batch_sender import BatchSender, broadcast
+from keeper.transactions.calls import BatchCall, MinedCall
 
 GWEI, KEY, TO = 10**9, b"\x01" * 32, b"\x02" * 20
 
@@ -199,5 +200,5 @@ async def test_nothing_is_sent_if_the_first_call_reverts():
 def test_the_module_loads_without_the_slow_import_of_web3(monkeypatch):
     for name in ("web3", "web3.eth", "web3.types"):
         monkeypatch.setitem(sys.modules, name, None)
-    name = "keeper.transactions.batch_sender"
+    name = "keeper.devnet.batch_sender"
     assert "BatchCall" in runpy.run_module(name)

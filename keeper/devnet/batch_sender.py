@@ -2,14 +2,14 @@
 
     calls ─▶ estimate gas ─▶ sign ─▶ one batch ─▶ receipts ─▶ the calls that depended on those
 
-This is for deployments and for the actors of a devnet scenario. A keeper's own transactions go
-through the executor, which survives crashes; this sender does not. web3 reads the nonce and makes
-the estimates. Batches use the RPC layer, which returns a result for each request that succeeded.
+This is for a devnet's deployments and actors. It has one endpoint, replaces no fee and survives no
+crash, so keepers and commands send through `keeper.transactions` instead. web3 reads the nonce and
+makes the estimates. Batches use the RPC layer, which returns a result for each successful request.
 """
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, cast
 
@@ -17,7 +17,6 @@ import trio
 from eth_abi.abi import decode
 from eth_utils.address import to_checksum_address
 
-from keeper.chain.evm import rlp
 from keeper.chain.evm.codec import to_hex
 from keeper.chain.rpc import Rpc, RpcError
 from keeper.common.errors import LocalError, RemoteFault
@@ -25,6 +24,7 @@ from keeper.common.hashing import keccak
 from keeper.common.text import printable
 from keeper.common.units import ChainId, Wei
 from keeper.settings.keys import address_of
+from keeper.transactions.calls import BatchCall, MinedCall
 from keeper.transactions.fees import FeeOffer, gas_limit
 from keeper.transactions.signer import Signer, UnsignedTransaction
 
@@ -42,42 +42,6 @@ _FIRST_RESEND_S = 2.0
 """Unmined transactions are sent again after this time, and then each time it has doubled."""
 _ERROR_SELECTOR = keccak(b"Error(string)")[:4]
 _FALLBACK_TIP_WEI = 10**9
-
-
-@dataclass(frozen=True, slots=True)
-class MinedCall:
-    """One mined transaction: its hash, its result, and the contract that it created, if any."""
-
-    transaction: str
-    succeeded: bool
-    gas_used: int
-    block: int
-    contract: bytes | None
-
-
-@dataclass(frozen=True, slots=True)
-class BatchCall:
-    """One transaction to send.
-
-    Args:
-        to: the recipient; None creates a contract.
-        data: call data or creation code.
-        value: native token sent along.
-        gas: a fixed gas limit for `BatchSender`; 0 means that it is estimated. `CliSender`
-            (cli_sender.py) always estimates.
-        min_gas: the minimum gas limit, for a call whose gas other transactions can increase.
-    """
-
-    to: bytes | None
-    data: bytes = b""
-    value: int = 0
-    gas: int = 0
-    min_gas: int = 0
-
-
-def contract_address(deployer: bytes, nonce: int) -> bytes:
-    """Return the address of the contract that a deployer's transaction `nonce` creates."""
-    return keccak(rlp.encode([deployer, rlp.integer(nonce)]))[12:]
 
 
 class BatchSender:
