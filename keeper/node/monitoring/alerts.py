@@ -12,6 +12,8 @@ import math
 from dataclasses import dataclass
 from enum import StrEnum
 
+from keeper.common.condition import Remedy as Remedy
+
 
 class Urgency(StrEnum):
     """The severity of an alert or status. `BY_URGENCY` lists them from most to least urgent.
@@ -198,15 +200,6 @@ HIDDEN_BY: dict[str, tuple[str, ...]] = {
 }
 """By kind, the kinds that take its place for the same subject. While one of them is present, the
 absence of the alert is no sign of its end. The kind `starting` hides all others in this way."""
-
-
-@dataclass(frozen=True, slots=True)
-class Remedy:
-    """An action for the operator: a sentence, and a command or an address to copy."""
-
-    text: str
-    command: str = ""
-
 
 _INVESTIGATE = Remedy("Look for the cause:", "keeper doctor")
 _WAIT = {

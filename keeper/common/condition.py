@@ -1,0 +1,100 @@
+"""The one way in which a component tells the operator whether it works.
+
+A component's `conditions()` returns one `Condition` for everything that it checks. The node looks
+up each kind in `keeper.node.monitoring.alerts.ALERT_KINDS`, and derives /readyz, the heartbeat, the
+dashboard, notifications and metrics from the result.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Protocol
+
+
+class State(StrEnum):
+    """The result of a check. Only `OK` resolves an alert; `UNKNOWN` leaves it open."""
+
+    OK = "ok"
+    BAD = "bad"
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True, slots=True)
+class Remedy:
+    """An action for the operator: a sentence, and a command or an address to copy."""
+
+    text: str
+    command: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    """The current result of one check.
+
+    Args:
+        kind: a key of `ALERT_KINDS`.
+        subject: the chain id, account or keeper; empty if there is only one.
+        state: the result.
+        cause: a clause with the values, such as "chain 1 has made no block for 40 s".
+        remedies: what the operator can do.
+        venue: an account's venue, if its address has several accounts.
+    """
+
+    kind: str
+    subject: str
+    state: State
+    cause: str = ""
+    remedies: tuple[Remedy, ...] = ()
+    venue: str = ""
+
+
+class Reporter(Protocol):
+    """A component that reports conditions."""
+
+    def conditions(self) -> Iterable[Condition]:
+        """Return the current conditions. It is called often, so it must not wait or send."""
+        ...
+
+
+def ok(kind: str, subject: str = "") -> Condition:
+    """Return the condition of a check that has passed on current evidence."""
+    return Condition(kind, subject, State.OK)
+
+
+def bad(kind: str, subject: str, cause: str, *remedies: Remedy) -> Condition:
+    """Return the condition of a check that has failed."""
+    return Condition(kind, subject, State.BAD, cause, remedies)
+
+
+def unknown(kind: str, subject: str = "", waits_for: str = "") -> Condition:
+    """Return the condition of a check without a result.
+
+    Args:
+        kind: the kind of the check.
+        subject: its subject.
+        waits_for: a clause that names the missing first result; the keeper is then starting. It is
+            empty if the failure of another check explains why this one has no result.
+    """
+    return Condition(kind, subject, State.UNKNOWN, waits_for)
+
+
+def check(kind: str, subject: str, cause: str, *remedies: Remedy) -> Condition:
+    """Return `bad` if there is a cause, and otherwise `ok`."""
+    return bad(kind, subject, cause, *remedies) if cause else ok(kind, subject)
+
+
+def graded(kinds: Sequence[str], found: Condition) -> Iterator[Condition]:
+    """Yield a condition for each grade of one problem, such as no gas and little gas.
+
+    Args:
+        kinds: the grades, worst first.
+        found: the result. If it is bad, the worse grades are ok and the milder ones are unknown,
+            so that a problem that grows is not announced as resolved.
+    """
+    state = State.OK if found.state is State.BAD else found.state
+    for kind in kinds:
+        if kind == found.kind:
+            yield found
+            state = State.UNKNOWN if found.state is State.BAD else state
+        else:
+            yield replace(found, kind=kind, state=state, cause="", remedies=())
