@@ -14,13 +14,13 @@ from keeper.common.formatting import chain_name
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, ppm_ceil
 from keeper.transactions import fees
-from keeper.transactions.fees import FeeOffer, Schedule
+from keeper.transactions.fees import FeeOffer, FeeSchedule
 from keeper.transactions.ledger import LedgerTask, StateChange
 from keeper.transactions.preparation import PreparedTransaction
 from keeper.transactions.request import TaskState, TransactionRequest, deadline_passed
 
 
-def gas_limit(simulation: Simulation, given: int, schedule: Schedule, state: Preflight) -> int:
+def gas_limit(simulation: Simulation, given: int, schedule: FeeSchedule, state: Preflight) -> int:
     """Return the gas limit of a transaction: the given one, or else its estimate with a margin."""
     gas = given or max(ppm_ceil(simulation.gas, schedule.gas_ppm), schedule.gas_floor)
     # An estimate is untrusted. Only since the Amsterdam fork may it exceed MAX_GAS.
@@ -48,7 +48,7 @@ def gas_budget(wei: int, gas: int, later_gas: int) -> int:
 
 def offer(
     request: TransactionRequest,
-    schedule: Schedule,
+    schedule: FeeSchedule,
     market: Fees,
     gas: int,
     replaced: FeeOffer | None,

@@ -8,7 +8,7 @@ from keeper.chain.rejections import Rejection, rejection_of
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.transactions import admission
-from keeper.transactions.fees import FeeOffer, Schedule
+from keeper.transactions.fees import FeeOffer, FeeSchedule
 from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import (
     Attempt,
@@ -37,7 +37,7 @@ class Hints:
             submitter learns that at once, and not when the other transaction is final.
     """
 
-    schedule: Schedule
+    schedule: FeeSchedule
     prepared: PreparedTransaction | None = None
     after: bytes = b""
     gas: int = 0
@@ -51,10 +51,10 @@ class TaskBroadcaster:
         self,
         chain: Chain,
         signer: Sender,
-        schedule: Schedule,
+        schedule: FeeSchedule,
         journal: GroupCommit,
         progress: SenderProgress,
-        urgent_schedule: Schedule,
+        urgent_schedule: FeeSchedule,
     ) -> None:
         self.chain, self.signer, self.schedule = chain, signer, schedule
         self.journal, self.progress, self._urgent_schedule = journal, progress, urgent_schedule
@@ -64,7 +64,7 @@ class TaskBroadcaster:
         self.rejections: dict[bytes, RemoteFault] = {}
         """Unmined transaction → the fault of its last broadcast."""
 
-    def schedule_for(self, request: TransactionRequest) -> Schedule:
+    def schedule_for(self, request: TransactionRequest) -> FeeSchedule:
         """Return the fee schedule that a request asks for."""
         schedule = self._urgent_schedule if request.urgent else self.schedule
         races = schedule.races and not request.exclusive  # alone, it needs no high tip

@@ -33,7 +33,7 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ppm_ceil
 from keeper.transactions import fees
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.fees import Schedule
+from keeper.transactions.fees import FeeSchedule
 from keeper.transactions.notes import OutcomeUnknown, PendingTransactions
 from keeper.transactions.signer import Sender, UnsignedTransaction, nonce_of, unsigned_of
 
@@ -54,7 +54,7 @@ _NONCE_TRIES = 3
 _NONCE_CLASH = (Rejection.NONCE_USED, Rejection.UNDERPRICED)
 _LOOKUP_PAUSES_S = (1, 3, 4)
 """A refused transaction is looked up after each of these pauses, to outlast a node that lags."""
-_FEE_SCHEDULE = Schedule()
+_FEE_SCHEDULE = FeeSchedule()
 """The default fee settings. `gas_ppm` is the gas limit as a share of the estimate."""
 
 

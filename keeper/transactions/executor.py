@@ -22,7 +22,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, Wei
 from keeper.transactions.broadcaster import Hints
-from keeper.transactions.fees import Schedule, dependent_gas
+from keeper.transactions.fees import FeeSchedule, dependent_gas
 from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import LedgerTask, NewTask, TransactionLedger
 from keeper.transactions.modes import Account, KeySource, capabilities_for
@@ -42,10 +42,10 @@ from keeper.transactions.worker import SenderWorker
 
 log = structlog.get_logger(__name__)
 
-FEE_SCHEDULES: Mapping[SenderRole, Schedule] = {
-    SenderRole.URGENT: Schedule(tip_ppm=2 * PPM, replace_after=1),
-    SenderRole.SETTLEMENT: Schedule(replace_after=3),
-    SenderRole.HOUSEKEEPING: Schedule(replace_after=10),
+FEE_SCHEDULES: Mapping[SenderRole, FeeSchedule] = {
+    SenderRole.URGENT: FeeSchedule(tip_ppm=2 * PPM, replace_after=1),
+    SenderRole.SETTLEMENT: FeeSchedule(replace_after=3),
+    SenderRole.HOUSEKEEPING: FeeSchedule(replace_after=10),
 }
 """Fees by role. `URGENT`, which liquidates, tips twice the median. `replace_after` is in blocks."""
 
@@ -71,7 +71,7 @@ class Executor:
         mode: Mode,
         keys: Mapping[Account, KeySource],
         *,
-        schedules: Mapping[SenderRole, Schedule] = FEE_SCHEDULES,
+        schedules: Mapping[SenderRole, FeeSchedule] = FEE_SCHEDULES,
         metrics: Metrics | None = None,
         poll_s: float = 0.5,
         clock: Callable[[], float] = time.time,

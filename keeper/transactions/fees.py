@@ -29,7 +29,7 @@ class FeeOffer:
 
 
 @dataclass(frozen=True, slots=True)
-class Schedule:
+class FeeSchedule:
     """The fee settings of a sender.
 
     Args:
@@ -69,7 +69,7 @@ def gas_limit(estimate: int, requested: int) -> int:
     return min(requested, MAX_GAS) if estimate <= MAX_GAS else requested
 
 
-def dependent_gas(schedule: Schedule, sequence_gas: int) -> int:
+def dependent_gas(schedule: FeeSchedule, sequence_gas: int) -> int:
     """Return the gas limit of a dependent call, from the estimate for its whole sequence.
 
     A call is cheaper within the simulated sequence than alone, because earlier calls have already
@@ -83,7 +83,7 @@ def cautious_fees(hint: Fees, head_base: Wei) -> Fees:
     return replace(hint, base=max(hint.base, head_base))
 
 
-def first_offer(schedule: Schedule, market: Fees) -> FeeOffer:
+def first_offer(schedule: FeeSchedule, market: Fees) -> FeeOffer:
     """Return the opening offer.
 
     A tip that outbids the market gets one more wei. It then differs from the round tips of rivals,
@@ -94,7 +94,7 @@ def first_offer(schedule: Schedule, market: Fees) -> FeeOffer:
     return FeeOffer(Wei(tip), Wei(ppm_ceil(market.base, schedule.headroom_ppm) + tip))
 
 
-def bump(schedule: Schedule, market: Fees, last: FeeOffer) -> FeeOffer:
+def bump(schedule: FeeSchedule, market: Fees, last: FeeOffer) -> FeeOffer:
     """Return an offer that nodes accept in place of the last one."""
     fresh = first_offer(schedule, market)
     tip = max(fresh.tip, ppm_ceil(last.tip, schedule.bump_ppm))
@@ -103,7 +103,7 @@ def bump(schedule: Schedule, market: Fees, last: FeeOffer) -> FeeOffer:
     )
 
 
-def min_bump(schedule: Schedule, last: FeeOffer) -> FeeOffer:
+def min_bump(schedule: FeeSchedule, last: FeeOffer) -> FeeOffer:
     """Return the smallest offer that nodes accept in place of the last one."""
     tip, fee = (ppm_ceil(wei, schedule.bump_ppm) for wei in (last.tip, last.max_fee))
     return FeeOffer(Wei(tip), Wei(max(tip, fee)))

@@ -21,7 +21,7 @@ from keeper.common.reasons import Reason
 from keeper.common.units import Wei, ppm_ceil
 from keeper.transactions.fees import (
     FeeOffer,
-    Schedule,
+    FeeSchedule,
     affordable,
     bump,
     cost,
@@ -124,7 +124,7 @@ class Cancel:
 Action = NoAction | RecordChange | Resend | Replace | Cancel
 
 
-def decide(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -> Action:
+def decide(task: LedgerTask, observed: ChainObservation, schedule: FeeSchedule) -> Action:
     """Return the next action for a signed task."""
     if observed.receipt is not None:
         return _mined(task, observed.receipt, observed)
@@ -145,7 +145,7 @@ def decide(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -> 
 
 
 def _released(
-    task: LedgerTask, nonce: int, observed: ChainObservation, schedule: Schedule
+    task: LedgerTask, nonce: int, observed: ChainObservation, schedule: FeeSchedule
 ) -> Action:
     """Return the action for a task that has released its nonce.
 
@@ -174,7 +174,7 @@ def _mined(task: LedgerTask, receipt: Receipt, observed: ChainObservation) -> Ac
     return RecordChange(StateChange(key, end, reason, detail, receipt)) if final else NoAction()
 
 
-def _pending(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -> Action:
+def _pending(task: LedgerTask, observed: ChainObservation, schedule: FeeSchedule) -> Action:
     last = task.attempts[-1]
     if deadline_passed(task.request.deadline, observed.head, observed.time) and not last.cancels:
         return _cancellation(task, observed, schedule)
@@ -207,7 +207,7 @@ def _pending(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -
     return Resend(last) if not observed.known else NoAction()
 
 
-def _cancellation(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -> Cancel:
+def _cancellation(task: LedgerTask, observed: ChainObservation, schedule: FeeSchedule) -> Cancel:
     """Return the first cancellation, which need not outbid a transaction that nodes refuse."""
     is_refused = observed.rejection is not None or _exceeds_balance(task, observed)
     if is_refused and not observed.is_pending:
@@ -216,7 +216,7 @@ def _cancellation(task: LedgerTask, observed: ChainObservation, schedule: Schedu
 
 
 def _after_refusal(
-    task: LedgerTask, observed: ChainObservation, schedule: Schedule
+    task: LedgerTask, observed: ChainObservation, schedule: FeeSchedule
 ) -> Replace | Cancel | None:
     """Return a transaction that avoids the cause of the newest one's refusal, if there is one.
 
@@ -257,7 +257,9 @@ def _exceeds_balance(task: LedgerTask, observed: ChainObservation) -> bool:
     return wei is not None and cost(last.offer, last.gas, observed.market) > wei
 
 
-def fee_obstacle(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -> Reason | None:
+def fee_obstacle(
+    task: LedgerTask, observed: ChainObservation, schedule: FeeSchedule
+) -> Reason | None:
     """Return NO_GAS or OVER_CAP if an unmined task can neither be mined nor be replaced now."""
     last, market = task.attempts[-1], observed.market
     if last.offer.max_fee >= market.base and (
@@ -270,7 +272,7 @@ def fee_obstacle(task: LedgerTask, observed: ChainObservation, schedule: Schedul
     return result if isinstance(result, Reason) else None
 
 
-def _outbid(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -> Replace | None:
+def _outbid(task: LedgerTask, observed: ChainObservation, schedule: FeeSchedule) -> Replace | None:
     """Return a higher offer for the action, if the cap and balance allow one that nodes accept."""
     last, market = task.attempts[-1], observed.market
     wanted, minimum = bump(schedule, market, last.offer), min_bump(schedule, last.offer)
@@ -281,7 +283,7 @@ def _outbid(task: LedgerTask, observed: ChainObservation, schedule: Schedule) ->
 
 
 def _outbid_cancel(
-    task: LedgerTask, observed: ChainObservation, schedule: Schedule
+    task: LedgerTask, observed: ChainObservation, schedule: FeeSchedule
 ) -> Cancel | None:
     """Return a higher offer for the cancellation, up to the cap or to the market price.
 

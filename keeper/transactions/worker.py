@@ -20,7 +20,7 @@ from keeper.chain.rate_limit import Priority, priority
 from keeper.chain.reads import head_age
 from keeper.common.errors import RemoteFault
 from keeper.transactions.broadcaster import TaskBroadcaster
-from keeper.transactions.fees import Schedule
+from keeper.transactions.fees import FeeSchedule
 from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import LedgerTask, TransactionLedger
 from keeper.transactions.observer import SenderObserver
@@ -50,12 +50,12 @@ class SenderWorker:
         chain: Chain,
         role: SenderRole,
         signer: Sender,
-        schedule: Schedule,
+        schedule: FeeSchedule,
         ledger: TransactionLedger,
         journal: GroupCommit,
         metrics: SenderMetrics,
         poll_s: float,
-        urgent_schedule: Schedule | None = None,
+        urgent_schedule: FeeSchedule | None = None,
     ) -> None:
         self.chain, self.role, self.signer = chain, role, signer
         self.ledger, self.poll_s = ledger, poll_s

@@ -18,7 +18,7 @@ from keeper.guard.loans import repay_helper
 from keeper.guard.loans.funding import UNLIMITED, approvals
 from keeper.guard.unwind.order import permit_call, unwind_call
 from keeper.settings.keys import address_of
-from keeper.transactions.fees import Schedule, dependent_gas
+from keeper.transactions.fees import FeeSchedule, dependent_gas
 from tests.support.across_contracts import spoke
 from tests.support.amsterdam import (
     Machine,
@@ -184,7 +184,7 @@ async def test_the_guards_dependent_calls_get_enough_gas_under_amsterdam(anvil_b
             for name, calls in sequences.items():
                 sequence = in_sequence(sender, calls)
                 estimate = machine.estimate(transaction(sequence.sender, sequence, sequence.code))
-                limit = dependent_gas(Schedule(), estimate)
+                limit = dependent_gas(FeeSchedule(), estimate)
                 assert not machine.run(transaction(sender, calls[0])).error
                 for call in calls[1:]:
                     needed = machine.estimate(transaction(sender, call))

@@ -35,7 +35,7 @@ from keeper.network.runners.routing.runner import RoutingRunner
 from keeper.settings import template
 from keeper.settings.sections import RoutingLimits
 from keeper.transactions.executor import Executor
-from keeper.transactions.fees import Schedule
+from keeper.transactions.fees import FeeSchedule
 from keeper.transactions.ledger import Change, TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.request import TaskState as Task
@@ -51,7 +51,7 @@ ME = Signer(SECRET).address
 USD = 10**6
 FLOOR = 300 * USD
 WIDE = RoutingLimits(transfer_usd=10_000, window_usd=50_000)
-NO_REPLACEMENT = {lane: Schedule(replace_after=10_000) for lane in SenderRole}
+NO_REPLACEMENT = {lane: FeeSchedule(replace_after=10_000) for lane in SenderRole}
 VIEW = api.MarketView(
     view=1, now_ms=1_000, seed=1, prices=(api.Price(USDC, 10**8, 6, 0),),
     gas=(api.Gas(HOME, 10**9, 2_000 * 10**8), api.Gas(AWAY, 10**9, 2_000 * 10**8)),

@@ -22,13 +22,13 @@ from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.devnet.chains import mnemonic_key
 from keeper.transactions.executor import Executor
-from keeper.transactions.fees import Schedule
+from keeper.transactions.fees import FeeSchedule
 from keeper.transactions.ledger import Change, TransactionLedger
 from keeper.transactions.request import Mode, SenderRole, TaskOutcome, TransactionRequest
 
 CHAIN = ChainId(31501)
 KEY = mnemonic_key(0)
-NO_REPLACEMENT = Schedule(replace_after=10_000)
+NO_REPLACEMENT = FeeSchedule(replace_after=10_000)
 """Avoids fee replacements, which fast blocks on a busy machine would cause at every other step."""
 
 

@@ -243,7 +243,7 @@ async def _call(
     if not result.ok or (result.output and not any(result.output) and transfer.token is not NATIVE):
         raise LocalError(f"the transfer would fail: {result.reason or 'the token returned false'}")
     # The most that the sender could pay: the gas estimate scaled by `gas_ppm`, at the fee cap.
-    schedule, market = fees.Schedule(), fees.cautious_fees(await client.fees(), head.base_fee)
+    schedule, market = fees.FeeSchedule(), fees.cautious_fees(await client.fees(), head.base_fee)
     fee = (
         ppm_ceil(result.gas, schedule.gas_ppm) * fees.first_offer(schedule, market).max_fee
         + market.data  # a rollup's L1 fee

@@ -17,7 +17,7 @@ from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.transactions import fees, lifecycle, modes
 from keeper.transactions.executor import Executor
-from keeper.transactions.fees import FeeOffer, Schedule
+from keeper.transactions.fees import FeeOffer, FeeSchedule
 from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import (
     _TABLES,
@@ -48,7 +48,7 @@ REQUEST = TransactionRequest(
     b"task", CHAIN, SenderRole.URGENT, b"\x70" * 20, b"x", BlockNumber(100), Wei(10**17)
 )
 MARKET = Fees(Wei(10 * GWEI), Wei(GWEI))
-RULES = Schedule(replace_after=3)
+RULES = FeeSchedule(replace_after=3)
 FIRST = Attempt(b"\xa1" * 32, b"raw", FeeOffer(Wei(GWEI), Wei(21 * GWEI)), 50_000, 10)
 
 
@@ -113,7 +113,7 @@ def test_an_offer_never_costs_more_than_its_cap(base: int, gas: int, cap: int) -
 def test_an_invalid_fee_schedule_is_rejected() -> None:
     for changes in ({"bump_ppm": 1_100_000}, {"replace_after": 0}, {"gas_ppm": 999_999}):
         with pytest.raises(ValueError, match=r"."):
-            Schedule(**changes)  # type: ignore[arg-type]  # fields by name
+            FeeSchedule(**changes)  # type: ignore[arg-type]  # fields by name
 
 
 # forgetting ------------------------------------------------------------------------------------

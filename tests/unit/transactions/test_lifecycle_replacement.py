@@ -6,7 +6,7 @@ import pytest
 
 from keeper.chain.port import Fees, Receipt
 from keeper.transactions import admission, lifecycle
-from keeper.transactions.fees import FeeOffer, Schedule
+from keeper.transactions.fees import FeeOffer, FeeSchedule
 from keeper.transactions.ledger import Attempt, LedgerTask
 from keeper.transactions.observer import SenderObserver
 from keeper.transactions.request import (
@@ -30,7 +30,7 @@ FACTS = lifecycle.ChainObservation(
 
 
 def decision(task=TASK, **changes):
-    return type(lifecycle.decide(task, replace(FACTS, **changes), Schedule(replace_after=3)))
+    return type(lifecycle.decide(task, replace(FACTS, **changes), FeeSchedule(replace_after=3)))
 
 
 @pytest.mark.parametrize(("block_ms", "blocks"), [(12_000, 3), (2_000, 3), (250, 12), (1, 3_000)])
@@ -113,7 +113,7 @@ def test_taking_over_a_nonce_outbids_its_last_user_only_within_the_fee_cap(cap_g
         replace(REQUEST, fee_cap=cap_gwei * GWEI * 1_000),
         FeeOffer(10 * GWEI, 100 * GWEI),
     )
-    offer = admission.offer(request, Schedule(), FACTS.market, 1_000, last, None, 0)
+    offer = admission.offer(request, FeeSchedule(), FACTS.market, 1_000, last, None, 0)
     assert offer.max_fee == max_fee_gwei * GWEI
 
 

@@ -10,7 +10,7 @@ from keeper.chain.head_age import HeadAge
 from keeper.chain.port import Level
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.transactions.fees import Schedule
+from keeper.transactions.fees import FeeSchedule
 from keeper.transactions.observer import SenderObserver
 from keeper.transactions.request import SenderRole
 from keeper.transactions.worker import SenderWorker
@@ -59,7 +59,7 @@ async def test_polling_slows_to_a_minute_only_while_mined_tasks_wait_for_slow_fi
 ):
     ledger = SimpleNamespace(open_tasks=lambda *_: [TASK])
     chain, signer = LaggingChain(blocks, 12), SimpleNamespace(address=KEEPER)
-    worker = SenderWorker(chain, SenderRole.URGENT, signer, Schedule(), ledger, None, None, 0.5)
+    worker = SenderWorker(chain, SenderRole.URGENT, signer, FeeSchedule(), ledger, None, None, 0.5)
     mock_clock.jump(100)
     await worker._open_tasks()
     await worker.observer.heads()
@@ -72,7 +72,7 @@ async def test_polling_slows_to_a_minute_only_while_mined_tasks_wait_for_slow_fi
 async def test_a_stale_head_before_the_signing_is_the_only_read_of_most_rounds(mock_clock):
     ledger = SimpleNamespace(open_tasks=lambda *_: [TASK])
     chain, signer, observed = LaggingChain(0, 2), SimpleNamespace(address=KEEPER), []
-    worker = SenderWorker(chain, SenderRole.URGENT, signer, Schedule(), ledger, None, None, 0.5)
+    worker = SenderWorker(chain, SenderRole.URGENT, signer, FeeSchedule(), ledger, None, None, 0.5)
 
     async def observe(*_):
         observed.append(SENT_AT - chain.number)
@@ -93,7 +93,7 @@ async def test_a_stale_head_before_the_signing_is_the_only_read_of_most_rounds(m
 )
 async def test_only_the_first_nonce_is_resent_while_the_endpoints_stay_down(answer, nonces):
     chain, signer, sent = LaggingChain(0, 2), SimpleNamespace(address=KEEPER), []
-    worker = SenderWorker(chain, SenderRole.URGENT, signer, Schedule(), None, None, Mock(), 0.5)
+    worker = SenderWorker(chain, SenderRole.URGENT, signer, FeeSchedule(), None, None, Mock(), 0.5)
     tasks = [
         replace(TASK, nonce=nonce, attempts=(replace(FIRST, hash=bytes([nonce]), raw=nonce),))
         for nonce in range(NONCE, NONCE + 3)

@@ -926,7 +926,7 @@ async def test_the_gas_of_a_ready_keeper_lets_all_fills_be_pending_at_once(autoj
         need = rig.service.chains[B].inventory.gas(duties)
     spendable, market = need.crash_wei, Fees(crash_fee(B, need.price) // 2 - 1, 0)
     for _ in range(duties):
-        offer = fees.first_offer(fees.Schedule(), market)
+        offer = fees.first_offer(fees.FeeSchedule(), market)
         assert fees.within_balance(offer, FILL_GAS, spendable, market) == offer
         spendable -= fees.cost(offer, FILL_GAS, market)
 
