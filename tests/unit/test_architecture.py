@@ -15,6 +15,8 @@ SHARED_CLASS_NAMES = {
     "Call": 2, "Price": 2, "Venue": 2,
     # Two are released, and released flight records hash the name of the third.
     "Kind": 3,
+    # Released flight records hash the name of the input of consensus.
+    "Observed": 2,
     # One meaning: an account's holding, and the effects of each state machine.
     "Leg": 2, "Broadcast": 3, "Send": 3, "Refused": 2,
 }  # fmt: skip

@@ -1,0 +1,132 @@
+"""Decide when repeated work is due: by its interval, or after a failure by a backoff."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import NoReturn
+
+import structlog
+import trio
+
+from keeper.common.clock import CLOCK, NEVER, Clock
+from keeper.common.errors import FlowkeeperError
+
+log = structlog.get_logger(__name__)
+
+_MAX_STEPS = 100
+"""More steps of a backoff would pass every `max_s`, and could overflow a float."""
+
+
+@dataclass(frozen=True, slots=True)
+class Backoff:
+    """Pauses of `first_s` after the first `steady` failures, which then grow up to `max_s`."""
+
+    first_s: float
+    max_s: float
+    growth: float = 2.0
+    steady: int = 1
+
+    def pause_s(self, failures: int) -> float:
+        """Return the pause after a number of failures in a row, which is at least 1."""
+        steps = min(max(failures - self.steady, 0), _MAX_STEPS)
+        return min(self.first_s * self.growth**steps, self.max_s)
+
+
+URGENT = Backoff(1, 4)
+"""For work that a rescue, a liquidation or a vote waits for."""
+ROUTINE = Backoff(2, 15)
+"""For work that a status rests on, which must be true within 30 s of the end of a fault."""
+BACKGROUND = Backoff(15, 600)
+"""For work that nothing waits for, or whose attempts are expensive."""
+
+
+class Schedule:
+    """Records the attempts at one piece of work, and says when the next is due.
+
+    Attributes:
+        failure: the cause of the last attempt's failure, or an empty string.
+        failures: the number of failed attempts since the last success.
+    """
+
+    __slots__ = ("_clock", "_retry", "_started_at", "_succeeded_at", "failure", "failures")
+
+    def __init__(self, retry: Backoff = ROUTINE, clock: Clock = CLOCK) -> None:
+        self._retry, self._clock = retry, clock
+        self._started_at = self._succeeded_at = NEVER
+        self.failure, self.failures = "", 0
+
+    @property
+    def age_s(self) -> float:
+        """The time since the last success, which is infinite before the first."""
+        return self._clock.age_s(self._succeeded_at)
+
+    @property
+    def idle_s(self) -> float:
+        """The time since the last attempt started or failed."""
+        return self._clock.age_s(self._started_at)
+
+    @property
+    def retry_s(self) -> float:
+        """The backoff's pause for the failures so far."""
+        return self._retry.pause_s(self.failures)
+
+    def wait_s(self, every_s: float = 0) -> float:
+        """Return the time until the work is due. A failure replaces the interval by the backoff."""
+        pause_s, idle_s = self.retry_s if self.failures else every_s, self.idle_s
+        return 0.0 if idle_s >= pause_s else pause_s - idle_s
+
+    def is_due(self, every_s: float = 0) -> bool:
+        """Return whether the next attempt may start."""
+        return not self.wait_s(every_s)
+
+    def start_if_due(self, every_s: float = 0) -> bool:
+        """Return whether the work is due, and if so record the start of an attempt."""
+        if is_due := self.is_due(every_s):
+            self.start()
+        return is_due
+
+    def start(self) -> None:
+        """Record the start of an attempt, from which the interval counts."""
+        self._started_at = self._clock.now()
+
+    def succeed(self) -> None:
+        """Record a success."""
+        self._succeeded_at, self.failure, self.failures = self._clock.now(), "", 0
+
+    def fail(self, cause: str) -> None:
+        """Record a failure, from which the backoff counts."""
+        self._started_at, self.failure = self._clock.now(), cause
+        self.failures += 1
+
+    def doubt(self) -> None:
+        """Make the work due, because something has changed its result."""
+        self._started_at = NEVER
+
+
+async def keep_running(
+    name: str,
+    step: Callable[[], Awaitable[float]],
+    schedule: Schedule | None = None,
+    sleep: Callable[[float], Awaitable[None]] = trio.sleep,
+) -> NoReturn:
+    """Repeat a step until cancelled. No error of the step ends the loop.
+
+    Args:
+        name: the name of the work in the log.
+        step: does one round, and returns the seconds until the next.
+        schedule: gives the backoff, and records each outcome for the owner's status.
+        sleep: waits between rounds. An owner that can be woken early passes its own.
+    """
+    schedule = schedule or Schedule()
+    while True:
+        schedule.start()
+        try:
+            pause_s = await step()
+        except Exception as error:
+            if (cause := str(error) or type(error).__name__) != schedule.failure:
+                is_expected = isinstance(error, FlowkeeperError | trio.TooSlowError)
+                log.warning("step_failed", work=name, error=cause, exc_info=not is_expected)
+            schedule.fail(cause)
+            pause_s = schedule.wait_s()
+        else:
+            schedule.succeed()
+        await sleep(pause_s)
