@@ -18,17 +18,22 @@ _MAX_STEPS = 100
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """Pauses of `first_s` after the first `steady` failures, which then grow up to `max_s`."""
+    """Pauses that double from `first_s` up to `max_s`.
+
+    With a `share`, a pause is instead that part of the time for which the work has failed. Early
+    attempts then do not lengthen it, and the share bounds how late the end of a fault is noticed.
+    """
 
     first_s: float
     max_s: float
-    growth: float = 2.0
-    steady: int = 1
+    share: float = 0.0
 
-    def pause_s(self, failures: int) -> float:
-        """Return the pause after a number of failures in a row, which is at least 1."""
-        steps = min(max(failures - self.steady, 0), _MAX_STEPS)
-        return min(self.first_s * self.growth**steps, self.max_s)
+    def pause_s(self, failures: int, failing_s: float = 0) -> float:
+        """Return the pause after at least one failure in a row, which span `failing_s`."""
+        doubled_s = self.first_s * 2.0 ** min(max(failures - 1, 0), _MAX_STEPS)
+        return min(
+            max(self.share * failing_s if self.share else doubled_s, self.first_s), self.max_s
+        )
 
 
 URGENT = Backoff(1, 4)
@@ -45,14 +50,18 @@ class Schedule:
     Attributes:
         failure: the cause of the last attempt's failure, or an empty string.
         failures: the number of failed attempts since the last success.
+        failing_s: the time from the first of them to the last.
     """
 
-    __slots__ = ("_clock", "_retry", "_started_at", "_succeeded_at", "failure", "failures")
+    __slots__ = (
+        "_clock", "_failed_at", "_retry", "_started_at", "_succeeded_at", "failing_s", "failure",
+        "failures",
+    )  # fmt: skip
 
     def __init__(self, retry: Backoff = ROUTINE, clock: Clock = CLOCK) -> None:
         self._retry, self._clock = retry, clock
-        self._started_at = self._succeeded_at = NEVER
-        self.failure, self.failures = "", 0
+        self._started_at = self._succeeded_at = self._failed_at = NEVER
+        self.failure, self.failures, self.failing_s = "", 0, 0.0
 
     @property
     def age_s(self) -> float:
@@ -67,7 +76,7 @@ class Schedule:
     @property
     def retry_s(self) -> float:
         """The backoff's pause for the failures so far."""
-        return self._retry.pause_s(self.failures)
+        return self._retry.pause_s(self.failures, self.failing_s)
 
     def wait_s(self, every_s: float = 0) -> float:
         """Return the time until the work is due. A failure replaces the interval by the backoff."""
@@ -90,12 +99,23 @@ class Schedule:
 
     def succeed(self) -> None:
         """Record a success."""
-        self._succeeded_at, self.failure, self.failures = self._clock.now(), "", 0
+        self._succeeded_at = self._clock.now()
+        self.failure, self.failures, self.failing_s = "", 0, 0.0
 
     def fail(self, cause: str) -> None:
         """Record a failure, from which the backoff counts."""
-        self._started_at, self.failure = self._clock.now(), cause
+        self.failing_s += self._clock.age_s(self._failed_at) if self.failures else 0
+        self._started_at = self._failed_at = self._clock.now()
+        self.failure = cause
         self.failures += 1
+
+    def finish(self, failure: str = "") -> None:
+        """Record the end of an attempt, from which its interval or its backoff counts."""
+        if failure:
+            self.fail(failure)
+        else:
+            self.start()
+            self.succeed()
 
     def doubt(self) -> None:
         """Make the work due, because something has changed its result."""
@@ -107,6 +127,8 @@ async def keep_running(
     step: Callable[[], Awaitable[float]],
     schedule: Schedule | None = None,
     sleep: Callable[[float], Awaitable[None]] = trio.sleep,
+    *,
+    event: str = "step_failed",
 ) -> NoReturn:
     """Repeat a step until cancelled. No error of the step ends the loop.
 
@@ -115,6 +137,7 @@ async def keep_running(
         step: does one round, and returns the seconds until the next.
         schedule: gives the backoff, and records each outcome for the owner's status.
         sleep: waits between rounds. An owner that can be woken early passes its own.
+        event: the log event of a failure.
     """
     schedule = schedule or Schedule()
     while True:
@@ -124,7 +147,7 @@ async def keep_running(
         except Exception as error:
             if (cause := str(error) or type(error).__name__) != schedule.failure:
                 is_expected = isinstance(error, FlowkeeperError | trio.TooSlowError)
-                log.warning("step_failed", work=name, error=cause, exc_info=not is_expected)
+                log.warning(event, work=name, error=cause, exc_info=not is_expected)
             schedule.fail(cause)
             pause_s = schedule.wait_s()
         else:

@@ -94,6 +94,18 @@ async def test_a_loop_backs_off_after_any_error_and_then_keeps_its_own_interval(
     assert rounds == [(0, ""), (1, "a bug"), (3, "a bug"), (7, "a bug"), (11, "a bug"), (71, "")]
 
 
+@pytest.mark.parametrize("every_s", [1, 50])
+def test_a_backoff_with_a_share_follows_the_length_of_the_fault_and_not_the_attempts(every_s):
+    clock = ManualClock()
+    schedule, pauses = Schedule(Backoff(10, 60, share=0.25), clock), {}
+    for clock.elapsed_s in range(0, 301, every_s):
+        schedule.finish("down")
+        pauses[clock.elapsed_s] = schedule.retry_s
+    assert (pauses[0], pauses[100], pauses[300]) == (10, 25, 60)
+    schedule.finish()
+    assert (schedule.failing_s, schedule.wait_s(7)) == (0, 7)
+
+
 def test_a_stored_time_becomes_an_age_and_none_is_in_the_future():
     clock = ManualClock()
     past, future = clock.instant_of(clock.unix() - 50), clock.instant_of(clock.unix() + 600)
