@@ -211,9 +211,9 @@ def _assess_above_trigger(
     unwinds = decision.sale_cover_ppm >= PPM
     notes = [*lacking_gas, *decision.unusable, *decision.warnings]
     if decision.shortage is Shortage.LIMIT:
-        limit = account.settings.daily_limit
-        left = approx_dollars(max(limit - account.usage.spent - decision.lost_limit, 0))
-        notes.insert(0, f"{left} of the daily limit of {approx_dollars(limit)} is left")
+        budget = account.budget.after(decision.lost_limit)
+        left, limit = approx_dollars(budget.left), approx_dollars(budget.limit)
+        notes.insert(0, f"{left} of the daily limit of {limit} is left")
     # A minor amount, such as a keeper's earned fees, does not replace an unusable source.
     is_minor = decision.available * MINOR_DIVISOR < decision.full_rescue
     cut_off = decision.shortage is Shortage.SOURCE and is_minor

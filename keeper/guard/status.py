@@ -58,7 +58,7 @@ def draft_of(status: AccountStatus, action: Action, now_s: int) -> Rescue:
     )
     rescue_id, usage = secrets.token_bytes(32), status.planned.usage
     # If the limit does not cover a second attempt, a retry needs an approval that it can share.
-    is_tight = usage.spent + 2 * action.amount > status.account.settings.daily_limit
+    is_tight = status.planned.budget.left < 2 * action.amount
     approval, _ = usage.retries.get(source.id, (rescue_id if is_tight else b"", 0))
     return Rescue(
         rescue_id, status.account.key, source.method, action.amount,
@@ -114,7 +114,7 @@ def status_row(status: AccountStatus, pending: Sequence[str] = ()) -> Json[Guard
     """Return one account as JSON; `pending` describes its open rescues."""
     planned, decision, protection = status.planned, status.decision, status.protection
     state = planned.state if planned else None
-    left = planned.unspent_limit if planned else None
+    left = planned.budget.left if planned else None
     return GuardRow(
         account=status.account.owner,
         venue=status.account.venue,

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
+from keeper.guard.budget import DailyBudget
 from keeper.guard.formatting import USD, approx_dollars, ratio
 from keeper.guard.history import DAY_S
 from keeper.guard.margin.groups import GroupLeg
@@ -53,7 +54,7 @@ class ProfitPlanner:
             if needed >= MIN_WITHDRAWAL and (cause := self._obstacle(loser)):
                 return None, f"no profit is withdrawn for {loser.venue}: {cause}"
             unseen, overdue = self._unseen(loser)
-            needed = min(needed, account.unspent_limit - available) - unseen
+            needed = min(needed, account.budget.left - available) - unseen
             if overdue >= MIN_WITHDRAWAL and not is_refused:  # else it was for another leg there
                 problem = (
                     f"{approx_dollars(overdue)} of profit was withdrawn for {loser.venue} and has"
@@ -71,7 +72,7 @@ class ProfitPlanner:
     def _obstacle(self, loser: GroupLeg) -> str:
         """Return why a leg could not use withdrawn USDC, or an empty string."""
         account = self.accounts[loser.account]
-        if account.unspent_limit < MIN_WITHDRAWAL:
+        if account.budget.left < MIN_WITHDRAWAL:
             return "its daily limit is used up"
         if (stated := self.readings[loser.account].profit_obstacle) is not None:
             return stated
@@ -112,9 +113,9 @@ class ProfitPlanner:
             one.state is RescueState.OPEN or self.now_s - one.ended_s < pause_s for one in earlier
         ):
             return 0
-        spent = sum(one.amount for one in earlier if self._counts(one))
-        spent += self._planned({offer.source.id})
-        return min(offer.source.capacity, offer.daily_limit - spent)
+        withdrawn = sum(one.amount for one in earlier if self._counts(one))
+        budget = DailyBudget(offer.daily_limit, withdrawn).after(self._planned({offer.source.id}))
+        return min(offer.source.capacity, budget.left)
 
     def _counts(self, rescue: Rescue) -> bool:
         """Return whether a rescue's funds may have left within the last day."""

@@ -69,9 +69,7 @@ def _is_optional(draft: PlanInProgress, source: FundingSource) -> bool:
 
 def _claim(draft: PlanInProgress, source: FundingSource, reserves: Mapping[str, int]) -> int:
     """Return the amount that an account would take from a source with an unlimited reserve."""
-    usage, limit = draft.account.usage, draft.account.settings.daily_limit
-    _, counted = usage.retries.get(source.id, (b"", 0))  # a retry takes the place of its original
-    allowed = max(limit - usage.spent - draft.committed + counted, 0)
+    usage, allowed = draft.account.usage, draft.budget.retrying(source.id).left
     if source.method is RescueMethod.TRANSFER:
         # Without the second condition, transfers would follow a falling price one after another.
         if usage.incoming or (draft.finishing and _is_optional(draft, source)):

@@ -17,8 +17,7 @@ def finish(draft: PlanInProgress, reserves: Mapping[str, int]) -> AccountPlan:
     """Return an account's finished plan."""
     account = draft.account
     state, usage = account.state, account.usage
-    retryable = sum(amount for _, amount in usage.retries.values())
-    limit = max(account.settings.daily_limit - usage.spent + retryable, 0)
+    limit = account.budget.retrying(*usage.retries).left
     limit -= (lost_limit := _lost_limit(draft, reserves, limit))
     available = min(draft.share, limit)
     obstacles = [(Shortage.LIMIT, limit_text(draft))] if limit < USD else []

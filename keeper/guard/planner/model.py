@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from enum import StrEnum
 
+from keeper.guard.budget import DailyBudget
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.history import Usage
 from keeper.guard.port import AccountState, FundingSource
@@ -38,9 +39,15 @@ class PlannedAccount:
     usage: Usage = field(default_factory=Usage)
 
     @property
+    def budget(self) -> DailyBudget:
+        """Its daily limit, after its earlier rescues."""
+        retries = {source_id: amount for source_id, (_, amount) in self.usage.retries.items()}
+        return DailyBudget(self.settings.daily_limit, self.usage.spent, retries)
+
+    @property
     def unspent_limit(self) -> int:
         """The part of its daily limit that earlier rescues have left."""
-        return max(self.settings.daily_limit - self.usage.spent, 0)
+        return self.budget.left
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,9 +136,9 @@ class PlanInProgress:
         return bool(self.account.usage.unfinished) and not has_reached(state, self.target)
 
     @property
-    def remaining_limit(self) -> int:
-        """The part of its daily limit that this plan has left so far."""
-        return max(self.account.unspent_limit - self.committed, 0)
+    def budget(self) -> DailyBudget:
+        """Its daily limit, after its earlier rescues and this plan's actions so far."""
+        return self.account.budget.after(self.committed)
 
 
 def has_reached(state: AccountState, target_ppm: int) -> bool:

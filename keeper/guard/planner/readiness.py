@@ -46,7 +46,7 @@ def set_levels(
         if source.reserve in counted:
             continue
         counted.add(source.reserve)
-        if by_bound.get(NO_DEBT, 0) < min(_full_rescue(draft), draft.remaining_limit):
+        if by_bound.get(NO_DEBT, 0) < min(_full_rescue(draft), draft.budget.left):
             seconds = source.seconds + REACTION_S
             draft.trigger, draft.target = state.rule.trigger_and_target(settings, seconds)
         share = reserves[source.reserve] * state.debt // max(exposure[source.reserve], 1)
@@ -80,7 +80,7 @@ def _full_rescue(draft: PlanInProgress) -> int:
 
 def _bound_of_funds(draft: PlanInProgress, by_bound: Mapping[int, int]) -> int:
     """Return the health factor below which enough funds for one rescue may be used."""
-    missing = min(draft.full_rescue, draft.remaining_limit, draft.share)
+    missing = min(draft.full_rescue, draft.budget.left, draft.share)
     for bound in sorted(by_bound, reverse=True):
         if (missing := missing - by_bound[bound]) <= 0:
             return min(bound, draft.trigger)
@@ -95,13 +95,13 @@ def _price_at_trigger(draft: PlanInProgress, source: FundingSource) -> int:
 
 def crash_warnings(draft: PlanInProgress, reserves: Mapping[str, int]) -> list[str]:
     """Name the sources that a crash's fees rule out, unless the others cover a full rescue."""
-    state, needed = draft.account.state, min(draft.full_rescue, draft.remaining_limit)
+    state, needed = draft.account.state, min(draft.full_rescue, draft.budget.left)
     if not any(source.crash_surcharge or source.crash_minimum for source in draft.account.sources):
         return []
     usable: dict[str, int] = {}
     refusals = []
     for source in draft.ranked:
-        funds = min(funds_of(source, reserves), draft.remaining_limit)
+        funds = min(funds_of(source, reserves), draft.budget.left)
         minimum = max(source.minimum, source.crash_minimum)
         amount = min(max(needed, minimum), funds)
         cost = source.cost(amount) + source.crash_surcharge
@@ -134,6 +134,6 @@ def covered_fall(state: AccountState, funds: int) -> int:
 
 def needed_limit(account: PlannedAccount, decision: AccountPlan) -> int:
     """Return a daily limit in whole dollars that allows one more full rescue, with 1 % for fees."""
-    used = account.usage.spent + decision.lost_limit
+    used = account.budget.after(decision.lost_limit).spent
     dollars = ceil_div(used + decision.full_rescue * 101 // 100, USD)
     return max(round_up(dollars), 1)
