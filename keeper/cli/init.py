@@ -15,20 +15,21 @@ import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges import known
-from keeper.cli.common.amounts import chain_id, chain_names, known_chain
-from keeper.cli.common.endpoints import check_endpoints
+from keeper.cli.common.amounts import known_chain
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import MODE_HELP, JsonFlag, print_json, print_rows
 from keeper.cli.common.passwords import ask_password
-from keeper.cli.wallet.addresses import remember_addresses
 from keeper.common import endpoint_url
 from keeper.common.encrypted_file import PRODUCTION_KDF_COST, TEST_KDF_COST
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_password
 from keeper.common.units import ChainId
+from keeper.guard.chain_names import chain_id, chain_names
+from keeper.guard.setup.endpoints import check_endpoints
 from keeper.settings import config, network
 from keeper.settings import home as home_folder
 from keeper.settings.config import configured_password
+from keeper.transactions.addresses import remember_addresses
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from p2p.identity import peer_id_text

@@ -21,7 +21,6 @@ import typer
 from msgspec.structs import replace
 
 from keeper.cli.main import GC_THRESHOLD
-from keeper.cli.wallet.addresses import remember_addresses
 from keeper.common.encrypted_file import PRODUCTION_KDF_COST, TEST_KDF_COST
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import short
@@ -32,6 +31,7 @@ from keeper.node.standalone import StandaloneNode
 from keeper.policy_runtime.control import PolicyControl, control_of
 from keeper.settings import config, keys, network
 from keeper.settings.home import check_addresses
+from keeper.transactions.addresses import remember_addresses
 
 if TYPE_CHECKING:
     from keeper.network.node import Node

@@ -6,6 +6,8 @@ checksum. A lower-case address has no checksum to verify.
 
 from eth_utils.address import is_checksum_address, is_checksum_formatted_address
 
+from keeper.common.errors import ConfigError
+
 
 def read_bytes(text: object, size: int) -> bytes:
     """Parse exactly `size` bytes of hex. A 0x prefix and surrounding whitespace are optional.
@@ -52,3 +54,15 @@ def read_any_address(text: object) -> bytes:
     if is_checksum_formatted_address(prefixed) and not is_checksum_address(prefixed):
         raise ValueError(f"{stripped} has a typo: its ERC-55 checksum is wrong")
     return raw
+
+
+def parse_address_option(text: str, where: str) -> bytes:
+    """Parse an address into 20 bytes.
+
+    Raises:
+        ConfigError: it is malformed, is the zero address, or has a wrong checksum.
+    """
+    try:
+        return read_address(text)
+    except ValueError as error:
+        raise ConfigError(str(error), where=where, remedy="copy it again from the wallet") from None

@@ -11,10 +11,10 @@ from eth_account.messages import encode_typed_data
 from msgspec.structs import replace
 from typer.testing import CliRunner
 
-from keeper.cli.guard.context import GuardContext
 from keeper.cli.main import app
 from keeper.common.errors import LocalError
 from keeper.devnet.chains import free_port
+from keeper.guard.setup.context import GuardContext
 from keeper.node.backup import restore, save
 from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, keys

@@ -7,13 +7,13 @@ from functools import partial
 import pytest
 import trio
 
-from keeper.cli.guard.context import GuardContext
 from keeper.devnet.aave_vault import save
 from keeper.devnet.chains import free_port
 from keeper.devnet.hyperliquid.server import serve
 from keeper.devnet.scenarios import guarded_basis_trade
 from keeper.guard.orders import calls, reads
 from keeper.guard.orders.model import OrderAction, Source
+from keeper.guard.setup.context import GuardContext
 from keeper.guard.unwind.order import helper_data, helper_of
 from keeper.settings import config
 from keeper.venues import morpho_api

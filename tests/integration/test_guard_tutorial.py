@@ -12,7 +12,6 @@ import pytest
 import trio
 
 from keeper.chain.gas_estimates import GasEstimates
-from keeper.cli.guard.context import GuardContext
 from keeper.common.chain_facts import FACTS
 from keeper.common.hashing import type_hash
 from keeper.devnet.chains import free_port
@@ -21,6 +20,7 @@ from keeper.devnet.contract_harness import automining
 from keeper.devnet.flaky_rpc.profile import load
 from keeper.devnet.flaky_rpc.provider import Provider, serve
 from keeper.guard.orders.calls import contract_address
+from keeper.guard.setup.context import GuardContext
 from keeper.node.doctor.accounts import grade_gas
 from keeper.settings import config
 from keeper.web.client import request

@@ -12,9 +12,9 @@ from eth_account import Account
 from eth_account.messages import encode_typed_data
 from vyper import compile_code
 
-from keeper.cli.guard.context import GuardContext
 from keeper.common.errors import LocalError
 from keeper.guard.formatting import NO_DEBT
+from keeper.guard.setup.context import GuardContext
 from keeper.guard.unwind.order import helper_data
 from keeper.guard.unwind.routes import QUOTE_LIFETIME_S, SaleAttempt
 from keeper.settings import keys

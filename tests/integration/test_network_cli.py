@@ -15,13 +15,6 @@ from typer.testing import CliRunner
 from keeper.chain.evm.connect import with_chain
 from keeper.cli.main import app
 from keeper.cli.network import app as network_cli
-from keeper.cli.network import contracts as network_contracts
-from keeper.cli.network.contracts import (
-    breaker_changes,
-    committee_row,
-    first_epoch,
-    guard_changes,
-)
 from keeper.common.errors import LocalError
 from keeper.common.units import symbol
 from keeper.contracts import deploy_data, encode_call
@@ -30,6 +23,13 @@ from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
 from keeper.network.deploy.contracts import install_committee
 from keeper.network.epoch.ceremony import terms_of
+from keeper.network.verify import contracts as network_contracts
+from keeper.network.verify.contracts import (
+    breaker_changes,
+    committee_row,
+    first_epoch,
+    guard_changes,
+)
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
 from keeper.transactions.calls import BatchCall

@@ -13,12 +13,13 @@ from eth_account import Account
 
 from keeper.bridges.port import BridgeCall
 from keeper.cli.common import wallet
-from keeper.cli.common.wallet import WalletPage, WalletRequest, answer_of_length, ask_in_browser
+from keeper.cli.common.wallet import answer_of_length, ask_in_browser
 from keeper.cli.trade.solvency import sign_in_browser
 from keeper.common.errors import ConfigError
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import scaled_timeout
 from keeper.flows.standing.statement import typed_data
+from keeper.guard.setup.wallet import WalletPage, WalletRequest
 from tests.support.browser import chromium
 from tests.support.browser_wallet import BrowserWallet, page_request, signer
 from tests.unit.flows.standing.test_statement import CLAIM, SECRET

@@ -13,7 +13,6 @@ from functools import partial
 from unittest.mock import patch
 
 from keeper.chain.evm.connect import with_chain
-from keeper.cli.network.contracts import contract_versions
 from keeper.common.errors import LocalError
 from keeper.common.hashing import keccak
 from keeper.common.units import symbol
@@ -22,6 +21,7 @@ from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
 from keeper.network.deploy import creation
 from keeper.network.deploy.contracts import NewMarket, deploy_chain
+from keeper.network.verify.contracts import contract_versions
 from keeper.settings.network import NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 

@@ -19,11 +19,11 @@ from keeper.cli.common import reload
 from keeper.cli.common.amounts import chain_of
 from keeper.cli.common.options import percent_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
-from keeper.cli.wallet.addresses import account_addresses
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, symbol_text
 from keeper.settings import config
 from keeper.settings.editing import change_settings
+from keeper.transactions.addresses import account_addresses
 from keeper.transactions.ledger import stored_gas_estimates
 from keeper.transactions.request import SenderRole
 

@@ -9,7 +9,7 @@ from keeper.bridges import known
 from keeper.common.amounts import parse_units as parse_units
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
-from keeper.venues import deployments
+from keeper.guard.chain_names import chain_id, chain_names
 
 _GROUPED = re.compile(r"[+-]?[1-9]\d{0,2}(,\d{3})+(\.\d*)?")
 """A number with thousands separators. Any other comma may be a decimal comma, and is refused."""
@@ -68,21 +68,10 @@ def exact_units(text: str, decimals: int) -> int | None:
     return int(units)
 
 
-def chain_id(text: str) -> ChainId | None:
-    """Return the ID of a chain given by number or by a built-in name."""
-    text = text.strip().lower()
-    return ChainId(int(text)) if text.isascii() and text.isdigit() else chain_names().get(text)
-
-
 def with_chain_ids(text: str) -> str:
     """Replace the chain names in a value such as `base:USDC` or `base:ethereum=500` by IDs."""
     chains, separator, rest = text.partition("=") if "=" in text else text.partition(":")
     return ":".join(str(chain_id(name) or name) for name in chains.split(":")) + separator + rest
-
-
-def chain_names() -> dict[str, ChainId]:
-    """Return the chains that can be given by name: those of the bridges and of the venues."""
-    return known.chain_ids() | deployments.chain_ids()
 
 
 def known_chain(text: str, where: str) -> ChainId:

@@ -16,8 +16,6 @@ from rich.console import Console, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from keeper.common.errors import ConfigError
-from keeper.common.hex_input import read_address
 from keeper.common.text import printable
 from keeper.transactions.request import MIN_TIMESTAMP
 
@@ -174,15 +172,3 @@ def _column_widths(
 def print_sent(transactions: Sequence[str], title: str = "Sent") -> None:
     """Print the hashes of the transactions that a command sent."""
     print_table(("transaction",), [(transaction,) for transaction in transactions], title)
-
-
-def parse_address_option(text: str, where: str) -> bytes:
-    """Parse an address into 20 bytes.
-
-    Raises:
-        ConfigError: it is malformed, is the zero address, or has a wrong checksum.
-    """
-    try:
-        return read_address(text)
-    except ValueError as error:
-        raise ConfigError(str(error), where=where, remedy="copy it again from the wallet") from None

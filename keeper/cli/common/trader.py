@@ -12,7 +12,6 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.common.amounts import chain_names
 from keeper.cli.common.keeper_api import dashboard_url
 from keeper.cli.common.onchain import pending_transactions_of, read_secret
 from keeper.cli.common.options import DURATION
@@ -21,6 +20,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.text import printable
 from keeper.flows.client import Client
 from keeper.flows.client.connection import Connection, Wallet
+from keeper.guard.chain_names import chain_names
 from keeper.settings import config
 
 Network = Annotated[

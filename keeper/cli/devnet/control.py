@@ -16,16 +16,10 @@ from keeper.cli.common.amounts import percent_number
 from keeper.cli.common.keeper_api import dashboard_url, fetch
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.options import DURATION, PERCENT, amount_option
-from keeper.cli.common.output import (
-    JsonFlag,
-    console,
-    parse_address_option,
-    print_json,
-    print_table,
-    print_value,
-)
+from keeper.cli.common.output import JsonFlag, console, print_json, print_table, print_value
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError, LocalError, UnreachableError
+from keeper.common.hex_input import parse_address_option
 from keeper.common.units import PPM
 from keeper.devnet import control, playground
 from keeper.devnet.cluster import scaled_timeout

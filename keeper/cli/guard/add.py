@@ -11,11 +11,11 @@ from eth_utils.address import to_checksum_address
 from msgspec.structs import replace
 
 from keeper.bridges.known import chain_name
-from keeper.cli.common.amounts import chain_id, parse_number
+from keeper.cli.common.amounts import parse_number
+from keeper.cli.common.onchain import send
 from keeper.cli.common.options import AMOUNT, amount_option, duration_option, percent_option
-from keeper.cli.common.output import Home, JsonFlag, console, parse_address_option
+from keeper.cli.common.output import Home, JsonFlag, console
 from keeper.cli.guard import margin, report
-from keeper.cli.guard.context import GuardContext, read_status
 from keeper.cli.guard.options import (
     DEFAULT_DAILY_LIMIT,
     DEFAULT_FLOOR,
@@ -27,20 +27,12 @@ from keeper.cli.guard.options import (
     settings_of,
 )
 from keeper.cli.guard.order_copies import read_orders, save_copies, usable_copies
-from keeper.cli.guard.order_plan import AUTO_FUNDS, OrderOptions
-from keeper.cli.guard.order_renewal import (
-    FOR_FUNDS,
-    FOR_SALES,
-    forget_revoked_options,
-    kept_options,
-    option_of,
-    save_options,
-)
-from keeper.cli.guard.order_setup import draft_file, forget_draft, grant_orders, plan_orders
 from keeper.cli.guard.owner_wallet import DEFAULT_PORT, PANEL, Browser, KeyFile, OwnerWallet, Port
 from keeper.common.errors import ConfigError, LocalError, UnreachableError
+from keeper.common.hex_input import parse_address_option
 from keeper.common.text import printable
 from keeper.common.units import ChainId, symbol
+from keeper.guard.chain_names import chain_id
 from keeper.guard.discovery.loans import find_loans
 from keeper.guard.discovery.search import unsearched
 from keeper.guard.formatting import NO_DEBT, USD, ratio, round_up
@@ -48,6 +40,19 @@ from keeper.guard.orders.model import MAX_EXECUTORS
 from keeper.guard.planner import needed_limit
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings
 from keeper.guard.service import Guard
+from keeper.guard.setup.context import GuardContext, read_status
+from keeper.guard.setup.drafts import draft_file, forget_draft
+from keeper.guard.setup.grant import grant_orders
+from keeper.guard.setup.plan import AUTO_FUNDS, OrderOptions
+from keeper.guard.setup.renewal import (
+    FOR_FUNDS,
+    FOR_SALES,
+    forget_revoked_options,
+    kept_options,
+    option_of,
+    save_options,
+)
+from keeper.guard.setup.search import plan_orders
 from keeper.guard.status import AccountStatus
 
 ANYONE = "anyone"
@@ -257,7 +262,10 @@ def add(
     if plan:
         granted = [one.order for one in plan.orders]
         save = partial(save_options, guard, accounts, purposes, kept | given, granted)
-        if not grant_orders(guard, plan, wallet, publish=bool(terms["publish"]), on_stored=save):
+        publisher = (
+            partial(send, guard.settings, outages=guard.outages) if terms["publish"] else None
+        )
+        if not grant_orders(guard, plan, wallet, publish=publisher, on_stored=save):
             return
     if signs or keeper_funds or copied:
         try:

@@ -26,7 +26,6 @@ from keeper.cli.common.output import (
 from keeper.cli.guard import closing, groups, margin, order_copies, orders, report
 from keeper.cli.guard.add import add
 from keeper.cli.guard.backtest import backtest
-from keeper.cli.guard.context import GuardContext, read_status
 from keeper.cli.guard.options import Address, OneVenue
 from keeper.cli.guard.order import deploy_helper, order
 from keeper.common.units import symbol_text
@@ -35,6 +34,7 @@ from keeper.guard.orders.model import Source
 from keeper.guard.planner import covered_fall
 from keeper.guard.rescue import AUTO, GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
+from keeper.guard.setup.context import GuardContext, read_status
 from keeper.guard.status import AccountStatus
 
 app = typer.Typer(no_args_is_help=True, help="Protect loans and derivatives from liquidation.")

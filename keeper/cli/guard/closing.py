@@ -16,7 +16,6 @@ from keeper.cli.common.output import (
     print_rows,
 )
 from keeper.cli.common.reload import is_running
-from keeper.cli.guard.context import GuardContext, read_status
 from keeper.cli.guard.groups import GroupName, named_group
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ceil_div
@@ -32,6 +31,7 @@ from keeper.guard.margin.rule import MIN_ORDER, SLICES
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.portfolio.view import micro, size_text
 from keeper.guard.service import Guard
+from keeper.guard.setup.context import GuardContext, read_status
 
 SLICE_S = 9
 """The usual time of one slice: an order and a reading on each side."""

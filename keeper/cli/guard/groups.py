@@ -14,18 +14,11 @@ from msgspec import structs
 
 from keeper.cli.common.amounts import may_have_decimal_comma, parse_number, parse_percent
 from keeper.cli.common.options import AMOUNT, PERCENT, duration_option
-from keeper.cli.common.output import (
-    Home,
-    JsonFlag,
-    console,
-    parse_address_option,
-    print_json,
-    print_table,
-)
-from keeper.cli.guard.context import GuardContext, read_status
+from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
 from keeper.cli.guard.options import parse_millionths
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
+from keeper.common.hex_input import parse_address_option
 from keeper.common.units import PPM
 from keeper.guard.formatting import approx_dollars, percent
 from keeper.guard.margin.groups import (
@@ -40,6 +33,7 @@ from keeper.guard.margin.state import MarginState, margin_account_of
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.portfolio.view import micro, size_text
 from keeper.guard.service import Guard
+from keeper.guard.setup.context import GuardContext, read_status
 from keeper.guard.store import GuardStore
 from keeper.venues.margin_account import ONE, ZERO, MarginAccount, price_text
 from keeper.venues.underlyings import traded_asset

@@ -12,19 +12,11 @@ from typing import Annotated, Any
 import typer
 
 from keeper.cli.common.options import duration_option
-from keeper.cli.common.output import (
-    Home,
-    JsonFlag,
-    console,
-    parse_address_option,
-    print_json,
-    print_rows,
-)
-from keeper.cli.guard.context import GuardContext
+from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows
 from keeper.cli.guard.options import DEFAULT_DAILY_LIMIT
 from keeper.common import ecdsa
 from keeper.common.errors import ConfigError
-from keeper.common.hex_input import read_bytes
+from keeper.common.hex_input import parse_address_option, read_bytes
 from keeper.common.units import PPM
 from keeper.guard.adapters.hyperliquid import HyperliquidVenue
 from keeper.guard.margin.directory import AllVenues
@@ -33,6 +25,7 @@ from keeper.guard.margin.venue import MarginVenue
 from keeper.guard.port import GuardedVenue
 from keeper.guard.rescue import AUTO, GuardSettings
 from keeper.guard.service import Guard
+from keeper.guard.setup.context import GuardContext
 from keeper.guard.status import AccountStatus
 from keeper.venues.hyperliquid import signing
 

@@ -23,12 +23,9 @@ from keeper.cli.common.amounts import parse_percent, parse_units
 from keeper.cli.common.onchain import send
 from keeper.cli.common.options import AMOUNT, HEALTH, PERCENT, duration_option
 from keeper.cli.common.output import Home, console, print_json, print_rows
-from keeper.cli.common.wallet import WalletPage, WalletRequest, ask_in_browser
-from keeper.cli.guard.context import GuardContext
+from keeper.cli.common.wallet import ask_in_browser
 from keeper.cli.guard.options import parse_millionths
-from keeper.cli.guard.order_requests import OwnerRequests, unwind_cancel_call
 from keeper.cli.guard.owner_wallet import hex_option
-from keeper.cli.wallet.addresses import account_addresses
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import title
@@ -40,6 +37,9 @@ from keeper.guard.orders import reads as order_reads
 from keeper.guard.outages import outlasting
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.retries import with_retrying_chains
+from keeper.guard.setup.context import GuardContext
+from keeper.guard.setup.requests import OwnerRequests, unwind_cancel_call
+from keeper.guard.setup.wallet import WalletPage, WalletRequest
 from keeper.guard.unwind.check import quote_unwind
 from keeper.guard.unwind.draft import completed, draft_file, read_draft, write_draft
 from keeper.guard.unwind.order import (
@@ -55,6 +55,7 @@ from keeper.guard.unwind.quote import UnwindQuote
 from keeper.guard.unwind.signing import SigningInputs, read_signing_inputs
 from keeper.settings import keys
 from keeper.transactions.accounts import account_of, sender_for
+from keeper.transactions.addresses import account_addresses
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.request import SenderRole
 from keeper.venues.aave_v3.section import AaveSpec

@@ -9,19 +9,21 @@ from typing import Any
 import msgspec
 from eth_utils.address import to_checksum_address
 
-from keeper.cli.common.output import Home, console, parse_address_option, print_json
-from keeper.cli.guard.context import GuardContext
+from keeper.cli.common.output import Home, console, print_json
 from keeper.cli.guard.options import Address
-from keeper.cli.guard.order_setup import loan_of, purpose_of
-from keeper.cli.guard.order_text import date_text
 from keeper.cli.guard.orders import owners_orders
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_text
 from keeper.common.formatting import chain_name
+from keeper.common.hex_input import parse_address_option
 from keeper.guard.discovery.search import known_name
 from keeper.guard.orders.model import Order, ProtectionOrder, SignedProtectOrder
 from keeper.guard.orders.typed_data import digest, dumps, loads
 from keeper.guard.rescue import GuardedAccount, GuardSettings
+from keeper.guard.setup.context import GuardContext
+from keeper.guard.setup.grant import purpose_of
+from keeper.guard.setup.search import loan_of
+from keeper.guard.setup.text import date_text
 from keeper.guard.store import GuardStore
 
 MAX_FILE_BYTES = 1 << 20

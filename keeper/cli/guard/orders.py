@@ -13,14 +13,9 @@ from eth_utils.address import to_checksum_address
 from keeper.bridges.port import BridgeCall
 from keeper.chain.evm.client import EvmChain
 from keeper.cli.common import reload
-from keeper.cli.common.output import Home, console, parse_address_option, print_rows
-from keeper.cli.common.wallet import WalletPage, WalletRequest
+from keeper.cli.common.output import Home, console, print_rows
 from keeper.cli.guard import groups
-from keeper.cli.guard.context import GuardContext
 from keeper.cli.guard.options import Address, OneVenue
-from keeper.cli.guard.order_requests import OwnerRequests, by_allowance, unwind_cancel_call
-from keeper.cli.guard.order_setup import Chains, draft_file, forget_draft
-from keeper.cli.guard.order_text import date_text
 from keeper.cli.guard.owner_wallet import (
     DEFAULT_PORT,
     Browser,
@@ -29,10 +24,9 @@ from keeper.cli.guard.owner_wallet import (
     Port,
     open_requests,
 )
-from keeper.cli.wallet.addresses import account_addresses
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.formatting import chain_name
-from keeper.common.hex_input import read_address
+from keeper.common.hex_input import parse_address_option, read_address
 from keeper.common.text import printable
 from keeper.common.units import ChainId
 from keeper.guard.discovery.funds import is_contract_wallet
@@ -43,9 +37,16 @@ from keeper.guard.orders import calls, reads
 from keeper.guard.orders.model import Order, SignedProtectOrder
 from keeper.guard.outages import PAUSES_S, outlasting, waiting_out
 from keeper.guard.rescue import GuardedAccount
+from keeper.guard.setup.context import GuardContext
+from keeper.guard.setup.drafts import draft_file, forget_draft
+from keeper.guard.setup.requests import OwnerRequests, by_allowance, unwind_cancel_call
+from keeper.guard.setup.search import Chains
+from keeper.guard.setup.text import date_text
+from keeper.guard.setup.wallet import WalletPage, WalletRequest
 from keeper.guard.store import UNCANCELLED, GuardStore
 from keeper.guard.unwind.order import SignedOrder
 from keeper.settings.editing import change_settings
+from keeper.transactions.addresses import account_addresses
 from keeper.transactions.request import SenderRole
 from keeper.venues.deployments import known_deployments, section_of
 

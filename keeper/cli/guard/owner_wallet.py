@@ -16,20 +16,14 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Receipt
 from keeper.cli.common.onchain import execute_despite_outages, pending_transactions_of, read_secret
 from keeper.cli.common.output import console, print_json
-from keeper.cli.common.wallet import (
-    PENDING_POLL_S,
-    WalletPage,
-    WalletRequest,
-    ask_in_browser,
-    poll_interval_s,
-    safe_batches,
-)
+from keeper.cli.common.wallet import PENDING_POLL_S, ask_in_browser, poll_interval_s, safe_batches
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.formatting import chain_name
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
 from keeper.common.units import ChainId
 from keeper.guard.outages import FailedRequest, failed_requests, outlasting
+from keeper.guard.setup.wallet import WalletPage, WalletRequest
 from keeper.settings.config import Config
 from keeper.settings.keys import address_of
 from keeper.transactions.calls import BatchCall
@@ -77,6 +71,10 @@ class OwnerWallet:
 
     def __repr__(self) -> str:
         return "OwnerWallet(…)"
+
+    def without_signatures(self) -> "OwnerWallet":
+        """Return the wallet for a further page, which the given signatures do not answer."""
+        return replace(self, signatures=())
 
     @classmethod
     def of(

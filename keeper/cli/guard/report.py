@@ -14,8 +14,6 @@ from eth_utils.address import to_checksum_address
 from keeper.cli.common.keeper_api import ask_if_running
 from keeper.cli.common.output import print_json, print_rows
 from keeper.cli.common.reload import is_running
-from keeper.cli.guard.context import GuardContext, read_status
-from keeper.cli.guard.order_text import date_text
 from keeper.common.units import PPM
 from keeper.guard.formatting import USD, approx_dollars, duration, percent, ratio
 from keeper.guard.loans.lending import LendingChain
@@ -34,6 +32,8 @@ from keeper.guard.port import AccountState, FundingSource
 from keeper.guard.protection import coverage_text, move_text, rising_token, while_stopped
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
+from keeper.guard.setup.context import GuardContext, read_status
+from keeper.guard.setup.text import date_text
 from keeper.guard.status import FALLS_PPM, AccountStatus, as_reported, draft_of
 from keeper.node.dashboard.guard_alerts import gas_remedy, remedy_of
 from keeper.node.monitoring.alerts import Remedy

@@ -30,22 +30,12 @@ from keeper.cli.common.onchain import ChainReader, read_secret
 from keeper.cli.common.options import chain_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows
 from keeper.cli.network import first_committee
-from keeper.cli.network.contracts import (
-    COMPLETE,
-    NO_BOND,
-    REGISTERED,
-    SEATS,
-    UNPROVEN_ROW,
-    deployed_rows,
-)
 from keeper.cli.network.costs import costs
-from keeper.cli.network.pins import checked_pin_text
-from keeper.cli.network.tokens import checked_tokens, existing_contracts
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hashing import keccak
-from keeper.common.units import ChainId, symbol_text
+from keeper.common.units import ChainId
 from keeper.devnet.batch_sender import BatchSender
-from keeper.network.deploy import block_timing, network_plan, plan_parameters
+from keeper.network.deploy import network_plan, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.contracts import deploy_chain
 from keeper.network.deploy.descriptor import (
@@ -56,11 +46,24 @@ from keeper.network.deploy.descriptor import (
     with_plan,
 )
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
+from keeper.network.verify.contracts import (
+    COMPLETE,
+    NO_BOND,
+    REGISTERED,
+    SEATS,
+    UNPROVEN_ROW,
+    deployed_rows,
+)
+from keeper.network.verify.plan import (
+    check_pins,
+    check_plan,
+    plan_rows,
+)
+from keeper.network.verify.tokens import existing_contracts
 from keeper.settings import network as descriptor
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import RULE_SETS
-from keeper.snapshot.seats import describe_takeover, takeover_cost
+from keeper.snapshot.seats import takeover_cost
 
 app = typer.Typer(no_args_is_help=True, help="Plan, deploy and verify your own network.")
 app.command()(costs)
@@ -107,50 +110,6 @@ def _reader(plan: NetworkPlan) -> ChainReader:
     return ChainReader({chain.id: chain.rpc for chain in plan.chains})
 
 
-def _block_timings(reader: ChainReader, plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
-    timings = {}
-    for chain in plan.chains:
-        feeds = [
-            *(token.feed for token in chain.tokens),
-            *(market.feed for market in chain.markets),
-        ]
-        feeds += [feed.address for feed in plan.ledger_feeds(chain.id)]
-        measure = partial(block_timing.measure, feeds=feeds)
-        timings[chain.id] = reader.read(chain.id, measure)
-    return timings
-
-
-def _check_pins(plan: NetworkPlan) -> dict[str, str]:
-    return {f"pin of chain {ledger.spec.id}": checked_pin_text(ledger) for ledger in plan.ledgers}
-
-
-def _check_plan(
-    reader: ChainReader, plan: NetworkPlan, deployed: NetworkSpec | None = None
-) -> tuple[dict[ChainId, BlockTiming], Parameters, dict[str, str]]:
-    """Return the chains' measured block timings, the parameter set, and rows about the tokens.
-
-    Raises:
-        ConfigError: a token, a feed or the parameters do not work on one of the chains.
-    """
-    timings = _block_timings(reader, plan)
-    parameters = plan_parameters.parameters(plan, timings)
-    # Contracts before version 4 read no block history on any chain, which is a listed defect.
-    older = {chain.id for chain in deployed.chains if not chain.version} if deployed else set()
-    judged = {
-        chain: replace(timing, has_block_history=True) if chain in older else timing
-        for chain, timing in timings.items()
-    }
-    faults = list(plan_parameters.faults(plan, judged, parameters))
-    if faults:
-        remedy = "correct the plan's feeds or parameters, or remove the chain"
-        raise ConfigError("; ".join(faults), remedy=remedy)
-    tokens = {}
-    for chain in plan.chains:
-        read = partial(checked_tokens, plan=chain, parameters=parameters)
-        tokens[f"tokens on chain {chain.id}"] = reader.read(chain.id, read)
-    return timings, parameters, tokens
-
-
 @app.command()
 def verify(
     path: File,
@@ -170,35 +129,11 @@ def verify(
     After `deploy`, it also recomputes the contracts' addresses and lists their known defects.
     """
     plan = network_plan.read(path)
-    pins = _check_pins(plan)
+    pins = check_pins(plan)
     deployed = descriptor.load(_descriptor(path)) if _descriptor(path).exists() else None
     reader = _reader(plan)
-    timings, parameters, tokens = _check_plan(reader, plan, deployed)
-    rows: dict[str, Any] = {
-        f"chain {chain}": f"a block in {timing.block_ms / 1000:g} s, final after {timing.final_s} s"
-        for chain, timing in timings.items()
-    }
-    rows |= tokens
-    rows |= {
-        f"feeds on chain {chain_plan.id}": _feed_prices(chain_plan, timings[chain_plan.id])
-        for chain_plan in plan.chains
-    }
-    if feed_warning := plan_parameters.feed_warning(plan, timings):
-        rows["feed warning"] = feed_warning  # one round is no proof, so `--strict` ignores it
-    for ledger in plan.ledgers:
-        price = timings[plan.hub].prices_e8.get(ledger.feed.address, 0) / 1e8
-        rows[f"chain {ledger.spec.id}"] = (
-            f"{ledger.spec.ledger} from block {ledger.spec.start_block:,}, a coin at ${price:,.6g};"
-            " `keeper doctor` checks each keeper's daemons"
-        )
-    rows |= pins
-    rows["waits"] = f"a timelock of {plan.timelock_s:,} s for a new committee, as planned"
-    # This row is the total bond with which an outsider gets enough seats to stop consensus.
-    rows[SEATS] = describe_takeover(
-        plan.committee_size, parameters.rotation.seats, plan.min_bond, RULE_SETS[-1]
-    )
-    # This row is the dollar price that the parameters assume for the bonded native token.
-    rows["bond value"] = plan_parameters.describe_bond_value(plan, timings, parameters)
+    timings, parameters, tokens = check_plan(reader, plan, deployed)
+    rows = plan_rows(plan, timings, parameters, tokens, pins)
     rows |= {"deployment": "not deployed yet", "unsafe_contracts": None}
     if _progress_file(path).exists():
         rows["deployment"] = "interrupted: repeat `keeper network deploy` to finish it"
@@ -218,13 +153,6 @@ def verify(
     unchecked_pin = any(ledger.spec.start_block and not ledger.rpc for ledger in plan.ledgers)
     if strict and (unfit or warning or unchecked_pin):
         raise typer.Exit(1)
-
-
-def _feed_prices(chain: ChainPlan, timing: BlockTiming) -> str:
-    feeds = [(token.symbol, token.feed) for token in chain.tokens]
-    feeds += [(symbol_text(market.symbol), market.feed) for market in chain.markets]
-    prices = (f"{name} ${timing.prices_e8.get(feed, 0) / 1e8:,.6g}" for name, feed in feeds)
-    return ", ".join(prices) or "none"
 
 
 def _descriptor(path: Path) -> Path:
@@ -281,7 +209,7 @@ def deploy(
             where=str(descriptor_file),
             remedy="keeper network verify",
         )
-    for label, text in _check_pins(plan).items():
+    for label, text in check_pins(plan).items():
         typer.echo(f"{label}: {text}", err=True)
     if plan.set != "devnet" and plan.ledgers and not quorum_can_take_bitcoin:
         raise ConfigError(
@@ -290,7 +218,7 @@ def deploy(
             where=str(path),
             remedy="remove the chain, or accept this risk with --quorum-can-take-bitcoin",
         )
-    timings, parameters, _ = _check_plan(_reader(plan), plan)
+    timings, parameters, _ = check_plan(_reader(plan), plan)
     secret, progress_file = read_secret(key), _progress_file(path)
     deployer = BatchSender.account(secret)
     fingerprint = {"plan": _digest(plan), "key": deployer.hex()}

@@ -22,9 +22,10 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chain
 from keeper.cli.common.amounts import exact_units, may_have_decimal_comma
 from keeper.cli.common.onchain import call_view, read_secret, send
-from keeper.cli.common.output import Home, JsonFlag, parse_address_option, print_json, print_rows
+from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.formatting import utc_time
+from keeper.common.hex_input import parse_address_option
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call

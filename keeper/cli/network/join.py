@@ -22,7 +22,6 @@ import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.http import HttpRpc
-from keeper.cli.common.endpoints import check_endpoints
 from keeper.cli.common.keeper_api import dashboard_url
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.options import AMOUNT
@@ -47,6 +46,7 @@ from keeper.devnet.chains import free_port, mnemonic_key
 from keeper.devnet.launch import KEEPER_FUNDS_WEI, LIGHT_CLIENTS, PASSWORD, SENDER_FUNDS_WEI
 from keeper.devnet.lending import VENUES
 from keeper.devnet.litecoind import CHAIN
+from keeper.guard.setup.endpoints import check_endpoints
 from keeper.node import supervisor
 from keeper.node.doctor import home as home_checks
 from keeper.node.doctor.finding import Grade

@@ -30,14 +30,13 @@ from keeper.cli.common.output import (
     Home,
     JsonFlag,
     format_expiry,
-    parse_address_option,
     print_json,
     print_sent,
     print_table,
 )
 from keeper.cli.network.app import MINING_TIMEOUT_S
-from keeper.cli.network.vault_moves import BalanceMove, move_balances
 from keeper.common.errors import ConfigError, LocalError
+from keeper.common.hex_input import parse_address_option
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records.events import address, unsigned
@@ -45,6 +44,7 @@ from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.devnet.batch_sender import BatchSender
 from keeper.network.deploy.contracts import deploy_successor
 from keeper.network.deploy.provenance import genuine_successor, has_code, vault_rules
+from keeper.network.deploy.vault_moves import BalanceMove, move_balances
 from keeper.settings import config, keys, network
 from keeper.settings.network import ChainSpec
 from keeper.settings.rules import RULE_SETS

@@ -10,7 +10,6 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
-from keeper.cli.common.amounts import chain_id
 from keeper.cli.common.options import amount_option, percent_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
 from keeper.cli.policy.options import (
@@ -29,6 +28,7 @@ from keeper.cli.policy.options import (
     user_errors,
     with_progress,
 )
+from keeper.guard.chain_names import chain_id
 from policies.backtest import fitted_rivals, report, rivals, sweep_report
 from policies.backtest import sweep as search
 from policies.backtest.costs import CHAINS, GWEI

@@ -35,7 +35,7 @@ from keeper.cli.common.output import (
     print_out,
     print_rows,
 )
-from keeper.cli.common.wallet import WalletPage, WalletRequest, answer_of_length, ask_in_browser
+from keeper.cli.common.wallet import answer_of_length, ask_in_browser
 from keeper.common.amounts import dollars
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
@@ -46,6 +46,7 @@ from keeper.flows.standing import file as files
 from keeper.flows.standing.margin_table import MAX_BYTES, MIN_OWNERS, parse_table
 from keeper.flows.standing.ring import nonce_point
 from keeper.flows.standing.statement import Statement, typed_data
+from keeper.guard.setup.wallet import WalletPage, WalletRequest
 from keeper.margin.engine import HEALTH_LIMIT
 from keeper.settings import config
 from keeper.settings import network as descriptor

@@ -21,7 +21,6 @@ import typer
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call as EthCall
-from keeper.cli.common.endpoints import check_chain_ids
 from keeper.cli.common.onchain import send
 from keeper.cli.common.options import chain_option
 from keeper.cli.common.output import (
@@ -39,6 +38,7 @@ from keeper.cli.venue.report import report
 from keeper.cli.venue.speed import Forecast, measure_forecast
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.units import ChainId
+from keeper.guard.setup.endpoints import check_chain_ids
 from keeper.liquidator.reaction import SpeedChoice
 from keeper.liquidator.scan_estimate import ScanEstimate, estimate_scan
 from keeper.settings import config, keys

@@ -14,30 +14,23 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges import known
 from keeper.bridges.quotes import amount_text
-from keeper.cli.common.endpoints import unread_text
-from keeper.cli.common.output import (
-    Home,
-    JsonFlag,
-    console,
-    parse_address_option,
-    print_json,
-    print_table,
-    print_value,
-)
+from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table, print_value
 from keeper.cli.common.passwords import ask_password
-from keeper.cli.wallet.addresses import account_addresses
-from keeper.cli.wallet.holdings import (
+from keeper.cli.wallet.withdraw import withdraw
+from keeper.common.errors import ConfigError
+from keeper.common.files import read_password
+from keeper.common.hex_input import parse_address_option
+from keeper.guard.setup.endpoints import unread_text
+from keeper.node.holdings import (
     ROLE_BY_ACCOUNT_NAME,
     AccountBalances,
     account_name,
     evm_chains,
     read_holdings,
 )
-from keeper.cli.wallet.withdraw import withdraw
-from keeper.common.errors import ConfigError
-from keeper.common.files import read_password
 from keeper.settings import config, keys
 from keeper.transactions.accounts import account_of
+from keeper.transactions.addresses import account_addresses
 from keeper.transactions.key_derivation import role_key
 
 app = typer.Typer(no_args_is_help=True, help="Show, withdraw and export the keeper's own funds.")

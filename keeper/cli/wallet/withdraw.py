@@ -15,17 +15,15 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chain
 from keeper.chain.port import Call
 from keeper.cli.common.amounts import chain_of, parse_units
-from keeper.cli.common.endpoints import unread_text
 from keeper.cli.common.onchain import send
-from keeper.cli.common.output import (
-    Home,
-    JsonFlag,
-    console,
-    parse_address_option,
-    print_json,
-    print_table,
-)
-from keeper.cli.wallet.holdings import (
+from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
+from keeper.common.abi import calldata
+from keeper.common.errors import ConfigError, FlowkeeperError, LocalError, StoreError
+from keeper.common.hex_input import parse_address_option
+from keeper.common.units import ChainId, ppm_ceil
+from keeper.guard.setup.endpoints import unread_text
+from keeper.guard.wiring import request_balance_refresh
+from keeper.node.holdings import (
     ROLE_BY_ACCOUNT_NAME,
     AccountBalances,
     WalletToken,
@@ -33,10 +31,6 @@ from keeper.cli.wallet.holdings import (
     evm_chains,
     read_holdings,
 )
-from keeper.common.abi import calldata
-from keeper.common.errors import ConfigError, FlowkeeperError, LocalError, StoreError
-from keeper.common.units import ChainId, ppm_ceil
-from keeper.guard.wiring import request_balance_refresh
 from keeper.settings import config, keys
 from keeper.transactions import fees
 from keeper.transactions.accounts import account_of, sender_for

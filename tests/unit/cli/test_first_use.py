@@ -11,10 +11,10 @@ from typer.testing import CliRunner
 from keeper.cli import main
 from keeper.cli.audit.snapshot.app import _with_unit
 from keeper.cli.common import passwords
-from keeper.cli.common.amounts import chain_id
 from keeper.cli.devnet import app as devnet
 from keeper.cli.venue import app as venue
 from keeper.common.errors import ConfigError
+from keeper.guard.chain_names import chain_id
 from keeper.settings import keys
 from keeper.venues import deployments
 from p2p.frost.keyfile import TEST_KDF_COST

@@ -16,12 +16,12 @@ from typer.testing import CliRunner
 
 from keeper.cli import main
 from keeper.cli.common.keeper_api import fetch
-from keeper.cli.guard.context import GuardContext
 from keeper.cli.mcp import parse_time
 from keeper.cli.network import join
 from keeper.cli.run import FlightRecordFiles, start_logging
 from keeper.common.errors import ConfigError, LocalError, UnreachableError
 from keeper.common.units import ChainId, symbol
+from keeper.guard.setup.context import GuardContext
 from keeper.settings import config
 from keeper.settings import home as home_folder
 from p2p.frost.keyfile import TEST_KDF_COST

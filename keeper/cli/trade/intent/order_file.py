@@ -12,7 +12,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from keeper.cli.common.amounts import chain_id
 from keeper.cli.common.output import print_json, print_rows
 from keeper.common.abi import word
 from keeper.common.durations import parse_duration
@@ -25,6 +24,7 @@ from keeper.flows.certified_state import load_state
 from keeper.flows.deadline import RequiredDeposit, make_order
 from keeper.flows.health import seconds_above
 from keeper.flows.terms import read_token
+from keeper.guard.chain_names import chain_id
 from keeper.settings.network import ChainSpec, NetworkSpec
 
 T = TypeVar("T")

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from typing import Any
 
-from keeper.cli.guard.context import GuardContext
 from keeper.devnet.uniswap import deploy_uniswap
 from keeper.guard.loans import repay_helper
+from keeper.guard.setup.context import GuardContext
 from keeper.guard.unwind.order import SignedOrder, helper_of
 from keeper.venues.deployments import section_of
 from tests.support.base_arbitrum_chains import BASE

@@ -6,18 +6,18 @@ import pytest
 from typer.testing import CliRunner
 
 from keeper.cli.guard.add import parse_source
-from keeper.cli.guard.context import GuardContext
 from keeper.cli.guard.options import settings_of
 from keeper.cli.main import app
-from keeper.cli.wallet.addresses import account_addresses
 from keeper.common.errors import ConfigError
 from keeper.guard.protection import AccountProtection, ProtectionState
 from keeper.guard.rescue import GuardedAccount
+from keeper.guard.setup.context import GuardContext
 from keeper.guard.status import AccountStatus
 from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.guard import grade_account
 from keeper.settings import keys
 from keeper.transactions.accounts import account_of
+from keeper.transactions.addresses import account_addresses
 from keeper.transactions.request import SenderRole
 
 

@@ -5,7 +5,7 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.cli.wallet import withdraw
-from keeper.cli.wallet.holdings import ROLE_BY_ACCOUNT_NAME, AccountBalances, WalletToken
+from keeper.node.holdings import ROLE_BY_ACCOUNT_NAME, AccountBalances, WalletToken
 from keeper.settings import keys
 from keeper.transactions.accounts import account_of
 

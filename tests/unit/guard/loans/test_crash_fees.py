@@ -14,7 +14,6 @@ from keeper.bridges.quotes import GasFunds, check_routes
 from keeper.bridges.settings import bridges_of
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import BlockRef
-from keeper.cli.wallet.holdings import _prepaid_delivery
 from keeper.common.chain_facts import GWEI, crash_fee
 from keeper.guard.formatting import USD
 from keeper.guard.loans import funding
@@ -25,6 +24,7 @@ from keeper.guard.planner import PlannedAccount, plan
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.protection import assess
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, Rescue
+from keeper.node.holdings import _prepaid_delivery
 from tests.unit.bridges.test_quotes import BASE, ME, chain_of, service
 from tests.unit.guard.planner.test_plan import AUTOMATIC, FAR, HERE, RICH, SELL, loan
 

@@ -4,18 +4,16 @@ A third of the seats can halt consensus. A "ledger" is a Bitcoin-family chain, w
 contracts, and its pin is the id of the block from which keepers start.
 """
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from itertools import starmap
-from typing import Any
+from typing import Any, Protocol, TypeVar
 
 from eth_abi.abi import decode
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
-from keeper.cli.common.onchain import ChainReader
-from keeper.cli.network.tokens import existing_contracts
 from keeper.common.abi import word
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hex_input import read_address
@@ -34,6 +32,7 @@ from keeper.network.deploy.plan_parameters import bond_value, unplanned
 from keeper.network.deploy.provenance import UNPROVEN, creation_fault, vault_in_use
 from keeper.network.doctor.seats import SEAT_COST_PREFIX, UNBONDED_SEATS, seat_cost
 from keeper.network.posted_bonds import posted_bonds
+from keeper.network.verify.tokens import existing_contracts
 from keeper.node.doctor.finding import Finding
 from keeper.settings.feed_check import DOLLAR
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -57,6 +56,14 @@ MAX_DOLLAR_PRICE_PERCENT = 125
 """For a dollar token, the higher of the two prices may be this share of the lower one."""
 UNPROVEN_ROW = "creation"
 _DO_NOT_USE = "do not use this deployment; check the descriptor, or install a newer release"
+T = TypeVar("T")
+
+
+class PlanReader(Protocol):
+    """Reads the chains of a plan."""
+
+    def read(self, chain: ChainId, step: Callable[[EvmChain], Awaitable[T]]) -> T:
+        """Return the result of a step that is safe to repeat."""
 
 
 async def _call(client: EvmChain, method: str, *params: object) -> Any:
@@ -157,7 +164,7 @@ async def argument_changes(
 
 
 def descriptor_changes(
-    reader: ChainReader,
+    reader: PlanReader,
     plan: NetworkPlan,
     timings: Mapping[ChainId, BlockTiming],
     spec: NetworkSpec,
@@ -339,7 +346,7 @@ def rule_defects(founded_with: int) -> str:
 
 
 def deployed_rows(
-    reader: ChainReader,
+    reader: PlanReader,
     plan: NetworkPlan,
     timings: Mapping[ChainId, BlockTiming],
     parameters: Parameters,

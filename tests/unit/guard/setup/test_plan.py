@@ -8,10 +8,6 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.bridges import known
-from keeper.cli.guard.order_plan import OrderOptions, OrderPlanner
-from keeper.cli.guard.order_routes import routes_to_chain, routes_to_exchange, takes_deposit_orders
-from keeper.cli.guard.order_setup import OrderPlan, _drafted, forget_draft
-from keeper.cli.guard.order_text import funds_rows, order_rows, order_title, renewal_rows
 from keeper.common.errors import ConfigError
 from keeper.guard.adapters.hyperliquid_deposits import FORWARDER, hook_data
 from keeper.guard.discovery.funds import FoundFunds, FundsKind, OwnerFunds
@@ -20,6 +16,12 @@ from keeper.guard.planner import PlannedAccount, plan
 from keeper.guard.port import FundingSource
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod
+from keeper.guard.setup.drafts import forget_draft
+from keeper.guard.setup.grant import _drafted
+from keeper.guard.setup.plan import OrderOptions, OrderPlanner
+from keeper.guard.setup.routes import routes_to_chain, routes_to_exchange, takes_deposit_orders
+from keeper.guard.setup.search import OrderPlan
+from keeper.guard.setup.text import funds_rows, order_rows, order_title, renewal_rows
 
 BASE, ARBITRUM, USD = 8453, 42161, 10**6
 OWNER, KEEPER, POOL, VAULT, A_TOKEN, WBTC = (bytes([number]) * 20 for number in range(1, 7))

@@ -1,6 +1,6 @@
 """`keeper network verify` names what older rule sets leave unsafe."""
 
-from keeper.cli.network.contracts import rule_defects
+from keeper.network.verify.contracts import rule_defects
 
 
 def test_only_a_network_founded_with_rule_set_1_keeps_the_defect_of_false_heads():

@@ -4,6 +4,7 @@ A section is a table of `keeper.toml`.
 """
 
 import re
+import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
@@ -12,16 +13,13 @@ from typing import Any, TypeVar
 
 import msgspec
 import trio
-import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chains
-from keeper.cli.common.endpoints import check_chain_ids, unread_text
-from keeper.cli.common.output import console, parse_address_option
-from keeper.cli.wallet.addresses import account_addresses
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
+from keeper.common.hex_input import parse_address_option
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
 from keeper.common.units import ChainId, symbol_text
@@ -35,11 +33,13 @@ from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.retries import with_retrying_chains
 from keeper.guard.service import Guard
+from keeper.guard.setup.endpoints import check_chain_ids, unread_text
 from keeper.guard.status import AccountStatus
 from keeper.guard.store import GuardStore
 from keeper.guard.wiring import Markets, open_store
 from keeper.settings import config
 from keeper.settings.editing import change_settings, one_section
+from keeper.transactions.addresses import account_addresses
 from keeper.transactions.request import SenderRole
 from keeper.venues.deployments import (
     known_deployments,
@@ -52,16 +52,22 @@ T = TypeVar("T")
 IS_MARKET_ID = re.compile("0x[0-9a-f]{64}").fullmatch
 
 
+def _to_stderr(text: str) -> None:
+    sys.stderr.write(printable(text) + "\n")
+
+
 class GuardContext:
     """The settings, the stored accounts and the chains of one home.
 
     With `waits`, the command waits out outages, so its work on the chains must be safe to repeat.
+    `report` receives the notes and warnings for the user.
     """
 
-    def __init__(self, home: Path, *, waits: bool = False) -> None:
-        self.outages = (
-            Outages(lambda text: typer.echo(printable(text), err=True)) if waits else None
-        )
+    def __init__(
+        self, home: Path, *, waits: bool = False, report: Callable[[str], None] = _to_stderr
+    ) -> None:
+        self.report = report
+        self.outages = Outages(report) if waits else None
         self.settings = config.load(home.expanduser().resolve())
         self.where = str(self.settings.home / "keeper.toml")
         self._proposed_sections: list[str] = []
@@ -224,7 +230,7 @@ class GuardContext:
             row = one_section(self.settings.venues[section])
             change_settings(self.settings.home, {"venues": {section: row}})
             added = f"added [venues.{section}] to {self.where}, without a liquidator"
-            console(err=True).print(added, markup=False)
+            self.report(added)
 
     def bridged_sources(
         self, sources: Sequence[tuple[ChainId, bytes]]

@@ -6,6 +6,7 @@ from keeper.chain.bitcoin import daemons
 from keeper.cli.network import app as network
 from keeper.common.errors import ConfigError
 from keeper.network.deploy import network_plan
+from keeper.network.verify.plan import check_pins
 from tests.support.bitcoin_daemon import daemon_at
 
 ADDRESS = "0x" + "03" * 20
@@ -44,6 +45,6 @@ def test_a_wrong_pin_stops_verify_and_deploy(write_plan):
 
 def test_a_pin_is_checked_or_reported_as_unchecked(write_plan):
     checked, unchecked = (network_plan.read(write_plan(2_016, rpc)) for rpc in (RPC, ""))
-    assert "is block 2,016 on every daemon" in network._check_pins(checked)["pin of chain 900"]
-    assert "NOT CHECKED" in network._check_pins(unchecked)["pin of chain 900"]
+    assert "is block 2,016 on every daemon" in check_pins(checked)["pin of chain 900"]
+    assert "NOT CHECKED" in check_pins(unchecked)["pin of chain 900"]
     assert network._digest(checked) == network._digest(unchecked)

@@ -17,9 +17,6 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Call
 from keeper.chain.reads import read
-from keeper.cli.common.wallet import WalletRequest
-from keeper.cli.guard.order_plan import PlannedOrder
-from keeper.cli.guard.order_text import order_title, token_text
 from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import chain_name, count, gas
@@ -48,6 +45,9 @@ from keeper.guard.orders.model import (
     Source,
 )
 from keeper.guard.orders.typed_data import typed_data
+from keeper.guard.setup.plan import PlannedOrder
+from keeper.guard.setup.text import order_title, token_text
+from keeper.guard.setup.wallet import WalletRequest
 from keeper.guard.store import UNCANCELLED, GuardStore
 from keeper.guard.unwind import order as unwind_order
 from keeper.guard.unwind.signing import verified_signature

@@ -8,17 +8,18 @@ import msgspec
 import pytest
 
 from keeper.chain.port import Simulation
-from keeper.cli.guard.order_requests import OwnerRequests
-from keeper.cli.guard.order_setup import OrderPlan, grant_orders
 from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
 from keeper.guard.loans.balances import ChainFunds
 from keeper.guard.orders import reads
 from keeper.guard.orders.funding.cancellations import CancellationWatch
 from keeper.guard.orders.model import SignedProtectOrder
+from keeper.guard.setup.grant import grant_orders
+from keeper.guard.setup.requests import OwnerRequests
+from keeper.guard.setup.search import OrderPlan
 from keeper.guard.store import MAX_ENDED, GuardStore
 from keeper.guard.unwind.order import SignedOrder, UnwindOrder
-from tests.unit.cli.guard.test_order_plan import (
+from tests.unit.guard.setup.test_plan import (
     ACCOUNT,
     ARBITRUM,
     BASE,

@@ -10,11 +10,10 @@ from decimal import Context, Decimal
 
 from msgspec import structs
 
-from keeper.cli.common.amounts import chain_id
-from keeper.cli.guard.order_routes import OrderRoute
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import chain_name
 from keeper.common.units import PPM, ChainId, ceil_div
+from keeper.guard.chain_names import chain_id
 from keeper.guard.discovery.funds import FoundFunds, FundsKind, OwnerFunds
 from keeper.guard.discovery.search import unsearched
 from keeper.guard.formatting import USD, round_up
@@ -35,6 +34,7 @@ from keeper.guard.orders.model import (
 )
 from keeper.guard.position import Position, TokenPosition, find_token, to_unwind
 from keeper.guard.rescue import GuardedAccount
+from keeper.guard.setup.routes import OrderRoute
 
 AUTO_FUNDS = "auto"
 TOTAL_DAYS = 3

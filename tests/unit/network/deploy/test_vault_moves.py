@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.chain.port import Simulation
-from keeper.cli.network.vault_moves import MAX_UNLISTED_GAS, BalanceMove, move_balances
 from keeper.common.errors import LocalError
+from keeper.network.deploy.vault_moves import MAX_UNLISTED_GAS, BalanceMove, move_balances
 from keeper.transactions.signer import Signer
 
 HOSTILE, SOUND, LISTED = (bytes([number]) * 20 for number in (1, 2, 3))

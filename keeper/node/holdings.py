@@ -21,7 +21,6 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chains
 from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import Call, Fees
-from keeper.cli.guard.order_routes import routes_to_exchange
 from keeper.common.abi import balance_of, calldata, decode_output
 from keeper.common.chain_facts import FACTS, crash_fee
 from keeper.common.errors import ConfigError, RemoteFault
@@ -34,6 +33,7 @@ from keeper.guard.inspection import open_ledger
 from keeper.guard.loans.gas_reserve import GasNeed, rescue_gas, transfer_gas
 from keeper.guard.loans.protocols import lending_protocol
 from keeper.guard.rescue import Rescue, RescueState
+from keeper.guard.setup.routes import routes_to_exchange
 from keeper.guard.store import GuardStore
 from keeper.liquidator.scores import stored_gas_wei
 from keeper.node.monitoring import gas_balance

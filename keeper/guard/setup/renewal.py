@@ -6,13 +6,13 @@ from itertools import product
 from typing import Any
 
 from keeper.chain.evm.client import EvmChain
-from keeper.cli.guard.context import GuardContext
 from keeper.common.units import ChainId
 from keeper.guard.discovery.search import on_each_chain
 from keeper.guard.market import read_outputs
 from keeper.guard.orders import reads
 from keeper.guard.orders.model import Order
 from keeper.guard.rescue import GuardedAccount
+from keeper.guard.setup.context import GuardContext
 from keeper.guard.store import GuardStore
 
 FOR_FUNDS, FOR_SALES = "funds", "sales"

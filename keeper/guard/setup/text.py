@@ -10,7 +10,6 @@ from decimal import Decimal
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.quotes import amount_text
-from keeper.cli.guard.order_plan import OrderPlanner, PlannedOrder, number_text, place_of
 from keeper.common.formatting import chain_name
 from keeper.guard.discovery.funds import FundsKind, OwnerFunds
 from keeper.guard.formatting import USD, approx_dollars, ratio, round_up
@@ -23,6 +22,7 @@ from keeper.guard.orders.model import (
     Source,
 )
 from keeper.guard.position import Position, TokenPosition
+from keeper.guard.setup.plan import OrderPlanner, PlannedOrder, number_text, place_of
 
 Rows = list[tuple[str, str]]
 MAX_SHOWN_FUNDS = 12

@@ -1,0 +1,110 @@
+"""Check a network's plan against its chains, and describe the result in rows."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from keeper.common.errors import ConfigError
+from keeper.common.units import ChainId, symbol_text
+from keeper.network.deploy import block_timing, plan_parameters
+from keeper.network.deploy.block_timing import BlockTiming
+from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
+from keeper.network.verify.contracts import (
+    SEATS,
+    PlanReader,
+)
+from keeper.network.verify.pins import checked_pin_text
+from keeper.network.verify.tokens import checked_tokens
+from keeper.settings.network import NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.settings.rules import RULE_SETS
+from keeper.snapshot.seats import describe_takeover
+
+
+def _block_timings(reader: PlanReader, plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
+    timings = {}
+    for chain in plan.chains:
+        feeds = [
+            *(token.feed for token in chain.tokens),
+            *(market.feed for market in chain.markets),
+        ]
+        feeds += [feed.address for feed in plan.ledger_feeds(chain.id)]
+        measure = partial(block_timing.measure, feeds=feeds)
+        timings[chain.id] = reader.read(chain.id, measure)
+    return timings
+
+
+def check_pins(plan: NetworkPlan) -> dict[str, str]:
+    """Check the pin of each Bitcoin-family chain, and return a row about it."""
+    return {f"pin of chain {ledger.spec.id}": checked_pin_text(ledger) for ledger in plan.ledgers}
+
+
+def check_plan(
+    reader: PlanReader, plan: NetworkPlan, deployed: NetworkSpec | None = None
+) -> tuple[dict[ChainId, BlockTiming], Parameters, dict[str, str]]:
+    """Return the chains' measured block timings, the parameter set, and rows about the tokens.
+
+    Raises:
+        ConfigError: a token, a feed or the parameters do not work on one of the chains.
+    """
+    timings = _block_timings(reader, plan)
+    parameters = plan_parameters.parameters(plan, timings)
+    # Contracts before version 4 read no block history on any chain, which is a listed defect.
+    older = {chain.id for chain in deployed.chains if not chain.version} if deployed else set()
+    judged = {
+        chain: replace(timing, has_block_history=True) if chain in older else timing
+        for chain, timing in timings.items()
+    }
+    faults = list(plan_parameters.faults(plan, judged, parameters))
+    if faults:
+        remedy = "correct the plan's feeds or parameters, or remove the chain"
+        raise ConfigError("; ".join(faults), remedy=remedy)
+    tokens = {}
+    for chain in plan.chains:
+        read = partial(checked_tokens, plan=chain, parameters=parameters)
+        tokens[f"tokens on chain {chain.id}"] = reader.read(chain.id, read)
+    return timings, parameters, tokens
+
+
+def _feed_prices(chain: ChainPlan, timing: BlockTiming) -> str:
+    feeds = [(token.symbol, token.feed) for token in chain.tokens]
+    feeds += [(symbol_text(market.symbol), market.feed) for market in chain.markets]
+    prices = (f"{name} ${timing.prices_e8.get(feed, 0) / 1e8:,.6g}" for name, feed in feeds)
+    return ", ".join(prices) or "none"
+
+
+def plan_rows(
+    plan: NetworkPlan,
+    timings: Mapping[ChainId, BlockTiming],
+    parameters: Parameters,
+    tokens: Mapping[str, str],
+    pins: Mapping[str, str],
+) -> dict[str, Any]:
+    """Return what `keeper network verify` says about a plan that passed its checks."""
+    rows: dict[str, Any] = {
+        f"chain {chain}": f"a block in {timing.block_ms / 1000:g} s, final after {timing.final_s} s"
+        for chain, timing in timings.items()
+    }
+    rows |= tokens
+    rows |= {
+        f"feeds on chain {chain_plan.id}": _feed_prices(chain_plan, timings[chain_plan.id])
+        for chain_plan in plan.chains
+    }
+    if feed_warning := plan_parameters.feed_warning(plan, timings):
+        rows["feed warning"] = feed_warning  # one round is no proof, so `--strict` ignores it
+    for ledger in plan.ledgers:
+        price = timings[plan.hub].prices_e8.get(ledger.feed.address, 0) / 1e8
+        rows[f"chain {ledger.spec.id}"] = (
+            f"{ledger.spec.ledger} from block {ledger.spec.start_block:,}, a coin at ${price:,.6g};"
+            " `keeper doctor` checks each keeper's daemons"
+        )
+    rows |= pins
+    rows["waits"] = f"a timelock of {plan.timelock_s:,} s for a new committee, as planned"
+    # This row is the total bond with which an outsider gets enough seats to stop consensus.
+    rows[SEATS] = describe_takeover(
+        plan.committee_size, parameters.rotation.seats, plan.min_bond, RULE_SETS[-1]
+    )
+    # This row is the dollar price that the parameters assume for the bonded native token.
+    rows["bond value"] = plan_parameters.describe_bond_value(plan, timings, parameters)
+    return rows
