@@ -42,6 +42,7 @@ from keeper.devnet.litecoind import (
     run_litecoind,
     with_litecoin,
 )
+from keeper.devnet.multicall import install_multicall
 from keeper.devnet.playground import run_bridge
 from keeper.devnet.reaper import run_reaper
 from keeper.network.deploy.contract_calls import creation, transaction
@@ -145,6 +146,7 @@ async def run_cluster(
                 spec = replace(spec, state=state_file(folder, chain))
                 state_file(folder, chain).parent.mkdir(exist_ok=True)
             anvils[spec.chain] = await stack.enter_async_context(run_anvil(binary, spec, guard))
+            await install_multicall(anvils[spec.chain].rpc)
         daemons: list[Litecoind] = []
         if coin_history:
             announce(f"mining {coin_history:,} past Litecoin blocks")

@@ -107,14 +107,15 @@ _OPCODES = {
 }  # fmt: skip
 _PUSH0, _PUSH2, _JUMPDEST = 0x5F, 0x61, 0x5B
 
-_Node = int | str | tuple["_Node", ...]
+Node = int | str | tuple["Node", ...]
 """A number, a label ("name:" defines it and "@name" uses it), an opcode, or (opcode, arguments)."""
 
 
-def _assemble(program: Sequence[_Node]) -> bytes:
+def assemble(program: Sequence[Node]) -> bytes:
+    """Return the EVM code of a program."""
     code, labels, uses = bytearray(), dict[str, int](), list[tuple[int, str]]()
 
-    def emit(node: _Node) -> None:
+    def emit(node: Node) -> None:
         if isinstance(node, tuple):
             for part in reversed(node):
                 emit(part)
@@ -137,7 +138,7 @@ def _assemble(program: Sequence[_Node]) -> bytes:
     return bytes(code)
 
 
-def _program() -> list[_Node]:
+def _program() -> list[Node]:
     # Variables are memory words. The output follows them.
     in_at, out_at, length_at, gas_at, status_at, size_at, start = range(0, 7 * 32, 32)
     offset, out, length, gas_before, status, size = (("mload", at) for at in range(0, start, 32))
@@ -212,4 +213,4 @@ def _program() -> list[_Node]:
     ]
 
 
-CODE = _assemble(_program())
+CODE = assemble(_program())

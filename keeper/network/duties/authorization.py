@@ -25,7 +25,10 @@ from keeper.snapshot.decisions import Decision
 from keeper.snapshot.seals import SealedView, SealedViews, voted_view
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import SETTLEMENT_PROFILE
+from keeper.transactions.request import Status
 from p2p.consensus.wal import VoteLog
+
+FAILED_STATUSES = (Status.REFUSED, Status.REVERTED, Status.DROPPED)
 
 
 def needs_votes(network: NetworkSpec, decision: Decision) -> bool:
@@ -44,6 +47,20 @@ def build_decision_call(network: NetworkSpec, decision: Decision, view: SealedVi
 def submission_id(subject: bytes, view: SealedView) -> bytes:
     """Return an idempotency key. A submission with votes is another call, so it gets its own."""
     return subject if view.votes is None else subject + b"votes"
+
+
+def first_deadline(network: NetworkSpec, view: SealedView) -> int:
+    """Return the first deadline of a decision without expiry. It is the same in every retry.
+
+    It counts from the view's time, not from the cut, because a finalized block may be 30 minutes
+    old.
+    """
+    return time_s(network, view.archived.header.tick) + SETTLEMENT_PROFILE.lifetime_s
+
+
+def time_s(network: NetworkSpec, tick: int) -> int:
+    """Return the start of a tick, the network's fixed time step, in unix seconds."""
+    return (network.genesis_time_ms + tick * network.tick_ms) // 1000
 
 
 class Authorizations:

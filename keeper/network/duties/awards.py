@@ -20,27 +20,29 @@ account cannot reuse the calldata.
 
 A sending account has at most `MAX_IN_FLIGHT` unmined transactions. Further awards wait here, where
 the most pressing one is chosen next: those that this keeper has won, because a missed window costs
-its bond.
+its bond. An award stays open until its execution is final, so a later rank first looks into the
+chain's newest logs (`used_leaves.py`), and simulates only what they do not show.
 
 `exclusive` is the length of the winner's window, and `step` the delay between later ranks.
 """
 
 import math
-from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 
 import structlog
 import trio
 
 from keeper.chain.index.watcher import Watcher
+from keeper.common.due_queue import DueQueue
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts.calls import execute
 from keeper.network.duties.authorization import Authorizations, submission_id
-from keeper.network.duties.relayer import ALREADY_DONE
+from keeper.network.duties.relayer import ALREADY_DONE, TASK_DONE
+from keeper.network.duties.used_leaves import UsedLeaves
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.seals import SealedView
@@ -84,6 +86,20 @@ def _retry_until(award: OpenAward, rank: int, revert: str) -> int:
     return window_end(award, rank) if revert.endswith(ALREADY_DONE) else award.last
 
 
+@dataclass(slots=True)
+class _ChainAwards:
+    """The tasks that wait for this keeper's window on one chain, by the time on its clock."""
+
+    contract: bytes
+    used: UsedLeaves
+    won: DueQueue[bytes] = field(default_factory=DueQueue)
+    others: DueQueue[bytes] = field(default_factory=DueQueue)
+    unmined: int = 0
+
+    def queue(self, rank: int) -> DueQueue[bytes]:
+        return self.others if rank else self.won
+
+
 class AwardRunner:
     """Executes this keeper's awards of one epoch."""
 
@@ -102,8 +118,14 @@ class AwardRunner:
         self._clock = network.clock
         self._account, self._on_outcome = network.account(address), on_outcome
         self._open: dict[bytes, tuple[OpenAward, int]] = {}
-        self._tried: set[bytes] = set()
-        self._unmined = Counter[ChainId]()
+        self._chains = {
+            spec.id: _ChainAwards(contract, UsedLeaves(watchers[spec.id], [contract]))
+            for spec in network.chains
+            if spec.id in watchers
+            for contract in (spec.contract("Awards") or b"",)
+        }
+        self._unsealed: list[bytes] = []
+        """The tasks that were due without a proof. They wait for the next seal or final view."""
         self._wake = trio.Event()
         self._ended = metrics.counter(
             "keeper_awards_executed_total",
@@ -113,42 +135,66 @@ class AwardRunner:
 
     def on_state(self, state: AwardState) -> None:
         """Store the open awards of a final view that rank this keeper."""
-        ranked = [
-            (award, award.ranks.index(self._address))
+        before, address = self._open, self._address
+        self._open = {
+            award.task.id: (award, award.ranks.index(address))
             for award in state.awards
-            if self._address in award.ranks and not award.void_until
-        ]
-        ranked.sort(key=lambda entry: (entry[1], entry[0].start))
-        self._open = {award.task.id: (award, rank) for award, rank in ranked}
-        self._tried &= set(self._open)
+            if address in award.ranks and not award.void_until
+        }
+        for task in before.keys() - self._open.keys():
+            award, rank = before[task]
+            chain = self._chains[award.task.target.chain]
+            chain.queue(rank).discard(task)
+            chain.used.forget(award.leaf)
+        if new := self._open.keys() - before.keys():
+            for task in filter(new.__contains__, self._open):
+                self._queue(task)
         self.wake()
 
+    def _queue(self, task: bytes) -> None:
+        """Let a task wait for this keeper's window, if its award is still open."""
+        if task in self._open:
+            award, rank = self._open[task]
+            chain = self._chains[award.task.target.chain]
+            chain.queue(rank).put(task, window_start(award, rank))
+            if rank:
+                chain.used.expect(award.leaf)
+            self._wake.set()
+
     def wake(self) -> None:
-        """Check again now, because a seal or a block has arrived."""
-        self._wake.set()
+        """Check again now, because a seal or a final view has arrived."""
+        unsealed, self._unsealed = self._unsealed, []
+        for task in unsealed:
+            self._queue(task)
 
     async def run(self) -> None:
         """Execute due awards until cancelled."""
-        self._tried.clear()  # after a restart, resubmit the attempts that were cancelled
+        for task in self._open:  # after a restart, resubmit the attempts that were cancelled
+            self._queue(task)
+        self._unsealed.clear()
         async with trio.open_nursery() as nursery:
             while True:
                 self._wake = trio.Event()
-                for task, (award, rank) in list(self._open.items()):
-                    chain = award.task.target.chain
-                    waits = task in self._tried or self._unmined[chain] >= MAX_IN_FLIGHT
-                    if not waits and self._due(award, rank):
-                        self._tried.add(task)
-                        self._unmined[chain] += 1
-                        nursery.start_soon(self._execute, award, rank)
-                with trio.move_on_after(POLL_S if self._open else math.inf):
+                for chain, awards in self._chains.items():
+                    self._start_due(awards, self._now(chain), nursery)
+                waits = any(awards.won or awards.others for awards in self._chains.values())
+                with trio.move_on_after(POLL_S if waits else math.inf):
                     await self._wake.wait()
 
-    def _due(self, award: OpenAward, rank: int) -> bool:
-        return self._now(award) >= window_start(award, rank) and self._view(award) is not None
+    def _start_due(self, awards: _ChainAwards, now: int, nursery: trio.Nursery) -> None:
+        for queue in (awards.won, awards.others):
+            while tasks := queue.take(now, MAX_IN_FLIGHT - awards.unmined):
+                for task in tasks:
+                    award, rank = self._open[task]
+                    if self._view(award) is None:
+                        self._unsealed.append(task)
+                    else:
+                        awards.unmined += 1
+                        nursery.start_soon(self._execute, award, rank)
 
-    def _now(self, award: OpenAward) -> int:
-        """Return the time on the clock of an award's chain, or -1 while it has no head."""
-        watcher = self._watchers[award.task.target.chain]
+    def _now(self, chain: ChainId) -> int:
+        """Return the time on a chain's clock, or -1 while it has no head."""
+        watcher = self._watchers[chain]
         return -1 if watcher.head is None else self._clock(watcher.head.number, watcher.time)
 
     def _view(self, award: OpenAward) -> SealedView | None:
@@ -157,6 +203,7 @@ class AwardRunner:
         )
 
     async def _execute(self, award: OpenAward, rank: int) -> None:
+        chain = award.task.target.chain
         try:
             outcome = await self._submit(award, rank)
             is_unexecuted = outcome is not None and outcome.status in _UNEXECUTED_STATUSES
@@ -164,31 +211,38 @@ class AwardRunner:
                 outcome = await self._submit(award, rank, is_late=True)
         except RemoteFault as fault:
             log.warning("award_failed", rank=rank, error=str(fault))
-            self._tried.discard(award.task.id)
-            return
+            outcome = None
         finally:
-            self._unmined[award.task.target.chain] -= 1
-        self.wake()
+            self._chains[chain].unmined -= 1
+            self._wake.set()
         if outcome is None:
+            await trio.sleep(POLL_S)
+            self._queue(award.task.id)
             return
         if (outcome.status, outcome.reason) == (Status.REFUSED, Reason.REVERTED) and (
             until := _retry_until(award, rank, outcome.detail)
         ):
             await trio.sleep(RETRY_S)
-            if award.task.id in self._open and self._now(award) < until:
+            if award.task.id in self._open and self._now(chain) < until:
                 log.debug("award_retried", detail=outcome.detail)
-                self._tried.discard(award.task.id)
+                self._queue(award.task.id)
                 return
         if outcome.status in _REVERSIBLE_STATUSES:
             outcome = await self._executor.wait(outcome.key)
         self._ended.labels(str(rank), outcome.status.value).inc()
         await self._on_outcome(award, rank, outcome)
-        log.info("award_run", rank=rank, status=outcome.status.value, detail=outcome.detail)
+        write = log.debug if rank and outcome.detail.endswith(TASK_DONE) else log.info
+        write("award_run", rank=rank, status=outcome.status.value, detail=outcome.detail)
 
     async def _submit(
         self, award: OpenAward, rank: int, *, is_late: bool = False
     ) -> TaskOutcome | None:
         """Return the outcome as soon as the transaction is mined; None without a sealed view."""
+        awards = self._chains[award.task.target.chain]
+        if rank:
+            await awards.used.read()
+            if awards.used.has(awards.contract, award.leaf):
+                return TaskOutcome(award.task.id, Status.REFUSED, Reason.REVERTED, detail=TASK_DONE)
         view = self._view(award)
         if view is None:
             return None

@@ -1,81 +1,73 @@
 """Relay sealed decisions to their chains.
 
-A decision is sealed once the committee has threshold-signed its view, and outstanding until it is
-executed or expires.
+A decision is sealed once the committee has threshold-signed its view, and outstanding until a final
+block has executed it or it has expired.
 
-    final + sealed ─▶ outstanding decisions ─▶ our turn? ─▶ request (key = leaf) ─▶ executor
-                            ▲                                                     │
-                            └── still outstanding after TURN_S: next member ◄─────┘
+    final view ─▶ new decisions ─▶ lane: our turn? ─▶ sealed? ─▶ still unused? ─▶ executor
+                                     ▲                                     alone or in a batch
+                                     └──────────── still outstanding after a pause ◄──┘
 
-Relaying is permissionless, so members take turns. The leaf selects the first member, and after
-every `TURN_S` without effect the next one relays it too. A duplicate costs nothing, because its
-simulation fails. A header is posted to every chain periodically, so that light clients and
-third-party contracts always find a recent one.
+The work follows the changes: a decision costs nothing between its attempts (`relay_queue.py`), and
+one that another member has executed costs no request of its own (`used_leaves.py`). Credits,
+transfers and releases go in batches (`batches.py`). One that has failed in a mined batch goes alone
+from then on. The decisions of standby orders stay within a `StandbyAllowance`.
 
-After a price shock, hundreds of decisions are outstanding at once. Each sealed view is therefore
-read once for all its decisions, an unsealed decision costs one lookup, concurrency is limited, and
-turns grow with the backlog. The decisions of standby orders go last, one at a time on each chain,
-and within a `StandbyAllowance`.
-
-A header summarizes one view's snapshot. A void is an `Attestation` decision that cancels an award
-because the account is healthy again.
-
+A void is an `Attestation` decision that cancels an award because the account is healthy again.
 `Authorizations` finds a decision's proof: the view's seal, or the votes that finalized the view
-where a contract does not trust the threshold key. `SETTLEMENT_PROFILE` sets a request's sending
-account, fee cap and default lifetime.
+where a contract does not trust the threshold key.
 """
 
 import math
 import random
 import time
 from collections import deque
-from collections.abc import Callable
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 
 import structlog
 import trio
 
+from keeper.chain.index.watcher import Watcher
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
-from keeper.common.round_robin import RoundRobin, turn_of
-from keeper.common.store import Store
+from keeper.common.round_robin import turn_of
 from keeper.common.units import ChainId
-from keeper.contracts import encode_call
 from keeper.contracts.calls import NEEDS_VOTES
-from keeper.contracts.port import Call
-from keeper.network.duties.authorization import Authorizations, build_decision_call, submission_id
+from keeper.network.duties.authorization import (
+    FAILED_STATUSES,
+    Authorizations,
+    build_decision_call,
+    first_deadline,
+    submission_id,
+    time_s,
+)
+from keeper.network.duties.batches import BATCHED_KINDS, SentBatch, send_batch
+from keeper.network.duties.headers import HeaderLog, HeaderPoster
+from keeper.network.duties.relay_queue import LaneKind, PendingDecision, RelayLane, changes
 from keeper.network.duties.standby_allowance import DAILY_RELAYS, StandbyAllowance
+from keeper.network.duties.used_leaves import UsedLeaves
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.state import decode as decode_awards
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.seals import SealedView
 from keeper.transactions.executor import Executor
-from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.profiles import SETTLEMENT_PROFILE
 from keeper.transactions.request import Status, TaskOutcome, TransactionRequest
 
 log = structlog.get_logger(__name__)
 
-HEADER_INTERVAL_S = 6 * 3600.0
-"""The interval for posting a header to each chain. Only external readers need these headers."""
-HEADER_RETRY_S = 600.0
-"""The delay before a member posts a header again if its transaction was not mined."""
-CHECKS_PER_YIELD = 64
-"""Decisions checked before yielding to other tasks. Each check is one query by key."""
-MAX_PAUSE_S = 300.0
-"""A member pauses for half of a decision's age between attempts, up to this long. A decision that
-another member relayed stays outstanding until it is final, and every attempt costs RPC calls.
-"""
+MAX_UNSEALED_VIEWS, MAX_PROOF_PAUSE_S = 256, 30.0
+"""A seal starts the turns of the decisions of this many views. Any other decision without a proof
+is looked up again after a quarter of its age, up to this long."""
+UNBATCHED_S = 600.0
+"""How long decisions go alone after their chain has shown that it has no Multicall3."""
 CLOCK_SLACK_S = 1
 """An award's winner finalizes a view a little after the view's time, which is rounded down."""
-FAILED_STATUSES = (Status.REFUSED, Status.REVERTED, Status.DROPPED)
-ALREADY_DONE = (
-    *(": decision used", "awards: task is done"),
-    *("standby: claimed already", "standby: not locked"),
-)
+DECISION_USED, TASK_DONE = ": decision used", "awards: task is done"
+ALREADY_DONE = (DECISION_USED, TASK_DONE, "standby: claimed already", "standby: not locked")
 """Endings of revert reasons that are not failures: another member has relayed the decision, or the
 award that a void cancels was executed or voided first.
 """
@@ -98,57 +90,16 @@ URGENT_KINDS, URGENT_CAP_USD = frozenset({"Revocation", "Heartbeat"}), 1_500
 liquidation. They wait for no slot of other decisions, and the cap pays for 1,000 gwei.
 """
 
-
 _Name = tuple[bytes, int]
 """A leaf and its expiry. The view that drops an expired decision can make the same leaf again."""
-
-
-@dataclass(slots=True, eq=False)
-class _PendingDecision:
-    decision: Decision
-    since: float
-    delay_s: float = 0.0
-    """The time by which all members' turns are postponed."""
-    busy: bool = False
-    is_charged: bool = False
-    """Whether it has counted against the allowance. A later attempt joins the same transactions."""
-    refusal: str = ""
-    """The cause of the last attempt's failure."""
-
-    @property
-    def name(self) -> _Name:
-        return self.decision.leaf, self.decision.expiry
-
-
-class HeaderLog:
-    """When this keeper last posted a header to each chain, so that a restart does not pay again."""
-
-    def __init__(self, store: Store) -> None:
-        self._store = store
-        store.table(
-            "headers_posted",
-            1,
-            "CREATE TABLE headers_posted (chain INTEGER PRIMARY KEY, at INTEGER NOT NULL)",
-        )
-
-    def ages(self) -> dict[ChainId, float]:
-        """Return chain → seconds since its last header."""
-        rows = self._store.read("SELECT chain, at FROM headers_posted")
-        return {chain: max(0.0, time.time() - at) for chain, at in rows}
-
-    def posted(self, chain: ChainId) -> None:
-        """Record that a header was mined now."""
-        with self._store.cached() as rows:
-            rows.execute(
-                "INSERT OR REPLACE INTO headers_posted VALUES (?, ?)", (chain, int(time.time()))
-            )
+_Ready = list[tuple[PendingDecision, SealedView]]
 
 
 class DecisionRelayer:
     """Relays the decisions of one epoch, as member `me` of `size`.
 
     Outside the committee, `me` is None. Such a keeper relays only its own standby claims, after
-    every member has had its turn.
+    every member has had its turn. On a chain without a watcher, every decision goes alone.
     """
 
     def __init__(
@@ -162,33 +113,30 @@ class DecisionRelayer:
         clock: Callable[[], float] = time.monotonic,
         headers: HeaderLog | None = None,
         allowance: StandbyAllowance | None = None,
+        watchers: Mapping[ChainId, Watcher] | None = None,
     ) -> None:
         self._network, self._executor = network, executor
-        self._authorizations = authorizations
+        self._authorizations, self._watchers = authorizations, watchers or {}
         self._me, self._size, self._clock = me, size, clock
-        self._items: dict[_Name, _PendingDecision] = {}
-        self._turns = RoundRobin[_Name](size, batch=MAX_IN_FLIGHT)
-        self._slots = {
-            (chain.id, is_urgent): trio.CapacityLimiter(MAX_IN_FLIGHT)
-            for chain in network.chains
-            for is_urgent in (False, True)
+        self._outstanding: Sequence[Decision] = ()
+        self._items: dict[_Name, PendingDecision] = {}
+        self._unsealed: dict[int, list[PendingDecision]] = {}
+        chains = [spec for spec in network.chains if not spec.ledger]  # not Bitcoin
+        self._lanes = {
+            (spec.id, kind): RelayLane(kind, size) for spec in chains for kind in LaneKind
         }
-        """Unmined decisions per chain. More would wait at the sender, and be simulated twice."""
+        self._wakes = {lane: trio.Event() for lane in self._lanes.values()}
+        self._used = {
+            spec.id: UsedLeaves(self._watchers[spec.id], [at for _, at in spec.contracts])
+            for spec in chains
+            if spec.id in self._watchers
+        }
+        self._unbatched_until: dict[ChainId, float] = {}
         self._allowance = allowance or StandbyAllowance()
-        self._unmined_standby: dict[ChainId, _PendingDecision] = {}
-        """One per chain, so that they delay neither other decisions nor the fills of duties."""
-        self._wake = trio.Event()
         self._final_s = 0
         """The time of the latest finalized view."""
-        self._header_view = 0
-        """The latest sealed view whose header this member should post."""
         self._logged: deque[tuple[ChainId, str, str]] = deque(maxlen=MAX_LOGGED_CAUSES)
-        self._headers = headers
-        ages = headers.ages() if headers else {}
-        self._header_interval_s = HEADER_INTERVAL_S * size
-        self._header_due = {
-            chain: clock() - age + self._header_interval_s for chain, age in ages.items()
-        }
+        self._headers = HeaderPoster(network, authorizations, executor, size, clock, headers)
         self._relayed = metrics.counter(
             "keeper_decisions_brought_total", "Decisions relayed to a chain.", ("kind", "status")
         )
@@ -198,22 +146,59 @@ class DecisionRelayer:
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Update the outstanding decisions from a finalized view."""
-        self._final_s = _time_s(self._network, snapshot.header.tick)
-        current = {
-            (d.leaf, d.expiry): d
-            for d in snapshot.state.outstanding
-            if d.kind in RELAYED_KINDS and not self._network.chain(d.chain).ledger  # not Bitcoin
-            if self._me is not None or self._allowance.is_own(d)
-        }
-        now = self._clock()
-        self._items = {
-            name: self._items.get(name)
-            or _PendingDecision(decision, now, self._delay_s(decision, snapshot))
-            for name, decision in current.items()
-        }
-        self._turns.set_ready(self._items, now)
+        self._final_s = time_s(self._network, snapshot.header.tick)
+        outstanding = snapshot.state.outstanding
+        if self._me is None:
+            outstanding = tuple(filter(self._allowance.is_own, outstanding))
+        added, removed = changes(self._outstanding, outstanding)
+        self._outstanding = outstanding
+        for name in {_name(it) for it in removed}.difference(map(_name, added)):
+            if (item := self._items.pop(name, None)) is not None:
+                item.lane.queue.discard(item)
+                item.lane.own.discard(item)
+                if used := self._used.get(item.decision.chain):
+                    used.forget(item.decision.leaf)
+        new = [item for decision in added if (item := self._add(decision, snapshot))]
+        # In a fixed order, chosen ids could take the whole standby allowance.
+        standby = [item for item in new if item.lane.kind is LaneKind.STANDBY]
+        random.shuffle(standby)
+        new = [item for item in new if item.lane.kind is not LaneKind.STANDBY] + standby
+        for item in new:
+            self._schedule(item, item.lane.first_attempt_at(item))
+        if new:
+            self._unsealed[snapshot.header.view] = new
+        if len(self._unsealed) > MAX_UNSEALED_VIEWS:
+            del self._unsealed[next(iter(self._unsealed))]
+        for decision in snapshot.decisions:  # a view that repeats a decision may have the votes
+            item = self._items.get(_name(decision))
+            if item is not None and not item.attempts and item in item.lane.queue:
+                self._schedule(item, min(item.due_at, item.lane.first_attempt_at(item)))
         self._waiting.set(len(self._items))
-        self._wake.set()
+
+    def _add(self, decision: Decision, snapshot: Snapshot) -> PendingDecision | None:
+        """Begin to track a decision, unless it is known or this keeper does not relay it."""
+        lane = self._lanes.get((decision.chain, self._lane_kind(decision)))
+        if lane is None or decision.kind not in RELAYED_KINDS or _name(decision) in self._items:
+            return None
+        first = int.from_bytes(decision.leaf[:4], "big")
+        turn = self._size if self._me is None else turn_of(self._me, self._size, first)
+        item = PendingDecision(
+            decision, lane, turn, self._clock(), self._delay_s(decision, snapshot)
+        )
+        self._items[_name(decision)] = item
+        if not turn:
+            lane.own.add(item)
+        if used := self._used.get(decision.chain):
+            used.expect(decision.leaf)
+        return item
+
+    def _lane_kind(self, decision: Decision) -> LaneKind:
+        if decision.kind in BATCHED_KINDS and decision.chain in self._watchers:
+            is_unbatched = self._clock() < self._unbatched_until.get(decision.chain, 0)
+            return LaneKind.SINGLE if is_unbatched else LaneKind.BATCHED
+        if decision.kind in DAILY_RELAYS:
+            return LaneKind.STANDBY
+        return LaneKind.URGENT if decision.kind in URGENT_KINDS else LaneKind.SINGLE
 
     def _delay_s(self, decision: Decision, snapshot: Snapshot) -> float:
         """Return how long a void waits for an execution that may be on its way already.
@@ -223,7 +208,7 @@ class DecisionRelayer:
         """
         if decision.kind != "Attestation" or not self._network.contracts.counts_seconds:
             return 0.0
-        now_s = _time_s(self._network, snapshot.header.tick) + CLOCK_SLACK_S
+        now_s = time_s(self._network, snapshot.header.tick) + CLOCK_SLACK_S
         awards = decode_awards(snapshot.state.rules["award"]).awards
         begun = (
             award for award in awards if award.task.id == decision.key and award.start <= now_s
@@ -232,90 +217,168 @@ class DecisionRelayer:
         return next((award.step for award in begun), 0.0)
 
     def on_seal(self, view: int) -> None:
-        """Record that a view is sealed and archived."""
+        """Record that a view is sealed and archived. The turns of its decisions begin now."""
         if view % self._size == self._me:
-            self._header_view = max(self._header_view, view)
-        self._wake.set()
+            self._headers.on_seal(view)
+        for item in self._unsealed.pop(view, ()):
+            if not item.attempts and item in item.lane.queue:
+                item.since = self._clock()
+                self._schedule(item, item.lane.first_attempt_at(item))
+
+    def _schedule(self, item: PendingDecision, due_at: float) -> None:
+        """Queue a decision for its next attempt, if it is still outstanding."""
+        if self._items.get(_name(item.decision)) is item:
+            if due_at < item.lane.queue.next_at():
+                self._wakes[item.lane].set()
+            item.due_at = due_at
+            item.lane.queue.put(item, due_at)
 
     async def run(self) -> None:
         """Relay due decisions until cancelled."""
+        for item in self._items.values():  # an earlier run may have been cancelled in an attempt
+            if item not in item.lane.queue:
+                self._schedule(item, item.due_at)
         async with trio.open_nursery() as nursery:
-            while True:
-                self._wake = trio.Event()
-                self._post_headers(nursery)
-                await self._relay_due(nursery)
-                with trio.move_on_after(1.0 if self._items else math.inf):
-                    await self._wake.wait()
+            nursery.start_soon(self._headers.run)
+            for lane in self._lanes.values():
+                nursery.start_soon(self._serve, lane, nursery)
 
-    async def _relay_due(self, nursery: trio.Nursery) -> None:
-        """Start relaying the decisions that are due longest, while their chains have slots."""
-        due = sorted(filter(self._due, self._items.values()), key=self._due_at)
-        standby = [item for item in due if item.decision.kind in DAILY_RELAYS]
-        random.shuffle(standby)  # in a fixed order, chosen ids could take the whole allowance
-        others = [item for item in due if item.decision.kind not in DAILY_RELAYS]
-        for number, item in enumerate([*others, *standby], 1):
-            name, slots = item.name, self._slots_for(item)
-            if not slots.available_tokens or name not in self._items or self._is_held_back(item):
+    async def _serve(self, lane: RelayLane, nursery: trio.Nursery) -> None:
+        """Start a transaction for the decisions that are due longest, whenever a slot is free."""
+        slots = trio.Semaphore(lane.kind.transactions)
+        while True:
+            await slots.acquire()
+            ready: _Ready = []
+            while len(ready) < lane.kind.decisions:
+                if due := lane.queue.take(self._clock(), lane.kind.decisions - len(ready)):
+                    ready += await self._ready(lane, due)
+                elif ready:
+                    break
+                else:
+                    self._wakes[lane] = trio.Event()
+                    with trio.move_on_after(max(0.001, lane.queue.next_at() - self._clock())):
+                        await self._wakes[lane].wait()
+            nursery.start_soon(self._attempt, lane, ready, slots)
+
+    async def _ready(self, lane: RelayLane, due: list[PendingDecision]) -> _Ready:
+        """Return the due decisions that can and must be sent, and queue the others again."""
+        used = None if lane.kind is LaneKind.URGENT else self._used.get(due[0].decision.chain)
+        if used is not None and any(item.turn or item.attempts for item in due):
+            await used.read()
+        await trio.lowlevel.checkpoint()
+        ready, now = [], self._clock()
+        for item in due:
+            decision = item.decision
+            if self._items.get(_name(decision)) is not item:
                 continue
-            view = self._authorizations.view_for_decision(item.decision)
-            if view is not None:
-                slots.acquire_on_behalf_of_nowait(item)
-                item.busy = True
-                if item.decision.kind in DAILY_RELAYS:
-                    self._unmined_standby[item.decision.chain] = item
-                now = self._clock()
-                self._turns.record_attempt(name, now, min((now - item.since) / 2, MAX_PAUSE_S))
-                nursery.start_soon(self._relay, item, view)
-            elif number % CHECKS_PER_YIELD == 0:
-                await trio.lowlevel.checkpoint()
+            if used is not None and used.has(decision.contract, decision.leaf):
+                lane.record_attempt(item, now)
+                self._end_attempt(item)
+            elif not item.attempts and (turn_at := lane.first_attempt_at(item)) > now:
+                self._schedule(item, turn_at)  # the backlog has grown
+            elif decision.kind in DAILY_RELAYS and (
+                cause := self._allowance.refusal(decision, now)
+            ):
+                self._log_once(decision, cause)
+                self._schedule(item, now + random.uniform(1, 5))
+            elif view := self._authorizations.view_for_decision(decision):
+                lane.record_attempt(item, now)
+                ready.append((item, view))
+            else:
+                self._schedule(item, now + min(max(1.0, (now - item.since) / 4), MAX_PROOF_PAUSE_S))
+        return ready
 
-    def _slots_for(self, item: _PendingDecision) -> trio.CapacityLimiter:
-        return self._slots[item.decision.chain, item.decision.kind in URGENT_KINDS]
+    def _end_attempt(self, item: PendingDecision) -> None:
+        item.lane.own.discard(item)
+        self._schedule(item, item.due_at)
 
-    def _is_held_back(self, item: _PendingDecision) -> bool:
-        decision = item.decision
-        if decision.kind not in DAILY_RELAYS:
-            return False
-        if decision.chain in self._unmined_standby:
-            return True
-        if cause := self._allowance.refusal(decision, self._clock()):
-            self._log_once(decision, cause)
-        return bool(cause)
-
-    def _due(self, item: _PendingDecision) -> bool:
-        if item.busy or not self._slots_for(item).available_tokens:
-            return False
-        return self._clock() >= self._due_at(item)
-
-    def _due_at(self, item: _PendingDecision) -> float:
-        first = int.from_bytes(item.decision.leaf[:4], "big")
-        turn = self._size if self._me is None else turn_of(self._me, self._size, first)
-        return self._turns.due_at(item.name, turn) + item.delay_s
-
-    async def _relay(self, item: _PendingDecision, view: SealedView) -> None:
+    async def _attempt(self, lane: RelayLane, ready: _Ready, slots: trio.Semaphore) -> None:
+        """Relay decisions in one transaction. It holds a slot until it is mined."""
+        items = [item for item, _ in ready]
         try:
             try:
-                request, outcome = await self._submit(item, view)
-                if NEEDS_VOTES in outcome.detail:  # the contract wants votes instead of the seal
-                    voted = self._authorizations.view_with_votes(item.decision.leaf)
-                    if voted is not None:
-                        request, outcome = await self._submit(item, voted)
+                if len(ready) > 1:
+                    outcome = await self._relay_together(lane, ready, items)
+                else:
+                    outcome = await self._relay_alone(*ready[0])
             finally:
-                self._slots_for(item).release_on_behalf_of(item)
-                if item.decision.kind in DAILY_RELAYS:
-                    del self._unmined_standby[item.decision.chain]
-                self._wake.set()
-            if outcome.transaction:  # mined: wait for finality without holding a slot
-                outcome = await self._executor.wait(request.key)
-            self._relayed.labels(item.decision.kind, outcome.status.value).inc()
-            log.debug("brought", kind=item.decision.kind, status=outcome.status.value)
-            self._log_refusal(item, outcome)
+                slots.release()
+                lane.own.difference_update(items)
+            if outcome is not None:
+                if outcome.transaction:
+                    outcome = await self._executor.wait(outcome.key)
+                for item in items:
+                    self._record(item, outcome)
         except RemoteFault as fault:
-            log.warning("bring_failed", kind=item.decision.kind, error=str(fault))
-        finally:
-            item.busy = False
+            log.warning("bring_failed", kind=ready[0][0].decision.kind, error=str(fault))
+        for item in items:
+            self._end_attempt(item)
 
-    def _log_refusal(self, item: _PendingDecision, outcome: TaskOutcome) -> None:
+    async def _relay_together(
+        self, lane: RelayLane, ready: _Ready, items: list[PendingDecision]
+    ) -> TaskOutcome | None:
+        """Send a batch, and leave in `items` only the decisions that share its outcome."""
+        chain, began = items[0].decision.chain, self._clock()
+        batch = [(item, view) for item, view in ready if view.votes is None]
+        calls = [build_decision_call(self._network, item.decision, view) for item, view in batch]
+        sent: SentBatch | None = SentBatch({})
+        if calls:
+            sent = await send_batch(self._watchers[chain].chain, self._executor, calls)
+        items.clear()
+        for item, view in ready:
+            if sent is None or view.votes is not None:
+                self._send_alone(item)
+        if sent is None:
+            self._unbatched_until[chain] = self._clock() + UNBATCHED_S
+            for item in lane.queue.take(math.inf, len(lane.queue)):
+                self._send_alone(item, item.due_at)
+            return None
+        if sent.used:
+            lane.mining_s = self._clock() - began
+        items += [item for at, (item, _) in enumerate(batch) if self._stays(item, at, sent)]
+        return sent.outcome
+
+    def _stays(self, item: PendingDecision, position: int, sent: SentBatch) -> bool:
+        """Return whether a decision shares its batch's outcome. Otherwise, end its attempt."""
+        refusal, outcome = sent.refusals.get(position), sent.outcome
+        if refusal and NEEDS_VOTES not in refusal:
+            self._record(item, TaskOutcome(b"", Status.REFUSED, Reason.REVERTED, detail=refusal))
+            self._end_attempt(item)
+            return False
+        # A batch that was too expensive for its cap is made again. One call may be affordable.
+        is_priced_out = (
+            refusal is None and outcome is not None and outcome.reason is Reason.OVER_CAP
+        )
+        if is_priced_out or item.decision.leaf in sent.used:
+            return True
+        self._send_alone(item)
+        return False
+
+    def _send_alone(self, item: PendingDecision, due_at: float = 0.0) -> None:
+        """Move a decision to the lane of single transactions."""
+        if item in item.lane.own:
+            item.lane.own.remove(item)
+            self._lanes[item.decision.chain, LaneKind.SINGLE].own.add(item)
+        item.lane = self._lanes[item.decision.chain, LaneKind.SINGLE]
+        self._schedule(item, max(due_at, self._clock()))
+
+    async def _relay_alone(self, item: PendingDecision, view: SealedView) -> TaskOutcome:
+        outcome = await self._submit(item, view)
+        if NEEDS_VOTES in outcome.detail:  # the contract wants votes instead of the seal
+            voted = self._authorizations.view_with_votes(item.decision.leaf)
+            if voted is not None:
+                outcome = await self._submit(item, voted)
+        return outcome
+
+    def _record(self, item: PendingDecision, outcome: TaskOutcome) -> None:
+        decision = item.decision
+        self._relayed.labels(decision.kind, outcome.status.value).inc()
+        self._log_refusal(item, outcome)
+        watcher = self._watchers.get(decision.chain)
+        if outcome.detail.endswith(DECISION_USED) and watcher and watcher.head:
+            self._used[decision.chain].add(decision.contract, decision.leaf, watcher.head.number)
+
+    def _log_refusal(self, item: PendingDecision, outcome: TaskOutcome) -> None:
         """Log a cause for which a decision failed twice in a row, once per chain and kind."""
         decision, before = item.decision, item.refusal
         # `MODE_OFF` means that the keeper is not live, and so sends nothing.
@@ -336,9 +399,7 @@ class DecisionRelayer:
                 cause=str(refusal),
             )
 
-    async def _submit(
-        self, item: _PendingDecision, view: SealedView
-    ) -> tuple[TransactionRequest, TaskOutcome]:
+    async def _submit(self, item: PendingDecision, view: SealedView) -> TaskOutcome:
         request = self._request_for(item.decision, view)
         if await self._authorizations.store_root_if_needed(item.decision, view, request.deadline):
             self._charge(item)
@@ -346,9 +407,9 @@ class DecisionRelayer:
         is_unsent = outcome.status in (Status.REFUSED, Status.DROPPED)
         if not (is_unsent or outcome.reason is Reason.MODE_OFF):  # a cancellation costs gas too
             self._charge(item)
-        return request, outcome
+        return outcome
 
-    def _charge(self, item: _PendingDecision) -> None:
+    def _charge(self, item: PendingDecision) -> None:
         if item.decision.kind in DAILY_RELAYS and not item.is_charged:
             item.is_charged = True
             self._allowance.charge(item.decision, self._clock())
@@ -359,7 +420,7 @@ class DecisionRelayer:
         # A decision that is made again keeps its first view's proof, but needs a new transaction.
         if view.prove(decision.leaf).decision.expiry != decision.expiry:
             subject += decision.expiry.to_bytes(8, "big")
-        deadline = decision.expiry or _deadline(self._network, view)
+        deadline = decision.expiry or first_deadline(self._network, view)
         if not decision.expiry and deadline <= self._final_s:
             # No rule makes a curse again, and its chain may have been halted past the deadline.
             lifetime_s = SETTLEMENT_PROFILE.lifetime_s
@@ -372,61 +433,6 @@ class DecisionRelayer:
         request = profile.request(key, call, deadline, f"relay {decision.kind}")
         return replace(request, urgent=is_urgent)
 
-    # headers
 
-    def _post_headers(self, nursery: trio.Nursery) -> None:
-        if not self._header_view:
-            return
-        now = self._clock()
-        for chain in self._network.chains:
-            if now >= self._header_due.get(chain.id, -math.inf):
-                self._header_due[chain.id] = now + HEADER_RETRY_S
-                nursery.start_soon(self._post_header, chain.id, self._header_view)
-
-    async def _post_header(self, chain: ChainId, number: int) -> None:
-        snapshots, view = (
-            self._network.chain(chain).contract("Snapshots"),
-            self._authorizations.view(number),
-        )
-        if snapshots is None or view is None:
-            return
-        data = encode_call(
-            "Snapshots",
-            "record_header",
-            view.seal,
-            list(view.header_proof()),
-            view.archived.header.hash(),
-        )
-        key = keccak(b"header" + chain.to_bytes(8, "big") + view.archived.root)
-        call = Call(chain, snapshots, data)
-        request = SETTLEMENT_PROFILE.request(
-            key, call, _deadline(self._network, view), "post a header"
-        )
-        try:
-            outcome = await self._executor.submit(request, wait_for_finality=False)
-        except RemoteFault as fault:
-            log.warning("header_not_posted", chain=chain, error=str(fault))
-            return
-        if (
-            outcome.transaction or outcome.status not in FAILED_STATUSES
-        ):  # never pay for repeated reverts
-            self._header_due[chain] = self._clock() + self._header_interval_s
-        if outcome.status in FAILED_STATUSES and outcome.reason is not Reason.MODE_OFF:
-            cause = outcome.detail or outcome.reason or outcome.status
-            log.warning("header_not_posted", chain=chain, error=str(cause))
-        if outcome.succeeded and self._headers is not None:
-            self._headers.posted(chain)
-
-
-def _deadline(network: NetworkSpec, view: SealedView) -> int:
-    """Return the first deadline of a decision without expiry. It is the same in every retry.
-
-    It counts from the view's time, not from the cut, because a finalized block may be 30 minutes
-    old.
-    """
-    return _time_s(network, view.archived.header.tick) + SETTLEMENT_PROFILE.lifetime_s
-
-
-def _time_s(network: NetworkSpec, tick: int) -> int:
-    """Return the start of a tick, the network's fixed time step, in unix seconds."""
-    return (network.genesis_time_ms + tick * network.tick_ms) // 1000
+def _name(decision: Decision) -> _Name:
+    return decision.leaf, decision.expiry

@@ -25,8 +25,9 @@ from keeper.network.duties.awards import AwardRunner
 from keeper.network.duties.bridges import BridgeRelayers
 from keeper.network.duties.false_heads import FalseHeadReporter
 from keeper.network.duties.fees import FeeDistributor
+from keeper.network.duties.headers import HeaderLog
 from keeper.network.duties.order_fills import TradeFiller
-from keeper.network.duties.relayer import DecisionRelayer, HeaderLog
+from keeper.network.duties.relayer import DecisionRelayer
 from keeper.network.duties.vault_upkeep import VaultUpkeep
 from keeper.network.epoch.catch_up import EpochCatchUp
 from keeper.network.epoch.next_committee import NextCommitteeKeygen
@@ -199,6 +200,7 @@ class MemberWork:
             parts.metrics,
             headers=HeaderLog(parts.store),
             allowance=parts.standby.allowance,
+            watchers=parts.watchers,
         )
         # This executes traders' pending orders at the network's own venues, for a fee.
         self.trades = TradeFiller(

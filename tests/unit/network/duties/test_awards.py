@@ -32,7 +32,9 @@ def plain_calls(monkeypatch):
 
 
 def chain_at(time):
-    return SimpleNamespace(head=SimpleNamespace(number=time), time=time)
+    chain = SimpleNamespace(span=AsyncMock(return_value=(10**9, ())))
+    head, index = SimpleNamespace(number=time), SimpleNamespace(newest=None)
+    return SimpleNamespace(head=head, time=time, chain=chain, index=index)
 
 
 def runner_of(submit, wait, watcher):

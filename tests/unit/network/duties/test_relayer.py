@@ -16,7 +16,8 @@ from keeper.common.store import Store
 from keeper.contracts.calls import NEEDS_VOTES, decision_call
 from keeper.network.duties import authorization
 from keeper.network.duties.authorization import Authorizations
-from keeper.network.duties.relayer import HEADER_RETRY_S, DecisionRelayer
+from keeper.network.duties.headers import HEADER_RETRY_S
+from keeper.network.duties.relayer import DecisionRelayer
 from keeper.network.duties.standby_allowance import DAILY_RELAYS, StandbyAllowance
 from keeper.settings.network import GENERATION_2
 from keeper.snapshot.archive import Archive, ArchivedView
