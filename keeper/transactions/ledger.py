@@ -234,6 +234,8 @@ class TransactionLedger:
         self._store = store
         self._first_write_at: int | None = None
         """The time of this process's first write."""
+        self._mined: dict[tuple[ChainId, SenderRole], dict[object, LedgerTask]] = {}
+        """Each sender's mined tasks, by key and newest event. Thousands may wait for finality."""
         steps: Migrations = {
             (1, 2): lambda rows: rows.execute(_PRUNED_FEES_TABLE),
             (2, 3): lambda rows: rows.execute(gas_history.TABLE),
@@ -414,12 +416,19 @@ class TransactionLedger:
     def open_tasks(self, chain: ChainId, role: SenderRole) -> list[LedgerTask]:
         """Return the open tasks by nonce, followed by the unsigned ones in order of arrival."""
         rows = self._store.read(
-            f"SELECT {_COLUMNS} FROM tx_task WHERE chain = ? AND lane = ?"  # noqa: S608 constant columns
+            "SELECT key, (SELECT MAX(id) FROM tx_event WHERE tx_event.key = tx_task.key)"
+            " FROM tx_task WHERE chain = ? AND lane = ?"
             " AND state IN ('planned', 'signed', 'sent', 'mined') ORDER BY nonce IS NULL, nonce,"
             " (SELECT MIN(id) FROM tx_event WHERE tx_event.key = tx_task.key)",
             (chain, role.value),
         )
-        return [self._task(row) for row in rows]
+        mined = self._mined.get((chain, role), {})
+        read = ((row, mined.get(row) or self.task(row[0])) for row in rows)
+        tasks = {row: task for row, task in read if task is not None and task.open}
+        self._mined[chain, role] = {
+            row: task for row, task in tasks.items() if task.state is TaskState.MINED
+        }
+        return list(tasks.values())
 
     def recent(self, limit: int = 50, state: TaskState | None = None) -> list[LedgerTask]:
         """Return the newest tasks, of one state if asked."""

@@ -56,8 +56,8 @@ class SenderObserver:
 
     async def observe(
         self, tasks: Sequence[LedgerTask], head: Header, final: Header, accepted: Collection[bytes]
-    ) -> list[ChainObservation]:
-        """Return the observation of each signed task.
+    ) -> list[tuple[LedgerTask, ChainObservation]]:
+        """Return the observation of each signed task, except those that only wait for finality.
 
         Args:
             tasks: all open tasks of the account that are signed.
@@ -113,25 +113,29 @@ class SenderObserver:
             market = fees.cautious_fees(await chain.fees(), head.base_fee)
         revert_reasons = await self._revert_reasons(relayed, nonce, head)
         # A released task would revert, and has offered its nonce to other tasks.
-        held_nonces = {task.nonce or 0 for task in tasks if not task.released}
+        held_nonces = frozenset(task.nonce or 0 for task in tasks if not task.released)
         blocked_caps = _blocked_caps(pending, market)
         return [
-            ChainObservation(
-                head=head.ref.number,
-                time=head.timestamp,
-                final=final.ref.number,
-                nonce=nonce,
-                nonce_final=nonce if task.request.key in displaced else 0,
-                receipt=receipt,
-                known=task.attempts[-1].hash in known,
-                market=market,
-                block_ms=self._block_ms(head),
-                accepted=task.attempts[-1].hash in accepted,
-                would_revert=revert_reasons.get(task.request.key, ""),
-                held_nonces=frozenset(held_nonces),
-                blocked_cap=blocked_caps.get(task.request.key, 0),
+            (
+                task,
+                ChainObservation(
+                    head=head.ref.number,
+                    time=head.timestamp,
+                    final=final.ref.number,
+                    nonce=nonce,
+                    nonce_final=nonce if task.request.key in displaced else 0,
+                    receipt=receipt,
+                    known=task.attempts[-1].hash in known,
+                    market=market,
+                    block_ms=self._block_ms(head),
+                    accepted=task.attempts[-1].hash in accepted,
+                    would_revert=revert_reasons.get(task.request.key, ""),
+                    held_nonces=held_nonces,
+                    blocked_cap=blocked_caps.get(task.request.key, 0),
+                ),
             )
             for task, receipt in zip(tasks, receipts, strict=True)
+            if not _awaits_finality(task, receipt, final)
         ]
 
     async def _read_receipts(
@@ -212,6 +216,13 @@ class SenderObserver:
         first = self._first_head = self._first_head or head
         blocks = head.ref.number - first.ref.number
         return max(1, 1000 * (head.timestamp - first.timestamp) // blocks) if blocks > 0 else 1000
+
+
+def _awaits_finality(task: LedgerTask, receipt: Receipt | None, final: Header) -> bool:
+    """Return whether the ledger has this receipt already, and its block is not final."""
+    if receipt is None or task.state is not TaskState.MINED:
+        return False
+    return task.outcome.block_hash == receipt.block.hash and receipt.block.number > final.ref.number
 
 
 def _hashes(tasks: Sequence[LedgerTask]) -> list[bytes]:

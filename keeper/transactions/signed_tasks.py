@@ -37,12 +37,10 @@ class SignedTasks:
 
     async def advance(
         self,
-        tasks: Sequence[LedgerTask],
-        observations: Sequence[lifecycle.ChainObservation],
+        pairs: Sequence[tuple[LedgerTask, lifecycle.ChainObservation]],
         head: Header,
     ) -> None:
         """Take the next step of each task."""
-        pairs = list(zip(tasks, observations, strict=True))
         pending = {
             task.attempts[-1].hash
             for task, observation in pairs
@@ -51,12 +49,14 @@ class SignedTasks:
         self._broadcaster.keep_only(pending)
         self._progress.overdue = {
             task.request.key
-            for task in tasks
+            for task, _ in pairs
             if task.attempts[-1].hash in pending
             and not task.released
             and head.ref.number - task.attempts[0].block >= _OVERDUE_BLOCKS
         }
-        self.awaits_finality = not pending and len(tasks) == len(self._progress.states)
+        self.awaits_finality = (
+            not pending and TaskState.PLANNED not in self._progress.states.values()
+        )
         is_lost = any(
             task.attempts[-1].hash in pending and not (observation.known or task.released)
             for task, observation in pairs

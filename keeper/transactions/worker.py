@@ -156,13 +156,14 @@ class SenderWorker:
             return
         if cap := queued_cap(tasks, head.base_fee):
             observations = [
-                replace(one, blocked_cap=max(one.blocked_cap, cap)) for one in observations
+                (task, replace(one, blocked_cap=max(one.blocked_cap, cap)))
+                for task, one in observations
             ]
-        await self._signed.advance(signed, observations, head)
+        await self._signed.advance(observations, head)
         complete = len(signed) == len(tasks)
         if not complete:
             complete = await self._planned.simulate_and_start(await self._open_tasks(), head)
-        if any(observation.would_revert for observation in observations):
+        if any(observation.would_revert for _, observation in observations):
             self.wake.set()  # a nonce that no task has taken may have to be cancelled
         elif complete and not self.progress.has_faulted:
             self._last_handled = now

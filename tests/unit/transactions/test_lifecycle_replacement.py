@@ -73,7 +73,9 @@ class Mempool(StubChain):
 async def test_only_the_newest_attempt_counts_as_known_to_the_chain(held, known):
     chain = Mempool(held)
     task = replace(TASK, attempts=(FIRST, replace(FIRST, hash=b"second")))
-    (facts,) = await SenderObserver(chain, KEEPER).observe([task], chain.header, chain.header, ())
+    ((_, facts),) = await SenderObserver(chain, KEEPER).observe(
+        [task], chain.header, chain.header, ()
+    )
     assert facts.known is known
 
 
@@ -97,7 +99,7 @@ async def test_a_mined_nonce_costs_one_receipt_however_many_attempts_it_had(is_t
     chain.receipts, chain.nonce, observer = receipts, nonce, SenderObserver(chain, KEEPER)
     await observer.observe(tasks, head, final, ())
     asked.clear()
-    assert (await observer.observe(tasks, head, final, ()))[-1].receipt.transaction == mined
+    assert (await observer.observe(tasks, head, final, ()))[-1][1].receipt.transaction == mined
     assert asked == [mined] + ["nonce"] * is_taken
 
 
@@ -140,7 +142,7 @@ async def test_only_the_next_transaction_at_a_relay_is_simulated_again(changes, 
     chain = Relay()
     chain.number = SENT_AT + blocks
     task, head = replace(TASK, **changes), chain.header
-    (facts,) = await SenderObserver(chain, KEEPER).observe([task], head, head, [FIRST.hash])
+    ((_, facts),) = await SenderObserver(chain, KEEPER).observe([task], head, head, [FIRST.hash])
     assert facts.would_revert == reason
 
 
@@ -152,5 +154,5 @@ async def test_a_relay_is_not_trusted_to_keep_a_transaction(accepted, blocks, kn
     chain = Relay()
     chain.number, chain.known = SENT_AT + blocks, None  # the endpoints are not asked
     head = chain.header
-    (facts,) = await SenderObserver(chain, KEEPER).observe([TASK], head, head, accepted)
+    ((_, facts),) = await SenderObserver(chain, KEEPER).observe([TASK], head, head, accepted)
     assert (facts.known, bool(facts.would_revert)) == (known, bool(accepted))

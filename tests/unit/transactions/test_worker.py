@@ -107,7 +107,9 @@ async def test_only_the_first_nonce_is_resent_while_the_endpoints_stay_down(answ
 
         sent.clear()
         chain.submit, chain.balances = submit, AsyncMock(return_value=[10**18])
-        await worker._signed.advance(tasks, [replace(FACTS, known=False)] * 3, chain.header)
+        await worker._signed.advance(
+            [(it, replace(FACTS, known=False)) for it in tasks], chain.header
+        )
         return sent
 
     assert await resend("HTTP status 503") == [5, 6, 7]
