@@ -7,25 +7,15 @@ import json
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol, runtime_checkable
-from urllib.parse import urlsplit
-
-import trio
 
 from keeper import __version__
 from keeper.bridges.port import AttestedBridge, Crossing, LaneTerms, Transfer
-from keeper.chain.http import retry_after_s
 from keeper.common.errors import ConfigError, RemoteFault
-from keeper.web.client import request
+from keeper.web.remote import Remote, Service
 
-TIMEOUT_S = 5.0
-MAX_BYTES = 1 << 20
+SERVICE = Service(timeout_s=5, max_bytes=1 << 20, longest_pause_s=600)
 _MAX_ERROR_CHARS = 160
 """Characters of a service's own error message that are shown to the user."""
-_MAX_PAUSE_S = 600.0
-_pauses: trio.lowlevel.RunVar[dict[str, tuple[float, "ServiceAnswer"]]] = trio.lowlevel.RunVar(
-    "bridge_service_pauses"
-)
-"""Host → the end of its Retry-After, and the answer that had it. All callers share one limit."""
 # Circle's `delayReason` codes. A fast transfer is attested before the origin block is final.
 _DELAY_REASONS = {
     "insufficient_fee": "the fee offered is too low for a fast transfer",
@@ -88,31 +78,18 @@ class FilledBridge(Protocol):
 async def fetch_json(
     method: str, url: str, headers: Mapping[str, str] | None = None, body: Any = None
 ) -> ServiceAnswer:
-    """Send a request and return the answer. Failures are returned, not raised.
-
-    During a host's Retry-After, its refusal is returned again without a request.
-    """
-    pauses, host = _pauses.get({}), urlsplit(url).netloc
-    if host in pauses and trio.current_time() < pauses[host][0]:
-        return pauses[host][1]
-    default_headers = {"user-agent": f"flowkeeper/{__version__}", "accept": "application/json"}
+    """Send a request and return the answer. Failures are returned, not raised."""
+    headers = {"User-Agent": f"flowkeeper/{__version__}", "Accept": "application/json"} | dict(
+        headers or {}
+    )
     try:
-        response = await request(
-            method,
-            url,
-            json=body,
-            headers=default_headers | dict(headers or {}),
-            timeout_s=TIMEOUT_S,
-            max_bytes=MAX_BYTES,
+        # Quotes change nothing, and a second request for an attestation does no harm.
+        response = await Remote(url, SERVICE).request(
+            method, json=body, headers=headers, repeatable=True
         )
     except (RemoteFault, ConfigError) as error:
         return ServiceAnswer(error=str(error), status=0)
-    answer = _parsed(response.origin, response.status, response.body)
-    pause_s = retry_after_s(response.headers.get("retry-after", "").encode())
-    if pause_s and answer.error:
-        until = trio.current_time() + min(pause_s, _MAX_PAUSE_S)
-        _pauses.set(_pauses.get({}) | {host: (until, answer)})
-    return answer
+    return _parsed(response.origin, response.status, response.body)
 
 
 def _parsed(host: str, status: int, raw: bytes) -> ServiceAnswer:

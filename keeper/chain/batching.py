@@ -22,10 +22,11 @@ from keeper.chain.http import HttpRpc
 from keeper.chain.port import Chain
 from keeper.chain.provider_limits import NEEDS_COOLDOWN, EndpointRefusal
 from keeper.chain.rate_limit import Priority, RateLimiter, current_priority
-from keeper.chain.rpc import Request, Rpc, RpcError, endpoint_down
+from keeper.chain.rpc import LONGEST_PAUSE_S, HttpStatusError, Request, Rpc, RpcError, endpoint_down
 from keeper.common.metrics import Metrics
 from keeper.common.timeouts import AdaptiveTimeout
 from keeper.common.units import ChainId
+from keeper.web.pause import Pause
 
 log = structlog.get_logger(__name__)
 
@@ -48,9 +49,12 @@ class AdaptiveBatcher:
 
     def __init__(self, rpc: Rpc) -> None:
         self.inner, self.name, self.max_batch = rpc, rpc.name, MAX_BATCH
-        self.limiter, self.timeout = RateLimiter(), AdaptiveTimeout(_MAX_TIMEOUT_S)
+        self.pause: Pause = getattr(rpc, "pause", None) or Pause(object(), LONGEST_PAUSE_S)
+        """The transport's pause, which all clients of its URL share."""
         self.is_last_resort: Callable[[], bool] = lambda: False
         """Returns True if a CLI command has no fallback endpoint; it then waits and retries."""
+        self.limiter = RateLimiter(self.name, self.pause, lambda: self.is_last_resort())
+        self.timeout = AdaptiveTimeout(_MAX_TIMEOUT_S)
         self.calls: Counter[str] = Counter()
         """Calls sent, by method."""
         self._slots = trio.CapacityLimiter(
@@ -157,13 +161,12 @@ class AdaptiveBatcher:
                 last: RpcError = results[refused[-1]]
                 failures = failures + 1 if len(refused) == len(sent) else 0
                 max_size = (len(sent) + 1) // 2 if failures else max_size
-                was_paced, last_resort = self.limiter.rate < math.inf, self.is_last_resort()
-                should_retry = self.limiter.refused(
-                    last.retry_after_s, failures, last_resort=last_resort
-                )
-                if not should_retry:
+                self._obey(last)
+                was_paced = self.limiter.rate < math.inf
+                if not self.limiter.refused(failures):
                     raise last
-                if not was_paced and self.limiter.rate < math.inf and not last_resort:
+                is_paced = self.limiter.rate < math.inf
+                if is_paced and not was_paced and not self.is_last_resort():
                     log.warning("endpoint_rate_limited", endpoint=self.name)
                 waiting = refused + waiting
         return results
@@ -178,16 +181,26 @@ class AdaptiveBatcher:
             self._slots.acquire_nowait()  # `acquire` lets every other task run first
         except trio.WouldBlock:
             await self._slots.acquire()
+        if self.pause.left_s:  # it began while this request waited for a connection
+            self._slots.release()
+            return await self._send(requests, send)
         self._since = trio.current_time() if self._since is None else self._since
         self.calls.update(method for method, _ in requests)
         timeout_s, started = request_timeout_s.get(), trio.current_time()
         try:
             with trio.move_on_after(timeout_s):
                 return await send(requests)
+        except (RpcError, HttpStatusError) as error:
+            self._obey(error)
+            raise
         finally:
             self._slots.release()
             self.timeout.record(started)
         raise endpoint_down(self.name, f"no answer within {round(timeout_s, 2)} s")
+
+    def _obey(self, error: RpcError | HttpStatusError) -> None:
+        if error.retry_after_s:
+            self.pause.begin(error.retry_after_s, error.detail)
 
 
 def _rate_limited(answer: Any) -> bool:

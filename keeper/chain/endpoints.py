@@ -31,9 +31,10 @@ import trio
 from keeper.chain.batching import AdaptiveBatcher, request_timeout_s
 from keeper.chain.provider_limits import NEEDS_COOLDOWN, EndpointRefusal
 from keeper.chain.rate_limit import Priority, current_priority
-from keeper.chain.rpc import HttpStatusError, Request, Rpc, RpcError, malformed
-from keeper.common.errors import ConfigError, RemoteFault
+from keeper.chain.rpc import LONGEST_PAUSE_S, Request, Rpc, RpcError, malformed
+from keeper.common.errors import ConfigError, Failure, RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.schedule import URGENT, Backoff
 
 log = structlog.get_logger(__name__)
 
@@ -48,14 +49,14 @@ _CIRCUIT_OPEN_S = 5.0
 _HEDGE_FACTOR = 3.0
 _HEDGE_FLOOR_S = 0.05
 """A request is hedged after three times the usual latency, and never sooner than this."""
-_BACKOFF_S = {EndpointRefusal.RATE: 1.0, EndpointRefusal.QUOTA: 600.0, EndpointRefusal.KEY: 600.0}
-"""The first cooldown when there is no Retry-After. It doubles each time, up to the longest."""
-_MAX_NEEDED_PROBE_S = 4.0
-"""During a cooldown, a needed endpoint gets one request after 1 s, 2 s, and then this often."""
+_COOLDOWNS = {
+    EndpointRefusal.RATE: Backoff(1, LONGEST_PAUSE_S),
+    EndpointRefusal.QUOTA: Backoff(600, LONGEST_PAUSE_S),
+    EndpointRefusal.KEY: Backoff(600, LONGEST_PAUSE_S),
+}
+"""The cooldowns when there is no Retry-After. A needed endpoint is probed by `URGENT` meanwhile."""
 HEAVY_TIMEOUT_S = 15.0
 """Timeout for wide log queries, receipts and proofs. Providers themselves give up after 10 s."""
-_MAX_BACKOFF_S = 3600.0
-"""An endpoint is used again within an hour after its plan was topped up."""
 _SLOW_RESPONSE_S = 0.5
 """A longer response time is named among the causes of slow reading."""
 _PROBE_INTERVAL_S = 30.0
@@ -81,7 +82,7 @@ class EndpointHealth:
     `failures` and `backoffs` count consecutive faults and cooldowns, `failed` all faults, and
     `lies` disproven or outvoted answers. The circuit is open until `open_until`, and the cooldown
     ends at `backoff_until`. During a cooldown, a needed endpoint is asked again from `probe_at`,
-    and none before `retry_after`. `lag_s` is how far its newest block is behind another endpoint's.
+    unless it has asked for a pause. `lag_s` is how far its newest block is behind another's.
     """
 
     rpc: AdaptiveBatcher
@@ -94,7 +95,6 @@ class EndpointHealth:
     last_error: str = ""
     backoff_until: float = 0.0
     probe_at: float = 0.0
-    retry_after: float = 0.0
     refused_at: float = -math.inf
     backoff_reason: str = ""
     cooldown_cause: EndpointRefusal | None = None
@@ -199,16 +199,6 @@ class Endpoints:
         for endpoint in self.health:
             endpoint.rpc.is_last_resort = partial(self._is_last_usable, endpoint)
 
-    def share_pauses(self, others: "Endpoints") -> None:
-        """Apply each Retry-After to both of two clients of the same endpoints, in one order."""
-        for pair in zip(self.health, others.health, strict=False):
-            paused = max(pair, key=lambda endpoint: endpoint.retry_after)
-            for endpoint in pair:
-                if endpoint.retry_after < paused.retry_after:
-                    endpoint.retry_after = paused.retry_after
-                    endpoint.backoff_until = max(endpoint.backoff_until, paused.retry_after)
-                    endpoint.backoff_reason = paused.backoff_reason
-
     def _is_last_usable(self, endpoint: EndpointHealth) -> bool:
         others = [other for other in self.health if other is not endpoint]
         return all(other.failures or other.backoffs for other in others)
@@ -297,9 +287,10 @@ class Endpoints:
                 self._end_cooldown(endpoint, started)
             raise
         except RemoteFault as error:
-            if error.reason is not Reason.MISSING_BLOCK:
+            is_waiting = error.failure is Failure.PAUSED and error.retry_after_s
+            if error.reason is not Reason.MISSING_BLOCK and not is_waiting:
                 self.record_failure(endpoint, str(error))
-            if isinstance(error, HttpStatusError) and error.retry_after_s:
+            if error.retry_after_s:
                 self._back_off(endpoint, error, None, started)
             raise
         finally:
@@ -344,38 +335,41 @@ class Endpoints:
         next_at = endpoint.backoff_until
         if self._is_needed(endpoint) or cannot_wait:
             due_at = now if cannot_wait else endpoint.probe_at
-            next_at = min(next_at, max(endpoint.retry_after, due_at))
+            next_at = min(next_at, max(endpoint.rpc.pause.end, due_at))
         if now < next_at:
             detail = f"in cooldown for {next_at - now:.0f} s: {endpoint.backoff_reason}"
-            raise RemoteFault(endpoint.rpc.name, Reason.ENDPOINT_DOWN, detail)
-        endpoint.probe_at = now + _MAX_NEEDED_PROBE_S
+            raise RemoteFault(
+                endpoint.rpc.name, Reason.ENDPOINT_DOWN, detail,
+                failure=Failure.PAUSED, retry_after_s=endpoint.rpc.pause.left_s or None,
+            )  # fmt: skip
+        endpoint.probe_at = now + URGENT.max_s
 
     @staticmethod
     def _back_off(
         endpoint: EndpointHealth,
-        error: RpcError | HttpStatusError,
+        error: RemoteFault,
         cause: EndpointRefusal | None,
         started: float,
     ) -> None:
         """Start a cooldown: the Retry-After, or an exponential backoff."""
-        now = trio.current_time()
+        now, paused_until = trio.current_time(), endpoint.rpc.pause.end
         if error.retry_after_s is not None:
-            until = now + min(error.retry_after_s, _MAX_BACKOFF_S)
-            endpoint.retry_after = endpoint.backoff_until = max(endpoint.retry_after, until)
+            endpoint.backoff_until = max(paused_until, now)
         if started < endpoint.refused_at:
             return  # requests that were in flight together count as one refusal
+        endpoint.backoffs, endpoint.backoff_reason = endpoint.backoffs + 1, error.detail
         if error.retry_after_s is None and cause is not None:
-            pause_s = min(_BACKOFF_S[cause] * 2**endpoint.backoffs, _MAX_BACKOFF_S)
-            endpoint.backoff_until = max(endpoint.retry_after, now + pause_s)
-        endpoint.probe_at = now + min(2**endpoint.backoffs, _MAX_NEEDED_PROBE_S)
-        endpoint.backoffs, endpoint.backoff_reason = min(endpoint.backoffs + 1, 12), error.detail
+            pause_s = _COOLDOWNS[cause].pause_s(endpoint.backoffs)
+            endpoint.backoff_until = max(paused_until, now + pause_s)
+        endpoint.probe_at = now + URGENT.pause_s(endpoint.backoffs)
         endpoint.cooldown_cause, endpoint.refused_at = cause, now
 
     @staticmethod
     def _end_cooldown(endpoint: EndpointHealth, started: float) -> None:
         """End a cooldown if a request that began after the last refusal was answered."""
         if started >= endpoint.refused_at:
-            endpoint.backoffs, endpoint.backoff_until = 0, endpoint.retry_after
+            endpoint.backoffs = 0
+            endpoint.backoff_until = min(endpoint.backoff_until, endpoint.rpc.pause.end)
 
     def mark_dishonest(self, endpoint: EndpointHealth, reason: str) -> None:
         """Count an endpoint whose answer was disproven or outvoted, and ask it last."""

@@ -7,10 +7,8 @@ If the server has closed a pooled connection, an idempotent request is retried o
 The caller sets the timeouts.
 """
 
-import email.utils
 import itertools
 import ssl
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -21,6 +19,7 @@ import trio
 from keeper.chain import rpc
 from keeper.chain.rpc import Request
 from keeper.common import endpoint_url
+from keeper.web.pause import Pause, retry_after_s
 
 _JSON = "application/json"
 _MAX_CONNECTIONS = 64
@@ -70,6 +69,7 @@ class HttpRpc:
         if self._url.scheme == "https":
             self._tls = tls or ssl.create_default_context()
         self.name, self.connections = self._url.name, connections
+        self.pause = Pause(self._url, rpc.LONGEST_PAUSE_S)
         self._headers = [("Host", self._url.netloc), ("Content-Type", _JSON), *self._url.headers]
         self._idle: list[_Connection] = []
         self._limit = trio.CapacityLimiter(connections)
@@ -122,6 +122,7 @@ class HttpRpc:
                 await trio.aclose_forcefully(stream)
 
     async def _exchange(self, body: bytes, retryable: bool) -> _HttpResponse:
+        self.pause.admit(self.name)
         try:
             self._limit.acquire_nowait()  # `acquire` lets every other task run first
         except trio.WouldBlock:
@@ -165,6 +166,8 @@ class HttpRpc:
                 self._idle.append(connection)
             else:
                 await trio.aclose_forcefully(stream)
+        if answer.retry_after_s and answer.status >= 400:
+            self.pause.begin(answer.retry_after_s, f"it answered HTTP {answer.status}")
         return answer
 
     async def _round_trip(
@@ -190,7 +193,7 @@ class HttpRpc:
                 http.receive_data(await stream.receive_some(65536))
             elif isinstance(event, h11.Response):
                 status = event.status_code
-                retry_after = retry_after_s(dict(event.headers).get(b"retry-after", b""))
+                retry_after = retry_after_s(event.headers)
             elif isinstance(event, h11.Data):
                 size += len(event.data)
                 if size > rpc.MAX_BODY:
@@ -220,17 +223,5 @@ async def dial(url: endpoint_url.EndpointUrl, tls: ssl.SSLContext | None) -> tri
                 raise
             stream = wrapped
     except (OSError, trio.BrokenResourceError, ssl.SSLError) as error:
-        raise rpc.endpoint_down(url.name, str(error)) from error
+        raise rpc.unreachable(url.name, str(error)) from error
     return stream
-
-
-def retry_after_s(text: bytes) -> float | None:
-    """Return the seconds of a Retry-After header: a number, or a date (RFC 9110, 10.2.3)."""
-    try:
-        return max(0.0, float(int(text)))
-    except (ValueError, OverflowError):
-        pass
-    try:
-        return max(0.0, email.utils.parsedate_to_datetime(text.decode()).timestamp() - time.time())
-    except (ValueError, OverflowError):
-        return None

@@ -21,6 +21,8 @@ from enum import IntEnum
 
 import trio
 
+from keeper.web.pause import Pause
+
 
 class Priority(IntEnum):
     """The order in which requests are served when an endpoint is rate limited.
@@ -100,14 +102,16 @@ class RateLimiter:
     """The learned rate limit of one endpoint, in calls per second.
 
     Args:
-        clock: returns seconds.
+        name: the endpoint's name in errors.
+        pause: the pause that the endpoint has asked for. Requests wait for the end of a short one.
+        is_last_resort: returns whether a command has no other endpoint, and so waits for longer.
     """
 
-    def __init__(self, clock: Callable[[], float] = trio.current_time) -> None:
-        self.rate, self._clock = math.inf, clock
+    def __init__(self, name: str, pause: Pause, is_last_resort: Callable[[], bool]) -> None:
+        self.rate, self._name, self._pause = math.inf, name, pause
+        self._is_last_resort = is_last_resort
         self._accepted: deque[tuple[float, int]] = deque()
         self._refused_at = self._lowered_at = self._waited_at = -math.inf
-        self._retry_after_s = 0.0
         self._reserved_until = -math.inf
         """The time at which all calls sent so far would have been sent at exactly `rate`."""
         self._queues = {level: trio.Lock() for level in Priority}
@@ -115,16 +119,22 @@ class RateLimiter:
     @property
     def is_limiting(self) -> bool:
         """Return whether a request was refused or had to wait within the last seconds."""
-        return self._clock() - max(self._refused_at, self._waited_at) < _WINDOW_S
+        return trio.current_time() - max(self._refused_at, self._waited_at) < _WINDOW_S
 
     async def acquire(self, calls: int) -> None:
-        """Wait until the running task may send this many calls."""
+        """Wait until the running task may send this many calls.
+
+        Raises:
+            RemoteFault: the endpoint has asked for a pause that is too long to wait for.
+        """
         level = current_priority()
         if self._delay(level) > 0 or self._queues[level].locked():
             async with self._queues[level]:
                 wait_s = _CONSENSUS_WAIT_S if level is Priority.CONSENSUS else math.inf
-                deadline = self._clock() + wait_s
+                deadline = trio.current_time() + wait_s
                 while (delay := self._delay(level, deadline)) > 0:
+                    if self._is_pause_too_long():
+                        self._pause.admit(self._name)
                     await trio.sleep(delay)
                     self._grow(level, delay)
         self._reserve(calls)
@@ -133,42 +143,43 @@ class RateLimiter:
         """Record calls that the endpoint has answered."""
         if not calls:
             return
-        now = self._clock()
+        now = trio.current_time()
         self._accepted.append((now, calls))
         while self._accepted[0][0] < now - _WINDOW_S:
             self._accepted.popleft()
 
-    def refused(self, retry_after_s: float | None, failures: int, *, last_resort: bool) -> bool:
+    def refused(self, failures: int) -> bool:
         """Record a rate-limit error, and return whether the request should be repeated.
 
         Args:
-            retry_after_s: the value of its Retry-After header.
             failures: the request's refusals in a row, without any progress.
-            last_resort: the caller has no other endpoint, and does not retry by itself.
         """
-        served_recently = bool(self._accepted) and self._clock() - self._accepted[-1][0] < 60
-        longest_s = _LAST_RESORT_RETRY_AFTER_S if last_resort else _MAX_RETRY_AFTER_S
-        if (retry_after_s or 0) > longest_s or not (served_recently or last_resort):
+        served_recently = bool(self._accepted) and trio.current_time() - self._accepted[-1][0] < 60
+        if self._is_pause_too_long() or not (served_recently or self._is_last_resort()):
             return False
-        self._slow_down(retry_after_s)
-        return failures <= (_LAST_RESORT_RETRIES if last_resort else _RETRIES)
+        self._slow_down()
+        return failures <= (_LAST_RESORT_RETRIES if self._is_last_resort() else _RETRIES)
 
-    def _slow_down(self, retry_after_s: float | None) -> None:
-        now = self._clock()
+    def _is_pause_too_long(self) -> bool:
+        longest_s = _LAST_RESORT_RETRY_AFTER_S if self._is_last_resort() else _MAX_RETRY_AFTER_S
+        return self._pause.left_s > longest_s + 1e-6  # the sum of two times is rounded
+
+    def _slow_down(self) -> None:
+        now = trio.current_time()
         # Requests that were in flight together are refused together, and count as one refusal.
         repeated = _PAUSE_S[Priority.EXECUTOR] <= now - self._refused_at < _REPEAT_S
         if (repeated or self.rate < math.inf) and now - self._lowered_at >= 1:
             rate = self._throughput(_WINDOW_S) if self.rate == math.inf else self.rate
             lowered = _DECREASE_FACTOR * max(rate, self._throughput(_BURST_S))
             self.rate, self._lowered_at = max(_MIN_RATE, min(rate, lowered)), now
-        self._refused_at, self._retry_after_s = now, retry_after_s or 0.0
+        self._refused_at = now
 
     def _throughput(self, seconds: float) -> float:
-        since = self._clock() - seconds
+        since = trio.current_time() - seconds
         return sum(calls for at, calls in self._accepted if at > since) / seconds
 
     def _reserve(self, calls: int) -> None:
-        now = self._clock()
+        now = trio.current_time()
         if now - self._refused_at > _LIMIT_TTL_S:
             self.rate = math.inf
         booked = max(self._reserved_until, now) + calls / self.rate
@@ -178,13 +189,13 @@ class RateLimiter:
         due = max(
             self._refused_at + _PAUSE_S[level], self._reserved_until - _BURST_ALLOWANCE_S[level]
         )
-        delay = max(min(due, deadline), self._refused_at + self._retry_after_s) - self._clock()
+        delay = max(min(due, deadline), self._pause.end) - trio.current_time()
         return min(delay, _MAX_SLEEP_S) if delay > 1e-6 else 0.0
 
     def _grow(self, level: Priority, waited_s: float) -> None:
         """Raise the rate for the part of a wait that was not the pause after a refusal."""
-        self._waited_at = now = self._clock()
-        quiet_s = now - self._refused_at - max(_PAUSE_S[level], self._retry_after_s)
+        self._waited_at = now = trio.current_time()
+        quiet_s = now - max(self._refused_at + _PAUSE_S[level], self._pause.end)
         initial_growth, doubling_s = _HISTORY_GROWTH if level is Priority.HISTORY else _GROWTH
         growth = min(_MAX_GROWTH, initial_growth * 2 ** min(quiet_s / doubling_s, 10))
         factor = 1 + growth * max(0.0, min(waited_s, quiet_s))

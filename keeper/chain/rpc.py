@@ -14,8 +14,8 @@ from typing import Any, Protocol
 
 import msgspec
 
-from keeper.chain.provider_limits import EndpointRefusal, refusal_of
-from keeper.common.errors import RemoteFault
+from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, EndpointRefusal, refusal_of
+from keeper.common.errors import Failure, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
 
@@ -23,6 +23,8 @@ Request = tuple[str, Sequence[Any]]
 
 MAX_BODY = 64 << 20
 """The maximum response size, which bounds memory. A full block of logs takes a few MiB."""
+LONGEST_PAUSE_S = 3600.0
+"""An endpoint is used again within an hour after its plan was topped up."""
 
 _REVERTED = 3
 """The JSON-RPC code geth, reth and anvil give an execution that reverted."""
@@ -33,6 +35,9 @@ _EVM_FAILURE = re.compile(
     re.IGNORECASE,
 )
 """Messages of a call that failed inside the EVM. The contract is at fault, not the endpoint."""
+_UNSUPPORTED_CODES = (-32601, -32602, -32701)
+"""An unknown method, invalid parameters, and PublicNode's code for a query without an address."""
+_NEVER_SERVED = {EndpointRefusal.METHOD, EndpointRefusal.PROOF_WINDOW, *NEEDS_SMALLER_RANGE}
 
 
 class RpcError(RemoteFault):
@@ -59,10 +64,23 @@ class RpcError(RemoteFault):
         reason = Reason.REVERTED if reverted else Reason.RPC_ERROR
         refusal = None if reverted else refusal_of(code, message, status)
         prefix = f"{refusal.value}: " if refusal else ""
-        super().__init__(endpoint, reason, f"{prefix}{code}: {message}")
-        self.code, self.message, self.data = code, message, data
-        self.status, self.retry_after_s = status, retry_after_s
+        super().__init__(
+            endpoint, reason, f"{prefix}{code}: {message}",
+            failure=Failure.REFUSED if reverted else _failure_of(code, refusal),
+            retry_after_s=retry_after_s,
+        )  # fmt: skip
+        self.code, self.message, self.data, self.status = code, message, data, status
         self.refusal: EndpointRefusal | None = refusal
+
+
+def _failure_of(code: int, refusal: EndpointRefusal | None) -> Failure:
+    if refusal is EndpointRefusal.RATE:
+        return Failure.PAUSED
+    if refusal is EndpointRefusal.NO_BLOCK:
+        return Failure.BEHIND
+    if refusal in _NEVER_SERVED or code in _UNSUPPORTED_CODES:
+        return Failure.UNSUPPORTED
+    return Failure.REFUSED if refusal else Failure.FAILED
 
 
 class HttpStatusError(RemoteFault):
@@ -71,8 +89,11 @@ class HttpStatusError(RemoteFault):
     def __init__(
         self, endpoint: str, status: int, detail: str = "", retry_after_s: float | None = None
     ) -> None:
-        super().__init__(endpoint, Reason.ENDPOINT_DOWN, f"HTTP status {status}{detail}")
-        self.status, self.retry_after_s = status, retry_after_s
+        super().__init__(
+            endpoint, Reason.ENDPOINT_DOWN, f"HTTP status {status}{detail}",
+            failure=Failure.of_status(status), retry_after_s=retry_after_s,
+        )  # fmt: skip
+        self.status = status
 
 
 class Rpc(Protocol):
@@ -111,6 +132,11 @@ class Poke(Protocol):
 def endpoint_down(endpoint: str, detail: str) -> RemoteFault:
     """Return the fault of an endpoint that does not answer."""
     return RemoteFault(endpoint, Reason.ENDPOINT_DOWN, detail)
+
+
+def unreachable(endpoint: str, detail: str) -> RemoteFault:
+    """Return the fault of an endpoint to which there is no connection."""
+    return RemoteFault(endpoint, Reason.ENDPOINT_DOWN, detail, failure=Failure.UNREACHABLE)
 
 
 def malformed(endpoint: str, detail: str) -> RemoteFault:

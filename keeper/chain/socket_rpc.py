@@ -24,20 +24,18 @@ import trio
 import trio_websocket
 
 from keeper.chain import rpc
-from keeper.chain.http import dial, retry_after_s
+from keeper.chain.http import dial
 from keeper.chain.provider_limits import NEEDS_COOLDOWN
 from keeper.chain.rpc import Poke, Request
 from keeper.common import endpoint_url
 from keeper.common.endpoint_url import EndpointUrl
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.schedule import Backoff
 from keeper.common.text import printable
+from keeper.web.pause import Pause, retry_after_s
 
-_RECONNECT_PAUSE_S = 0.2
-_MAX_RECONNECT_PAUSE_S = 5.0
-_MAX_RETRY_AFTER_S = 3600.0
-_RETRY_AT = trio.lowlevel.RunVar[dict[str, float]]("websocket_retry_at")
-"""By URL, the end of a refused handshake's Retry-After. A node has several clients of one URL."""
+_RECONNECT = Backoff(0.2, 5)
 _OPEN_TIMEOUT_S = 10.0
 """The timeout for opening a websocket, enough for TLS and one request over any distance."""
 _SUBSCRIBE_TIMEOUT_S = 5.0
@@ -150,8 +148,7 @@ async def _websocket(at: EndpointUrl, tls: ssl.SSLContext | None) -> AsyncIterat
             nursery.cancel_scope.cancel()
     except* trio_websocket.ConnectionRejected as refusals:
         status = getattr(refusals.exceptions[0], "status_code", 0)
-        headers = dict(getattr(refusals.exceptions[0], "headers", ()))
-        pause_s = retry_after_s(headers.get(b"retry-after", b""))
+        pause_s = retry_after_s(getattr(refusals.exceptions[0], "headers", ()))
         fault = rpc.HttpStatusError(at.name, status, " instead of a websocket", pause_s)
     except* Exception as group:  # noqa: BLE001 the library's reader fails on invalid data
         fault = rpc.endpoint_down(at.name, f"no websocket: {group.exceptions[0]}")
@@ -195,8 +192,9 @@ class SocketRpc:
             raise ConfigError(
                 "endpoint must be a ws(s) URL or a socket path", where=endpoint_url.redact_url(url)
             )
-        self._url, self._ids = url, itertools.count(1)
-        self._pause_s = _RECONNECT_PAUSE_S
+        self.pause, self._ids = Pause(url, rpc.LONGEST_PAUSE_S), itertools.count(1)
+        self._attempts = 0
+        """The attempts to connect since a connection last answered."""
         self._link: MessageSocket | None = None
         self._connected, self._closed = trio.Event(), trio.Event()
         self._waiting: dict[int, tuple[trio.Event, list[Any]]] = {}
@@ -209,12 +207,11 @@ class SocketRpc:
 
     async def run(self) -> None:
         """Stay connected until cancelled."""
-        _RETRY_AT.set(retry_at := _RETRY_AT.get({}))
         while True:
-            while trio.current_time() < retry_at.get(self._url, -math.inf):
-                self._last_error = "it refused a websocket, and its Retry-After has not passed"
+            while self.pause.left_s:
+                self._last_error = "it refused a request, and its Retry-After has not passed"
                 self._drop()
-                await trio.sleep_until(retry_at[self._url])
+                await trio.sleep_until(self.pause.end)
             try:
                 async with self._open() as link:
                     self._link = link
@@ -224,13 +221,11 @@ class SocketRpc:
                 self._last_error = printable(self._redact(str(error))) or type(error).__name__
             except RemoteFault as fault:
                 self._last_error = fault.detail
-                if isinstance(fault, rpc.HttpStatusError) and fault.retry_after_s:
-                    wait_s = min(fault.retry_after_s, _MAX_RETRY_AFTER_S)
-                    retry_at[self._url] = trio.current_time() + wait_s
+                self.pause.begin(fault.retry_after_s or 0, fault.detail)
             finally:
                 self._drop()
-            await trio.sleep(self._pause_s)
-            self._pause_s = min(2 * self._pause_s, _MAX_RECONNECT_PAUSE_S)
+            self._attempts += 1
+            await trio.sleep(_RECONNECT.pause_s(self._attempts))
 
     def _drop(self) -> None:
         """Fail all pending calls, because their responses can no longer arrive."""
@@ -271,7 +266,7 @@ class SocketRpc:
                 self._on_notification(message)
                 continue
             if waiter is not None:
-                self._pause_s = _RECONNECT_PAUSE_S
+                self._attempts = 0
                 waiter[1].append(message)
                 waiter[0].set()
 
@@ -298,7 +293,7 @@ class SocketRpc:
     async def _exchange(self, number: int, body: bytes) -> Any:
         while self._link is None:
             if self._cannot_connect:
-                raise rpc.endpoint_down(self.name, f"cannot connect: {self._last_error}")
+                raise rpc.unreachable(self.name, f"cannot connect: {self._last_error}")
             await self._connected.wait()
         event, responses = trio.Event(), list[Any]()
         self._waiting[number] = (event, responses)
@@ -383,7 +378,7 @@ class SocketRpc:
                 elif fault.reason is not Reason.ENDPOINT_DOWN:
                     return
             if self._link is not None:
-                await trio.sleep(_RECONNECT_PAUSE_S)
+                await trio.sleep(_RECONNECT.first_s)
 
     async def aclose(self) -> None:
         """Do nothing, because `run` closes its own connection."""

@@ -8,8 +8,7 @@ import ssl
 from collections.abc import Callable
 
 from keeper.chain import rpc
-from keeper.common import endpoint_url
-from keeper.web.client import read_body, stream
+from keeper.web.remote import Remote
 
 MAX_EVENT = 1 << 20
 """The size limit of an event, above that of any relayed transaction with its logs."""
@@ -58,9 +57,8 @@ class EventStream:
         Raises:
             ConfigError: the URL is not http(s).
         """
-        self._url = endpoint_url.parse(url, ("http", "https"))
-        self._tls, self._idle_timeout_s = tls, idle_timeout_s
-        self.name = self._url.name
+        self._remote, self._idle_timeout_s = Remote(url, tls=tls), idle_timeout_s
+        self.name = self._remote.name
 
     async def follow(self, on_open: Callable[[], None], on_event: Callable[[bytes], None]) -> None:
         """Call `on_open` when the server accepts the request, then `on_event` for every event.
@@ -74,15 +72,10 @@ class EventStream:
             for data in reader.feed(piece):
                 on_event(data)
 
-        events = stream(
-            "GET", self._url, headers=headers, tls=self._tls, idle_timeout_s=self._idle_timeout_s
-        )
         try:
-            async with events as response:
-                if response.status_code != 200:
-                    raise rpc.HttpStatusError(self.name, response.status_code)
+            async with self._remote.stream(headers, self._idle_timeout_s) as read_body:
                 on_open()
-                await read_body(response, feed)
+                await read_body(feed)
         except ValueError as error:
             raise rpc.malformed(self.name, str(error)) from error
         raise rpc.endpoint_down(self.name, "the stream ended")

@@ -12,6 +12,7 @@
 Expected outcomes, such as verdicts and reason codes, are return values and not exceptions.
 """
 
+from enum import Enum, auto
 from typing import TypeVar
 
 from keeper.common.reasons import Reason
@@ -61,18 +62,75 @@ class UnreachableError(LocalError):
     """A service that this node depends on does not respond."""
 
 
+class Failure(Enum):
+    """How a request to an outside service has failed. Callers decide by this, never by the text."""
+
+    PAUSED = auto()
+    """The service limits requests, so it refused this one, or this one was not sent."""
+    UNREACHABLE = auto()
+    """No connection could be opened, so the request was not sent."""
+    UNANSWERED = auto()
+    """The request may have arrived, but the deadline passed or the connection closed."""
+    FAILED = auto()
+    """The service answered with an error that may pass, such as HTTP 503."""
+    MALFORMED = auto()
+    """The answer cannot be used."""
+    BEHIND = auto()
+    """The service does not have the requested block yet."""
+    REFUSED = auto()
+    """The service rejected the request or its credentials."""
+    UNSUPPORTED = auto()
+    """The service never serves such a request."""
+
+    @staticmethod
+    def of_status(status: int) -> "Failure":
+        """Return the meaning of an HTTP status other than that of a success."""
+        if status in (418, 429):  # 418 is Binance's ban after an ignored 429
+            return Failure.PAUSED
+        if status == 408:
+            return Failure.UNANSWERED
+        return Failure.REFUSED if 400 <= status < 500 else Failure.FAILED
+
+
+_FAILURE_OF_REASON = {
+    Reason.ENDPOINT_DOWN: Failure.UNANSWERED,
+    Reason.MALFORMED: Failure.MALFORMED,
+    Reason.OVERSIZE: Failure.MALFORMED,
+    Reason.MISSING_BLOCK: Failure.BEHIND,
+    Reason.REVERTED: Failure.REFUSED,
+    Reason.TX_REFUSED: Failure.REFUSED,
+}
+
+
 class RemoteFault(FlowkeeperError):
-    """A peer, a chain or a plug-in violated the protocol.
+    """A peer, a chain, a service or a plug-in failed or violated the protocol.
 
     Args:
         culprit: the peer ID, member or endpoint at fault, as text that is safe to log.
         reason: the reason code.
         detail: the values that show the fault.
+        failure: how the request failed. By default it follows from the reason.
+        retry_after_s: the pause that the service has asked for, or what is left of it.
     """
 
-    def __init__(self, culprit: str, reason: Reason, detail: str = "") -> None:
+    def __init__(
+        self,
+        culprit: str,
+        reason: Reason,
+        detail: str = "",
+        *,
+        failure: Failure | None = None,
+        retry_after_s: float | None = None,
+    ) -> None:
         super().__init__(f"{culprit}: {reason.value}{': ' + detail if detail else ''}")
         self.culprit, self.reason, self.detail = culprit, reason, detail
+        self.failure = failure or _FAILURE_OF_REASON.get(reason, Failure.FAILED)
+        self.retry_after_s = retry_after_s
+
+    @property
+    def may_have_executed(self) -> bool:
+        """Whether the request may have taken effect. If not, sending it again is safe."""
+        return self.failure in (Failure.UNANSWERED, Failure.FAILED, Failure.MALFORMED)
 
 
 def first_error(group: BaseExceptionGroup[_E]) -> _E:

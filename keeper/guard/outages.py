@@ -19,7 +19,6 @@ import trio
 from keeper.chain.rpc import HttpStatusError
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.reasons import Reason
-from keeper.web.client import RequestTimeout
 
 T = TypeVar("T")
 PAUSES_S = (2, 8, 20, 32)
@@ -65,7 +64,7 @@ class Outages:
         """Return whether a failure is worth a wait."""
         fault = failed.fault
         has_no_connection = fault.reason is Reason.ENDPOINT_DOWN and not (
-            isinstance(fault, HttpStatusError) or is_timeout(fault)
+            isinstance(fault, HttpStatusError) or fault.retry_after_s or is_timeout(fault)
         )
         return (
             (failed.service in self.answered if has_no_connection else bool(self.answered))
@@ -115,7 +114,7 @@ def waiting_out(outages: Outages | None) -> Iterator[None]:
 
 def is_timeout(fault: RemoteFault) -> bool:
     """Return whether a request got no answer in time."""
-    return isinstance(fault, RequestTimeout) or "no answer within" in str(fault)
+    return fault.detail.startswith("no answer in") or "no answer within" in str(fault)
 
 
 def failed_requests() -> list[FailedRequest]:

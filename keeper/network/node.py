@@ -275,9 +275,7 @@ class Node(BaseNode):
                     for chain, watcher in self.watchers.items()
                     if not watcher.spec.ledger
                 }
-                await wait_for_endpoints(
-                    self.config.endpoints, on_unreached, nursery, clients=self.chains
-                )
+                await wait_for_endpoints(self.config.endpoints, on_unreached, nursery)
                 for client in self.light_clients.values():
                     follow = partial(client.run, self.chains[client.chain].block)
                     nursery.start_soon(restarting, f"light client of chain {client.chain}", follow)

@@ -144,7 +144,7 @@ class StandaloneNode(BaseNode):
                     chain: partial(self._unreached, chain) for chain in self.chain_health
                 }
                 await wait_for_endpoints(
-                    self.config.endpoints, on_unreached, nursery, failover=True, clients=self.chains
+                    self.config.endpoints, on_unreached, nursery, failover=True
                 )
                 for client in self.light_clients.values():
                     follow = partial(client.run, self.chains[client.chain].block)

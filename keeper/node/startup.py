@@ -14,7 +14,7 @@ import structlog
 import trio
 
 from keeper.chain.endpoints import Endpoints
-from keeper.chain.evm.client import EvmChain, connect
+from keeper.chain.evm.client import connect
 from keeper.chain.rpc import Rpc, malformed
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
@@ -33,7 +33,6 @@ async def wait_for_endpoints(
     nursery: trio.Nursery,
     *,
     failover: bool = False,
-    clients: Mapping[ChainId, object] | None = None,
 ) -> None:
     """Return when all chains respond or after a timeout, and keep trying the rest in the nursery.
 
@@ -45,10 +44,7 @@ async def wait_for_endpoints(
     waiting, done = set(report_wait), trio.Event()
 
     async def wait_for(chain: ChainId) -> None:
-        client = (clients or {}).get(chain)
-        await until_reached(
-            chain, endpoints[chain], report_wait[chain], failover=failover, client=client
-        )
+        await until_reached(chain, endpoints[chain], report_wait[chain], failover=failover)
         waiting.discard(chain)
         if not waiting:
             done.set()
@@ -65,7 +61,6 @@ async def until_reached(
     report_wait: Callable[[str], None],
     *,
     failover: bool = False,
-    client: object = None,
 ) -> None:
     """Return once a quorum of a chain's endpoints responds.
 
@@ -74,7 +69,6 @@ async def until_reached(
         urls: the endpoints.
         report_wait: receives the reason for waiting, and an empty text at the end.
         failover: one endpoint is enough.
-        client: the keeper's own client of the chain, which must obey the same Retry-After.
 
     Raises:
         ConfigError: an endpoint serves another chain.
@@ -94,18 +88,15 @@ async def until_reached(
             )
 
     endpoints, last_error = Endpoints([connect(url) for url in urls]), ""
-    shared = client.endpoints if isinstance(client, EvmChain) else endpoints
     began, needed = trio.current_time(), 1 if failover else endpoints.quorum
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(endpoints.run)
             while True:
                 # Endpoints whose circuit breaker is open after failures are asked too.
-                endpoints.share_pauses(shared)
                 # Only the first check waits for all, because a silent endpoint's timeout grows.
                 enough = needed if last_error else None
                 answers = await endpoints.poll(identify, enough, skip_open=False)
-                endpoints.share_pauses(shared)
                 answered = [endpoint for endpoint, _ in answers]
                 errors = [
                     endpoint.last_error for endpoint in endpoints.health if endpoint not in answered

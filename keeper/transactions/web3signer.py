@@ -14,8 +14,7 @@ from contextlib import contextmanager, suppress
 import trio
 
 from keeper.common.ecdsa import CURVE_ORDER, signer_of
-from keeper.common.endpoint_url import parse
-from keeper.common.errors import RemoteFault
+from keeper.common.errors import Failure, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_bytes
 from keeper.common.reasons import Reason
@@ -27,12 +26,14 @@ from keeper.transactions.signer import (
     text_preimage,
     with_signature,
 )
-from keeper.web.client import RequestTimeout, request
+from keeper.web.remote import Remote, Service
 
 KEYS = "/api/v1/eth1/publicKeys"
 SIGN = "/api/v1/eth1/sign/"
 TIMEOUT_S = 5.0
 """The request timeout. A KMS signs in about 0.1 s, and a waiting sender misses blocks."""
+SERVICE = Service(TIMEOUT_S, longest_pause_s=30)
+"""No transaction is sent during a pause, so a long one is cut short."""
 POLL_S = 12.0
 """The health check interval while idle, so that an alert is raised within half a minute."""
 TEST_MESSAGE = "Flowkeeper asks whether this key signs."
@@ -69,7 +70,7 @@ class RemoteSigner(Sender):
 
     def __init__(self, url: str, address: bytes) -> None:
         super().__init__(address)
-        self._url = parse(url, ("http", "https"))
+        self._remote = Remote(url, SERVICE)
         self._key = ""
 
     async def run(self) -> None:
@@ -148,11 +149,12 @@ class RemoteSigner(Sender):
     async def _request(self, method: str, path: str, body: object = None) -> tuple[int, bytes]:
         """Return the status and body of the response."""
         try:
-            response = await request(method, self._url, path=path, json=body, timeout_s=TIMEOUT_S)
-        except RequestTimeout as fault:
-            remedy = "look at its load, and at the KMS or vault behind it"
-            raise self._fault(fault.detail, remedy) from None
+            # A second signature of the same message does no harm.
+            response = await self._remote.request(method, path, json=body, repeatable=True)
         except RemoteFault as fault:
+            if fault.failure in (Failure.UNANSWERED, Failure.PAUSED):
+                remedy = "look at its load, and at the KMS or vault behind it"
+                raise self._fault(fault.detail, remedy) from None
             remedy = "start it, or correct url in [signer] of keeper.toml"
             raise self._fault(f"it does not answer: {fault.detail}", remedy) from None
         return response.status, response.body
@@ -171,11 +173,11 @@ class RemoteSigner(Sender):
             raise
 
     def _fault(self, cause: str, remedy: str) -> NotSigned:
-        return NotSigned(self._url.name, cause, remedy)
+        return NotSigned(self._remote.name, cause, remedy)
 
     def _refusal(self, status: int, answer: bytes) -> NotSigned:
         message = printable(
-            self._url.redact(answer.decode("utf-8", "replace").strip())[:_MAX_ERROR_CHARS]
+            self._remote.url.redact(answer.decode("utf-8", "replace").strip())[:_MAX_ERROR_CHARS]
         )
         remedy = "see the signer's log"
         if status in (401, 403):

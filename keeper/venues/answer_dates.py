@@ -8,7 +8,7 @@ import trio
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.web.client import HttpResponse
+from keeper.web.transport import HttpResponse
 
 OLD_S, CLOCK_RATE = 5, 0.99
 """An answer is old if its `Date` is this far behind what earlier answers imply. The exchange's

@@ -1,11 +1,10 @@
 """Find an owner's markets and vaults through Morpho's API. Amounts are read from the chain."""
 
-from keeper.chain.http import retry_after_s
-from keeper.chain.rpc import HttpStatusError
 from keeper.common.errors import RemoteFault
 from keeper.common.hex_input import read_address
 from keeper.common.reasons import Reason
-from keeper.web.client import HttpResponse, request
+from keeper.web.remote import Remote
+from keeper.web.transport import HttpResponse
 
 MORPHO_API = "https://api.morpho.org/graphql"
 MAX_MARKETS = 200
@@ -22,10 +21,13 @@ _VAULTS_QUERY = """query($user: String!, $chain: Int!) {
 }"""
 
 
-def _raise_if_paused(response: HttpResponse) -> None:
-    pause_s = retry_after_s(response.headers.get("retry-after", "").encode())
-    if pause_s and response.status != 200:
-        raise HttpStatusError(response.origin, response.status, retry_after_s=pause_s)
+async def _query(url: str, query: str, variables: dict[str, object]) -> HttpResponse:
+    """Return the response to a query. The API explains some errors in a body with status 4xx."""
+    body = {"query": query, "variables": variables}
+    response = await Remote(url).request("POST", json=body, repeatable=True)
+    if response.status != 200 and response.retry_after_s:
+        raise response.fault()
+    return response
 
 
 async def find_morpho_markets(url: str, chain: int, owner: bytes) -> list[bytes]:
@@ -35,8 +37,7 @@ async def find_morpho_markets(url: str, chain: int, owner: bytes) -> list[bytes]
         RemoteFault: the API gives no complete list.
     """
     variables = {"user": "0x" + owner.hex(), "chain": chain, "first": MAX_MARKETS}
-    response = await request("POST", url, json={"query": _MARKETS_QUERY, "variables": variables})
-    _raise_if_paused(response)
+    response = await _query(url, _MARKETS_QUERY, variables)
     try:
         items = response.json()["data"]["marketPositions"]["items"]
         market_ids = [bytes.fromhex(item["market"]["marketId"][2:]) for item in items]
@@ -55,8 +56,7 @@ async def find_morpho_vaults(url: str, chain: int, owner: bytes) -> list[bytes]:
         RemoteFault: the API gives no list.
     """
     variables = {"user": "0x" + owner.hex(), "chain": chain}
-    response = await request("POST", url, json={"query": _VAULTS_QUERY, "variables": variables})
-    _raise_if_paused(response)
+    response = await _query(url, _VAULTS_QUERY, variables)
     try:
         answer = response.json()
         if any(error.get("status") == "NOT_FOUND" for error in answer.get("errors", ())):

@@ -12,7 +12,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.venues.margin_account import ZERO, MarginAccount, MarginHolding
 from keeper.venues.underlyings import underlying_of
-from keeper.web.client import request
+from keeper.web.remote import Remote
 
 
 async def read_network(url: str, venue: str, owner: bytes) -> list[MarginAccount]:
@@ -21,10 +21,10 @@ async def read_network(url: str, venue: str, owner: bytes) -> list[MarginAccount
     Raises:
         RemoteFault: the keeper has no sealed snapshot, or is not a member of a network.
     """
-    response = await request("GET", url, path="/accounts", params={"owner": "0x" + owner.hex()})
+    response = await Remote(url).request("GET", "/accounts", params={"owner": "0x" + owner.hex()})
     if response.status != 200:
         detail = f"HTTP {response.status}: the keeper has no sealed snapshot of a network"
-        raise RemoteFault(response.origin, Reason.ENDPOINT_DOWN, detail)
+        raise response.fault(detail)
     try:
         return [_account(venue, row) for row in response.json() if row["legs"]]
     except (LookupError, TypeError, ValueError, ArithmeticError) as error:

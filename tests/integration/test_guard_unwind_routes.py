@@ -14,7 +14,7 @@ from keeper.guard.store import GuardStore
 from keeper.guard.unwind.order import unwind_call
 from keeper.venues.aave_v3.calls import AaveDeployment
 from keeper.venues.close_contract import sandbox_address, with_swaps
-from keeper.venues.routes import sources, zerox
+from keeper.venues.routes import sources
 from keeper.venues.routes.onchain import UniswapSource, UnwrapRoute
 from keeper.venues.routes.port import Swap
 from keeper.venues.uniswap_v3 import Dex
@@ -32,6 +32,7 @@ from tests.support.guard_chains import (
 )
 from tests.support.lending import ETHER, USD, lending
 from tests.support.stand_in_tokens import SHARE
+from tests.support.transport import params_of, path_of, replace_transport
 from tests.support.unwinds import GUARD, OUTSIDER, OWNER, quoted, raw, send, v2_order
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
@@ -174,15 +175,12 @@ async def test_each_kind_of_route_unwinds_a_loan(anvil_binary, monkeypatch):
         token, signed = await endangered(PLAIN)
         requests = []
 
-        async def api(method, url, *, params, **more):
-            taker = raw(params.get("txOrigin", guard))
-            requests.append((url.rpartition("/")[2], taker))
-            if "taker" in params:  # the stand-in checks for the sandbox of `Close`
-                assert raw(params["taker"]) == sandbox_address(taker, unwind.raw)
-                params = params | {"taker": "0x" + sandbox_address(taker).hex()}
-            return await swap_api(token, usdc, taker)(method, url, params=params, **more)
+        async def api(request):
+            sender = raw(params_of(request).get("txOrigin", guard))
+            requests.append((path_of(request).rpartition("/")[2], sender))
+            return await swap_api(token, usdc, lambda of: sandbox_address(of, unwind.raw))(request)
 
-        monkeypatch.setattr(zerox, "request", api)
+        replace_transport(monkeypatch, api)
         monkeypatch.delenv("ZEROX_API_KEY", raising=False)
         assert (await quoted(env, signed, token, 1_890, ROUTES))[1].reason == (
             "there is no route from SHARE to USDC;"

@@ -1,45 +1,43 @@
 """Collateral without a Uniswap pool is sold by redemption, unwrapping, or the 0x API."""
 
-import json
-from types import SimpleNamespace
-
 import pytest
 
 from keeper.transactions.request import Mode
 from keeper.venues import close_contract
-from keeper.venues.routes import zerox
 from tests.support.aave_borrowers import compiled
 from tests.support.anvil import anvil_binary
 from tests.support.lending import E8, ETHER, USD
 from tests.support.stand_in_tokens import SHARE
+from tests.support.transport import json_response, params_of, path_of, replace_transport
 from tests.support.venue_runner import keeper_at
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]
 
 
-def swap_api(share, usdc, keeper):
-    """Return a stand-in for the HTTP client, with the fields of 0x's API reference."""
+def swap_api(share, usdc, sandbox_of):
+    """Return a stand-in for 0x's API, with the fields of its reference."""
 
-    async def request(method, url, *, params, headers, **_):
-        assert headers == {"0x-api-key": "secret", "0x-version": "v2"}
-        assert url.startswith("http://127.0.0.1:9/swap/allowance-holder/")
+    async def answer(request):
+        path, params = path_of(request), params_of(request)
+        assert (request.headers["0x-api-key"], request.headers["0x-version"]) == ("secret", "v2")
+        assert path.startswith("/swap/allowance-holder/")
         assert (params["sellToken"], params["buyToken"]) == (
             share.address.lower(),
             usdc.address.lower(),
         )
         amount = int(params["sellAmount"])
         body = {"liquidityAvailable": True, "buyAmount": str(amount * 1_885 // 10**12)}
-        if url.endswith("quote"):
-            assert params["taker"] == "0x" + close_contract.sandbox_address(keeper).hex()
+        if path.endswith("quote"):
+            assert params["taker"] == "0x" + sandbox_of(bytes.fromhex(params["txOrigin"][2:])).hex()
             data = share.data("trade", amount, usdc.address, int(body["buyAmount"]))
             body |= {
                 "allowanceTarget": share.address,
                 "transaction": {"to": share.address, "data": data},
             }
-        return SimpleNamespace(status=200, body=json.dumps(body).encode())
+        return json_response(body)
 
-    return request
+    return answer
 
 
 async def test_each_kind_of_route_sells_in_one_transaction(anvil_binary, monkeypatch):
@@ -54,7 +52,8 @@ async def test_each_kind_of_route_sells_in_one_transaction(anvil_binary, monkeyp
             await market.aave.borrow(user, share, 10 * ETHER, market.usdc, 15_900 * USD)
         await market.fall(1_890)
         assert await market.feed.call("latestAnswer") == 1_890 * E8
-        monkeypatch.setattr(zerox, "request", swap_api(shares[2], market.usdc, keeper.address))
+        sandboxes = {keeper.address: close_contract.sandbox_address(keeper.address)}
+        replace_transport(monkeypatch, swap_api(shares[2], market.usdc, sandboxes.get))
         section = keeper.section(routes={"zerox": {"url": "http://127.0.0.1:9"}})
         async with keeper.runner(section, Mode.SHADOW) as runner:  # before the helper is deployed
             await keeper.mine_until(lambda: runner.ended["recorded"] == 3)

@@ -419,15 +419,15 @@ async def test_a_group_is_degraded_until_an_order_test_passes(
 async def test_the_other_leg_does_not_wait_for_hyperliquids_list_of_fills(autojump_clock, env):
     exchange, leg = long_at(env, StandInOkx)
     await hedge(env, leg, margin=10_000)
-    post, asked = env.wire.post, trio.Event()
+    post, asked = env.wire.transport, trio.Event()
 
-    async def without_fills(path, body):
-        if body.get("type") == "userFillsByTime":
+    async def without_fills(request):
+        if b"userFillsByTime" in request.body:
             asked.set()
             await trio.sleep(7)
-        return await post(path, body)
+        return await post(request)
 
-    env.wire.post = without_fills
+    env.wire.transport = without_fills
     async with env.running():
         await trio.sleep(5)
         env.set_mark("ETH", 2_100)
@@ -447,14 +447,14 @@ async def test_tests_without_an_answer_delay_only_the_first_reading(
     await hedge(env, leg)
     wire, read_at, tested_at = guard_pairs.wire_to(exchange), [now()], []
 
-    async def send(method, url, headers, body):
-        if method == "POST":
+    async def send(request):
+        if request.method == "POST":
             tested_at.append(now())
             await trio.sleep(6)
             raise RemoteFault(kind.kind, Reason.ENDPOINT_DOWN, "no answer")
-        if "position" in url:
+        if "position" in request.target:
             read_at.append(now())
-        return await wire(method, url, headers, body)
+        return await wire(request)
 
     monkeypatch.setattr(guard_pairs, "wire_to", lambda _: send)
     async with env.running():
@@ -1308,12 +1308,12 @@ async def test_a_restart_while_binances_wallet_apis_hang_still_reduces_at_the_us
         await trio.sleep(2)
     send, asked = guard_pairs.wire_to(exchange), []
 
-    async def hanging(method, url, *rest):
-        if "/fapi/" not in url:
+    async def hanging(request):
+        if "/fapi/" not in request.target:
             await trio.sleep(6)
             raise RemoteFault("binance", Reason.ENDPOINT_DOWN, "no answer")
-        asked.extend([now()] * ("positionRisk" in url))
-        return await send(method, url, *rest)
+        asked.extend([now()] * ("positionRisk" in request.target))
+        return await send(request)
 
     monkeypatch.setattr(guard_pairs, "wire_to", lambda _: hanging)
     env.set_mark("ETH", 1_950)

@@ -32,7 +32,9 @@ def env(tmp_path, monkeypatch):
 
 
 def connect(stand_in):
-    return open_exchange(stand_in.kind, stand_in.kind, API_KEY, clock=now, send=wire_to(stand_in))
+    return open_exchange(
+        stand_in.kind, stand_in.kind, API_KEY, clock=now, transport=wire_to(stand_in)
+    )
 
 
 async def cross_account(stand_in):

@@ -9,7 +9,6 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import patch
-from urllib.parse import urlsplit
 
 import trio
 
@@ -34,8 +33,7 @@ from keeper.settings.keys import address_of
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.reservations import Reservations
-from keeper.venues.exchanges.client import Send
-from keeper.web.client import HttpResponse
+from keeper.web.transport import HttpRequest, HttpResponse, Transport
 from tests.support.hyperliquid import LATENCY_S, Wire, now
 
 OPERATOR, LONG_KEY = b"\x07" * 32, b"\x08" * 32
@@ -43,12 +41,11 @@ FUNDS = role_address(OPERATOR, SenderRole.SETTLEMENT)
 KEEPER, LONG, SHORT = "0x" + FUNDS.hex(), "0x" + address_of(LONG_KEY).hex(), "0x" + "22" * 20
 
 
-def wire_to(exchange: StandInAccount) -> Send:
-    async def send(method: str, url: str, headers: Mapping[str, str], body: bytes) -> HttpResponse:
+def wire_to(exchange: StandInAccount) -> Transport:
+    async def send(request: HttpRequest) -> HttpResponse:
         await trio.sleep(LATENCY_S)
-        parts = urlsplit(url)
         status, fields, answer = exchange.handle(
-            method, f"{parts.path}?{parts.query}", headers, body
+            request.method, request.target, request.headers, request.body
         )
         return HttpResponse(status, fields, json.dumps(answer).encode(), "stand-in")
 

@@ -1,7 +1,7 @@
 """The stand-in Hyperliquid without sockets, on trio's clock."""
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any
 
 import trio
@@ -10,7 +10,8 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.venues.hyperliquid.client import HyperliquidClient
-from keeper.web.client import HttpResponse
+from keeper.web.transport import HttpRequest, HttpResponse
+from tests.support.transport import json_response
 
 EPOCH = 1_800_000_000
 LATENCY_S = 0.1
@@ -27,15 +28,16 @@ class Wire:
         self.exchange = StandInExchange(now)
         self.lose: Callable[[str, Any], str] = lambda path, body: ""
 
-    async def post(self, path: str, body: Mapping[str, Any]) -> HttpResponse:
+    async def transport(self, request: HttpRequest) -> HttpResponse:
+        path, body = request.target, json.loads(request.body)
         await trio.sleep(LATENCY_S / 2)
         lost = self.lose(path, body)
         if lost != "request":
-            status, answer = self.exchange.handle(path, json.loads(json.dumps(body)))
+            status, answer = self.exchange.handle(path, body)
             await trio.sleep(LATENCY_S / 2)
             if not lost:
-                return HttpResponse(status, {}, json.dumps(answer).encode(), "stand-in")
+                return json_response(answer, status)
         raise RemoteFault("stand-in", Reason.ENDPOINT_DOWN, "no answer")
 
     def client(self) -> HyperliquidClient:
-        return HyperliquidClient(post=self.post)
+        return HyperliquidClient(transport=self.transport)

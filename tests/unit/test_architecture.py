@@ -106,6 +106,17 @@ def test_only_the_settings_write_keeper_toml() -> None:
     assert writers == {"keeper.settings.home", "keeper.settings.editing"}
 
 
+def test_only_the_web_package_reads_a_retry_after_and_carries_http() -> None:
+    def modules_with(pattern: str) -> set[str]:
+        found = (module for module, text in _sources().items() if re.search(pattern, text))
+        return {module for module in found if not module.startswith("keeper.devnet")}
+
+    assert modules_with(r"(?i)[\"']retry-after[\"']") == {"keeper.web.pause"}
+    libraries = r"(?m)^ *(import|from) (httpx|requests|urllib3|urllib.request|http.client)\b"
+    assert modules_with(libraries) == {"keeper.web.transport"}
+    assert modules_with(r"\bHttpRequest\(") == {"keeper.web.remote"}
+
+
 def test_every_folder_of_unit_tests_mirrors_a_package() -> None:
     unit = ROOT / "tests" / "unit"
     for folder in {path.parent.relative_to(unit) for path in unit.glob("*/**/test_*.py")}:

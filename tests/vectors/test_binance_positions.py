@@ -27,7 +27,9 @@ async def test_liquidation_prices_agree_with_the_recorded_ones(autojump_clock, m
             "unRealizedProfit": str(Decimal(row["margin"]) - Decimal(row["wallet"])),
         })  # fmt: skip
     binance.intercept = lambda request: (200, {}, positions) if "Risk" in request.path else None
-    *accounts, _ = await open_exchange("it", "binance", API_KEY, send=wire_to(binance)).accounts()
+    *accounts, _ = await open_exchange(
+        "it", "binance", API_KEY, transport=wire_to(binance)
+    ).accounts()
     for account, row in zip(accounts, recorded, strict=True):
         assert not account.mismatch
         price = account.liquidation_price(account.holdings[0])

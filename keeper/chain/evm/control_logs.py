@@ -24,7 +24,7 @@ from keeper.chain.evm import codec
 from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise
 from keeper.chain.port import BlockRef, Log
 from keeper.chain.provider_limits import NEEDS_COOLDOWN, QUERY_TIMEOUT, EndpointRefusal
-from keeper.chain.rpc import HttpStatusError, Request, Rpc, RpcError
+from keeper.chain.rpc import Request, Rpc, RpcError
 from keeper.common.errors import RemoteFault
 
 log = structlog.get_logger(__name__)
@@ -63,7 +63,7 @@ class LogControl:
             try:
                 known = await _first_logs(rpc, at, block)
             except RemoteFault as fault:
-                if not moves_on or _has_retry_after(fault):
+                if not moves_on or fault.retry_after_s:
                     raise
             wanted = known
             if moves_on:
@@ -85,7 +85,7 @@ class LogControl:
 
     def _hold(self, rpc: Rpc, at: BlockRef, fault: RemoteFault) -> None:
         """Raise for a test that ended in an error, or only warn once errors have lasted long."""
-        if _has_retry_after(fault):
+        if fault.retry_after_s:
             raise fault
         now = trio.current_time()
         self._failures, self._errors_since = self._failures + 1, min(self._errors_since, now)
@@ -97,10 +97,6 @@ class LogControl:
         if not self.warning:
             log.warning("logs_unconfirmed", endpoint=rpc.name, error=str(fault))
         self.warning = f"the logs of endpoint {rpc.name} are used unconfirmed: {fault.detail}"
-
-
-def _has_retry_after(fault: RemoteFault) -> bool:
-    return isinstance(fault, RpcError | HttpStatusError) and bool(fault.retry_after_s)
 
 
 def _shows_logs(rpc: Rpc, at: BlockRef, answer: Any) -> bool:

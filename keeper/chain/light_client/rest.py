@@ -3,9 +3,8 @@
     /eth/v1/beacon/light_client/bootstrap/{root}   updates   finality_update
 
 The client also reads the node's fork schedule and genesis, which are JSON and are not verified.
-Each request opens a connection, because a light client makes only a few per epoch. The caller
-verifies the responses and sets the timeouts. https URLs use TLS. Source: ethereum/beacon-APIs,
-light client.
+The caller verifies the responses and sets the timeouts. https URLs use TLS.
+Source: ethereum/beacon-APIs, light client.
 """
 
 import json
@@ -20,14 +19,13 @@ from keeper.chain.light_client.ssz import (
     decode_finality_update,
     decode_update,
 )
-from keeper.common.endpoint_url import parse
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
-from keeper.web.client import request
+from keeper.web.remote import Remote, Service
 
 SSZ_MEDIA_TYPE = "application/octet-stream"
-MAX_BODY = 4 << 20
+_SERVICE = Service(timeout_s=math.inf, max_bytes=4 << 20)
 """A node returns at most 128 updates, which take 3.5 MiB."""
 _LIGHT_CLIENT_PATH = "/eth/v1/beacon/light_client"
 _FORK_DIGEST_BYTES = 4
@@ -52,8 +50,8 @@ class BeaconRest:
     """
 
     def __init__(self, url: str, tls: ssl.SSLContext | None = None) -> None:
-        self._url, self._tls = parse(url, ("http", "https")), tls
-        self.name = self._url.name
+        self._remote = Remote(url, _SERVICE, tls=tls)
+        self.name = self._remote.name
 
     async def bootstrap(self, root: bytes, committee_size: int) -> Bootstrap:
         """Return the bootstrap of a block.
@@ -135,18 +133,9 @@ class BeaconRest:
         return RemoteFault(self.name, Reason.MALFORMED, str(error))
 
     async def _get(self, path: str, accept: str = SSZ_MEDIA_TYPE) -> bytes:
-        response = await request(
-            "GET",
-            self._url,
-            path=path,
-            headers={"Accept": accept},
-            timeout_s=math.inf,
-            max_bytes=MAX_BODY,
-            tls=self._tls,
-        )
+        response = await self._remote.request("GET", path, headers={"Accept": accept})
         if response.status != 200:
-            detail = f"HTTP status {response.status} for {path}"
-            raise RemoteFault(self.name, Reason.ENDPOINT_DOWN, detail)
+            raise response.fault(f"HTTP status {response.status} for {path}")
         kind = printable(response.headers.get("content-type", "")[:80])
         if accept == SSZ_MEDIA_TYPE and not kind.startswith(SSZ_MEDIA_TYPE):
             raise RemoteFault(self.name, Reason.MALFORMED, f"answers {kind or 'nothing'}, not SSZ")

@@ -46,11 +46,12 @@ from keeper.venues.exchanges.base import (
     cross_name,
     settlement_currency,
 )
-from keeper.venues.exchanges.client import TIMEOUT_S, ExchangeRefusal, Send
+from keeper.venues.exchanges.client import TIMEOUT_S, ExchangeRefusal
 from keeper.venues.margin_account import ONE, ZERO, MarginAccount, MarginHolding
 from keeper.venues.renewals import Renewal
 from keeper.venues.trading import TradingReader, TransferOutcome
 from keeper.venues.underlyings import traded_asset
+from keeper.web.transport import Transport
 
 POLL_S, ACTION_S, WALLET_S, RIGHTS_S = 3.0, 3, 30, 120
 """`ACTION_S` is an action's expected duration. The others are the intervals between requests."""
@@ -76,14 +77,14 @@ class ExchangeSection(TradingSection, frozen=True, kw_only=True):
 
 
 class ExchangeVenue(base.MarginVenue):
-    """The accounts of one API key. An account's address is only a label. `send` replaces HTTP."""
+    """The accounts of one API key. An account's address is only a label."""
 
-    def __init__(self, context: base.VenueContext, send: Send | None = None) -> None:
+    def __init__(self, context: base.VenueContext, transport: Transport | None = None) -> None:
         super().__init__(context)
         section = self.section = section_of(ExchangeSection, self.name, context.section)
         key = read_api_key(context.home / Path(section.api_key_file).expanduser())
         self._exchange = open_exchange(
-            self.name, section.kind, key, section.url, clock=self.clock, send=send
+            self.name, section.kind, key, section.url, clock=self.clock, transport=transport
         )
         key_id = keccak((section.url + key["api_key"]).encode()).hex()[:16]
         self._rights_key = f"rights {key_id}"
@@ -421,8 +422,11 @@ class ExchangeVenue(base.MarginVenue):
                 if not await self._exchange.client.call(method, parameters):
                     raise RemoteFault(self.name, Reason.MALFORMED, "an action got an empty answer")
                 moved = True  # only a withdrawal has a second request
-        except ExchangeRefusal as refusal:
-            if refusal.code:  # the key's permissions or the market's rules may have changed
+        except RemoteFault as refusal:
+            if refusal.may_have_executed:
+                raise
+            if isinstance(refusal, ExchangeRefusal) and refusal.code:
+                # The key's permissions or the market's rules may have changed.
                 self._asked_at.clear()
                 self._tests.repeat()
                 self._exchange.doubt("market", "mode")

@@ -18,7 +18,6 @@ import json
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from decimal import ROUND_CEILING, Decimal
 from functools import partial
@@ -316,12 +315,17 @@ class MarginVenue(ABC):
                 del self._unreturned[key]
             elif order.attempts:
                 attempts, order.attempts = order.attempts - 1, 0
-                with suppress(RemoteFault):  # if it took effect, a later reading shows that
-                    if await self.add_isolated_margin(self.latest[key][0], amount):
-                        order.attempts = attempts
-                    else:
-                        order.returned, changed = (self.state_of(key).account, amount), True
-                        order.returned_at = self.clock()
+                try:
+                    has_failed = bool(await self.add_isolated_margin(self.latest[key][0], amount))
+                except RemoteFault as fault:
+                    if fault.may_have_executed:  # if it did, a later reading shows that
+                        continue
+                    has_failed = True
+                if has_failed:
+                    order.attempts = attempts
+                else:
+                    order.returned, changed = (self.state_of(key).account, amount), True
+                    order.returned_at = self.clock()
         return changed
 
     async def _progress(self, rescue: Rescue) -> RescueProgress:

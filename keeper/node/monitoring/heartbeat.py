@@ -18,7 +18,7 @@ from keeper.node.api.status import Health
 from keeper.node.monitoring.notifier import send
 from keeper.node.reload import is_reloading
 from keeper.settings.sections import Notify
-from keeper.web.client import request
+from keeper.web.remote import Remote
 
 log = structlog.get_logger(__name__)
 
@@ -72,7 +72,7 @@ async def report_liveness(
 async def _send_heartbeat(url: str) -> tuple[bool, str]:
     """Request the URL; return whether it answered, and why the request failed if it did."""
     try:
-        status = (await request("GET", url)).status
+        status = (await Remote(url).request("GET")).status
     except RemoteFault as fault:
         return False, fault.reason.value  # the URL may contain a secret
     return True, f"HTTP {status}" if status >= 400 else ""

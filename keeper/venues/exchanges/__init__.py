@@ -16,8 +16,9 @@ from collections.abc import Callable, Mapping
 from keeper.venues.exchanges.base import Exchange
 from keeper.venues.exchanges.binance import Binance
 from keeper.venues.exchanges.bybit import Bybit
-from keeper.venues.exchanges.client import ExchangeClient, Send
+from keeper.venues.exchanges.client import ExchangeClient
 from keeper.venues.exchanges.okx import Okx
+from keeper.web.transport import Transport
 
 EXCHANGE_KINDS: dict[str, type[Exchange]] = {"binance": Binance, "bybit": Bybit, "okx": Okx}
 
@@ -29,7 +30,7 @@ def open_exchange(
     url: str = "",
     *,
     clock: Callable[[], float] = time.time,
-    send: Send | None = None,
+    transport: Transport | None = None,
 ) -> Exchange:
     """Return the accounts of one API key. The arguments are those of `ExchangeClient`.
 
@@ -37,4 +38,4 @@ def open_exchange(
         ConfigError: ccxt is not installed.
     """
     exchange = EXCHANGE_KINDS[kind]
-    return exchange(ExchangeClient(venue, exchange.api, key, url, clock, send))
+    return exchange(ExchangeClient(venue, exchange.api, key, url, clock, transport))

@@ -6,7 +6,7 @@ it signs fee approvals with one by itself.
 
 import importlib
 import math
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
@@ -14,24 +14,23 @@ from urllib.parse import urlsplit
 
 import trio
 
-from keeper.chain.http import retry_after_s
-from keeper.common.errors import ConfigError, RemoteFault
+from keeper.common.errors import ConfigError, Failure, RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.schedule import Backoff
 from keeper.common.text import printable
 from keeper.venues.answer_dates import AnswerDates
-from keeper.web.client import HttpResponse, request
+from keeper.web.pause import RATE_LIMITED
+from keeper.web.remote import Remote, Service
+from keeper.web.transport import Transport
 
 TIMEOUT_S = 6.0
-MAX_BYTES = 16 << 20
-"""Binance's list of all futures markets has more than a megabyte."""
+SERVICE = Service(TIMEOUT_S, max_bytes=16 << 20, longest_pause_s=3_600, backoff=Backoff(3, 20))
+"""Binance's list of all futures markets has more than a megabyte, and it bans an address for
+longer if a long pause is ignored."""
 RECEIVE_WINDOW_MS = 6_000
 """A request is valid for as long as its answer is awaited."""
-FIRST_PAUSE_S, MAX_PAUSE_S, MAX_RETRY_AFTER_S = 3.0, 20.0, 3_600.0
-"""Without a `Retry-After`, the pause after a rate limit error doubles between the first two."""
 Call = tuple[str, Mapping[str, Any]]
 """The name of one of ccxt's implicit methods, which stands for an endpoint, and its parameters."""
-Send = Callable[[str, str, Mapping[str, str], bytes], Awaitable[HttpResponse]]
-"""Takes the method, URL, headers and body of a request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +61,9 @@ class ExchangeApi:
 class ExchangeRefusal(RemoteFault):
     """The request was certainly not carried out. `code` is the exchange's, if it gave one."""
 
-    code = ""
+    def __init__(self, venue: str, detail: str, code: str = "") -> None:
+        super().__init__(venue, Reason.ENDPOINT_DOWN, detail, failure=Failure.REFUSED)
+        self.code = code
 
 
 @contextmanager
@@ -84,7 +85,7 @@ class ExchangeClient:
         key: `api_key`, `secret`, and for OKX `password`.
         url: replaces scheme and host of all of the exchange's URLs.
         clock: returns unix seconds.
-        send: replaces HTTP.
+        transport: replaces HTTP.
 
     Raises:
         ConfigError: ccxt is not installed.
@@ -97,7 +98,7 @@ class ExchangeClient:
         key: Mapping[str, str],
         url: str,
         clock: Callable[[], float],
-        send: Send | None = None,
+        transport: Transport | None = None,
     ) -> None:
         try:
             ccxt = importlib.import_module("ccxt")
@@ -105,7 +106,7 @@ class ExchangeClient:
             remedy = 'pip install "flowkeeper[exchanges]"'
             raise ConfigError(f"{venue} needs the package ccxt", remedy=remedy) from error
         self.venue, self.clock, self._api, self._url = venue, clock, api, url
-        self._send = send or self._over_http
+        self._transport, self._key = transport, key["api_key"]
         self._signing_error = ccxt.BaseError
         self._signer = getattr(ccxt, api.ccxt_class)(
             {
@@ -119,31 +120,18 @@ class ExchangeClient:
         self._signer.fetch = lambda url, method, headers, body: (method, url, headers, body)
         self._signer.milliseconds = self.now_ms
         self._offset_ms = 0
-        self._pauses: dict[str, tuple[float, float]] = {}
-        """By rate limit, when its pause ends, and how long that pause is."""
         self._dates = AnswerDates(venue, clock)
 
     def now_ms(self) -> int:
         """Estimate the exchange's current time."""
         return int(self.clock() * 1000) + self._offset_ms
 
-    async def _over_http(
-        self, method: str, url: str, headers: Mapping[str, str], body: bytes
-    ) -> HttpResponse:
-        parts = urlsplit(url)
-        return await request(
-            method, self._url or f"{parts.scheme}://{parts.netloc}",
-            path=f"{parts.path}?{parts.query}", content=body or None,
-            headers={"User-Agent": "flowkeeper", **headers}, timeout_s=TIMEOUT_S,
-            max_bytes=MAX_BYTES,
-        )  # fmt: skip
-
     async def call(self, method: str, parameters: Mapping[str, Any] | None = None) -> Any:
         """Return an endpoint's answer. If the timestamp is refused, adopt the exchange's clock.
 
         Raises:
-            ExchangeRefusal: the request was not carried out.
-            RemoteFault: there is no usable answer, so it may or may not have taken effect.
+            ExchangeRefusal: the exchange refused the request.
+            RemoteFault: there is no usable answer. It says whether the request may have executed.
         """
         try:
             return await self._call_once(method, parameters)
@@ -156,30 +144,29 @@ class ExchangeClient:
                 self._offset_ms = int(self._api.time_ms(answer)) - int(self.clock() * 1000)
         except RemoteFault as fault:
             text = f"its clock differs from this machine's, and cannot be read: {fault.detail}"
-            raise self._refusal(text) from None
+            raise ExchangeRefusal(self.venue, text) from None
         self._dates.most_ahead_s = math.inf
         return await self._call_once(method, parameters)
 
-    def _refusal(self, detail: str, code: str = "") -> ExchangeRefusal:
-        refusal = ExchangeRefusal(self.venue, Reason.ENDPOINT_DOWN, detail)
-        refusal.code = code
-        return refusal
-
     async def _call_once(self, method: str, parameters: Mapping[str, Any] | None) -> Any:
-        limit = next(filter(method.startswith, self._api.separate_limits), "")
-        until, pause_s = self._pauses.get(limit, (0.0, 0.0))
-        if trio.current_time() < until:
-            raise self._refusal(f"its rate limit was reached; requests pause for {pause_s:.0f} s")
         try:
             http_method, url, headers, body = getattr(self._signer, method)(dict(parameters or {}))
         except (self._signing_error, ValueError) as error:
-            raise self._refusal(f"the API key cannot sign ({type(error).__name__})") from None
+            detail = f"the API key cannot sign ({type(error).__name__})"
+            raise ExchangeRefusal(self.venue, detail) from None
         if self._api.deadline_header and http_method == "POST":
             # A fast local clock causes no refusal, but would keep a lost order valid for too long.
             now_ms = min(self.now_ms(), (self.clock() + self._dates.most_ahead_s) * 1000)
             headers[self._api.deadline_header] = str(int(now_ms) + RECEIVE_WINDOW_MS)
-        sent_at = trio.current_time()
-        response = await self._send(http_method, url, headers or {}, (body or "").encode())
+        parts, sent_at = urlsplit(url), trio.current_time()
+        remote = Remote(
+            self._url or f"{parts.scheme}://{parts.netloc}",
+            SERVICE,
+            limit=(self._key, next(filter(method.startswith, self._api.separate_limits), "")),
+            transport=self._transport,
+        )
+        path, content = f"{parts.path}?{parts.query}", (body or "").encode()
+        response = await remote.request(http_method, path, content=content, headers=headers)
         try:
             answer = response.json()
         except RemoteFault:
@@ -187,24 +174,21 @@ class ExchangeClient:
         with parsing(self.venue):
             found = self._api.error_of(answer) if isinstance(answer, dict) else None
         if found is None and response.status == 200 and isinstance(answer, dict | list):
-            if trio.current_time() >= self._pauses.get(limit, (0.0, 0.0))[0] + MAX_PAUSE_S:
-                self._pauses.pop(limit, None)
             if "public" not in method.lower():  # lists of markets may be cached
                 self._dates.check(response, sent_at)
             return answer
         code, text = found or ("", "no usable answer")
         detail = printable(f"HTTP {response.status}: {code} {text}".replace(":  ", ": ")[:200])
-        if response.status in (418, 429) or code in self._api.rate_errors:
-            asked_s = retry_after_s(response.headers.get("retry-after", "").encode())
-            if asked_s is not None:
-                pause_s = min(asked_s, MAX_RETRY_AFTER_S)
-            else:
-                pause_s = min(max(2 * pause_s, FIRST_PAUSE_S), MAX_PAUSE_S)
-            # A concurrent request may have been told to wait for longer.
-            pause = trio.current_time() + pause_s, pause_s
-            self._pauses[limit] = max(pause, self._pauses.get(limit, pause))
-            raise self._refusal(f"its rate limit was reached ({detail})")
+        if response.failure is Failure.PAUSED or code in self._api.rate_errors:
+            remote.rate_limited(response)
+            raise RemoteFault(
+                self.venue, Reason.ENDPOINT_DOWN, f"{RATE_LIMITED} ({detail})",
+                failure=Failure.PAUSED, retry_after_s=response.retry_after_s,
+            )  # fmt: skip
         answered = code and response.status < 500 and response.status != 408
         if (answered and code not in self._api.uncertain_errors) or response.status in (401, 403):
-            raise self._refusal(detail, code)
-        raise RemoteFault(self.venue, Reason.ENDPOINT_DOWN, detail)
+            raise ExchangeRefusal(self.venue, detail, code)
+        raise RemoteFault(
+            self.venue, Reason.ENDPOINT_DOWN, detail,
+            failure=Failure.FAILED, retry_after_s=response.retry_after_s,
+        )  # fmt: skip

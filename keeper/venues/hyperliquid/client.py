@@ -6,16 +6,16 @@ Source: "Rate limits and user limits" and "Info endpoint" in the venue's documen
 """
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import trio
 
-from keeper.chain.http import retry_after_s
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
-from keeper.web.client import HttpResponse, request
+from keeper.web.remote import Remote, Service
+from keeper.web.transport import Transport
 
 MAINNET_URL = "https://api.hyperliquid.xyz"
 TESTNET_URL = "https://api.hyperliquid-testnet.xyz"
@@ -23,13 +23,11 @@ WEIGHT_LIMIT, WINDOW_S = 1_200, 61.0
 """The window is a second longer than the venue's, because requests take time to arrive."""
 READ_LIMIT, BACKGROUND_LIMIT = 1_150, 950
 """Reads leave weight for actions, and background reads leave weight for account states."""
-TIMEOUT_S, MAX_RETRY_AFTER_S = 8.0, 60.0
+SERVICE = Service(timeout_s=8)
 _WEIGHTS = {
     "clearinghouseState": 2, "spotClearinghouseState": 2, "orderStatus": 2, "allMids": 2,
     "l2Book": 2, "exchangeStatus": 2, "userRole": 60,
 }  # fmt: skip
-Post = Callable[[str, Mapping[str, Any]], Awaitable[HttpResponse]]
-"""Sends a JSON body to a path."""
 
 
 def weight_of(kind: str) -> int:
@@ -42,16 +40,12 @@ class HyperliquidClient:
 
     Args:
         url: the API's base URL.
-        post: replaces HTTP.
+        transport: replaces HTTP.
     """
 
-    def __init__(self, url: str = MAINNET_URL, post: Post | None = None) -> None:
-        self._url, self._post = url, post or self._over_http
+    def __init__(self, url: str = MAINNET_URL, transport: Transport | None = None) -> None:
+        self._remote = Remote(url, SERVICE, transport=transport)
         self._spent: deque[tuple[float, int]] = deque()
-        self._paused_until = 0.0
-
-    async def _over_http(self, path: str, body: Mapping[str, Any]) -> HttpResponse:
-        return await request("POST", self._url, path=path, json=body, timeout_s=TIMEOUT_S)
 
     def _used(self) -> int:
         while self._spent and self._spent[0][0] + WINDOW_S <= trio.current_time():
@@ -63,23 +57,18 @@ class HyperliquidClient:
         return self._used() + weight_of(kind) <= BACKGROUND_LIMIT
 
     async def _send(self, path: str, body: Mapping[str, Any], weight: int, limit: int) -> Any:
-        if trio.current_time() < self._paused_until:
-            await trio.sleep_until(self._paused_until)
+        self._remote.admit()  # a request that is not sent has no weight
         while self._used() + weight > limit:  # noqa: ASYNC110 it waits for a known time
             await trio.sleep_until(self._spent[0][0] + WINDOW_S)
         self._spent.append((trio.current_time(), weight))
-        response = await self._post(path, body)
+        response = await self._remote.request("POST", path, json=body, repeatable=path == "/info")
         if response.status != 200:
             detail = printable(response.body[:120].decode(errors="replace"))
             if response.status == 429:
-                if pause_s := retry_after_s(response.headers.get("retry-after", "").encode()):
-                    self._paused_until = trio.current_time() + min(pause_s, MAX_RETRY_AFTER_S)
                 detail = (
                     "the rate limit of this IP address is used up; another program may share it"
                 )
-            raise RemoteFault(
-                response.origin, Reason.ENDPOINT_DOWN, f"HTTP {response.status}: {detail}"
-            )
+            raise response.fault(f"HTTP {response.status}: {detail}")
         return response.json()
 
     async def info(self, kind: str, **fields: object) -> Any:
@@ -97,7 +86,7 @@ class HyperliquidClient:
         """Send a signed action; return the venue's refusal, or an empty string.
 
         Raises:
-            RemoteFault: there is no usable answer, so the action may or may not have taken effect.
+            RemoteFault: there is no usable answer. It says whether the action may have executed.
         """
         answer = await self._send("/exchange", signed, 1, WEIGHT_LIMIT)
         match answer:

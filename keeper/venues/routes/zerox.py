@@ -12,27 +12,21 @@ from functools import partial
 from typing import Any
 
 import msgspec
-import trio
 
 from keeper.chain.concurrent import gather
-from keeper.chain.http import retry_after_s
 from keeper.common import endpoint_url
 from keeper.common.units import PPM
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.kind import address_of
 from keeper.venues.routes.port import Route, Swap
 from keeper.venues.uniswap_v3 import Dex
-from keeper.web.client import request
+from keeper.web.remote import Remote, Service
 
-TIMEOUT_S = 5.0
-MAX_BYTES = 1 << 18
+SERVICE = Service(timeout_s=5, max_bytes=1 << 18)
 SOLD_PPM = 998_000
 """The API's call data sells a fixed amount, so it is kept a little below the expected one."""
 SMALL_SIZE_DIVISOR = 16
 """Quoting a list of sizes takes two requests: the largest size, and that size divided by this."""
-MAX_RETRY_AFTER_S = 60.0
-_paused_until: trio.lowlevel.RunVar[dict[str, float]] = trio.lowlevel.RunVar("zerox_pauses")
-"""By URL, the end of its Retry-After. Every search makes new routes, which share it."""
 
 
 class ZeroExSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -93,28 +87,19 @@ class ZeroExRoute:
         key = os.environ.get(self.settings.key_env, "")
         if not key:
             raise ValueError(f"set {self.settings.key_env} to your 0x API key")
-        if trio.current_time() < _paused_until.get({}).get(self.settings.url, 0):
-            raise ValueError("the 0x API has asked for a pause")
         params = {
             "chainId": str(self.chain),
             "sellToken": "0x" + self.sold.hex(),
             "buyToken": "0x" + self.bought.hex(),
             "sellAmount": str(amount),
         }
-        response = await request(
+        return await Remote(self.settings.url, SERVICE, limit=key).ask(
+            partial(msgspec.convert, type=_Response),
             "GET",
-            f"{self.settings.url.rstrip('/')}/swap/allowance-holder/{endpoint}",
+            f"/swap/allowance-holder/{endpoint}",
             params=params | more,
             headers={"0x-api-key": key, "0x-version": "v2"},
-            timeout_s=TIMEOUT_S,
-            max_bytes=MAX_BYTES,
         )
-        if response.status != 200:
-            if pause_s := retry_after_s(response.headers.get("retry-after", "").encode()):
-                until = trio.current_time() + min(pause_s, MAX_RETRY_AFTER_S)
-                _paused_until.set(_paused_until.get({}) | {self.settings.url: until})
-            raise ValueError(f"the 0x API returned HTTP {response.status}")
-        return msgspec.json.decode(response.body, type=_Response)
 
 
 class ZeroExSource:

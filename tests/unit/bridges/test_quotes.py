@@ -341,7 +341,7 @@ async def test_the_reason_for_a_late_attestation_is_reported():
                 "fee offered is too low",
             ),
             (Response(b"", 429, headers=(("Retry-After", "300"),)), "HTTP 429"),
-            (Response(b"", 403), "HTTP 429"),  # no request is made
+            (Response(b"", 403), "rate limit was reached"),  # no request is made
         ):
             proven, text = await fetch_proof(bridge, transfer)
             assert proven is None

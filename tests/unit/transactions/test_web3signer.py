@@ -11,6 +11,7 @@ from keeper.transactions import web3signer
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signer import Signer, UnsignedTransaction
 from keeper.transactions.web3signer import NotSigned, RemoteSigner
+from keeper.web.remote import Service
 from tests.support.web3signer import Web3Signer
 
 SECRET, OTHER = b"\x07" * 32, b"\x08" * 32
@@ -78,9 +79,10 @@ async def test_every_refusal_names_a_remedy(
         "not web3signer in eth1 mode"
         in (await refused(RemoteSigner(service.url + "/x", ME))).detail
     )
-    monkeypatch.setattr(web3signer, "TIMEOUT_S", 0.2)
+    monkeypatch.setattr(web3signer, "SERVICE", Service(timeout_s=0.2))
     service.slow_s = 1.0
-    assert "no answer in 0.2 s" in (await refused(signer)).detail
+    late = await refused(RemoteSigner(service.url, ME))
+    assert late.detail.endswith(("no answer in 0.2 s", "no connection in 0.16 s"))
 
 
 async def test_an_unreachable_service_is_reported_until_it_returns(service: Web3Signer) -> None:

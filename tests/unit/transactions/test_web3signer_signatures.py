@@ -1,7 +1,6 @@
 """A remote signer's signatures are made canonical, and its refusals name a remedy."""
 
 import json
-from types import SimpleNamespace
 
 import pytest
 from coincurve import PrivateKey
@@ -9,27 +8,27 @@ from coincurve import PrivateKey
 from keeper.common import ecdsa
 from keeper.common.hashing import keccak
 from keeper.settings.keys import address_of
-from keeper.transactions import web3signer
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signer import Signer, UnsignedTransaction
 from keeper.transactions.web3signer import CURVE_ORDER, NotSigned, RemoteSigner
+from tests.support.transport import json_response, replace_transport
 
 SECRET = b"\x07" * 32
-KEYS = json.dumps([PrivateKey(SECRET).public_key.format(compressed=False)[1:].hex()]).encode()
+KEYS = [PrivateKey(SECRET).public_key.format(compressed=False)[1:].hex()]
 
 
 def signer_with(monkeypatch, *, status=200, high_s=False, first_v=27):
-    async def request(method, url, *, json, **_):
-        if method == "GET":
-            return SimpleNamespace(status=200, body=KEYS)
-        raw = ecdsa.sign(SECRET, keccak(bytes.fromhex(json["data"][2:])))
+    async def answer(request):
+        if request.method == "GET":
+            return json_response(KEYS)
+        raw = ecdsa.sign(SECRET, keccak(bytes.fromhex(json.loads(request.body)["data"][2:])))
         s, odd = int.from_bytes(raw[32:64]), raw[64] % 27
         if high_s:
             s, odd = CURVE_ORDER - s, odd ^ 1
         signature = raw[:32] + s.to_bytes(32) + bytes([first_v + odd])
-        return SimpleNamespace(status=status, body=f"0x{signature.hex()}".encode())
+        return json_response(f"0x{signature.hex()}", status)
 
-    monkeypatch.setattr(web3signer, "request", request)
+    replace_transport(monkeypatch, answer)
     return RemoteSigner("http://127.0.0.1:1", address_of(SECRET))
 
 

@@ -12,11 +12,11 @@ from keeper.devnet.hyperliquid.server import serve
 from keeper.guard.adapters.read_only import GmxVenue
 from keeper.guard.service import Guard
 from keeper.transactions.request import Mode
-from keeper.venues import gmx, public_api
+from keeper.venues import gmx
 from keeper.venues.public_api import PublicApi
-from keeper.web.client import HttpResponse
 from tests.support.guard_pairs import PairEnv, Venues, alerts
 from tests.support.stand_in_gmx import OUTPUTS, OWNER, oracle_answer
+from tests.support.transport import json_response, replace_transport
 
 
 @pytest.fixture
@@ -58,11 +58,11 @@ async def test_the_oracle_gets_no_request_during_its_retry_after(
 ):
     sent_at, api = set(), PublicApi("gmx", reader[1])
 
-    async def request(*_, **__):
+    async def refuse(request):
         sent_at.add(trio.current_time())
-        return HttpResponse(429, {"retry-after": "25"}, b"", "stand-in")
+        return json_response({}, 429, retry_after="25")
 
-    monkeypatch.setattr(public_api, "request", request)
+    replace_transport(monkeypatch, refuse)
     for _ in range(4):
         with pytest.raises(RemoteFault):
             await positions(api)

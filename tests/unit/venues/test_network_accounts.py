@@ -1,9 +1,7 @@
 """An owner's accounts on a keeper network, converted to dollars."""
 
-import json
-
 from keeper.venues import network_accounts
-from keeper.web.client import HttpResponse
+from tests.support.transport import json_response, replace_transport
 
 PERP = {"market": "ETH-USD", "underlying": "ETH", "kind": "perp", "decimals": 8}
 CASH = {"market": "USDC", "underlying": "USDC", "kind": "collateral", "decimals": 6}
@@ -15,10 +13,10 @@ ROW = {"number": 0, "equity_uusd": 3_100 * 10**6, "mmr_uusd": 1_000 * 10**6, "le
 
 
 async def test_the_maintenance_margin_is_spread_over_the_positions(monkeypatch):
-    async def request(*_, **__):
-        return HttpResponse(200, {}, json.dumps([ROW, ROW | {"legs": []}]).encode(), "keeper")
+    async def answer(request):
+        return json_response([ROW, ROW | {"legs": []}])
 
-    monkeypatch.setattr(network_accounts, "request", request)
+    replace_transport(monkeypatch, answer)
     (account,) = await network_accounts.read_network("http://127.0.0.1", "network", bytes(20))
     assert (account.equity, account.maintenance, account.exposure) == (3_100, 1_000, 20_000)
     assert account.liquidation_price(account.holdings[0]) == 2_200

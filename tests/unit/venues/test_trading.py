@@ -31,7 +31,9 @@ def stand_in(request, monkeypatch):
 
 
 def connect(stand_in):
-    return open_exchange(stand_in.kind, stand_in.kind, API_KEY, clock=now, send=wire_to(stand_in))
+    return open_exchange(
+        stand_in.kind, stand_in.kind, API_KEY, clock=now, transport=wire_to(stand_in)
+    )
 
 
 async def opened(stand_in, coin="ETH", size=50, side=""):

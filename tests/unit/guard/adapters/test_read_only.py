@@ -11,10 +11,10 @@ from msgspec import structs
 
 from keeper.guard.adapters.read_only import LighterVenue
 from keeper.node.dashboard.guard_alerts import GuardAlerts
-from keeper.venues import public_api
-from keeper.web.client import HttpResponse
+from keeper.web.transport import HttpResponse
 from tests.support.guard_pairs import SHORT, PairEnv, alerts
 from tests.support.hyperliquid import now
+from tests.support.transport import path_of, replace_transport
 
 
 class Lighter(PairEnv):
@@ -25,7 +25,7 @@ class Lighter(PairEnv):
         self.equity, self.faults, self.requests = 8_000, {}, 0
         self.account = self.guard(SHORT, "lighter")
 
-    async def request(self, method, url, path, params):
+    async def transport(self, request):
         await trio.sleep(0.1)
         self.requests += 1
         position = {
@@ -40,7 +40,7 @@ class Lighter(PairEnv):
         }
         date = {"date": formatdate(now(), usegmt=True)}
         response = HttpResponse(200, date, json.dumps(answer).encode(), "stand-in")
-        return replace(response, **self.faults.get(path.rpartition("/")[2], {}))
+        return replace(response, **self.faults.get(path_of(request).rpartition("/")[2], {}))
 
     def watching(self):
         context = replace(self.context(name="lighter"), section={})
@@ -50,7 +50,7 @@ class Lighter(PairEnv):
 @pytest.fixture
 def env(monkeypatch):
     made = Lighter()
-    monkeypatch.setattr(public_api, "request", made.request)
+    replace_transport(monkeypatch, made.transport)
     yield made
     made.store.database.close()
 

@@ -3,7 +3,6 @@
 import json
 from decimal import Decimal
 from types import SimpleNamespace
-from urllib.parse import urlsplit
 
 import pytest
 
@@ -16,15 +15,11 @@ from keeper.venues.exchanges import open_exchange
 from keeper.venues.hyperliquid import accounts as hyperliquid
 from keeper.venues.hyperliquid.client import HyperliquidClient
 from keeper.venues.margin_account import ZERO, MarginAccount
-from keeper.web.client import HttpResponse
 from tests.support.cached_packages import CCXT, installed
 from tests.support.stand_in_binance import StandInBinance
+from tests.support.transport import json_response
 
 OWNER = "0x" + "11" * 20
-
-
-def response(status, answer):
-    return HttpResponse(status, {}, json.dumps(answer).encode(), "stand-in")
 
 
 @pytest.mark.parametrize(
@@ -42,12 +37,13 @@ async def test_an_empty_answer_about_funding_is_no_zero(monkeypatch, empty, rate
     for coin in ("ETH", "HYPE"):
         venue.open(coin, 1)
 
-    async def send(method, url, headers, body):
-        parts = urlsplit(url)
-        status, _, answer = venue.handle(method, f"{parts.path}?{parts.query}", headers, body)
-        return response(status, [] if empty in url else answer)
+    async def send(request):
+        status, _, answer = venue.handle(
+            request.method, request.target, request.headers, request.body
+        )
+        return json_response([] if empty in request.target else answer, status)
 
-    exchange = open_exchange("binance", "binance", API_KEY, "http://127.0.0.1:1", send=send)
+    exchange = open_exchange("binance", "binance", API_KEY, "http://127.0.0.1:1", transport=send)
     (account,) = await exchange.rated(await exchange.accounts())
     assert [held.yearly_rate is not None for held in account.holdings] == rates
     assert [held.accrued for held in account.holdings] == accrued
@@ -59,8 +55,10 @@ async def read_hyperliquid(empty):
     venue.deposit(OWNER, 1_000)
     venue.open(OWNER, "ETH", 1)
 
-    async def post(path, body):
-        return response(200, []) if body["type"] == empty else response(*venue.handle(path, body))
+    async def post(request):
+        body = json.loads(request.body)
+        status, answer = (200, []) if body["type"] == empty else venue.handle("/info", body)
+        return json_response(answer, status)
 
     client = HyperliquidClient("http://127.0.0.1:1", post)
     return await hyperliquid.with_rates(client, await hyperliquid.read_all(client, "it", OWNER))

@@ -13,6 +13,7 @@ from keeper.node.api.status import Health
 from keeper.node.monitoring import heartbeat
 from keeper.node.monitoring.notifier import Notifier
 from keeper.settings.sections import Notify
+from tests.support.transport import json_response, replace_transport
 
 UNPROTECTED = ProtectionState.UNPROTECTED
 
@@ -33,11 +34,11 @@ async def test_the_heartbeat_follows_the_readiness(
 ):
     requests = []
 
-    async def request(method, url):
-        requests.append(url)
-        return SimpleNamespace(status=200)
+    async def answer(request):
+        requests.append(request)
+        return json_response("OK")
 
-    monkeypatch.setattr(heartbeat, "request", request)
+    replace_transport(monkeypatch, answer)
     account = SimpleNamespace(protection=protection, account=SimpleNamespace(owner=bytes(20)))
     health = Health((*reasons, *readiness([account])[0]))
     settings = Notify(heartbeat="http://127.0.0.1:1/alive")
@@ -49,14 +50,14 @@ async def test_the_heartbeat_follows_the_readiness(
 async def test_a_failure_between_two_heartbeats_leaves_a_gap(autojump_clock, monkeypatch):
     began, beats = trio.current_time(), []
 
-    async def request(method, url):
+    async def answer(request):
         beats.append(trio.current_time() - began)
-        return SimpleNamespace(status=200)
+        return json_response("OK")
 
     def health():
         return SimpleNamespace(ready=not 12 < trio.current_time() - began < 52)
 
-    monkeypatch.setattr(heartbeat, "request", request)
+    replace_transport(monkeypatch, answer)
     with trio.move_on_after(170):
         await heartbeat.report_liveness(
             Notify(heartbeat="http://127.0.0.1:1"), None, str, health, str
@@ -68,11 +69,11 @@ async def test_a_refused_heartbeat_raises_an_alert_until_a_success(autojump_cloc
     settings, causes = Notify(heartbeat="http://127.0.0.1:1/SECRET"), []
     notifier, statuses = Notifier(settings, Metrics()), iter((404, 404, 404, 200, 200))
 
-    async def request(method, url):
+    async def answer(request):
         causes.append([alert.cause for alert in notifier.active_alerts()])
-        return SimpleNamespace(status=next(statuses))
+        return json_response("", next(statuses))
 
-    monkeypatch.setattr(heartbeat, "request", request)
+    replace_transport(monkeypatch, answer)
     with trio.move_on_after(250):
         await heartbeat.report_liveness(
             settings, None, str, lambda: Health(()), notifier.note_heartbeat

@@ -8,7 +8,7 @@ import trio
 from keeper.venues.hyperliquid.accounts import UNIFIED, UserState, spot_account, spot_prices
 from keeper.venues.hyperliquid.client import HyperliquidClient
 from keeper.venues.hyperliquid.markets import PerpMarkets, markets_of
-from keeper.web.client import HttpResponse
+from tests.support.transport import json_response
 
 SPOT_META = {
     "tokens": [{"index": 7, "szDecimals": 2}],
@@ -22,8 +22,8 @@ BALANCES = [
 ]
 
 
-async def answer(path, body):
-    return HttpResponse(200, {}, b'{"status": "ok"}', "stand-in")
+async def answer(request):
+    return json_response({"status": "ok"})
 
 
 @pytest.mark.parametrize(
@@ -36,7 +36,7 @@ async def answer(path, body):
     ],
 )
 async def test_background_reads_stop_at_a_weight_of_950(autojump_clock, kind, weight):
-    client = HyperliquidClient(post=answer)
+    client = HyperliquidClient(transport=answer)
     for _ in range(950 - weight):
         await client.exchange({})  # an action weighs 1
     for headroom in (True, False, False):
@@ -47,7 +47,7 @@ async def test_background_reads_stop_at_a_weight_of_950(autojump_clock, kind, we
 
 
 async def test_reads_wait_for_the_window_and_leave_room_for_actions(autojump_clock):
-    client = HyperliquidClient(post=answer)
+    client = HyperliquidClient(transport=answer)
     for _ in range(575):
         await client.info("allMids")
     await client.exchange({})

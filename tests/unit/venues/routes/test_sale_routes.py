@@ -1,13 +1,12 @@
 """Sale routes that run in the sandbox: vault redemption, unwrapping, and the 0x API."""
 
-import json
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 import trio
 
 from keeper.common.abi import calldata
+from keeper.common.errors import RemoteFault
 from keeper.common.units import symbol
 from keeper.venues import uniswap_v3
 from keeper.venues.block_reader import BlockReader
@@ -28,6 +27,7 @@ from tests.support.stub_lenders import (
     StubChain,
     StubUniswap,
 )
+from tests.support.transport import json_response, params_of, path_of, replace_transport
 
 SHARE, SANDBOX = b"\x71" * 20, b"\x72" * 20
 PATH = uniswap_v3.encode_path((WETH_TOKEN, USDC_TOKEN), (500,))
@@ -119,20 +119,20 @@ class Api:
     def __init__(self):
         self.status, self.fields, self.requests = 200, {}, []
 
-    async def __call__(self, method, url, *, params, headers, **_):
-        self.requests.append((method, url, params, headers))
+    async def __call__(self, request):
+        params = params_of(request)
+        self.requests.append((request.method, path_of(request), params, request.headers))
         amount = int(params["sellAmount"])
         body = {"liquidityAvailable": True, "buyAmount": str(amount * (2 + (amount <= 10**5)))}
         body["transaction"] = {"to": "0x" + ROUTER.hex(), "data": "0xabcd"}
-        text, pause = json.dumps(body | self.fields), {"retry-after": "5"}
-        return SimpleNamespace(status=self.status, body=text, headers=pause)
+        return json_response(body | self.fields, self.status, retry_after="5")
 
 
 @pytest.fixture
 def api(monkeypatch):
     monkeypatch.setenv("ZEROX_API_KEY", "key")
-    monkeypatch.setattr(zerox, "request", Api())
-    return zerox.request
+    replace_transport(monkeypatch, api := Api())
+    return api
 
 
 async def zerox_route():
@@ -151,8 +151,8 @@ async def test_a_size_is_priced_at_the_rate_of_the_next_larger_request(api):
 
 async def test_all_routes_wait_for_a_retry_after(api, autojump_clock):
     api.status = 429
-    for error in ("HTTP 429", "asked for a pause"):
-        with pytest.raises(ValueError, match=error):
+    for error in ("HTTP status 429", "requests pause for 5 s"):
+        with pytest.raises(RemoteFault, match=error):
             await (await zerox_route()).swaps(10**6, SANDBOX, KEEPER)
     api.status = 200
     autojump_clock.jump(5)
@@ -166,19 +166,19 @@ async def test_a_firm_quote_sells_a_little_less_than_expected_from_the_sandbox(a
     swaps = await (await zerox_route()).swaps(10**6, SANDBOX, KEEPER)
     assert swaps == [Swap(WETH_TOKEN, ROUTER, b"\xab\xcd", spender=spender or ROUTER)]
     ((method, url, params, headers),) = api.requests
-    assert (method, url) == ("GET", "http://127.0.0.1:1/swap/allowance-holder/quote")
+    assert (method, url) == ("GET", "/swap/allowance-holder/quote")
     addresses = {"sellToken": WETH_TOKEN, "buyToken": USDC_TOKEN}
     addresses |= {"taker": SANDBOX, "txOrigin": KEEPER}
     expected = {name: "0x" + address.hex() for name, address in addresses.items()}
     assert params == expected | {"chainId": str(CHAIN), "sellAmount": "998000"}
-    assert headers == {"0x-api-key": "key", "0x-version": "v2"}
+    assert (headers["0x-api-key"], headers["0x-version"]) == ("key", "v2")
 
 
 @pytest.mark.parametrize(
     ("key", "status", "fields", "error"),
     [
         ("", 200, {}, "set ZEROX_API_KEY"),
-        ("key", 429, {}, "HTTP 429"),
+        ("key", 429, {}, "HTTP status 429"),
         ("key", 200, {"liquidityAvailable": False}, "no liquidity"),
         ("key", 200, {"transaction": None}, "no liquidity"),
     ],
@@ -186,5 +186,5 @@ async def test_a_firm_quote_sells_a_little_less_than_expected_from_the_sandbox(a
 async def test_a_missing_quote_names_its_cause(api, monkeypatch, key, status, fields, error):
     monkeypatch.setenv("ZEROX_API_KEY", key)
     api.status, api.fields = status, fields
-    with pytest.raises(ValueError, match=error):
+    with pytest.raises((ValueError, RemoteFault), match=error):
         await (await zerox_route()).swaps(10**6, SANDBOX, KEEPER)
