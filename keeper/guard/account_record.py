@@ -3,14 +3,39 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
+import trio
+
+from keeper.common.clock import NEVER, Clock, Instant
 from keeper.common.errors import RemoteFault
 from keeper.guard.history import RouteHealth, Usage
-from keeper.guard.margin.hedging import HedgeMonitor
 from keeper.guard.planner import ANY_OWN_FUNDS, AccountPlan, PlannedAccount
-from keeper.guard.port import AccountReading, RescueProgress
+from keeper.guard.port import AccountReading, RescueProgress, VenueReading
 from keeper.guard.protection import STALE_S, assess, unknown
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.status import AccountStatus
+
+READ_TIMEOUT_S = 30.0
+
+
+@dataclass(slots=True)
+class VenueFeed:
+    """A venue's last reading, and the error that has prevented a newer one or an action on it."""
+
+    reading: VenueReading | None = None
+    failure: Exception | None = None
+
+    def problem(self, key: bytes) -> str:
+        """Return why an account has no current reading, or an empty string."""
+        if isinstance(self.failure, trio.TooSlowError):
+            return f"the venue did not answer within {READ_TIMEOUT_S:.0f} s"
+        if self.failure is not None:
+            is_expected = isinstance(self.failure, RemoteFault | ValueError)
+            return str(self.failure) if is_expected else f"internal error: {self.failure!r}"
+        if self.reading is None:
+            return ""
+        # The data of a venue that has `stalled` is still acted on, but the account is unknown.
+        entry = self.reading.accounts.get(key)
+        return entry if isinstance(entry, str) else self.reading.stalled
 
 
 @dataclass(slots=True)
@@ -18,16 +43,14 @@ class AccountRecord:
     """One account's last reading and plan.
 
     `recorded` are the methods logged outside live mode since the account fell below its trigger.
-    `read_at` is on the monotonic clock.
     """
 
     account: GuardedAccount
+    feed: VenueFeed = field(default_factory=VenueFeed)
     reading: AccountReading | None = None
-    read_at: float = 0.0
+    read_at: Instant = NEVER
     planned: PlannedAccount | None = None
     decision: AccountPlan | None = None
-    error: str = ""
-    fault: RemoteFault | None = None
     recorded: set[RescueMethod] = field(default_factory=set)
 
     def planner_input(
@@ -53,27 +76,20 @@ class AccountRecord:
         return PlannedAccount(self.account.settings, state, sources, usage)
 
     def status(
-        self,
-        progress: Mapping[bytes, RescueProgress],
-        hedging: HedgeMonitor,
-        now: float,
-        now_s: int,
-        *,
-        live: bool,
+        self, progress: Mapping[bytes, RescueProgress], clock: Clock, *, live: bool
     ) -> AccountStatus:
-        """Return the status at the monotonic time `now`, which is the unix time `now_s`."""
-        if self.planned is None or self.decision is None:
-            reason = self.error or "the account has not been read yet"
-            return AccountStatus(self.account, unknown(reason), None, None, self.error, self.fault)
-        age = now - self.read_at
-        gas = self.reading.gas if self.reading else ()
+        """Return the account's present status, as far as it does not depend on other accounts."""
+        problem = self.feed.problem(self.account.key)
+        if self.reading is None or self.planned is None or self.decision is None:
+            reason, failure = problem or "the account has not been read yet", self.feed.failure
+            fault = failure if isinstance(failure, RemoteFault) else None
+            return AccountStatus(self.account, unknown(reason), None, None, problem, fault)
+        age_s, gas, orders = clock.age_s(self.read_at), self.reading.gas, self.reading.orders
         protection = assess(
             self.planned, self.decision, progress,
-            age_s=age, now_s=now_s, live=live, error=self.error, gas=gas,
+            age_s=age_s, now_s=clock.unix_s(), live=live, error=problem, gas=gas,
         )  # fmt: skip
-        error = protection.reason if age > STALE_S else ""
-        protection = hedging.apply_pair_status(self.account.key, protection, now_s, live=live)
-        orders = self.reading.orders if self.reading else ()
+        error = protection.reason if age_s > STALE_S else ""
         return AccountStatus(
             self.account, protection, self.planned, self.decision, error, None, gas, orders
         )

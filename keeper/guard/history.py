@@ -3,21 +3,22 @@
 Everything that left the keeper counts against the daily limit until it is known to be back or
 unspent. A rescue whose progress is unknown counts as pending. One that reverted counts until that
 is final, because a reorg can let it succeed. A retry shares its approval, so they count once.
+
+The times of the rescues come from `RescueJournal.timeline`, so a step of the clock changes no age.
 """
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from keeper.bridges.port import REFUND_S
 from keeper.common.quantile import P95, quantile
+from keeper.common.schedule import ROUTINE
 from keeper.guard.formatting import USD, duration
 from keeper.guard.port import FundingSource, Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.route.congestion import RETAINED_DELIVERIES
 
 DAY_S = 86_400
-BACKOFF_S, MAX_DOUBLINGS = 2, 3
-"""The pause after a failed rescue doubles up to 16 s, since a longer one could lose the account."""
 MAX_LOST_RACES, RACE_WINDOW_S = 3, 60
 """More superseded rescues within this time count as failures: the keeper's readings must be old."""
 SLOW_S = 180
@@ -72,16 +73,6 @@ def due_s(rescue: Rescue) -> int:
     return rescue.began_s + allowed
 
 
-def remaining_s(rescue: Rescue, now_s: float) -> float:
-    """Return the time until a pending rescue is overdue. A clock that was set back adds none."""
-    return due_s(rescue) - max(now_s, rescue.began_s)
-
-
-def _is_late(rescue: Rescue, now_s: int, on_time: Container[bytes]) -> bool:
-    """Return whether both clocks show a transfer as overdue; the system clock alone can jump."""
-    return now_s > due_s(rescue) and rescue.id not in on_time
-
-
 def phase_of(rescue: Rescue, progress: Mapping[bytes, RescueProgress]) -> Phase:
     """Return the phase of any rescue, open or closed."""
     if rescue.state is not RescueState.OPEN:
@@ -90,13 +81,20 @@ def phase_of(rescue: Rescue, progress: Mapping[bytes, RescueProgress]) -> Phase:
     return Phase.SENDING if rescue_progress is None else rescue_progress.phase
 
 
+def reversible(rescues: Iterable[Rescue], progress: Mapping[bytes, RescueProgress]) -> list[Rescue]:
+    """Return the repayments and sales that were mined, and whose outcome a reorg can change."""
+    return [
+        rescue
+        for rescue in rescues
+        if rescue.method is not RescueMethod.TRANSFER
+        and phase_of(rescue, progress) in (Phase.APPLIED, Phase.REVERTED)
+    ]
+
+
 def usage_of(
-    rescues: Sequence[Rescue],
-    progress: Mapping[bytes, RescueProgress],
-    now_s: int,
-    on_time: Container[bytes] = (),
+    rescues: Sequence[Rescue], progress: Mapping[bytes, RescueProgress], now_s: int
 ) -> Usage:
-    """Sum up the rescues of one account. `on_time` are those not overdue by the monotonic clock."""
+    """Sum up the rescues of one account."""
     acting, pending, last = False, None, None
     incoming = incoming_repayment = spent = repaid = arrived = 0
     reverted: dict[bytes, Rescue] = {}  # by approval, the largest
@@ -125,7 +123,7 @@ def usage_of(
             acting |= is_pending
             repaid += rescue.amount if rescue.method is RescueMethod.REPAY else 0
             continue
-        if is_pending and not _is_late(rescue, now_s, on_time):
+        if is_pending and now_s <= due_s(rescue):
             incoming += rescue.amount
             incoming_repayment += rescue.amount if rescue.repays_on_arrival else 0
         spent += rescue.fee
@@ -198,9 +196,7 @@ def paused_sources(
     for source, (count, last) in failures.items():
         # A failure that was noticed late, such as after a rate limit, has had part of its pause.
         failed_s = min(last.ended_s, due_s(last)) or last.began_s + min(last.seconds, MIN_LATE_S)
-        # A failure in the future means that the clock was set back, which must not prolong a pause.
-        since_s = (last.ended_s or last.began_s) - MIN_LATE_S
-        if since_s <= now_s < failed_s + BACKOFF_S * 2 ** min(count - 1, MAX_DOUBLINGS):
+        if now_s < failed_s + ROUTINE.pause_s(count):
             cause = last.result or "the transaction reverted"
             paused[source] = f"attempt {count} failed ({cause}); the guard will try again"
     return paused
@@ -239,10 +235,7 @@ class RouteHealth:
 
 
 def route_health(
-    rescues: Iterable[Rescue],
-    progress: Mapping[bytes, RescueProgress],
-    now_s: int,
-    on_time: Container[bytes] = (),
+    rescues: Iterable[Rescue], progress: Mapping[bytes, RescueProgress], now_s: int
 ) -> RouteHealth:
     """Find the routes that are overdue, refund transfers or lose them, and their observed times."""
     blocked: dict[str, str] = {}
@@ -263,8 +256,8 @@ def route_health(
             refund_ages.setdefault(rescue.source, []).append(age)
         elif rescue.delivered and phase_of(rescue, progress) in (Phase.APPLIED, Phase.DONE):
             refund_ages.pop(rescue.source, None)
-        elif phase_of(rescue, progress) in (Phase.SENDING, Phase.IN_TRANSIT) and (
-            _is_late(rescue, now_s, on_time)
+        elif phase_of(rescue, progress) in (Phase.SENDING, Phase.IN_TRANSIT) and now_s > due_s(
+            rescue
         ):
             rescue_progress = progress.get(rescue.id)
             cause = (

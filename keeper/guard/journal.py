@@ -1,13 +1,16 @@
 """Hold the running guard's rescues in memory, and write them through to `guard.db`."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from decimal import Decimal
 from functools import partial
 
 import structlog
 import trio
 
+from keeper.common.clock import CLOCK, Clock, Instant
 from keeper.common.errors import StoreBlockedError
 from keeper.guard.history import DAY_S
+from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueState
 from keeper.guard.store import GuardStore
 
@@ -15,6 +18,8 @@ log = structlog.get_logger(__name__)
 
 MAX_CLOSED = 1_000
 """Closed rescues that are kept, in addition to all that still count against a daily limit."""
+ROUNDING_S = 2
+"""A stored time and its instant may differ by this much without a step of the system clock."""
 Blocking = Callable[[Callable[[], None]], Awaitable[None]]
 """Runs a function that waits for the disk."""
 
@@ -27,10 +32,14 @@ class RescueJournal:
     withdrawal from an exchange, which `save_new` ends.
     """
 
-    def __init__(self, store: GuardStore, blocking: Blocking = trio.to_thread.run_sync) -> None:
-        self._store, self._run_blocking = store, blocking
+    def __init__(
+        self, store: GuardStore, blocking: Blocking = trio.to_thread.run_sync, clock: Clock = CLOCK
+    ) -> None:
+        self._store, self._run_blocking, self._clock = store, blocking, clock
         self.rescues = {rescue.id: rescue for rescue in store.rescues()}
         self._unsaved: dict[bytes, Rescue] = {}
+        self._instants: dict[bytes, dict[int, Instant]] = {}
+        """By rescue id, the instant of each of its stored times."""
         self._writing = trio.StrictFIFOLock()
         self.error = ""
         """Why the last write failed, or an empty string."""
@@ -39,10 +48,63 @@ class RescueJournal:
         """Return the rescues whose outcome is not final."""
         return [rescue for rescue in self.rescues.values() if rescue.state is RescueState.OPEN]
 
+    def timeline(self) -> list[Rescue]:
+        """Return all rescues, with their times as the system clock would show them now.
+
+        Each stored time becomes an instant when it is first seen. After a step of the clock, the
+        rescues therefore keep their ages. The stored records do not change.
+        """
+        offset_s = self._clock.unix() - self._clock.now()
+        return [self._on_clock(rescue, offset_s) for rescue in self.rescues.values()]
+
+    def _on_clock(self, rescue: Rescue, offset_s: float) -> Rescue:
+        began, ended = self._instants_of(rescue)
+        early_s = round(began + offset_s) - rescue.began_s
+        late_s = round(ended + offset_s) - (rescue.ended_s or rescue.began_s)
+        if abs(early_s) <= ROUNDING_S and abs(late_s) <= ROUNDING_S:
+            return rescue
+        return rescue.changed(
+            began_s=rescue.began_s + early_s,
+            arrived_s=rescue.arrived_s and rescue.arrived_s + early_s,
+            ended_s=rescue.ended_s and rescue.ended_s + late_s,
+        )
+
+    def _instants_of(self, rescue: Rescue) -> tuple[Instant, Instant]:
+        """Return when a rescue began and ended. An open one has its beginning for both."""
+        known, ended_s = self._instants.setdefault(rescue.id, {}), rescue.ended_s or rescue.began_s
+        for stored_s in (rescue.began_s, ended_s):
+            if stored_s not in known:
+                known[stored_s] = self._clock.instant_of(stored_s)
+        return known[rescue.began_s], known[ended_s]
+
+    def changes(self, progress: Mapping[bytes, RescueProgress], now_s: int) -> list[Rescue]:
+        """Return the rescues that a reading has changed. Those with a final outcome are closed."""
+        changed = []
+        for entry in progress.values():
+            rescue = entry.rescue
+            if entry.phase in (Phase.DONE, Phase.FAILED):
+                state = RescueState.DONE if entry.phase is Phase.DONE else RescueState.FAILED
+                state = RescueState.SUPERSEDED if entry.superseded else state
+                rescue = rescue.ended(state, now_s, entry.detail)
+            if rescue != self.rescues.get(rescue.id):
+                changed.append(rescue)
+        return changed
+
+    async def save_fill_prices(self, prices: Mapping[str, Decimal], now_s: int) -> None:
+        """Record the average prices of orders at an exchange, which are by client order id."""
+        priced = [
+            order.changed(fill_price=price)
+            for order in (self.rescues.values() if prices else ())
+            if (price := prices.get(order.id[:16].hex())) and price != order.fill_price
+        ]
+        if priced:
+            await self.save(priced, now_s)
+
     async def save(self, rescues: Sequence[Rescue], now_s: int) -> None:
         """Record new or changed rescues, and write everything that is not on disk yet."""
         for rescue in rescues:
             self.rescues[rescue.id] = self._unsaved[rescue.id] = rescue
+            self._instants_of(rescue)
         if not self._unsaved:
             return
         async with self._writing:
@@ -60,6 +122,7 @@ class RescueJournal:
                     del self._unsaved[rescue.id]
             for rescue_id in expired:
                 del self.rescues[rescue_id]
+                self._instants.pop(rescue_id, None)
 
     async def save_new(self, rescues: Sequence[Rescue], now_s: int) -> list[Rescue]:
         """Record rescues before they are sent, and return them with unstored withdrawals ended.

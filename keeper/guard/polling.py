@@ -5,6 +5,8 @@ from collections.abc import Collection, Mapping, Sequence
 
 import trio
 
+from keeper.common.schedule import Backoff
+from keeper.common.units import PPM
 from keeper.guard.formatting import USD
 from keeper.guard.port import Phase, RescueProgress, Reserve, VenueReading
 from keeper.guard.protection import ProtectionState
@@ -15,8 +17,10 @@ IDLE_S = 4.8
 """The time between two readings while no rescue is pending: 18,000 readings a day."""
 BACKGROUND_IDLE_S = 12.0
 """The same for other people's accounts."""
-RETRY_S, QUICK_RETRIES = 2.0, 5
-"""The time until a failed reading is repeated, and how often that holds for safe accounts."""
+AFTER_FAILURE = Backoff(2, IDLE_S, share=1 / 3)
+"""A failed reading is billed too, so a long outage slows the readings of safe accounts."""
+NEAR_PPM = 1_020_000
+"""Below this multiple of its trigger, an account's reserves and quotes are refreshed more often."""
 MIN_WOKEN_S = 1.0
 """The least time between two readings that `wake` causes."""
 EARLY_READ_S, EARLY_READ_BURST = 6.0, 3
@@ -51,20 +55,19 @@ class ReadTimer:
         if at_once:
             self._waiting.cancel()
 
-    def read_early(self) -> None:
+    def note_sent(self, rescue: Rescue, progress: Mapping[bytes, RescueProgress]) -> None:
+        """Shorten the wait if something waits for the reading after a rescue was sent."""
+        if rescue.venue and rescue.method is RescueMethod.UNWIND:
+            self._read_early()  # the hedge is open until a reading shows the fill
+        elif is_blocked(rescue, progress):
+            self.wake()
+
+    def _read_early(self) -> None:
         """End the wait at once because of an order, unless that was done too often."""
         now = trio.current_time()
         if self._bucket_full_at - now <= (EARLY_READ_BURST - 1) * EARLY_READ_S:
             self._bucket_full_at = max(self._bucket_full_at, now) + EARLY_READ_S
             self._waiting.cancel()
-
-
-def retry_s(failures: int, *, urgent: bool) -> float:
-    """Return the time until the next reading after so many failed ones in a row.
-
-    A failed reading is billed too, so a long outage slows the readings of safe accounts.
-    """
-    return RETRY_S if urgent or failures <= QUICK_RETRIES else IDLE_S
 
 
 def busy_interval_s(
@@ -102,6 +105,14 @@ def shows_fill(reading: VenueReading) -> bool:
     return any(
         progress.phase is Phase.DONE and progress.rescue.method is RescueMethod.UNWIND
         for progress in reading.progress.values()
+    )
+
+
+def is_near_trigger(status: AccountStatus) -> bool:
+    """Return whether an account may soon need a rescue."""
+    planned, decision = status.planned, status.decision
+    return bool(
+        planned and decision and planned.state.health_ppm * PPM < decision.trigger_ppm * NEAR_PPM
     )
 
 

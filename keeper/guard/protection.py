@@ -138,8 +138,7 @@ def assess(
         )
         if pending_progress and pending_progress.blocked:  # a transfer is not given its full time
             deadline = min(deadline, pending.began_s + MIN_LATE_S)
-        clock_went_back = now_s < pending.began_s - MIN_LATE_S
-        late = now_s > deadline or health < PPM or clock_went_back
+        late = now_s > deadline or health < PPM
         state = ProtectionState.OVERDUE if late else ProtectionState.RESCUING
         reason = (
             f"the health factor is {ratio(health)}, and {subject} has been pending for"

@@ -1,6 +1,5 @@
 """Present the status of a guarded account for /status, /readyz and the metrics."""
 
-import secrets
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -12,11 +11,10 @@ from keeper.common.metrics import Metrics
 from keeper.common.units import PPM
 from keeper.guard.formatting import ratio
 from keeper.guard.loans.gas_reserve import GasNeed
-from keeper.guard.planner import AccountPlan, Action, PlannedAccount, describe
+from keeper.guard.planner import AccountPlan, PlannedAccount
 from keeper.guard.port import SignedOrderStatus
-from keeper.guard.position import adds_collateral
 from keeper.guard.protection import AccountProtection, ProtectionState
-from keeper.guard.rescue import GuardedAccount, Rescue
+from keeper.guard.rescue import GuardedAccount
 
 FALLS_PPM = (100_000, 200_000, 300_000)
 """The price falls that `keeper guard explain` and the dashboard show."""
@@ -40,34 +38,6 @@ class AccountStatus:
     fault: RemoteFault | None = None
     gas: tuple[GasNeed, ...] = ()
     orders: tuple[SignedOrderStatus, ...] = ()
-
-
-def draft_of(status: AccountStatus, action: Action, now_s: int) -> Rescue:
-    """Return the record of an action, without the steps that its venue adds."""
-    assert status.planned is not None
-    assert status.decision is not None
-    state, source = status.planned.state, action.source
-    trigger = status.decision.trigger_ppm
-    level = (
-        f"below {ratio(trigger)}"
-        if state.health_ppm < trigger
-        else f"and its rescue continues to {ratio(status.decision.target_ppm)}"
-    )
-    reason = action.why or (
-        f"the health factor is {ratio(state.health_ppm)}, {level}: {describe(state, action)}"
-    )
-    rescue_id, usage = secrets.token_bytes(32), status.planned.usage
-    # If the limit does not cover a second attempt, a retry needs an approval that it can share.
-    is_tight = status.planned.budget.left < 2 * action.amount
-    approval, _ = usage.retries.get(source.id, (rescue_id if is_tight else b"", 0))
-    return Rescue(
-        rescue_id, status.account.key, source.method, action.amount,
-        state.health_ppm, reason, now_s, source.seconds, source=source.id,
-        cost=source.cost(action.amount), below_ppm=max(trigger, action.below_ppm),
-        partial=action.partial, order=source.order, adds_collateral=adds_collateral(source),
-        approval=approval if source.reserve and not source.order else b"",
-        price=action.price, limit=action.limit, fair=action.fair,
-    )  # fmt: skip
 
 
 class OrderRow(ApiObject):

@@ -24,6 +24,7 @@ from keeper.devnet.contract_harness import MAX_UINT, ContractHarness
 from keeper.guard.adapters.hyperliquid_deposits import FORWARDER, hook_data
 from keeper.guard.adapters.morpho_blue import MorphoMarket
 from keeper.guard.discovery.funds import find_funds
+from keeper.guard.drafts import draft_of
 from keeper.guard.loans.balances import Balances
 from keeper.guard.orders import calls
 from keeper.guard.orders.funding import transfers
@@ -45,7 +46,6 @@ from keeper.guard.orders.model import (
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.protection import ProtectionState
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, RescueState
-from keeper.guard.status import draft_of
 from keeper.guard.store import GuardStore
 from keeper.settings.sections import GuardSection
 from keeper.transactions.executor import Executor

@@ -13,8 +13,9 @@ from keeper.chain.head_age import HeadClock
 from keeper.common.chain_facts import FACTS
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.guard import polling
 from keeper.guard.formatting import USD
-from keeper.guard.loans import liquidation_watch
+from keeper.guard.loans import lending, liquidation_watch
 from keeper.guard.loans.balances import Balances
 from keeper.guard.loans.execution import FIRST_FINALITY_POLL_S
 from keeper.guard.loans.protocols import PlugInMarket
@@ -30,6 +31,7 @@ from keeper.transactions.request import Mode
 from tests.support import guard_memory_chains
 from tests.support.guard_memory_chains import (
     AWAY,
+    EPOCH,
     GWEI,
     HOME,
     SETTINGS,
@@ -203,24 +205,43 @@ async def test_an_inspection_never_overlaps_a_reading_of_the_running_guard(autoj
         assert (overlaps, dollars(env.repaid())) == ([], NEED)
 
 
+def reading_times(env):
+    """Return a list that gets the time of each further reading of the loans' chain."""
+    venue, times = env.guard.venues.for_account(env.accounts[0]), []
+    read = venue.read
+
+    async def counted(*arguments, **options):
+        times.append(trio.current_time())
+        return await read(*arguments, **options)
+
+    venue.read = counted
+    return times
+
+
 @pytest.mark.parametrize(("has_route", "readings"), [(False, 10), (True, 20)])
 async def test_a_stuck_rescue_is_read_less_often_unless_a_transfer_could_follow(
-    autojump_clock, has_route, readings
+    autojump_clock, monkeypatch, has_route, readings
 ):
+    monkeypatch.setattr(polling, "needs_every_block", lambda _: True)  # as if an unwind were near
+    monkeypatch.setattr(lending, "MAX_BLOCK_S", 1)
     async with GuardEnv(5_000, 5_000).run() as env:
         env.home.congested, env.away.down, env.price = True, not has_route, FALL
-        env.guard._is_busy = lambda _: True  # as while an unwind may soon be due
-        (loop,) = env.guard._loops.values()
-        loop.venue._block_s, read, times = 1, loop.venue.read, []
-
-        async def counted(*arguments, **options):
-            times.append(trio.current_time())
-            return await read(*arguments, **options)
-
         await trio.sleep(40)
-        loop.venue.read = counted
+        times = reading_times(env)
         await trio.sleep(20)
         assert len(times) == pytest.approx(readings, abs=1)
+
+
+@pytest.mark.parametrize(("price", "late_pause_s"), [(2_000, polling.IDLE_S), (FALL, 2)])
+async def test_a_long_outage_slows_only_the_readings_of_safe_accounts(
+    autojump_clock, price, late_pause_s
+):
+    async with GuardEnv().run() as env:
+        env.price = price
+        await trio.sleep(20)
+        env.home.down, times = True, reading_times(env)
+        await trio.sleep(60)
+        assert (times[1] - times[0], times[-1] - times[-2]) == pytest.approx((2, late_pause_s))
 
 
 async def test_a_stuck_transaction_raises_an_alert_that_lasts_until_the_rescue(autojump_clock):
@@ -254,9 +275,9 @@ async def test_a_transaction_that_cannot_be_paid_is_overdue_with_its_cause(
 async def test_a_clock_that_jumps_ahead_and_back_does_not_stop_rescues(autojump_clock):
     async with GuardEnv(0, 20_000).run() as env:
         await trio.sleep(10)
-        env.clock_error_s = 8 * 3_600
+        env.clock.start_s += 8 * 3_600
         await trio.sleep(10)
-        env.clock_error_s, env.home.down = 0, True
+        env.clock.start_s, env.home.down = EPOCH, True
         await trio.sleep(25)
         assert state(env) == "unknown"
         env.home.down, env.price = False, FALL
@@ -311,7 +332,7 @@ async def test_a_jump_of_the_clock_does_not_make_the_planner_give_up_a_transfer(
     async with GuardEnv(0, 20_000).run() as env:
         env.service_status, env.price = 404, FALL
         await until(env.burns)
-        env.clock_error_s = 3_600
+        env.clock.start_s += 3_600
         for seconds, incoming in ((6, NEED), (60, 0)):
             await trio.sleep(seconds)
             assert dollars(env.guard.statuses()[0].planned.usage.incoming) == incoming
@@ -624,16 +645,13 @@ async def test_the_dashboard_shows_price_limit_reserves_bridges_and_costs(autoju
 async def test_a_pushed_price_makes_the_guard_read_at_once(autojump_clock):
     async with GuardEnv(5_000, 0).run() as env:
         await trio.sleep(30)
-        (loop,) = env.guard._loops.values()
-        await until(lambda reading=loop.reading: loop.reading is not reading)
+        times = reading_times(env)
+        await until(lambda: times)
         await trio.sleep(1)
-        before = loop.reading
-        env.guard.wake("another venue")
-        await trio.sleep(0.5)
-        assert loop.reading is before
-        env.guard.wake(loop.accounts[0].venue)
-        await trio.sleep(0.5)
-        assert loop.reading is not before
+        for venue, readings in (("another venue", 1), (env.accounts[0].venue, 2)):
+            env.guard.wake(venue)
+            await trio.sleep(0.5)
+            assert len(times) == readings
 
 
 ONE_RESCUE = GuardSettings(1_250_000, 1_600_000, 3_000 * USD)

@@ -61,6 +61,7 @@ from keeper.transactions.request import (
     TransactionRequest,
 )
 from keeper.transactions.reservations import Reservations
+from tests.support.manual_clock import TrioClock
 
 HOME, AWAY = ChainId(1001), ChainId(1002)
 KEEPER, USDC, WETH, POOL, BRIDGE = (bytes([byte]) * 20 for byte in range(0x11, 0x16))
@@ -396,7 +397,7 @@ class GuardEnv:
         self.price, self.helper = 2_000, helper
         self.service_status, self.disk_full, self.mints_nothing = 200, False, False
         self.expired_proofs = self.refunds = False
-        self.ledger_blind_until = self.clock_error_s = 0.0
+        self.ledger_blind_until, self.clock = 0.0, TrioClock(EPOCH)
         self.liquidated: list[bytes] = []
         self.executor = MemoryExecutor(self, mode)
         self._databases = Store(":memory:")
@@ -476,9 +477,6 @@ class GuardEnv:
             self.kill()
         await trio.lowlevel.checkpoint()
 
-    def _clock(self) -> float:
-        return now() + self.clock_error_s
-
     def kill(self) -> None:
         self._process.cancel()
 
@@ -508,7 +506,7 @@ class GuardEnv:
                 executor,
                 KEEPER,
                 self.store,
-                clock=self._clock,
+                clock=self.clock.unix,
                 fetch=self._fetch,
             )
             self.guard = Guard(
@@ -516,7 +514,7 @@ class GuardEnv:
                 venues,
                 executor.mode,
                 self.metrics,
-                clock=self._clock,
+                clock=self.clock,
                 blocking=self._write,
             )
             self.dashboard = GuardDashboard(

@@ -35,6 +35,7 @@ from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.reservations import Reservations
 from keeper.web.transport import HttpRequest, HttpResponse, Transport
 from tests.support.hyperliquid import LATENCY_S, Wire, now
+from tests.support.manual_clock import TrioClock
 
 OPERATOR, LONG_KEY = b"\x07" * 32, b"\x08" * 32
 FUNDS = role_address(OPERATOR, SenderRole.SETTLEMENT)
@@ -167,7 +168,7 @@ class PairEnv:
             other.kind: self.exchange_venue(other, live=mode is Mode.LIVE) for other in self.others
         }
         guard = Guard(
-            self.store, Venues(venue, others), mode, Metrics(), clock=now, blocking=_at_once
+            self.store, Venues(venue, others), mode, Metrics(), clock=TrioClock(), blocking=_at_once
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(guard.run)

@@ -15,6 +15,7 @@ from keeper.cli.common.keeper_api import ask_if_running
 from keeper.cli.common.output import print_json, print_rows
 from keeper.cli.common.reload import is_running
 from keeper.common.units import PPM
+from keeper.guard.drafts import draft_of
 from keeper.guard.formatting import USD, approx_dollars, duration, percent, ratio
 from keeper.guard.loans.lending import LendingChain
 from keeper.guard.loans.trigger import VOLATILE_RULE, TriggerRule
@@ -34,7 +35,7 @@ from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext, read_status
 from keeper.guard.setup.text import date_text
-from keeper.guard.status import FALLS_PPM, AccountStatus, as_reported, draft_of
+from keeper.guard.status import FALLS_PPM, AccountStatus, as_reported
 from keeper.node.dashboard.guard_alerts import gas_remedy, remedy_of
 from keeper.node.monitoring.alerts import Remedy
 from keeper.node.monitoring.notifier import setup_steps

@@ -31,7 +31,7 @@ from keeper.chain.port import Call, Level
 from keeper.common.chain_facts import FACTS
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId, Wei
-from keeper.guard.history import MIN_LATE_S, remaining_s
+from keeper.guard.history import MIN_LATE_S, due_s
 from keeper.guard.loans.balances import NEVER, Balances, ChainFunds
 from keeper.guard.loans.quotes import RouteQuotes, route_id
 from keeper.guard.port import Phase, RescueProgress
@@ -211,7 +211,7 @@ class RescueTracker:
             await self._balances.read(chain)
 
     def _transfer_state(self, rescue: Rescue) -> _TransferState:
-        due_at = self._balances.now() + remaining_s(rescue, self._clock())
+        due_at = self._balances.now() + due_s(rescue) - max(self._clock(), rescue.began_s)
         return self._transfer_states.setdefault(
             rescue.id, _TransferState(attempt=len(rescue.sends), due_at=due_at)
         )

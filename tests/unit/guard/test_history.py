@@ -10,6 +10,7 @@ from keeper.guard.history import DAY_S, Usage, paused_sources, route_health, usa
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
+from tests.support.manual_clock import ManualClock
 
 REPAY, TRANSFER, UNWIND = RescueMethod
 NOW = 10 * DAY_S
@@ -71,7 +72,7 @@ def test_a_route_takes_as_long_as_its_transfers_took():
 
 def test_the_pause_after_failures_doubles_and_is_bounded():
     failed, _ = rescue(REPAY, Phase.FAILED, 0)
-    for count, pause in ((1, 2), (3, 8), (20, 16)):
+    for count, pause in ((1, 2), (3, 8), (20, 15)):
         assert "cause" in paused_sources([failed] * count, {}, NOW + pause - 1)["source"]
         assert not paused_sources([failed] * count, {}, NOW + pause)
     assert not paused_sources([failed, rescue(REPAY, Phase.DONE)[0]], {}, NOW)
@@ -85,6 +86,22 @@ def test_a_failure_that_was_noticed_late_is_not_paused_again():
 def test_a_slow_route_whose_transaction_reverted_is_tried_again_soon():
     reverted, progress = rescue(TRANSFER, Phase.REVERTED, 17)
     assert not paused_sources([reverted.changed(seconds=1_200)], progress, NOW)
+
+
+@pytest.mark.parametrize("step_s", [-DAY_S, -600, 0, 600, 2 * DAY_S])
+async def test_a_step_of_the_clock_changes_neither_the_spending_nor_a_pause(step_s):
+    clock, store = ManualClock(NOW), GuardStore(Store(":memory:"))
+    paid, _ = rescue(REPAY, Phase.DONE, 60, b"paid")
+    store.save([paid], [])
+    book = journal.RescueJournal(store, clock=clock)
+    await book.save([rescue(REPAY, Phase.FAILED, 0, b"failed")[0]], NOW)
+    assert book.timeline() == list(book.rescues.values())
+    clock.start_s += step_s
+    for clock.elapsed_s, is_paused, is_spent in ((1, True, True), (2, False, True), (DAY_S, 0, 0)):
+        rescues, now_s = book.timeline(), clock.unix_s()
+        assert bool(paused_sources(rescues, {}, now_s)) == is_paused
+        assert usage_of(rescues, {}, now_s).spent == paid.amount * is_spent
+    assert store.rescues()[0] == paid
 
 
 async def test_pruning_keeps_every_rescue_that_counts_against_a_limit(monkeypatch):

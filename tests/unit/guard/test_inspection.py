@@ -49,7 +49,7 @@ async def test_a_transfer_of_a_stopped_keeper_is_subtracted_once(autojump_clock,
             env.chains, lambda _: market, [MemoryBridge()], executor, KEEPER, env.store,
             clock=now,
         )  # fmt: skip
-        guard = Guard(env.store, venues, Mode.LIVE, Metrics(), clock=now)
+        guard = Guard(env.store, venues, Mode.LIVE, Metrics(), clock=env.clock)
         await guard.inspect()
         store.close()
         assert guard.reserves()[reserve_id(AWAY, USDC)].value // USD == 2_077

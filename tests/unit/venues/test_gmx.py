@@ -15,6 +15,7 @@ from keeper.transactions.request import Mode
 from keeper.venues import gmx
 from keeper.venues.public_api import PublicApi
 from tests.support.guard_pairs import PairEnv, Venues, alerts
+from tests.support.manual_clock import TrioClock
 from tests.support.stand_in_gmx import OUTPUTS, OWNER, oracle_answer
 from tests.support.transport import json_response, replace_transport
 
@@ -81,7 +82,7 @@ async def test_the_guard_raises_an_alert_for_a_position_near_liquidation(reader)
     venue = GmxVenue(context)
     (name,) = await venue.account_names(bytes.fromhex(OWNER[2:]))
     env.guard(OWNER, f"gmx@arbitrum/{name}")
-    guard = Guard(env.store, Venues(venue, {}), Mode.LIVE, Metrics(), clock=context.clock)
+    guard = Guard(env.store, Venues(venue, {}), Mode.LIVE, Metrics(), clock=TrioClock())
     await guard.inspect()
     env.store.database.close()
     assert alerts(guard) == {"floor"}

@@ -1,0 +1,134 @@
+"""Hold what the guard knows about all accounts, and plan for them together."""
+
+from collections import defaultdict, deque
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import Protocol
+
+from keeper.common.clock import Clock, Instant
+from keeper.guard.account_record import AccountRecord, VenueFeed
+from keeper.guard.history import paused_sources, route_health, usage_of
+from keeper.guard.journal import RescueJournal
+from keeper.guard.planner import AccountPlan, PlannedAccount, plan
+from keeper.guard.port import LiquidationEvent, Phase, RescueProgress, Reserve, VenueReading
+from keeper.guard.protection import AccountProtection
+from keeper.guard.rescue import GuardedAccount, Rescue
+from keeper.guard.status import AccountStatus
+
+KEPT_LIQUIDATIONS = 1_000
+"""The dashboard takes liquidations every few seconds; this bounds them if it does not run."""
+
+
+class JointPlanner(Protocol):
+    """Plans for all accounts, and knows which of them depend on each other."""
+
+    def observe(self, reading: VenueReading) -> None:
+        """Take a venue's new reading."""
+        ...
+
+    def plan(
+        self,
+        inputs: Mapping[bytes, PlannedAccount],
+        reserves: Mapping[str, int],
+        records: Mapping[bytes, AccountRecord],
+        rescues: Collection[Rescue],
+    ) -> tuple[dict[bytes, PlannedAccount], dict[bytes, AccountPlan]]:
+        """Return the inputs as it has used them, and the decisions, by account key."""
+        ...
+
+    async def save(self) -> None:
+        """Store what the plans have changed."""
+        ...
+
+    def review(self, key: bytes, protection: AccountProtection) -> AccountProtection:
+        """Return an account's protection, lowered by the accounts that it depends on."""
+        ...
+
+    def has_dependents(self, key: bytes) -> bool:
+        """Return whether an action for another account may wait for a reading of this one."""
+        ...
+
+
+class GuardState:
+    """The accounts, the venues' last readings and the rescues' progress. It makes no request."""
+
+    def __init__(
+        self, journal: RescueJournal, planner: JointPlanner, clock: Clock, *, live: bool
+    ) -> None:
+        self.journal, self.planner, self.clock, self.live = journal, planner, clock, live
+        self.records: dict[bytes, AccountRecord] = {}
+        self.feeds: list[VenueFeed] = []
+        self.progress: dict[bytes, RescueProgress] = {}
+        self.liquidations: deque[LiquidationEvent] = deque(maxlen=KEPT_LIQUIDATIONS)
+
+    def observe(self, feed: VenueFeed, reading: VenueReading) -> None:
+        """Take a venue's new reading."""
+        feed.reading, feed.failure = reading, None
+        read_at = Instant(self.clock.now() - reading.age_s)
+        for key, entry in reading.accounts.items():
+            if key in self.records and not isinstance(entry, str):
+                self.records[key].reading, self.records[key].read_at = entry, read_at
+        self.progress.update(reading.progress)
+        self.liquidations.extend(reading.liquidations)
+        self.planner.observe(reading)
+
+    def reserves(self, preferred: VenueReading | None = None) -> dict[str, Reserve]:
+        """Return the usable funds, without the amounts that pending rescues will take."""
+        reserves: dict[str, Reserve] = {}
+        for reading in (*(feed.reading for feed in self.feeds), preferred):
+            reserves.update(reading.reserves if reading else {})
+        promised: dict[str, int] = defaultdict(int)
+        for rescue in self.journal.open():
+            progress = self.progress.get(rescue.id)
+            if progress is None or not (progress.debited or progress.phase is Phase.REVERTED):
+                promised[rescue.reserve] += rescue.amount + rescue.fee
+        return {
+            key: replace(reserve, value=max(reserve.value - promised[key], 0))
+            for key, reserve in reserves.items()
+        }
+
+    def plan(self, newest: VenueReading | None = None) -> list[GuardedAccount]:
+        """Plan for every account that was read, since the venues share reserves.
+
+        Returns:
+            The accounts that have actions now, and had none before.
+        """
+        now_s, timeline = self.clock.unix_s(), self.journal.timeline()
+        by_account: dict[bytes, list[Rescue]] = defaultdict(list)
+        for rescue in timeline:
+            by_account[rescue.account].append(rescue)
+        routes = route_health(timeline, self.progress, now_s)
+        values = {key: reserve.value for key, reserve in self.reserves(newest).items()}
+        inputs = {}
+        for key, record in self.records.items():
+            if record.reading is not None:
+                rescues = by_account.get(key, ())
+                usage = usage_of(rescues, self.progress, now_s)
+                paused = paused_sources(rescues, self.progress, now_s)
+                inputs[key] = record.planner_input(usage, paused, routes, values)
+        stored, due = self.journal.rescues.values(), []
+        inputs, decisions = self.planner.plan(inputs, values, self.records, stored)
+        for key, decision in decisions.items():
+            record = self.records[key]
+            if decision.actions and not (record.decision and record.decision.actions):
+                due.append(record.account)
+            record.planned, record.decision = inputs[key], decision
+        return due
+
+    def after_fall(self, key: bytes, fall_ppm: int) -> tuple[PlannedAccount, AccountPlan]:
+        """Return the plan for one account if prices moved against all accounts at once."""
+        shocked = {
+            other: replace(record.planned, state=record.planned.state.shocked(fall_ppm))
+            for other, record in self.records.items()
+            if record.planned
+        }
+        values = {name: reserve.value for name, reserve in self.reserves().items()}
+        return shocked[key], plan(list(shocked.values()), values)[list(shocked).index(key)]
+
+    def status(self, record: AccountRecord) -> AccountStatus:
+        """Return an account's present status."""
+        status = record.status(self.progress, self.clock, live=self.live)
+        if status.planned is None:
+            return status
+        reviewed = self.planner.review(record.account.key, status.protection)
+        return status if reviewed is status.protection else replace(status, protection=reviewed)
