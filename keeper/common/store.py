@@ -234,6 +234,19 @@ class Store:
         with self._lock, self._translate_errors():
             return self._connection.execute(query, arguments).fetchall()
 
+    @contextmanager
+    def reading(self) -> Iterator[sqlite3.Connection]:
+        """Open a block whose queries all see the same data, even while another program writes."""
+        with self._lock, self._translate_errors():
+            begins = not self._connection.in_transaction
+            if begins:
+                self._connection.execute("BEGIN")
+            try:
+                yield self._connection
+            finally:
+                if begins and self._connection.in_transaction:
+                    self._connection.execute("ROLLBACK")
+
     def version(self) -> tuple[int, int]:
         """Return a value that changes whenever this program or another one writes."""
         with self._lock, self._translate_errors():

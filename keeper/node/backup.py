@@ -40,7 +40,10 @@ EXCLUDED_SCHEMAS = {
     "agreement_journal": ("agreement_*",),
     "frost_sign_lock": ("frost_*",),
     "coin_lock": ("coin_lock*", "coin_payment"),
-    "snapshots": ("snapshots", "newest_book", "decided", "kept_states"),
+    "snapshots": (
+        *("snapshots", "decided", "states", "pending_blocks", "chunks"),
+        *("newest_book", "kept_states"),  # in a home that an earlier release ran last
+    ),
     "ledger_bases": ("ledger_bases",),
     "index": ("index_*",),
     "peer_score": ("peer_score",),

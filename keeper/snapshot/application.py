@@ -6,7 +6,8 @@
 
 It has no knowledge of votes, peers or clocks. Derived states are persisted in a `StateStorage`,
 because the chains advance during a restart and an old block's inputs may no longer be available. A
-state that cannot be derived is listed in `missing`, so that the node fetches it from a peer.
+state that cannot be derived is listed in `missing`, so that the node fetches it from a peer. Only
+the final snapshot and later ones are in memory, because no block can extend an earlier one.
 
 With many accounts, a `DerivationWorker` derives in the background. The result is then `NotYet`, and
 the consensus core asks again when the derivation has finished.
@@ -16,7 +17,7 @@ one entry for each account.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from typing import Protocol
 
@@ -26,7 +27,6 @@ from keeper.common.hashing import keccak
 from keeper.common.merkle import merkle_root
 from keeper.common.reasons import Reason
 from keeper.contracts.records.committee import FIRST_EPOCH
-from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.snapshot.decisions import AttachedObservation, Decision
 from keeper.snapshot.derive import (
     EpochSetting,
@@ -43,18 +43,14 @@ from keeper.snapshot.state import decode_state, has_hash
 from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Verdict, Wrong
 from p2p.types import SignedObservation
 
-STATES_KEPT = 64
-"""Adopted states kept: the 16 views that consensus keeps, competing blocks, and some headroom. The
-least recently used is evicted, so a parent survives any number of failed views on top of it.
+STATES_KEPT = 32
+"""Adopted states kept while none of them becomes final. The least recently used is evicted, so a
+parent survives any number of failed views on top of it.
 """
-LARGE_LEDGER_BYTES = 2**19
-"""Ledger size above which half as many states are kept, because each may hold its own copy."""
-
-
-def states_kept(newest: Snapshot) -> int:
-    """Return how many states like this one a keeper holds in memory."""
-    is_large = len(newest.state.rules.get(LEDGER_STATE, b"")) > LARGE_LEDGER_BYTES
-    return STATES_KEPT // 2 if is_large else STATES_KEPT
+DERIVED_KEPT = 8
+"""Snapshots kept between their validation and their adoption: one per view, plus competing ones."""
+MISSING_KEPT = 64
+"""Blocks whose state may be fetched. Peers keep no older states."""
 
 
 class StateStorage(Protocol):
@@ -82,6 +78,11 @@ class DerivationWorker(Protocol):
         """Return the result of `work`, or None while it runs. The caller then retries."""
         ...
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a derivation is running."""
+        ...
+
 
 class SnapshotApplication:
     """One epoch's snapshots, as seen by one keeper.
@@ -98,7 +99,7 @@ class SnapshotApplication:
         storage: StateStorage | None = None,
         worker: DerivationWorker | None = None,
     ) -> None:
-        """Start an epoch. The first starts at genesis, and later ones need a call of `restore`."""
+        """Start an epoch. The first starts at genesis, and later ones need a call of `finalize`."""
         self.setting, self.tables, self._storage, self._worker = setting, tables, storage, worker
         self.bodies: Callable[[], Mapping[bytes, bytes]] = dict
         """Returns the bid reveals by hash. A proposal may need any that this keeper reports."""
@@ -111,6 +112,7 @@ class SnapshotApplication:
         self.missing: dict[bytes, MissingState] = {}
         """Certified blocks, by digest, whose state could not be derived here."""
         self._derived: dict[bytes, Snapshot] = {}
+        self._final_view = 0
         self.retry_needed = False
         """Whether a call lacked a result. The caller clears this before it retries."""
 
@@ -191,14 +193,13 @@ class SnapshotApplication:
         self.retry_needed |= result is None or isinstance(result, MissingInputs)
         return result
 
-    def restore_missing(self, digest: bytes, raw: bytes) -> Snapshot | None:
-        """Return the snapshot of a missing block from its encoded state, or None.
+    def restore_missing(self, block: "MissingState", raw: bytes) -> Snapshot | None:
+        """Return the snapshot of a missing block, or None if the bytes are not its state.
 
         Raises:
             ValueError: a quorum certified bytes that are not a valid state.
         """
-        block = self.missing.get(digest)
-        if block is None or not has_hash(raw, block.header.book_hash):
+        if not has_hash(raw, block.header.book_hash):
             return None
         root = merkle_root(decision_leaves(self.setting.network.id, block.header, block.decisions))
         state = decode_state(raw)
@@ -206,7 +207,7 @@ class SnapshotApplication:
 
     def adopt(self, digest: bytes, candidate: Candidate) -> None:
         """Remember the state after a block under its digest."""
-        if digest in self.states:
+        if digest in self.states or candidate.view <= self._final_view:
             return
         key = _cache_key(candidate)
         if key not in self._derived:
@@ -216,16 +217,27 @@ class SnapshotApplication:
         elif digest not in self.missing:
             self._record_missing(digest, candidate)
 
+    def retry_missing(self) -> None:
+        """Try again to adopt the missing blocks whose parent is known."""
+        for digest, block in list(self.missing.items()):
+            if block.candidate is not None and block.candidate.parent in self.states:
+                self.adopt(digest, block.candidate)
+
+    @property
+    def is_deriving(self) -> bool:
+        """Whether a snapshot is being derived in the background."""
+        return self._worker is not None and self._worker.is_busy
+
     def _record_missing(self, digest: bytes, candidate: Candidate) -> None:
         """Record a block whose state must be fetched from a peer. Only the newest are kept."""
         views = {block.header.view: old for old, block in self.missing.items()}
-        full = len(views) >= STATES_KEPT
+        full = len(views) >= MISSING_KEPT
         if full and candidate.view < min(views):
             return
         parts = decode_payload(candidate.payload)
         if parts is not None:
             header, decisions, _ = parts
-            self.missing[digest] = MissingState(header, decisions)
+            self.missing[digest] = MissingState(header, decisions, candidate)
             if full:
                 del self.missing[views[min(views)]]
 
@@ -235,20 +247,19 @@ class SnapshotApplication:
         self.states[digest] = snapshot
         if self._storage is not None:
             self._storage.save_state(digest, snapshot)
-        while len(self.states) > states_kept(snapshot):
+        while len(self.states) > STATES_KEPT:
             oldest = next(iter(self.states))
             del self.states[oldest]
             if self._storage is not None:
                 self._storage.delete_state(oldest)
 
-    def restore(self, digest: bytes, snapshot: Snapshot) -> None:
-        """Make a final snapshot the one possible parent."""
-        self.states = {digest: snapshot}
-        self.drop_missing_up_to(snapshot.header.view)
-
-    def drop_missing_up_to(self, view: int) -> None:
-        """Drop the missing states up to a final view whose state is known."""
-        self.missing = {d: block for d, block in self.missing.items() if block.header.view > view}
+    def finalize(self, digest: bytes, snapshot: Snapshot) -> None:
+        """Make a final snapshot a possible parent, and forget all others up to its view."""
+        view = self._final_view = snapshot.header.view
+        later = {key: one for key, one in self.states.items() if one.header.view > view}
+        self.states = later | {digest: snapshot}
+        self._derived = {key: one for key, one in self._derived.items() if one.header.view > view}
+        self.missing = {key: one for key, one in self.missing.items() if one.header.view > view}
 
     def _state(self, digest: bytes) -> Snapshot | None:
         """Return the state after a block, and mark it as most recently used."""
@@ -260,7 +271,7 @@ class SnapshotApplication:
 
     def _cache(self, key: bytes, snapshot: Snapshot) -> None:
         self._derived[key] = snapshot
-        while len(self._derived) > states_kept(snapshot):
+        while len(self._derived) > DERIVED_KEPT:
             self._derived.pop(next(iter(self._derived)))
 
     def _observed(
@@ -299,6 +310,7 @@ class MissingState:
 
     header: SnapshotHeader
     decisions: tuple[Decision, ...]
+    candidate: Candidate | None = field(default=None, compare=False, repr=False)
 
 
 @lru_cache(maxsize=2)  # a proposal is validated again until its derivation has finished

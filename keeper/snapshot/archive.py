@@ -1,47 +1,40 @@
 """Store final snapshots on disk, for restarts and for serving them to others.
 
-    view → digest, header, state, decisions, root, seal       leaf → view
+    view → digest, header, decisions, root, seal       leaf → view       block → state's chunks
 
-Only the newest final state is kept in full. Older headers and decisions are kept for
-`HISTORY_VIEWS` views, so that decisions can be relayed late and proofs can be built.
+Headers and decisions are kept for `HISTORY_VIEWS` views, so that decisions can be relayed late and
+proofs can be built. States are kept for `STATE_VIEWS` views, for peers that are behind. They share
+their unchanged chunks, so a view writes only what it changed.
 
 The states after non-final blocks are kept until the block is final or can no longer become final. A
 vote is synced to the same file after its block's state was written. After any outage of a quorum,
 the voters therefore still have the state that the next block needs.
 
-Stored names call that state `book`. A seal is a Schnorr signature: its nonce point (rx, ry) and its
-scalar s.
+A seal is a Schnorr signature: its nonce point (rx, ry) and its scalar s.
 """
 
 import sqlite3
-from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from keeper.common.chunk_store import ChunkWriter, read_chunks
 from keeper.common.store import Store
+from keeper.snapshot.archive_schema import SELECT_ROOTS, index_leaves, open_tables
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.header import DECISIONS_CODEC, HEADER_CODEC, SnapshotHeader
-from keeper.snapshot.state import SnapshotState
-from keeper.snapshot.stored_state import BASE_OF_BOOK, CREATE_BASES, StateWriter, read_state
+from keeper.snapshot.state import SnapshotState, decode_state
 
 _SELECT = "SELECT digest, header, decisions, root, seal, final_ms, sealed_ms FROM snapshots"
 
 _COUNT = "SELECT count(*), count(seal) FROM snapshots"
 
-_CREATE_DECIDED = (
-    "CREATE TABLE decided (leaf BLOB NOT NULL, view INTEGER NOT NULL, PRIMARY KEY (leaf, view))"
-    " WITHOUT ROWID",
-    "CREATE INDEX decided_in ON decided (view)",
-)
-
-_CREATE_KEPT_STATES = (
-    "CREATE TABLE kept_states (digest BLOB PRIMARY KEY, view INTEGER NOT NULL,"
-    " header BLOB NOT NULL, decisions BLOB NOT NULL, root BLOB NOT NULL, book BLOB NOT NULL)"
-)
-
 HISTORY_VIEWS = 20_000
 """Views kept: nearly three hours at two views a second, far beyond any decision's expiry."""
+STATE_VIEWS = 64
+"""Views for which a final state is kept, counted from its own view or its last request."""
+MAX_REQUESTED = 8
+"""States that are kept longer because peers are fetching them. Anyone can request a state."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,23 +68,12 @@ class Archive:
         self._counts: tuple[int, int] | None = None
         """Cached (final views, seals). Every `/status` request needs them, and counting is a scan.
         """
-        store.table(
-            "snapshots",
-            3,  # the schema version
-            "CREATE TABLE snapshots (view INTEGER PRIMARY KEY, digest BLOB NOT NULL,"
-            " header BLOB NOT NULL, decisions BLOB NOT NULL, root BLOB NOT NULL, seal BLOB,"
-            " final_ms INTEGER NOT NULL, sealed_ms INTEGER)",
-            "CREATE TABLE newest_book (one INTEGER PRIMARY KEY CHECK (one = 1),"
-            " view INTEGER NOT NULL, book BLOB NOT NULL)",
-            *_CREATE_DECIDED,
-            _CREATE_KEPT_STATES,
-            migrations={
-                (1, 2): _migrate_to_leaf_index,
-                (2, 3): lambda rows: rows.execute(_CREATE_KEPT_STATES),
-            },
-        )
-        store.table("ledger_bases", 1, CREATE_BASES, added=True)
-        self._writer = StateWriter()
+        open_tables(store)
+        self._chunks = ChunkWriter(SELECT_ROOTS)
+        self._requested: dict[bytes, int] = {}
+        """The final view at the last request of a block's state, by digest, oldest first."""
+        self._newest: tuple[bytes, SnapshotState] | None = None
+        """The digest and the state that were read last. Five components read them at a start."""
 
     def _select(self, where: str, arguments: tuple[object, ...] = ()) -> list[ArchivedView]:
         rows = self._store.read(f"{_SELECT} {where}", arguments)
@@ -101,7 +83,7 @@ class Archive:
         """Store a snapshot that became final at `now_ms`, and make its state the newest."""
         header = snapshot.header
         oldest = header.view - HISTORY_VIEWS
-        with self._store.cached() as rows:
+        with self._store.cached() as rows, self._chunks.change(rows) as store:
             added = rows.execute(
                 "INSERT OR IGNORE INTO snapshots VALUES (?, ?, ?, ?, ?, NULL, ?, NULL)",
                 (
@@ -113,63 +95,99 @@ class Archive:
                     now_ms,
                 ),
             )
-            copied = rows.execute(
-                "INSERT OR REPLACE INTO newest_book"
-                " SELECT 1, view, book FROM kept_states WHERE digest = ?",
-                (digest,),
-            )
-            if copied.rowcount < 1:
-                rows.execute(
-                    "INSERT OR REPLACE INTO newest_book VALUES (1, ?, ?)",
-                    (header.view, self._writer.stored(rows, snapshot.state)),
-                )
-            rows.execute("DELETE FROM kept_states WHERE view <= ?", (header.view,))
-            _index_leaves(rows, header.view, [decision.leaf for decision in snapshot.decisions])
+            row = header.view, digest, store(snapshot.state.chunks())
+            rows.execute("INSERT OR IGNORE INTO states VALUES (?, ?, ?)", row)
+            self._prune_states(rows, header.view, digest)
+            index_leaves(rows, header.view, [decision.leaf for decision in snapshot.decisions])
             pruned = rows.execute(f"{_COUNT} WHERE view < ?", (oldest,)).fetchone()
             for table in ("snapshots", "decided"):
                 rows.execute(f"DELETE FROM {table} WHERE view < ?", (oldest,))  # noqa: S608 - our own table names
         self._adjust_counts(added.rowcount - pruned[0], -pruned[1])
+        self._newest = None
+
+    def _prune_states(self, rows: sqlite3.Connection, view: int, final: bytes) -> None:
+        """Delete the states that are too old or can no longer become final."""
+        rows.execute(
+            "DELETE FROM states WHERE (view, digest) IN (SELECT view, digest FROM pending_blocks"
+            " WHERE view <= ? AND digest != ?)",
+            (view, final),
+        )
+        rows.execute("DELETE FROM pending_blocks WHERE view <= ?", (view,))
+        oldest = view - STATE_VIEWS
+        requested = [digest for digest, at in self._requested.items() if at > oldest]
+        places = ", ".join("?" * len(requested))
+        rows.execute(
+            f"DELETE FROM states WHERE view <= ? AND digest NOT IN ({places})",  # noqa: S608 - only question marks
+            (oldest, *requested),
+        )
 
     def save_state(self, digest: bytes, snapshot: Snapshot) -> None:
         """Store the state after a block that may become final."""
-        with self._store.cached() as rows:
-            rows.execute(
-                "INSERT OR IGNORE INTO kept_states VALUES (?, ?, ?, ?, ?, ?)",
-                (
-                    digest,
-                    snapshot.header.view,
-                    HEADER_CODEC.encode(snapshot.header),
-                    DECISIONS_CODEC.encode(snapshot.decisions),
-                    snapshot.root,
-                    self._writer.stored(rows, snapshot.state),
-                ),
-            )
+        header = snapshot.header
+        with self._store.cached() as rows, self._chunks.change(rows) as store:
+            row = header.view, digest, store(snapshot.state.chunks())
+            if rows.execute("INSERT OR IGNORE INTO states VALUES (?, ?, ?)", row).rowcount:
+                rows.execute(
+                    "INSERT OR IGNORE INTO pending_blocks VALUES (?, ?, ?, ?, ?)",
+                    (
+                        header.view,
+                        digest,
+                        HEADER_CODEC.encode(header),
+                        DECISIONS_CODEC.encode(snapshot.decisions),
+                        snapshot.root,
+                    ),
+                )
 
     def delete_state(self, digest: bytes) -> None:
-        """Delete the state after a block that can no longer be a parent."""
-        with self._store.cached() as rows:
-            rows.execute("DELETE FROM kept_states WHERE digest = ?", (digest,))
+        """Delete the state after a block that can no longer be a parent, unless it is final."""
+        with self._store.cached() as rows, self._chunks.change(rows):
+            if rows.execute("DELETE FROM pending_blocks WHERE digest = ?", (digest,)).rowcount:
+                rows.execute("DELETE FROM states WHERE digest = ?", (digest,))
 
     def pending_states(self) -> list[tuple[bytes, Snapshot]]:
         """Return the states after blocks that are not final here, oldest first."""
-        rows = self._store.read(
-            f"SELECT digest, header, decisions, root, book, {BASE_OF_BOOK}"  # noqa: S608 - a constant
-            " FROM kept_states ORDER BY view, digest"
-        )
-        return [
-            (
-                digest,
-                Snapshot(
-                    HEADER_CODEC.decode(header),
-                    read_state(state, base),
-                    DECISIONS_CODEC.decode(decisions),
-                    legs={},
-                    margins={},
-                    root=root,
-                ),
-            )
-            for digest, header, decisions, root, state, base in rows
-        ]
+        with self._store.reading() as rows:
+            return [
+                (
+                    digest,
+                    Snapshot(
+                        HEADER_CODEC.decode(header),
+                        decode_state(read_chunks(rows, chunk)),
+                        DECISIONS_CODEC.decode(decisions),
+                        legs={},
+                        margins={},
+                        root=root,
+                    ),
+                )
+                for digest, header, decisions, root, chunk in rows.execute(
+                    "SELECT digest, header, decisions, root, chunk"
+                    " FROM pending_blocks JOIN states USING (view, digest) ORDER BY view, digest"
+                ).fetchall()
+            ]
+
+    def block_of(self, view: int) -> bytes | None:
+        """Return the digest of a block of this view whose state is stored, or None."""
+        rows = self._store.read("SELECT digest FROM states WHERE view = ?", (view,))
+        return rows[0][0] if rows else None
+
+    def encoded_state(self, digest: bytes, start: int, end: int) -> bytes:
+        """Return a slice of the canonical bytes of the state after a block; empty if it is gone.
+
+        The state is then kept for `STATE_VIEWS` more views, so that a slow peer gets all of it.
+        """
+        with self._store.reading() as rows:
+            row = rows.execute(
+                "SELECT chunk, (SELECT coalesce(max(view), 0) FROM snapshots)"
+                " FROM states WHERE digest = ?",
+                (digest,),
+            ).fetchone()
+            if row is None:
+                return b""
+            self._requested.pop(digest, None)
+            self._requested[digest] = row[1]
+            if len(self._requested) > MAX_REQUESTED:
+                del self._requested[next(iter(self._requested))]
+            return read_chunks(rows, row[0], start, end)
 
     def add_seal(self, view: int, seal: tuple[int, int, int], now_ms: int) -> None:
         """Store the seal, seen at `now_ms`, of a view that is archived here."""
@@ -236,7 +254,8 @@ class Archive:
 
         Legs and margins are not stored, because the next view derives them again.
         """
-        newest, stored = self.newest(), self.newest_state()
+        with self._store.reading():
+            newest, stored = self.newest(), self.newest_state()
         if newest is None or stored is None or newest.header.view != stored[0]:
             return None
         if stored[1].hash() != newest.header.book_hash:
@@ -255,25 +274,17 @@ class Archive:
 
     def newest_state(self) -> tuple[int, SnapshotState] | None:
         """Return (view, state) of the newest final snapshot."""
-        rows = self._store.read(f"SELECT view, book, {BASE_OF_BOOK} FROM newest_book")  # noqa: S608 - a constant
-        if not rows:
-            return None
-        view, raw, base = rows[0]
-        return view, read_state(raw, base)
-
-
-def _index_leaves(rows: sqlite3.Connection, view: int, leaves: Sequence[bytes]) -> None:
-    rows.executemany(
-        "INSERT OR IGNORE INTO decided VALUES (?, ?)", [(leaf, view) for leaf in leaves]
-    )
-
-
-def _migrate_to_leaf_index(rows: sqlite3.Connection) -> None:
-    """Migrate to version 2, which indexes leaves so that a lookup need not read every view."""
-    for statement in _CREATE_DECIDED:
-        rows.execute(statement)
-    for view, decisions in rows.execute("SELECT view, decisions FROM snapshots").fetchall():
-        _index_leaves(rows, view, [decision.leaf for decision in DECISIONS_CODEC.decode(decisions)])
+        with self._store.reading() as rows:
+            row = rows.execute(
+                "SELECT view, digest, chunk FROM states CROSS JOIN snapshots USING (view, digest)"
+                " ORDER BY view DESC LIMIT 1"
+            ).fetchone()
+            if row is None:
+                return None
+            view, digest, chunk = row
+            if self._newest is None or self._newest[0] != digest:
+                self._newest = digest, decode_state(read_chunks(rows, chunk))
+            return view, self._newest[1]
 
 
 def _archived_view(row: tuple[Any, ...]) -> ArchivedView:

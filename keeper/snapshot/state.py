@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from nacl.encoding import RawEncoder
 from nacl.hash import blake2b
 
+from keeper.common.chunks import Chunked, Splitter
 from keeper.common.codec import CacheEncoding, Codec, Inline, SelfKeyed
 from keeper.common.hashing import keccak
 from keeper.common.memoize import memoize_by_identity
@@ -51,6 +52,10 @@ class SnapshotState:
         """Return the canonical bytes."""
         return _encoded(self)
 
+    def chunks(self) -> Chunked:
+        """Return the canonical bytes in chunks, most of which the previous state has too."""
+        return _chunked(self.encode())
+
     def hash(self) -> bytes:
         """Return keccak of the canonical bytes, or from rule set 3 on their BLAKE2b-256.
 
@@ -76,5 +81,6 @@ EMPTY_STATE = SnapshotState({}, {}, {}, ())
 
 _CODEC = Codec[SnapshotState](SnapshotState)
 _encoded = memoize_by_identity(_CODEC.encode, maxsize=4)  # a view hashes its state, then stores it
+_chunked = memoize_by_identity(Splitter().split, maxsize=2)
 decode_state = _CODEC.decode
 """Decode an agreed state. The caller compares its `hash()` with a sealed header."""

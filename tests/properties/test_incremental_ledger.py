@@ -1,7 +1,5 @@
 """The incrementally kept ledger gives the same bytes and decisions as one computed from scratch."""
 
-from contextlib import suppress
-from dataclasses import replace
 from hashlib import blake2b
 from random import Random
 
@@ -10,18 +8,13 @@ import pytest
 
 from keeper.common import rows
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
 from keeper.contracts.records import ledger as ledger_module
 from keeper.contracts.records import perps
 from keeper.contracts.records.large_results import large_results
 from keeper.contracts.records.ledger import LossLedger, decode
 from keeper.contracts.records.positions import LEDGER_STATE, pool_account
-from keeper.snapshot import stored_state
 from keeper.snapshot.application import MissingState, SnapshotApplication
-from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing import transfer
-from keeper.snapshot.competition.duty_state import StandbyState
-from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.derive import Snapshot, derive
 from keeper.snapshot.state import decode_state
 from tests.support.clearing_model import ETH, NETWORK, USD, A, B, ClearingEnv, address, trader
@@ -126,52 +119,6 @@ def test_a_peers_state_is_checked_against_the_hash_of_its_rule_set(rule_set):
     raw = snapshot.state.encode()
     expected = blake2b(raw, digest_size=32).digest() if rule_set == 3 else keccak(raw)
     assert snapshot.header.book_hash == expected
-    keeper.missing[b"block"] = MissingState(snapshot.header, snapshot.decisions)
-    assert keeper.restore_missing(b"block", env.view().state.encode() + b"\0") is None
-    assert keeper.restore_missing(b"block", raw).state.hash() == snapshot.header.book_hash
-
-
-@pytest.mark.parametrize("seed", range(2))
-def test_states_that_are_stored_as_differences_are_read_back_exactly(seed, monkeypatch):
-    monkeypatch.setattr(stored_state, "WHOLE_BYTES", 400)
-    monkeypatch.setattr(stored_state, "MAX_DIFFERENCES", 6)
-    random, store, first = Random(seed), Store(":memory:"), ClearingEnv().view()
-    archive, ledgers, pending, final = Archive(store), [LossLedger()], {}, None
-    for view in range(1, 100):
-        ledger = random.choice(ledgers[-3:])  # competing blocks
-        keys = [(B, b"venue", account) for account in random.sample(ACCOUNTS, 3)]
-        entries = ((key, random.choice([-ledger.settled.get(key, 0), 1, -5])) for key in keys)
-        ledgers.append(replace(ledger.book(tuple(entries)), nonce=view))
-        roster = bytes([view // 20]) * 300 * (view // 20 % 3)
-        auctions = AwardState(standby=StandbyState(encoded_roster=roster, last_view_s=view))
-        rules = {LEDGER_STATE: ledgers[-1].encode(), "award": auctions.encode()}
-        state = replace(first.state, rules=rules)
-        snapshot = replace(first, state=state, header=replace(first.header, view=view))
-        digest, move = bytes([view]), random.random()
-        if move < 0.1:  # a restart
-            ledger_module._recent.clear()
-            archive = Archive(store)
-        elif move < 0.3:
-            with suppress(OSError), store.cached() as connection:
-                archive._writer.stored(connection, state)
-                raise OSError("the disk is full")
-        if random.random() < 0.9:
-            archive.save_state(digest, snapshot)
-            pending[digest] = state
-        if random.random() < 0.3:
-            archive.add(digest, snapshot, 0)
-            pending, final = {}, (view, state)
-        assert {digest: kept.state for digest, kept in archive.pending_states()} == pending
-        assert archive.newest_state() == final
-    assert all(bytes([4]) * 300 not in row for (row,) in store.read("SELECT book FROM newest_book"))
-    assert 1 <= len(store.read("SELECT id FROM ledger_bases")) <= 5
-
-
-@pytest.mark.parametrize(("ledger_bytes", "kept"), [(2**19, 64), (2**19 + 1, 32)])
-def test_fewer_states_are_kept_while_the_ledger_is_large(ledger_bytes, kept):
-    env = ClearingEnv()
-    state = replace(env.snapshot.state, rules={LEDGER_STATE: bytes(ledger_bytes)})
-    snapshot, keeper = replace(env.snapshot, state=state), SnapshotApplication(env.setting, env)
-    for number in range(70):
-        keeper.add_state(bytes([number]), snapshot)
-    assert list(keeper.states) == [bytes([number]) for number in range(70 - kept, 70)]
+    block = MissingState(snapshot.header, snapshot.decisions)
+    assert keeper.restore_missing(block, env.view().state.encode() + b"\0") is None
+    assert keeper.restore_missing(block, raw).state.hash() == snapshot.header.book_hash

@@ -7,16 +7,13 @@ from typing import Any, cast
 
 import pytest
 import trio
-from structlog.testing import capture_logs
 from trio.testing import MockClock
 
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.network.epoch.final_state import MAX_PENDING, FinalState
-from keeper.snapshot.application import STATES_KEPT, MissingState, SnapshotApplication
+from keeper.snapshot.application import STATES_KEPT, SnapshotApplication
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.state import RegisteredAccount
 from p2p.consensus.application import Candidate
 from p2p.consensus.effects import Finalized
 from p2p.identity import peer_id_of, peer_id_text
@@ -126,43 +123,6 @@ def test_finalized_blocks_without_a_state_are_bounded() -> None:
     assert sorted(machine.state._pending) == list(range(2 + MAX_PENDING, 2 + 2 * MAX_PENDING))
 
 
-def crowded(snapshot: Snapshot, accounts: int) -> Snapshot:
-    """Return the snapshot with the given number of registered accounts."""
-    names = sorted(keccak(number.to_bytes(4, "big")) for number in range(accounts))
-    registry = {name: RegisteredAccount(place, 1, keccak(name)) for place, name in enumerate(names)}
-    agreed = replace(snapshot.state, registry=registry)
-    return replace(snapshot, state=agreed, header=replace(snapshot.header, book_hash=agreed.hash()))
-
-
-@pytest.mark.parametrize("accounts", [10, 15_000, 30_000])
-def test_state_transfer_works_for_any_number_of_accounts(accounts: int) -> None:
-    async def main() -> None:
-        env = SimulatedWire(1)
-        networks = [SimulatedNetwork(env, seed) for seed in SEEDS]
-        peers = [peer_id_of(seed) for seed in SEEDS]
-        for network in networks:
-            network.set_roles(frozenset(peers), frozenset())
-        giver, byzantine = Machine(networks[0], tuple), Machine(networks[2], tuple)
-        taker = Machine(networks[1], lambda: [peers[2], peers[0]])
-        giver.agree(views=1, final=0)
-        expected = crowded(giver.application.states[digest(1)], accounts)
-        other_block = crowded(expected, 1)  # of the same view, from a leader that equivocated
-        giver.application.states.clear()
-        giver.application.states.update({keccak(b"other"): other_block, digest(1): expected})
-        byzantine.application.states[digest(1)] = crowded(expected, accounts + 1)
-        taker.application.missing[digest(1)] = MissingState(expected.header, expected.decisions)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(env.run)
-            for network in networks:
-                await nursery.start(network.run)
-            nursery.start_soon(taker.state.run)
-            await trio.sleep(10)
-            nursery.cancel_scope.cancel()
-        assert taker.application.states[digest(1)].state == expected.state
-
-    trio.run(main, clock=MockClock(autojump_threshold=0))
-
-
 @pytest.mark.parametrize("held", [True, False])
 def test_an_underivable_state_is_fetched_from_a_peer_or_reported(held: bool) -> None:
     async def main() -> None:
@@ -175,7 +135,7 @@ def test_an_underivable_state_is_fetched_from_a_peer_or_reported(held: bool) -> 
         giver.agree(views=2, final=0)
         candidate = proposed(giver.application, after(CONFIG, 1, giver.tables, 1))
         if not held:
-            giver.application.states.clear()
+            giver.archive.delete_state(digest(1))
         taker.boot(blocks(2))  # its index begins after the candidate's block
         taker.application.adopt(digest(1), candidate)
         assert list(taker.application.missing) == [digest(1)]
@@ -191,19 +151,6 @@ def test_an_underivable_state_is_fetched_from_a_peer_or_reported(held: bool) -> 
         assert taker.state.last_error.startswith(named) is not held
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
-
-
-async def test_repeated_restores_are_logged_once_a_minute(autojump_clock):
-    giver, taker = isolated_machine(), isolated_machine()
-    giver.agree(views=1, final=1)
-    with capture_logs() as logs:
-        for _ in range(61):
-            taker.state._restore(digest(1), giver.application.states[digest(1)])
-            await trio.sleep(1)
-    assert [(row["event"], row["times"]) for row in logs] == [
-        ("state_restored", 1),
-        ("state_restored", 60),
-    ]
 
 
 async def test_an_overloaded_peer_gets_one_request_at_a_time_with_growing_timeouts(autojump_clock):

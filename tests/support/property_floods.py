@@ -38,7 +38,7 @@ from keeper.network.deploy.creation import FILL_FEE
 from keeper.network.deploy.plan_parameters import FAST_CHAIN_COST_UUSD, MIN_GAS_MULTIPLE
 from keeper.settings.network import CONTRACTS
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.application import STATES_KEPT, states_kept
+from keeper.snapshot.application import STATES_KEPT
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.dust import MIN_CAPITAL_UUSD
@@ -341,12 +341,11 @@ def start(file: Path) -> StandbyEnv:
 
 
 def kept_snapshots(env: StandbyEnv) -> list[Snapshot]:
-    """Return as many snapshots as a keeper holds in memory, each with one more paid total."""
+    """Return the snapshots that a keeper holds without finality, each with one more paid total."""
     snapshots: list[Snapshot] = []
     for number in range(STATES_KEPT):
         _book_as_paid(env, _add(env, PAID_TOTALS, range(number, number + 1)))
         snapshots.append(env.view())
-        del snapshots[: -states_kept(env.snapshot)]
     return snapshots
 
 

@@ -62,8 +62,7 @@ class SettledAmounts(Mapping[Key, int]):
 
     def encoded_parts(self) -> list[bytes]:
         """Return parts that join to the codec's bytes for `Mapping[Inline[Key], BigInt]`."""
-        encoded = _encoded_many if len(self.rows.pieces) > _FEW_PIECES else _encoded_few
-        return [_list_header(len(self)), *encoded(self.rows.pieces)]
+        return [_list_header(len(self)), *_encoded_pieces(self.rows.pieces)]
 
 
 def _topics(key: Key) -> Topics:
@@ -88,7 +87,4 @@ def _encode_piece(piece: Piece) -> bytes:
     return msgspec.msgpack.encode(rows)[len(_list_header(len(rows))) :]
 
 
-_FEW_PIECES = 8
-_encoded_few, _encoded_many = per_piece(_encode_piece), per_piece(_encode_piece)
-"""Each is fastest for the pieces of its last call, and a view encodes both a large ledger and its
-few differences from the stored one (keeper/snapshot/stored_state.py)."""
+_encoded_pieces = per_piece(_encode_piece)

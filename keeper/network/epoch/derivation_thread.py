@@ -33,6 +33,11 @@ class DerivationThread:
         """The key of the running derivation."""
         self._wake = trio.Event()
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a derivation is running."""
+        return bool(self._running)
+
     def submit(self, key: bytes, work: Callable[[], DerivationResult]) -> DerivationResult | None:
         """Return the result for a key, or queue it and return None. Newer requests may evict it."""
         result = self._results.pop(key, None)

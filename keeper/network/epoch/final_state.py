@@ -21,41 +21,32 @@ import trio
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
-from keeper.common.reasons import Reason
-from keeper.snapshot.application import SnapshotApplication
+from keeper.network.epoch.state_transfer import StateServer, request_parts, request_whole
+from keeper.snapshot.application import MissingState, SnapshotApplication
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.rotation import is_closed
-from keeper.snapshot.state import has_hash
 from p2p.consensus.application import Candidate
 from p2p.consensus.chain import Start
 from p2p.consensus.effects import Finalized
 from p2p.identity import peer_id_text
-from p2p.port import Network, StreamProtocol
+from p2p.port import Network
 
 log = structlog.get_logger(__name__)
 
-TIMEOUT_S = 2.0
-"""The timeout for fetching a state from one peer, and the wait before a missing one is fetched."""
+POLL_S = 1.0
+"""A state is fetched once it has been missing at two successive polls."""
 MAX_BACKOFF_FACTOR = 8
-"""Largest factor on these timeouts. It doubles after every round without a state: with a fixed
-timeout a busy peer would encode answer after answer, and each would arrive too late."""
-DIGEST_BYTES = 32
-PART_BYTES = 1 << 20
-"""The maximum bytes of a state in one response. The state's registry lists every account (under
-rule set 1, every one that ever existed), so it exceeds one response at 14,000 accounts.
-"""
-MAX_PARTS = 64
-"""The parts of one state: 900,000 accounts. This bounds the memory that a Byzantine peer can use.
-"""
-PARTS_TIMEOUT_S = 8.0
-"""The timeout for all parts from one peer."""
+"""Largest factor on the timeouts of a fetch. It doubles after every round without a state: with a
+fixed timeout a busy peer would send answer after answer, and each would arrive too late."""
 MAX_FETCHES = 4
 """Missing states requested per round, newest first. One is enough to continue."""
 MAX_PENDING = 256
 """Finalized blocks kept while their state is missing: minutes' worth. Peers supply only recent
 states, and after a start the log replays up to 20,000 blocks of 50 kB.
 """
+MAX_DERIVING_BEHIND = 128
+"""Finalized blocks that may wait for a running derivation before the newest state is fetched."""
 MAX_EARLY_SEALS = 64
 """Seals kept that arrived before this node finalized their view."""
 RESTORE_LOG_S = 60.0
@@ -131,8 +122,7 @@ class FinalState:
         self.restored = trio.Event()
         self.sealed = trio.Event()
         """Set and replaced at every seal."""
-        network.serve(StreamProtocol.STATE, self._serve_state)
-        network.serve(StreamProtocol.STATE_PARTS, self._serve_state_part)
+        StateServer(archive, network)
 
     def resume(self, epoch: int) -> None:
         """Resume from the archived state of the latest finalized view, if there is one.
@@ -148,16 +138,16 @@ class FinalState:
 
     def _resume_from(self, epoch: int, digest: bytes, snapshot: Snapshot) -> None:
         if snapshot.header.epoch == epoch:
-            self.application.restore(digest, snapshot)
+            self.application.finalize(digest, snapshot)
             self._advance_to(snapshot)
         elif is_closed(epoch - 1, snapshot.state):
             # An epoch's first block names the committee's hash, `config`, as its parent.
-            self.application.restore(self.application.setting.config, snapshot)
+            self.application.finalize(self.application.setting.config, snapshot)
             self.view = snapshot.header.view
 
     def on_finalized(self, block: Finalized) -> None:
         """Adopt the next final block, or hold it until its state is available."""
-        if self.last is not None:
+        if self.last is not None or block.view <= self.view:
             return
         snapshot = self.application.states.get(block.digest)
         if snapshot is None:
@@ -174,11 +164,14 @@ class FinalState:
             self._finish(block, snapshot)
 
     def retry(self) -> None:
-        """Retry the blocks with a missing state, after a chain block was indexed."""
+        """Retry the blocks with a missing state, after a new chain block or a derivation."""
         for view in sorted(self._pending):
             block = self._pending.get(view)
-            if block is not None:
+            if block is not None and not self.application.states.keys().isdisjoint(
+                (block.parent, block.digest)
+            ):
                 self.on_finalized(block)
+        self.application.retry_missing()
 
     def on_seal(self, view: int, signature: SealSignature) -> None:
         """Store a verified seal of a view that this node has finalized or soon will."""
@@ -198,12 +191,8 @@ class FinalState:
         view = snapshot.header.view
         self._pending.pop(view, None)
         skipped = [self._pending.pop(older) for older in sorted(self._pending) if older < view]
-        self.application.drop_missing_up_to(view)
-        if view <= self.view:
-            return
-        self.payloads = tuple(
-            final.payload for final in (*skipped, block) if final.view > self.view
-        )
+        self.application.finalize(block.digest, snapshot)
+        self.payloads = tuple(final.payload for final in (*skipped, block))
         self._archive.add(block.digest, snapshot, _now_ms())
         self.final_at = trio.current_time()
         self._advance_to(snapshot)
@@ -230,19 +219,26 @@ class FinalState:
 
         After many nodes restart, a notarized block (one with a quorum of first-round votes) may no
         longer be derivable here, although the next block must extend it.
+
+        A running derivation is awaited. The child of a fetched state must be derived from scratch,
+        so a keeper that fetched whenever a derivation is slow would never catch up.
         """
         waited: frozenset[bytes] = frozenset()
         while True:
-            await aligned_sleep(TIMEOUT_S / 2)
+            await aligned_sleep(POLL_S)
+            if self.application.is_deriving and len(self._pending) < MAX_DERIVING_BEHIND:
+                self.missing = {}
+                continue
             self.retry()
             missing = self.application.missing
-            views = {digest: missing[digest].header.view for digest in waited & missing.keys()}
+            blocks = [(digest, missing[digest]) for digest in waited & missing.keys()]
+            blocks.sort(key=lambda entry: -entry[1].header.view)
             reasons: dict[int, str] = {}
-            for digest in sorted(views, key=lambda digest: -views[digest])[:MAX_FETCHES]:
-                answers = await self._fetch(digest, views[digest])
+            for digest, block in blocks[:MAX_FETCHES]:
+                answers = await self._fetch(digest, block)
                 if not answers:
                     break
-                reasons[views[digest]] = answers
+                reasons[block.header.view] = answers
             self.missing = reasons
             self._backoff = min(2 * self._backoff, MAX_BACKOFF_FACTOR) if reasons else 1
             waited = frozenset(self.application.missing)
@@ -252,60 +248,36 @@ class FinalState:
         """The missing states that block this keeper, with the peers asked; or empty."""
         return "; ".join(self.missing[view] for view in sorted(self.missing))
 
-    async def _fetch(self, digest: bytes, view: int) -> str:
+    async def _fetch(self, digest: bytes, block: MissingState) -> str:
         """Ask each peer for the state after a block; return the reason if none has it."""
-        without, silent = [], []
+        view, without, silent = block.header.view, [], []
         for peer in sorted(self._sources(), key=self._unreliable.__contains__):
             try:
-                raw = await self._request_state(peer, digest, view)
+                raw = await request_whole(self._network, peer, block.header, self._backoff)
+                if raw is None:
+                    self._unreliable |= {peer}  # until all parts have arrived and are verified
+                    raw = await request_parts(self._network, peer, digest, self._backoff)
             except (trio.TooSlowError, RemoteFault):
                 silent.append(peer_id_text(peer))
                 continue
-            snapshot = self.application.restore_missing(digest, raw)
+            if view <= self.view or self.last or digest in self.application.states:
+                return ""  # it was derived meanwhile
+            snapshot = self.application.restore_missing(block, raw)
             if snapshot is not None:
                 self._unreliable -= {peer}
                 self._restore(digest, snapshot)
-            if digest not in self.application.missing:  # or it was derived meanwhile
                 return ""
             without.append(peer_id_text(peer))
         return _missing_text(view, without, silent)
-
-    async def _request_state(self, peer: bytes, digest: bytes, view: int) -> bytes:
-        """Fetch the state after a block from a peer: by view, or else in parts by its digest.
-
-        The second way is needed if the state exceeds one response, or if a leader proposed two
-        blocks in the view and the peer answered with the other one's state.
-        """
-        try:
-            with trio.fail_after(self._backoff * TIMEOUT_S):
-                whole = await self._network.request(
-                    peer, StreamProtocol.STATE, view.to_bytes(8, "big")
-                )
-            block = self.application.missing.get(digest)
-            if not whole or block is None or has_hash(whole, block.header.book_hash):
-                return whole
-        except RemoteFault as fault:
-            if fault.reason is not Reason.REFUSED:  # the peer refuses a state that is too large
-                raise
-        self._unreliable |= {peer}  # until all parts have arrived and are verified
-        raw = bytearray()
-        with trio.fail_after(self._backoff * PARTS_TIMEOUT_S):
-            for part in range(MAX_PARTS):
-                request = digest + part.to_bytes(4, "big")
-                more = await self._network.request(peer, StreamProtocol.STATE_PARTS, request)
-                raw += more
-                if len(more) < PART_BYTES:
-                    break
-        return bytes(raw)
 
     def _restore(self, digest: bytes, snapshot: Snapshot) -> None:
         view = snapshot.header.view
         final = self._pending.get(view)
         if final is not None and final.digest == digest:
-            self.application.restore(digest, snapshot)
             self._finish(final, snapshot)
         else:
             self.application.add_state(digest, snapshot)
+        self.retry()
         self._unlogged_restores += 1
         if trio.current_time() >= self._restore_log_due:
             log.info(
@@ -317,24 +289,6 @@ class FinalState:
             self._unlogged_restores, self._restore_log_due = 0, trio.current_time() + RESTORE_LOG_S
         self.restored.set()
         self.restored = trio.Event()
-
-    def _serve_state(self, peer: bytes, frame: bytes) -> bytes:
-        """Return the state after a view, or empty bytes if this node does not have it."""
-        if len(frame) != 8:
-            raise RemoteFault(peer.hex(), Reason.MALFORMED, "not a view")
-        view = int.from_bytes(frame, "big")
-        for snapshot in self.application.states.values():
-            if snapshot.header.view == view:
-                return snapshot.state.encode()
-        return b""
-
-    def _serve_state_part(self, peer: bytes, frame: bytes) -> bytes:
-        """Return one part of the state after a block. The last part is short or empty."""
-        if len(frame) != DIGEST_BYTES + 4:
-            raise RemoteFault(peer.hex(), Reason.MALFORMED, "not a part")
-        snapshot = self.application.states.get(frame[:DIGEST_BYTES])
-        first = PART_BYTES * int.from_bytes(frame[DIGEST_BYTES:], "big")
-        return b"" if snapshot is None else snapshot.state.encode()[first : first + PART_BYTES]
 
 
 def _missing_text(view: int, without: Sequence[str], silent: Sequence[str]) -> str:

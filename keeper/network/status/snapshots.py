@@ -67,6 +67,7 @@ class SnapshotRoutes:
         snapshot = self._unsealed.get(view)
         if snapshot is not None and (self.sealed is None or view > self.sealed.header.view):
             self.sealed = snapshot
+            self._unsealed = {later: one for later, one in self._unsealed.items() if later > view}
 
     def account(self, account: bytes) -> dict[str, Any] | None:
         """Return an account's state in the latest sealed snapshot."""

@@ -68,7 +68,7 @@ def test_a_view_round_trips_and_only_its_first_seal_is_kept() -> None:
     assert [archived.header.view for archived in archive.since(1)] == [2, 3]
 
 
-def test_only_the_newest_state_is_kept() -> None:
+def test_the_newest_state_is_that_of_the_last_final_view() -> None:
     archive, views = filled(3)
     assert archive.newest_state() == (3, views[-1][1].state)
     assert Archive(Store(":memory:")).newest_state() is None
