@@ -200,7 +200,7 @@ class Consensus:
         self._first_view = 1
         self._must_nullify = False
         """The view timed out, its block is invalid, or its leader is silent."""
-        self._timeout = ViewTimeout(timing.bound_s)
+        self._timeout = ViewTimeout(timing.bound_s, timing.max_steps)
         self._missed_deadlines = 0
         """Deadlines missed since the last finality."""
         self._pending_candidate: Candidate | None = None
@@ -345,7 +345,7 @@ class Consensus:
     @property
     def _bound_s(self) -> float:
         """Return D, the message delay bound, as estimated from recent views."""
-        return self._timeout.bound_s
+        return self._timeout.network_bound_s
 
     # input handlers: timers and the driver
 
@@ -719,7 +719,7 @@ class Consensus:
         starts_at = now if tick is None else max(now, self.timing.start_of(tick + 1))
         self._view_started_at = starts_at
         # `grace_s` is how long a leader with a quorum of observations waits for the rest.
-        timeout = self.timing.grace_s + VIEW_BOUNDS * self._bound_s
+        timeout = self.timing.grace_s + VIEW_BOUNDS * self._timeout.bound_s
         self._timers.set(TimerKind.DEADLINE, starts_at + timeout)
 
     def _prune(self, view: int) -> None:

@@ -37,6 +37,8 @@ class Timing:
     """Heartbeats are sent when the clock is a multiple of this, so that a member reads them all in
     one wake-up. If it is 0, as in old recordings, each is sent `heartbeat_s` after the last one.
     """
+    max_steps: int = 14
+    """How often failed views may multiply D by 1.5. From 0.15 s, a view may then take 131 s."""
 
     def tick_at(self, now: float) -> int:
         """Return the number of the tick that `now` is in; 0 before the genesis."""

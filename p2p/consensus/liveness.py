@@ -73,29 +73,40 @@ class ReplyRateLimit:
 class ViewTimeout:
     """The adaptive message delay bound D, estimated from the duration of views.
 
-    A failed view multiplies D by 1.5, up to `STEPS` times (a factor of 25). D shrinks only after a
-    view takes less than half the time that the smaller D would allow. A consistently slow network
-    or a busy machine therefore keeps the timeout that worked.
+    A failed view multiplies D by 1.5, up to `max_steps` times. D shrinks only after a view takes
+    less than half the time that the smaller D would allow. A consistently slow network or a busy
+    machine therefore keeps the timeout that worked.
+
+    The first `NETWORK_STEPS` (a factor of 25) cover any message delay, and a fast view undoes one
+    of them. Further steps give the members time to compute a block. A fast view undoes all of those
+    at once, because a faulty leader would otherwise cost minutes.
     """
 
-    GROWTH, STEPS = 1.5, 8
+    GROWTH, NETWORK_STEPS = 1.5, 8
 
-    def __init__(self, min_s: float) -> None:
-        self._min_s, self._step = min_s, 0
+    def __init__(self, min_s: float, max_steps: int) -> None:
+        self._min_s, self._max_steps, self._step = min_s, max_steps, 0
 
     @property
     def bound_s(self) -> float:
-        """Return D in seconds."""
+        """Return D in seconds, for the deadline of a view."""
         return self._min_s * self.GROWTH**self._step
+
+    @property
+    def network_bound_s(self) -> float:
+        """Return D without the time for computing, for timers that repeat or request a message."""
+        return self._min_s * self.GROWTH ** min(self._step, self.NETWORK_STEPS)
 
     def failed(self) -> None:
         """Note that a view did not end in time."""
-        self._step = min(self._step + 1, self.STEPS)
+        self._step = min(self._step + 1, self._max_steps)
 
     def succeeded(self, bounds: int, took_s: float) -> None:
         """Record the duration of a view whose timeout was `bounds` × D."""
-        if self._step and took_s < bounds * self.bound_s / self.GROWTH / 2:
+        while self._step and took_s < bounds * self.bound_s / self.GROWTH / 2:
             self._step -= 1
+            if self._step <= self.NETWORK_STEPS:
+                break
 
 
 class SyncRotation:

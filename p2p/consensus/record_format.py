@@ -19,6 +19,7 @@ is untrusted: any content that does not match this format raises `StoreError`.
 import math
 import zlib
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any, BinaryIO, TypeVar
 
 import msgpack
@@ -55,6 +56,7 @@ from p2p.types import (
 from p2p.wire import MAX_FRAME, decode, encode
 
 _MAGIC, _VERSION = "flowkeeper-record", 1
+_OLD_MAX_STEPS, _MOST_STEPS = 8, 64
 _MessageT = TypeVar("_MessageT", bound=Message)
 _MAX_ENTRY = 64 * MAX_FRAME
 """Bytes of an entry: the largest is what the log restored at start."""
@@ -115,8 +117,16 @@ def pack_timing(timing: Timing) -> list[float]:
     """Return the durations of a timing in the order of its fields."""
     return [
         timing.genesis, timing.tick_s, timing.bound_s, timing.grace_s, timing.skip_s,
-        timing.heartbeat_s, *([timing.beat_s] if timing.beat_s else []),
+        timing.heartbeat_s, timing.beat_s, timing.max_steps,
     ]  # fmt: skip
+
+
+def _read_timing(values: list[Any]) -> Timing:
+    """Return the timing of a header. Up to release 0.3.0, it lacks `max_steps`."""
+    seconds, steps = [float(value) for value in values[:7]], values[7:] or [_OLD_MAX_STEPS]
+    if len(steps) > 1 or steps[0] not in range(_MOST_STEPS):
+        raise ValueError("not a number of steps")
+    return replace(Timing(*seconds), max_steps=int(steps[0]))  # type: ignore[arg-type]
 
 
 def read_header(entry: list[Any]) -> tuple[Committee, int, Timing, Start]:
@@ -139,7 +149,7 @@ def read_header(entry: list[Any]) -> tuple[Committee, int, Timing, Start]:
             try:
                 members = tuple(Member(address, peer) for address, peer in rows)
                 committee = Committee(network, epoch, members, parameters)
-                timing = Timing(*map(float, durations))
+                timing = _read_timing(durations)
             except (TypeError, ValueError, EncodingError) as error:
                 raise StoreError("the record's header cannot be read") from error
             finite = all(map(math.isfinite, pack_timing(timing)))
