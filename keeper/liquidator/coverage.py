@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from keeper.common.formatting import truncated_dollars
+from keeper.common.schedule import Backoff
 from keeper.common.store import Store
 from keeper.common.units import PPM
 from keeper.venues.position_book import TotalDebt
@@ -26,7 +27,7 @@ NO_BORROWERS = (
     "the scan found no borrower, perhaps because the endpoint lacks logs or first_block is too"
     " late; run once with an endpoint that has all logs, or use `keeper venue import`"
 )
-MIN_RESCAN_PAUSE_S, MAX_RESCAN_PAUSE_S = 3.0, 86_400.0
+RESCANS = Backoff(3, 86_400, share=1 / 4)
 SECONDS_PER_RESCAN_CALL = 4.0
 """A repeated scan pauses this long for each of its queries, which bounds its bill."""
 
@@ -42,7 +43,7 @@ class Rescan:
 
     def done(self, now: float, calls: int) -> None:
         """Schedule the next try. The pause grows with the age of the doubt."""
-        pause = max(MIN_RESCAN_PAUSE_S, min((now - self.since) / 4, MAX_RESCAN_PAUSE_S))
+        pause = RESCANS.pause_s(1, now - self.since)
         self.due = now + max(pause, calls * SECONDS_PER_RESCAN_CALL)
 
 

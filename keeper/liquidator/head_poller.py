@@ -1,7 +1,6 @@
 """Poll for new blocks with about 1.2 billed calls per block."""
 
 import math
-import time
 from collections import deque
 from collections.abc import Awaitable, Callable
 from statistics import median
@@ -11,6 +10,7 @@ import trio
 
 from keeper.chain.concurrent import gather
 from keeper.chain.port import Chain, Header
+from keeper.common.clock import CLOCK
 
 MAX_BLOCK_S = 12.0
 """Longer gaps between blocks are pauses of the chain, and are not waited for."""
@@ -80,7 +80,7 @@ class HeadPoller:
             ages = []
             for _ in range(LAG_SAMPLES):
                 due = trio.current_time() + 1 / LAG_SAMPLES
-                ages.append(-(await self.read_head()).timestamp + time.time())
+                ages.append(-(await self.read_head()).timestamp + CLOCK.unix())
                 await trio.sleep_until(due)
             self._sampled_age_s = min(ages)
 
@@ -90,7 +90,7 @@ class HeadPoller:
         jobs: list[Callable[[], Awaitable[Any]]] = [self._chain.head, *filter(None, [beside])]
         head: Header = (await gather(jobs))[0]
         self._trips.append(trio.current_time() - began)
-        self._ahead.append(head.timestamp - time.time())
+        self._ahead.append(head.timestamp - CLOCK.unix())
         return head
 
     def arrival_ms(self, built_at: float, simulated_at: float | None) -> int:
@@ -103,7 +103,7 @@ class HeadPoller:
         at = built_at + self.round_trip_s
         if simulated_at is not None:
             at = max(at + self.round_trip_s, simulated_at)
-        return int(1_000 * (time.time() + max([0.0, *self._ahead]) + at - trio.current_time()))
+        return int(1_000 * (CLOCK.unix() + max([0.0, *self._ahead]) + at - trio.current_time()))
 
     def wake(self) -> None:
         """Make the next poll due now."""
@@ -139,6 +139,6 @@ class HeadPoller:
         if not self._follows_clock or self.interval_s > self._min_interval_s:
             return FIRST_POLL_FRACTION * self.interval_s
         if self._unix_offset_s is None:
-            self._unix_offset_s = time.time() - trio.current_time()
+            self._unix_offset_s = CLOCK.unix() - trio.current_time()
         past_s = (began + self._unix_offset_s + _SLACK_S) % self._min_interval_s - _SLACK_S
         return self._min_interval_s - past_s

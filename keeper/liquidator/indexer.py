@@ -26,6 +26,7 @@ import trio
 from keeper.chain.concurrent import gather
 from keeper.chain.port import BlockRef, Header, Level, Log
 from keeper.chain.rate_limit import Priority, priority
+from keeper.common.schedule import Schedule
 from keeper.liquidator.borrowers import BorrowerSet
 from keeper.liquidator.coverage import Coverage, Rescan
 from keeper.liquidator.position_store import PositionStore
@@ -74,7 +75,7 @@ class BorrowerIndexer:
         self._venue, self._borrowers, self._positions = venue, borrowers, positions
         self._indexed = venue if isinstance(venue, IndexedVenue) else None
         self._on_events, self.coverage = on_events, coverage
-        self._audit_s, self._audit_due = audit_s, 0.0
+        self._audit_s, self._audits = audit_s, Schedule()
         self.head: Header | None = None
         self.repaired = self.reorgs = 0
         self.history_done = False
@@ -213,7 +214,8 @@ class BorrowerIndexer:
         """Read events again, the newest first, if that is due because the book lacks some debt."""
         coverage, now = self.coverage, trio.current_time()
         if self._must_audit and self.history_done and not self.backlog:
-            self._audit_due, self._followed = 0.0, None
+            self._audits.doubt()
+            self._followed = None
             await self.follow()
         is_short = self.is_settled and coverage.ppm is not None and not coverage.is_complete
         if not (is_short or self.found_nothing):
@@ -285,7 +287,7 @@ class BorrowerIndexer:
         self, venue: IndexedVenue, changed: list[bytes], head: Header
     ) -> None:
         book, reader = venue.book, BlockReader(venue.chain, head)
-        if not changed and trio.current_time() < self._audit_due:
+        if not changed and not self._audits.is_due(self._audit_s):
             return
         first = self._audit_row if self._audit_row < len(book) else 0
         audited = [
@@ -300,7 +302,7 @@ class BorrowerIndexer:
         ]
         invalid, totals = await gather(reads)
         self._borrowers.discard(invalid)
-        self._audit_due = trio.current_time() + self._audit_s
+        self._audits.finish()
         if debts := venue.total_debts(totals):
             self.coverage.measure(debts, all_markets=venue.knows_all_markets)
         if self.history_done and not self.backlog and not was_reading:

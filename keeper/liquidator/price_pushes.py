@@ -21,16 +21,17 @@ from keeper.chain.port import BlockRef, Chain, Header
 from keeper.chain.port import Call as Read
 from keeper.chain.socket_rpc import SocketRpc
 from keeper.common.errors import RemoteFault
+from keeper.common.schedule import ROUTINE, Backoff
 from keeper.common.units import ChainId
 from keeper.venues.indexed import IndexedVenue
 from keeper.venues.price_feeds import ANSWER_UPDATED, SECONDARY_UPDATED, OracleFeed
 
 FEEDS_S = 3600.0
 """How often the feeds behind the prices are looked up."""
-MIN_RESUBSCRIBE_S, MAX_RESUBSCRIBE_S = 5.0, 300.0
-"""The pause after a subscription was silent or had no feeds. It doubles while no log arrives."""
-MAX_RETRY_S = 15.0
-"""The longest pause after a fault of the endpoint. Each try is one call."""
+NEW_PRICES_S = 5.0
+"""How often a venue is checked for a price whose feeds are unknown."""
+AFTER_SILENCE = Backoff(5, 300)
+"""The pauses while subscriptions are silent or have no feeds."""
 MAX_DELAY_S = 2.0
 """A log that has not arrived this long after a poll showed its answer counts as lost."""
 MAX_LOGS_A_MINUTE = 120
@@ -48,9 +49,9 @@ def sockets_of(chain: Chain) -> list[SocketRpc]:
 async def feeds_outdated(venue: IndexedVenue) -> None:
     """Return after `FEEDS_S`, or when a venue has a price whose feeds it has not looked up."""
     with trio.move_on_after(FEEDS_S):
-        await trio.sleep(MIN_RESUBSCRIBE_S)
+        await trio.sleep(NEW_PRICES_S)
         while not venue.has_new_prices:  # noqa: ASYNC110 it needs no request
-            await trio.sleep(MIN_RESUBSCRIBE_S)
+            await trio.sleep(NEW_PRICES_S)
 
 
 class PricePushes:
@@ -98,9 +99,9 @@ class PricePushes:
 
     async def run(self, venue: IndexedVenue, head: Callable[[], Header]) -> None:
         """Stay subscribed to a venue's current feeds. A fault only sets `problem`."""
-        pause_s, venue.reads_answers = MIN_RESUBSCRIBE_S, True
+        failures, venue.reads_answers = 0, True
         while True:
-            received, max_pause_s = self.received, MAX_RESUBSCRIBE_S
+            received, retry = self.received, AFTER_SILENCE
             try:
                 feeds = await venue.find_feeds(head())
                 async with trio.open_nursery() as nursery:
@@ -108,10 +109,9 @@ class PricePushes:
                     await self._subscribe(feeds)
                     nursery.cancel_scope.cancel()
             except* RemoteFault as faults:
-                self.problem, max_pause_s = str(faults.exceptions[0]), MAX_RETRY_S
-            has_failed = self.problem and self.received == received
-            pause_s = min(2 * pause_s, max_pause_s) if has_failed else MIN_RESUBSCRIBE_S
-            await trio.sleep(pause_s if self.problem else 0)
+                self.problem, retry = str(faults.exceptions[0]), ROUTINE
+            failures = failures + 1 if self.problem and self.received == received else 0
+            await trio.sleep(retry.pause_s(failures) if self.problem else 0)
 
     async def _renew_later(self, venue: IndexedVenue) -> None:
         await feeds_outdated(venue)
@@ -125,7 +125,7 @@ class PricePushes:
             self.problem = "no price of this venue comes from a feed that logs its answers"
             return
         query = codec.log_filter(sorted(self._feeds), (ANSWER_UPDATED, SECONDARY_UPDATED))
-        pause_s = 0.0
+        failures = 0
         with trio.CancelScope() as self._subscription:
             while True:
                 socket, began = self._sockets[0], trio.current_time()
@@ -136,9 +136,9 @@ class PricePushes:
                     self.problem = str(fault)
                 finally:
                     self.subscribed = False
-                has_lasted = trio.current_time() - began > MAX_RETRY_S
-                pause_s = 0 if has_lasted else min(max(1, 2 * pause_s), MAX_RETRY_S)
-                await trio.sleep(pause_s)
+                has_lasted = trio.current_time() - began > ROUTINE.max_s
+                failures = 0 if has_lasted else failures + 1
+                await trio.sleep(ROUTINE.pause_s(failures) if failures else 0)
 
     def _unsubscribe(self) -> None:
         """End the subscription. No log arrives during the request to unsubscribe."""

@@ -25,8 +25,9 @@ from keeper.chain.concurrent import gather
 from keeper.chain.port import BlockRef, Header, Log
 from keeper.chain.port import Call as Read
 from keeper.chain.reads import head_age, read
-from keeper.common.errors import RemoteFault
+from keeper.common.errors import RemoteFault, first_error
 from keeper.common.json_object import Json
+from keeper.common.schedule import ROUTINE, Backoff, Schedule
 from keeper.common.units import Timestamp
 from keeper.liquidator.block_times import BlockTimes, read_block_times
 from keeper.liquidator.borrowers import BorrowerSet
@@ -67,8 +68,8 @@ LONG_FAULT_S, CATCH_UP_S = 10, 4.0
 long before it is ready again."""
 MAX_UNEXAMINED_S = 20.0
 """The liquidator is not ready once it has examined no poll for this long beyond its interval."""
-IDLE_S, MAX_RETRY_S = 0.25, 15.0
-"""The pause of a background job that had nothing to do, and its longest pause after faults."""
+IDLE_S = 0.25
+"""The pause of a background job that had nothing to do, and its first pause after a fault."""
 LAG_SAMPLE_S = 3_600
 """How often the endpoints' lag is measured on a chain with several blocks a second."""
 MAX_SKIPPED = 200
@@ -186,23 +187,19 @@ class VenueRunner:
         subject: str,
         work: Callable[[], Awaitable[None]],
         pause_s: float,
-        max_retry_s: float = MAX_RETRY_S,
+        max_retry_s: float = ROUTINE.max_s,
     ) -> None:
         """Repeat a job. A fault is shown in the status, and retried after a growing pause."""
-        retry_s = IDLE_S
+        schedule = Schedule(Backoff(IDLE_S, max_retry_s))
         while True:
             try:
                 await work()
             except* (RemoteFault, ValueError) as faults:
-                fault: Exception = faults
-                while isinstance(fault, ExceptionGroup):  # from concurrent reads
-                    fault = fault.exceptions[0]
-                self._report(subject, str(fault))
-                wait_s, retry_s = retry_s, min(2 * retry_s, max_retry_s)
+                schedule.fail(str(first_error(faults)))
             else:
-                self._report(subject, "")
-                wait_s, retry_s = pause_s, IDLE_S
-            await trio.sleep(wait_s)
+                schedule.finish()
+            self._report(subject, schedule.failure)
+            await trio.sleep(schedule.wait_s(pause_s))
 
     def _report(self, subject: str, error: str) -> None:
         if not error:

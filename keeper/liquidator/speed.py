@@ -5,13 +5,13 @@ reverts. Its highest possible fee is therefore reserved from a daily limit befor
 the priority fee in a market that any account may have created, which can fake a profit.
 """
 
-import time
 from dataclasses import dataclass, replace
 
 import trio
 
 from keeper.chain.port import Fees, Header, Simulation
 from keeper.chain.preflight import Preflight
+from keeper.common.clock import CLOCK
 from keeper.common.store import Store
 from keeper.common.units import PPM, WEI_PRICE_PER_MICRO_USD
 from keeper.transactions.preparation import PreparedTransaction
@@ -99,14 +99,14 @@ class Hastener:
 
     def _lost_by_others(self, task: bytes) -> int:
         query = "SELECT total(uusd) FROM venue_lost_gas WHERE venue = ? AND at > ? AND task != ?"
-        return int(self._store.read(query, (self._venue, int(time.time()) - _DAY_S, task))[0][0])
+        return int(self._store.read(query, (self._venue, CLOCK.unix_s() - _DAY_S, task))[0][0])
 
     def _reserve(self, task: bytes, uusd: int) -> None:
         with self._store.cached() as rows:
-            rows.execute("DELETE FROM venue_lost_gas WHERE at <= ?", (int(time.time()) - _DAY_S,))
+            rows.execute("DELETE FROM venue_lost_gas WHERE at <= ?", (CLOCK.unix_s() - _DAY_S,))
             rows.execute(
                 "INSERT OR REPLACE INTO venue_lost_gas VALUES (?, ?, ?, ?)",
-                (task, self._venue, int(time.time()), uusd),
+                (task, self._venue, CLOCK.unix_s(), uusd),
             )
 
     def tip(self, profit: int, gas_units: int, native_price: int, *, live: bool) -> Haste:

@@ -6,7 +6,6 @@ view ─▶ PolicyHost ─▶ Outcome ─▶ caller          without acts while 
       KindControl: the code and the settings
 """
 
-import math
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -17,6 +16,7 @@ import trio
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import StoreBlockedError
 from keeper.common.metrics import Metrics
+from keeper.common.schedule import Schedule
 from keeper.common.store import Store
 from keeper.policy_runtime.control import POLL_S, control_of
 from keeper.policy_runtime.price_store import PriceStore
@@ -84,7 +84,7 @@ class PolicyInstance:
         self._prices = PriceStore(store, f"{kind}/{venue}")
         self.host.feed.samples.extend(self._prices.load())
         self._saved, self._save_failed = (self._state_key, self.host.state), False
-        self._called_at, self._starved = -math.inf, 0
+        self._calls, self._starved = Schedule(), 0
 
     @property
     def _state_key(self) -> str:
@@ -97,7 +97,7 @@ class PolicyInstance:
 
     def is_due(self) -> bool:
         """Return whether a liquidation policy is to be called now, although there is no task."""
-        has_waited = trio.current_time() - self._called_at >= IDLE_CALL_S
+        has_waited = self._calls.is_due(IDLE_CALL_S)
         return self.follows_every_view or (has_waited and self.host.child is not None)
 
     async def run(self) -> None:
@@ -115,7 +115,8 @@ class PolicyInstance:
         host = self.host
         if self._kind == Kind.LIQUIDATION and not has_work(view) and not self.is_due():
             return Outcome(view.view, (), host.state, host.spec.name, "", 0)
-        self._called_at, samples = trio.current_time(), host.feed.samples
+        self._calls.start()
+        samples = host.feed.samples
         newest = samples[-1] if samples else None
         outcome = await host.outcome(view)
         if samples and samples[-1] is not newest:
@@ -198,11 +199,11 @@ class _OutputLog:
 
     def __init__(self, kind: str) -> None:
         self._kind, self._rest = kind, b""
-        self._since, self._lines = -math.inf, 0
+        self._periods, self._lines = Schedule(), 0
 
     def write(self, data: bytes) -> None:
-        if (now := trio.current_time()) - self._since >= LINES_S:
-            self._since, self._lines = now, 0
+        if self._periods.start_if_due(LINES_S):
+            self._lines = 0
         if self._lines > MAX_LINES:
             return
         *lines, rest = (self._rest + data).split(b"\n", MAX_LINES + 1)

@@ -8,6 +8,7 @@ import trio
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
+from keeper.common.schedule import Backoff
 from keeper.common.store import Store
 from keeper.liquidator import price_pushes, runner
 from keeper.liquidator.coverage import stored_coverage
@@ -146,7 +147,8 @@ async def test_missing_logs_lower_the_coverage_until_a_rescan_finds_them(anvil_b
 
 async def test_after_a_pushed_price_the_broadcast_is_the_first_request(anvil_binary, monkeypatch):
     monkeypatch.setattr(price_pushes, "MAX_DELAY_S", 0.5)
-    monkeypatch.setattr(price_pushes, "MIN_RESUBSCRIBE_S", 0.1)
+    monkeypatch.setattr(price_pushes, "NEW_PRICES_S", 0.1)
+    monkeypatch.setattr(price_pushes, "AFTER_SILENCE", Backoff(0.1, 300))
     async with keeper_at(anvil_binary) as keeper, trio.open_nursery() as nursery:
         market, harness = keeper.made, keeper.made.harness
         proxy = await feed_proxy(harness, market.feed)

@@ -9,7 +9,6 @@ indexes ─▶ recent finalized blocks ─────────────�
 new bids, the next committee's key ────────────────────┘             └──▶ local consensus
 """
 
-import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
@@ -25,6 +24,7 @@ from keeper.chain.index.observation import (
     SeenPrice,
 )
 from keeper.chain.index.watcher import Watcher
+from keeper.common.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.settings.network import NetworkSpec
 from p2p.consensus.signing import VoteSigner, sign_observation
@@ -48,7 +48,7 @@ class ChainObserver:
         key_status: Callable[[], NextKey | None],
         emit: Callable[[SignedObservation], None],
         next_rule_set: int = 0,
-        clock: Callable[[], float] = time.time,
+        clock: Callable[[], float] = CLOCK.unix,
     ) -> None:
         """`next_rule_set` is a supported rule set that the committee does not use yet, or 0."""
         self._network, self._committee, self._signer = network, committee, signer

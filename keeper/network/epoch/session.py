@@ -10,7 +10,6 @@ The application derives and validates snapshots for consensus, and each decision
 family of their decisions. The archive stores finalized views and their seals on disk.
 """
 
-import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -24,6 +23,7 @@ from keeper.chain.index.observation import NextKey
 from keeper.chain.index.table import Table
 from keeper.chain.index.watcher import Watcher
 from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.clock import CLOCK
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts.records.committee import rule_set_of
@@ -256,7 +256,7 @@ class Session:
         lock = SqliteSignLock(parts.store)
         signer = SealSigner(
             SealSignerSetup(share, committee.network, committee.epoch, leaders),
-            boot=lock.next_boot(int(time.time())),
+            boot=lock.next_boot(CLOCK.unix_s()),
             random_bytes=parts.random_bytes,
             locks=lock.load(committee.epoch),
         )
@@ -440,7 +440,7 @@ class Session:
             case Refused(_, reason):
                 self._refused.labels(reason.value).inc()
             case Noted(_, event):
-                self._journal.note(self.committee.epoch, effect, time.time())
+                self._journal.note(self.committee.epoch, effect, CLOCK.unix())
                 self._noted.labels(event).inc()
                 if event in (ViewEvent.ENTERED, ViewEvent.TIMEOUT):
                     self._note_missing_votes(effect.view, event)
@@ -459,7 +459,7 @@ class Session:
         elif 0 < len(late := self.consensus.participation.without_vote(view)) < self.committee.size:
             notes = [Noted(view, ViewEvent.VOTES_MISSING, late)]
         for note in notes:
-            self._journal.note(self.committee.epoch, note, time.time())
+            self._journal.note(self.committee.epoch, note, CLOCK.unix())
 
     # seals
 

@@ -6,17 +6,10 @@ The contract is called once each time that the keeper starts to unbond (`LEAVING
 
 from collections.abc import Callable
 
-import structlog
-import trio
-
 from keeper.chain.index.watcher import Watcher
-from keeper.common.errors import RemoteFault
+from keeper.common.schedule import BACKGROUND, Schedule, keep_running
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records.bonds import BondStatus
-
-log = structlog.get_logger(__name__)
-
-RETRY_S = 30.0
 
 
 class UnbondingEnd:
@@ -29,18 +22,16 @@ class UnbondingEnd:
 
     async def run(self) -> None:
         """Follow the bond until cancelled."""
-        while True:
-            new_block = self._hub.moved  # an event that is set when the index changes
-            if self._status() is not BondStatus.LEAVING:
-                self.until = None
-            elif self.until is None:
-                try:
-                    self.until = await self._read()
-                except RemoteFault as fault:
-                    log.warning("unbonding_end_unread", error=str(fault))
-                    await trio.sleep(RETRY_S)
-                    continue
-            await new_block.wait()
+        await keep_running("bond", self._follow, Schedule(BACKGROUND), event="unbonding_end_unread")
+
+    async def _follow(self) -> float:
+        new_block = self._hub.moved  # an event that is set when the index changes
+        if self._status() is not BondStatus.LEAVING:
+            self.until = None
+        elif self.until is None:
+            self.until = await self._read()
+        await new_block.wait()
+        return 0
 
     async def _read(self) -> int:
         """Read at the head, because providers prune older state. It is 0 after a withdrawal."""

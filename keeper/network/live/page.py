@@ -1,15 +1,13 @@
 """Serve the live page, and read the node's components for it while a visitor watches."""
 
-import math
-import time
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
-import trio
-
 from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.clock import CLOCK
 from keeper.common.json_object import Json
+from keeper.common.schedule import Schedule
 from keeper.contracts.records import bonds
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.manager import EpochManager
@@ -65,7 +63,7 @@ class LivePage:
         self._results: tuple[int, list[Json[LiveAuction]], Json[LiveRanking]] | None = None
         """The scoreboard's revision, and its rows."""
         self._latest: dict[str, Any] = {}
-        self._read_at = -math.inf
+        self._readings = Schedule()
         parts.recorder.on_auctions = self._on_auctions
 
     def _on_auctions(self, snapshot: Snapshot, recorded: Sequence[AuctionRecord]) -> None:
@@ -103,8 +101,8 @@ class LivePage:
         """Send the changed sections in every frame. All visitors share one reading."""
         sent: dict[str, Any] = {}
         while True:
-            if trio.current_time() - self._read_at > FRAME_S / 2:
-                self._latest, self._read_at = self.sections(), trio.current_time()
+            if self._readings.start_if_due(FRAME_S / 2):
+                self._latest = self.sections()
             changed = {name: part for name, part in self._latest.items() if part != sent.get(name)}
             if "views" in changed:
                 known = {row["view"]: row for row in sent.get("views", ())}
@@ -117,7 +115,7 @@ class LivePage:
 
     def _node(self) -> Json[LiveNode]:
         keys, committee, work = self._parts.keys, self._epochs.committee, self._epochs.work
-        now_ms = int(time.time() * 1000)
+        now_ms = CLOCK.unix_ms()
         return LiveNode(
             now_ms=now_ms,
             address=keys.address,

@@ -4,12 +4,14 @@ An order counts as executed from the moment it is sent, so that the policy does 
 `runner.py` records the orders, and `reader.py` shows them to the policy.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
 import trio
 
+from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId
 from keeper.snapshot.derive import Snapshot
 
@@ -49,7 +51,7 @@ class PendingOrders:
     def __init__(self, chains: Iterable[ChainId]) -> None:
         self._orders: list[PendingOrder] = []
         self._latency_ms = dict.fromkeys(chains, ASSUMED_LATENCY_MS)
-        self._cooldown_until: dict[PositionKey, float] = {}
+        self._rejections = defaultdict[PositionKey, Schedule](Schedule)
 
     def add(self, position: PositionKey, size: int) -> PendingOrder:
         """Record an order that is about to be sent."""
@@ -68,7 +70,7 @@ class PendingOrders:
 
     def mark_rejected(self, order: PendingOrder) -> None:
         """Forget an order that failed or was cancelled, and start its position's cooldown."""
-        self._cooldown_until[order.position] = trio.current_time() + COOLDOWN_S
+        self._rejections[order.position].start()
         self.drop(order)
 
     def drop_included(self, snapshot: Snapshot) -> None:
@@ -82,7 +84,7 @@ class PendingOrders:
 
     def in_cooldown(self, position: PositionKey) -> bool:
         """Return whether an order for a position was rejected within `COOLDOWN_S`."""
-        return trio.current_time() < self._cooldown_until.get(position, 0)
+        return position in self._rejections and not self._rejections[position].is_due(COOLDOWN_S)
 
     def any_on(self, chain: ChainId) -> bool:
         """Return whether a chain has a pending order, filled or not."""

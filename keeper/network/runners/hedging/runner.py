@@ -10,7 +10,7 @@ venue (the contract `Perps`) identifies the owner by the sender, so only this ke
 trade.
 """
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -23,6 +23,7 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.json_object import Json
 from keeper.common.plan import Step, StepKind
+from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import encode_call
 from keeper.contracts.calls import step_call
@@ -103,7 +104,7 @@ class Hedger(PolicyLoop):
         self._executor, self._chains, self._build_view = executor, chains, build_view
         self._orders = PendingOrders(chains)
         self._reader = HedgeReader(network, chains, self._accounts, wallet, credit, self._orders)
-        self._credit_requested_at: dict[tuple[bytes, ChainId], float] = {}
+        self._credit_requests = defaultdict[tuple[bytes, ChainId], Schedule](Schedule)
         self._paused = ""
         self._last_view: api.MarketView | None = None
         self._decisions: tuple[api.Decision, ...] = ()
@@ -148,11 +149,9 @@ class Hedger(PolicyLoop):
 
     def _renew_credit(self, nursery: trio.Nursery) -> None:
         """Renew credit that is about to expire."""
-        now = trio.current_time()
         for (account, chain), credit in self._reader.credits.items():
-            requested_at = self._credit_requested_at.get((account, chain), -CREDIT_RETRY_S)
-            if credit.expires_in_s < RENEW_S and now - requested_at >= CREDIT_RETRY_S:
-                self._credit_requested_at[account, chain] = now
+            requests = self._credit_requests[account, chain]
+            if credit.expires_in_s < RENEW_S and requests.start_if_due(CREDIT_RETRY_S):
                 nursery.start_soon(self._request_credit, account, chain, credit.limit)
 
     async def _request_credit(self, account: bytes, chain: ChainId, limit: int) -> None:

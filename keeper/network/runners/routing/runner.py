@@ -11,7 +11,6 @@ last, so that a decision reflects all earlier ones.
 only), dry (simulate) or live.
 """
 
-import time
 from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 
@@ -35,6 +34,7 @@ from keeper.bridges.shipments import ChainAsset, Shipment, busy_chains, inventor
 from keeper.bridges.statistics import LaneTraffic, current_lane, lane_history
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call, Chain
+from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
@@ -89,7 +89,7 @@ class RoutingRunner(PolicyLoop):
         traffic: LaneTraffic,
         metrics: Metrics,
         *,
-        clock: Callable[[], float] = time.time,
+        clock: Callable[[], float] = CLOCK.unix,
         round_s: float = ROUND_S,
     ) -> None:
         """Store the dependencies.

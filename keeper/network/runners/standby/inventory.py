@@ -1,6 +1,6 @@
 """Read a keeper's inventory on one chain, approve `Standby` for it, and check that it can move."""
 
-import math
+from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 
@@ -12,6 +12,7 @@ from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.chain_facts import crash_refusal
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import chain_name
+from keeper.common.schedule import Backoff, Schedule
 from keeper.common.units import symbol_text
 from keeper.contracts.port import Call as ContractCall
 from keeper.contracts.standby import FILL_GAS, MAX_AMOUNT, gas_of_fills
@@ -24,11 +25,13 @@ from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.profiles import STANDBY_PROFILE
 from keeper.transactions.request import Mode
 
-TICK_S, RETRY_S = 2.0, 10.0
+TICK_S = 2.0
 EMPTY_S = 10.0
 """The time between two reads while there is no inventory, so that the first is approved soon."""
 CHECK_S = 120.0
 """The time between two simulated transfers of a token, which show a pause or a blocked account."""
+UNTIL_USABLE = Backoff(10, 10)
+"""The pause between two approvals or simulations while a token is not known to be usable."""
 
 
 class Inventory:
@@ -57,7 +60,7 @@ class Inventory:
             self.balances.track(chain.id, token)
         self.balances.watch(chain.id, list(self._allowances.values()))
         self._refusals: dict[bytes, str] = {}
-        self._next_check: dict[bytes, float] = {}
+        self._checks = defaultdict[bytes, Schedule](lambda: Schedule(UNTIL_USABLE))
 
     @property
     def funds(self) -> ChainFunds:
@@ -122,7 +125,7 @@ class Inventory:
                 if age_s >= EMPTY_S and in_use() and not any(self.funds.tokens.values()):
                     await self.read()
             for token in in_use() if self._executor.mode is Mode.LIVE else ():
-                if trio.current_time() >= self._next_check.get(token, -math.inf):
+                if self._checks[token].is_due(CHECK_S):
                     await self._prepare(token)
             await aligned_sleep(TICK_S)
 
@@ -131,7 +134,7 @@ class Inventory:
         if not held or self.funds.error:
             self._refusals.pop(token, None)
             return
-        pause_s = RETRY_S
+        is_usable = False
         with suppress(RemoteFault):  # the chain's next reading reports it
             if self._allowance(token) < held:
                 self._refusals[token] = await self._approve(token)
@@ -140,8 +143,8 @@ class Inventory:
                 data = calldata("transfer(address,uint256)", self._contract, held // 2)
                 result = await self._chain.simulate(Call(token, data, account))
                 self._refusals[token] = "" if result.ok else f"a transfer fails: {result.reason}"
-                pause_s = CHECK_S if result.ok else RETRY_S
-        self._next_check[token] = trio.current_time() + pause_s
+                is_usable = result.ok
+        self._checks[token].finish("" if is_usable else "no transfer has succeeded")
 
     async def _approve(self, token: bytes) -> str:
         """Approve without a limit, since the contract takes only its caller's tokens.

@@ -10,7 +10,7 @@ On duty, an open request is filled whatever the loan's reader reports, since its
 import math
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from statistics import median_low
 
@@ -22,6 +22,7 @@ from keeper.chain.port import Call, Chain
 from keeper.chain.rate_limit import Priority, priority
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.schedule import ROUTINE, Backoff, Schedule
 from keeper.common.standby import request_amount
 from keeper.common.units import PPM, Wei, ceil_div
 from keeper.contracts import standby
@@ -45,16 +46,16 @@ from policies.lib.duties import FEE_MULTIPLE, MAX_OVERPAYMENT
 
 log = structlog.get_logger(__name__)
 
-POLL_S, MIN_POLL_S, RETRY_S = 4.8, 1.0, 2.0
-"""The time between polls (18,000 calls a day), after a poll that was woken, and after an error."""
+POLL_S, MIN_POLL_S = 4.8, 1.0
+"""The time between polls (18,000 calls a day), and after a poll that was woken."""
 TIMEOUT_S, LOAD_TIMEOUT_S = 20.0, 120.0
 ORDERS_PER_POLL = 50
 """Orders whose progress each poll reads in turn, for cancellations and reorgs."""
 LATENCY_POLLS = 5
 """The polls whose median is the latency, so that it ignores two slow or fast ones."""
 MAX_SENDING = 2 * MAX_IN_FLIGHT
-OWN_PAUSE_S, OTHER_PAUSE_S = 15.0, 300.0
-"""The longest pause after failed attempts, on duty and otherwise. Each attempt costs ten calls."""
+FILLS = Backoff(2, 300)
+"""The pauses after failed attempts. Each attempt costs ten calls."""
 SETTLE_S = 30.0
 """The time that a mined fill keeps its funds reserved while the endpoint's blocks are older."""
 CAP_PER_PENALTY = 3
@@ -63,25 +64,30 @@ CAP_PER_PENALTY = 3
 
 @dataclass(slots=True)
 class FillAttempts:
-    """This keeper's attempts for an order since it became due. Times are trio's.
+    """This keeper's attempts for an order since it became due.
 
     Args:
-        since: when it was first seen due.
-        failed_at, pause_s: the time of the latest failure, and the pause after it.
-        failure: the cause of that failure.
+        since: the instant at which it was first seen due.
         key: the idempotency key of the latest transaction.
+        was_submitted: whether the executor took the latest attempt.
     """
 
     since: float
-    failed_at: float = -math.inf
-    pause_s: float = 0.0
-    failure: str = ""
     key: bytes = b""
+    was_submitted: bool = False
+    schedule: Schedule = field(default_factory=lambda: Schedule(FILLS))
 
-    def retry_at(self, due: DueOrder) -> float:
-        """Return the end of the pause, which a duty and its open request shorten at once."""
-        longest_s = OWN_PAUSE_S if due.deadline is None else RETRY_S
-        return self.failed_at + min(self.pause_s, longest_s if due.is_mine else math.inf)
+    @property
+    def failure(self) -> str:
+        """The cause of the latest attempt's failure, or an empty string."""
+        return self.schedule.failure
+
+    def may_start(self, due: DueOrder) -> bool:
+        """Return whether the pause has ended, which a duty and its open request shorten at once."""
+        longest_s = math.inf if self.was_submitted and not due.is_mine else ROUTINE.max_s
+        if due.is_mine and due.deadline is not None:
+            longest_s = FILLS.first_s
+        return self.schedule.is_due() or self.schedule.idle_s >= longest_s
 
 
 @dataclass(slots=True)
@@ -239,7 +245,7 @@ class LoanChain:
                     self.error, self.due, self.attempts = "", {}, {}
                     self._latencies.clear()
                 is_idle = not (self.orders or self._sending)
-                pause_s = RETRY_S if self.error else math.inf if is_idle else POLL_S
+                pause_s = ROUTINE.first_s if self.error else math.inf if is_idle else POLL_S
                 with trio.move_on_at(began + pause_s):
                     await self._wake.wait()
                     await trio.sleep_until(began + MIN_POLL_S)
@@ -286,7 +292,7 @@ class LoanChain:
         ready = [
             one
             for key, one in self.due.items()
-            if key not in self._sending and now >= self.attempts[key].retry_at(one)
+            if key not in self._sending and self.attempts[key].may_start(one)
         ]
         if not ready:
             return
@@ -422,15 +428,13 @@ class LoanChain:
                 b"standby" + order.id,
                 partial(self._transaction, order, due, limit, attempts),
             )
-            attempts.failure = "" if outcome.succeeded else outcome.detail or outcome.status.value
+            failure = "" if outcome.succeeded else outcome.detail or outcome.status.value
         except RemoteFault as fault:
-            attempts.failure = str(fault)
+            failure = str(fault)
         expected = self._sending[order.id].amount
         self._end(order.id, outcome)
-        if attempts.failure:
-            longest_s = OWN_PAUSE_S if outcome is None else OTHER_PAUSE_S
-            attempts.failed_at = trio.current_time()
-            attempts.pause_s = min(max(2 * attempts.pause_s, RETRY_S), longest_s)
+        attempts.schedule.finish(failure)
+        attempts.was_submitted = outcome is not None
         if self._executor.mode is Mode.LIVE:
             self._wake.set()
         if outcome is not None:

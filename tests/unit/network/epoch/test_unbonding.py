@@ -8,10 +8,11 @@ from trio.testing import wait_all_tasks_blocked
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.schedule import BACKGROUND
 from keeper.contracts import decode_result
 from keeper.contracts.records.bonds import BondStatus
 from keeper.network.epoch.manager import EpochManager
-from keeper.network.epoch.unbonding import RETRY_S, UnbondingEnd
+from keeper.network.epoch.unbonding import UnbondingEnd
 from keeper.network.epoch.waits import unbonding
 from keeper.node.monitoring.restarts import Restarter
 
@@ -47,7 +48,7 @@ async def test_the_end_is_read_once_for_each_leave_and_again_after_a_fault(nurse
     assert len(hub.ends) == 3
     await hub.move(BondStatus.LEAVING)
     assert (end.until, len(hub.ends)) == (None, 2)
-    mock_clock.jump(RETRY_S)
+    mock_clock.jump(BACKGROUND.first_s)
     for _ in range(3):
         await hub.move(BondStatus.LEAVING)
     assert (end.until, len(hub.ends)) == (END, 1)
