@@ -31,7 +31,7 @@ from keeper.settings.sections import LightClientConfig
 from keeper.web.client import get_json
 
 if TYPE_CHECKING:
-    from keeper.devnet.lending import Lending
+    from keeper.devnet.loans import Lending
 
 STOP_S = 10.0
 FINISH_S, QUIET_POLLS = 20.0, 6

@@ -27,6 +27,7 @@ from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, DevBridge, scaled_timeout
 from keeper.devnet.contract_harness import Contract, ContractHarness
+from keeper.devnet.faucet_amounts import FAUCET_WEI
 from keeper.network.deploy.contract_calls import creation, transaction, view
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -38,11 +39,10 @@ BRIDGES = "bridges.toml"
 """The bridge's settings in the devnet's directory, which `keeper network join` copies."""
 FUNDED = "funded"
 """An empty file that tells a continued devnet that its fillers and pools have their funds."""
-FILLER_TOKENS, POOL_TOKENS, FAUCET_TOKENS = 100_000, 3_000_000, 100_000
+FILLER_TOKENS, POOL_TOKENS = 100_000, 3_000_000
 """Whole tokens on each chain."""
 MARGIN_TOKENS = 10_000
 """In a keeper's margin account on the hub, from which it pays the rebates that it bids."""
-FAUCET_WEI = 100 * 10**18
 POOL_CREDIT_S = 60.0
 _GAS_LIMIT = 500_000
 

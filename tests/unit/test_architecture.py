@@ -72,12 +72,13 @@ def test_the_number_of_import_edges_is_bounded() -> None:
 
 
 def test_no_modules_import_each_other_in_a_cycle() -> None:
+    """Imports in functions and for types count too. `policies.api` gathers the released names."""
     sources, imports = _sources(), {}
-    for module, text in sources.items():
+    for module in sources.keys() - {"policies.api"}:
         imports[module] = {
             f"{origin}.{name}" if f"{origin}.{name}" in sources else origin
             for origin, names in re.findall(
-                r"^from ([\w.]+) import (\([^)]*|.*)", text, re.MULTILINE
+                r"^ *from ([\w.]+) import (\([^)]*|.*)", sources[module], re.MULTILINE
             )
             for name in re.findall(r"\w+", names)
         }

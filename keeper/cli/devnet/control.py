@@ -23,6 +23,7 @@ from keeper.common.hex_input import parse_address_option
 from keeper.common.units import PPM
 from keeper.devnet import control, playground
 from keeper.devnet.cluster import scaled_timeout
+from keeper.devnet.faucet_amounts import FAUCET_TOKENS, FAUCET_WEI
 from keeper.devnet.feeds import published_prices
 from keeper.settings import keys
 
@@ -164,7 +165,7 @@ def fund(
     amount: Annotated[
         int,
         amount_option("Whole test tokens on each chain.", minimum=1, maximum=10**12),
-    ] = playground.FAUCET_TOKENS,
+    ] = FAUCET_TOKENS,
     as_json: JsonFlag = False,
 ) -> None:
     """Give an address gas and test tokens on every chain of a devnet."""
@@ -186,7 +187,7 @@ def fund(
         "address": to_checksum_address(receiver),
         "chains": chains,
         "tokens_per_chain": amount,
-        "gas_coins_per_chain": playground.FAUCET_WEI // 10**18,
+        "gas_coins_per_chain": FAUCET_WEI // 10**18,
     }
     text = {
         "address": value["address"],

@@ -28,6 +28,7 @@ from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.intents import CLOSED_TOPIC, FILLED_TOPIC, OPEN_TOPIC, REBATED_TOPIC
 from keeper.devnet import playground
 from keeper.devnet.cluster import Cluster, scaled_timeout
+from keeper.devnet.faucet_amounts import FAUCET_TOKENS
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.operators import Operator
 from keeper.devnet.results import read_chains, read_store
@@ -222,9 +223,7 @@ async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
                 nursery.start_soon(scenario.join)
                 for client in (scenario.user, scenario.trader):
                     owner = bytes.fromhex(client.address[2:])
-                    await playground.faucet(
-                        cluster.contracts, urls, owner, playground.FAUCET_TOKENS
-                    )
+                    await playground.faucet(cluster.contracts, urls, owner, FAUCET_TOKENS)
                 await playground.fund(cluster)
             announce(
                 "a trader holds a position, protects it and withdraws; a user orders a delivery"

@@ -31,8 +31,10 @@ from keeper.devnet import launch, playground
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.contract_harness import MAX_UINT
+from keeper.devnet.faucet_amounts import FAUCET_TOKENS
 from keeper.devnet.feeds import Feeds, publishing_prices
-from keeper.devnet.lending import MARKET, Lending
+from keeper.devnet.lending import MARKET
+from keeper.devnet.loans import Lending
 from keeper.devnet.operators import Operator
 from keeper.devnet.results import ChainLog, read_events
 from keeper.devnet.scenarios.liquidation import Announce, all_sealed, until
@@ -238,7 +240,7 @@ class StandbyScenario:
         if await aave.health(owner) >= 10**18:
             return False
         liquidator = aave.harness.accounts[1]
-        await usdc.tx("mint", liquidator, playground.FAUCET_TOKENS * 10**6, sender=liquidator)
+        await usdc.tx("mint", liquidator, FAUCET_TOKENS * 10**6, sender=liquidator)
         await usdc.tx("approve", aave.pool.address, MAX_UINT, sender=liquidator)
         arguments = self.lending.weth.address, usdc.address, owner, MAX_UINT, False
         await aave.pool.tx("liquidationCall", *arguments, sender=liquidator)
@@ -251,7 +253,7 @@ class StandbyScenario:
         for (order, payee), total in by_pair.items():
             paid[order] += total
             earned[payee[12:]] += total
-        start = playground.FAUCET_TOKENS * 10**6
+        start = FAUCET_TOKENS * 10**6
         expected = {order.owner: start - paid[order.id] for order in self.orders.values()}
         expected |= {to_checksum_address(payee): total for payee, total in earned.items()}
         expected[to_checksum_address(self.hub.contract("Standby") or b"")] = 0
