@@ -128,7 +128,7 @@ class Archive:
             row = header.view, digest, store(snapshot.state.chunks())
             if rows.execute("INSERT OR IGNORE INTO states VALUES (?, ?, ?)", row).rowcount:
                 rows.execute(
-                    "INSERT OR IGNORE INTO pending_blocks VALUES (?, ?, ?, ?, ?)",
+                    "INSERT INTO pending_blocks VALUES (?, ?, ?, ?, ?)",
                     (
                         header.view,
                         digest,

@@ -41,7 +41,7 @@ _CREATE_DECIDED = (
 _CREATE_STATES = (
     "CREATE TABLE states (view INTEGER NOT NULL, digest BLOB NOT NULL, chunk INTEGER NOT NULL,"
     " PRIMARY KEY (view, digest)) WITHOUT ROWID",
-    "CREATE TABLE pending_blocks (view INTEGER NOT NULL, digest BLOB NOT NULL UNIQUE,"
+    "CREATE TABLE pending_blocks (view INTEGER NOT NULL, digest BLOB NOT NULL,"
     " header BLOB NOT NULL, decisions BLOB NOT NULL, root BLOB NOT NULL)",
     CREATE_CHUNKS,
 )

@@ -59,7 +59,7 @@ def final_block(snapshot: Snapshot) -> Finalized:
     """Return the final block of a snapshot, which no keeper can derive."""
     view = snapshot.header.view
     digest, parent = name("block", view), name("block", view - 1)
-    proof = Certificate(1, Kind.FINALIZE, view, digest, (), ())
+    proof = Certificate(1, Kind.FINALIZE, view, digest, 0, ())
     payload = payload_bytes(snapshot, {})
     return Finalized(1, view, digest, parent, view, snapshot.root, payload, (), proof)
 
