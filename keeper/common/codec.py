@@ -12,7 +12,8 @@
 A decoded value is no larger than its encoding. Mark a field that is added to an existing format as
 `OmitDefault`: it is omitted while it has its default, so older data still decodes and encodes to
 the same bytes. Adjacent fields marked `Grouped` with the same name share a nested list. Mark a
-large value that is usually the same object as `CacheEncoding`, so that it is encoded only once.
+large value that is usually the same object as `CacheEncoding`, so that it is encoded only once,
+and a long tuple whose items are mostly the same objects from view to view as `CacheItems`.
 
 Every view encodes the whole state. For speed, a codec is therefore compiled to a Python expression,
 as `dataclasses` does for its methods. The expression contains only names of types and fields, so
@@ -48,7 +49,7 @@ _Function = Callable[[Any], Any]
 
 
 class _Marker(Enum):
-    TEXT, WORD, INLINE, SELF_KEYED, OMIT_DEFAULT, CACHE_ENCODING = range(6)
+    TEXT, WORD, INLINE, SELF_KEYED, OMIT_DEFAULT, CACHE_ENCODING, CACHE_ITEMS = range(7)
 
 
 class Grouped(NamedTuple):
@@ -63,6 +64,9 @@ Inline = Annotated[T, _Marker.INLINE]
 SelfKeyed = Annotated[T, _Marker.SELF_KEYED]
 OmitDefault = Annotated[T, _Marker.OMIT_DEFAULT]
 CacheEncoding = Annotated[T, _Marker.CACHE_ENCODING]
+CacheItems = Annotated[T, _Marker.CACHE_ITEMS]
+_MIN_CACHED_ITEMS = 32
+"""A shorter tuple is encoded afresh, and leaves the cache of the long ones as it is."""
 
 
 class Codec(Generic[T]):
@@ -173,6 +177,24 @@ def _raw(pack: _Function) -> _Function:
     return lambda value: msgspec.Raw(msgspec.msgpack.encode(pack(value)))
 
 
+def _item_cache(pack: _Function) -> _Function:
+    """Return a function that packs a tuple, and encodes only the items that it has not seen."""
+    encode = _raw(pack)
+    known: dict[int, tuple[Any, Any]] = {}  # an entry holds its item, whose id thus stays unique
+
+    def pack_items(items: tuple[Any, ...]) -> list[Any]:
+        nonlocal known
+        if len(items) < _MIN_CACHED_ITEMS:
+            return list(map(pack, items))
+        get, add = known.get, known.setdefault
+        entries = [get(id(item)) or add(id(item), (item, encode(item))) for item in items]
+        if len(known) > 2 * len(items):
+            known = dict(zip(map(id, items), entries, strict=True))
+        return [raw for _, raw in entries]
+
+    return pack_items
+
+
 def _converter(shape: Any) -> _Function:
     """Return `msgspec.convert` for one type. Only for a struct does msgspec cache its analysis."""
     holder = msgspec.defstruct("Holder", [("value", shape)], array_like=True)
@@ -206,6 +228,10 @@ class _Compiler:
             # Cache the values of the parent view, this view and competing proposals.
             name = self._name(memoize_by_identity(_raw(self._function(form.pack("v"))), maxsize=4))
             return form._replace(pack=(name + "({})").format)
+        if _Marker.CACHE_ITEMS in markers:
+            item = self._form(get_args(kind)[0])
+            name = self._name(_item_cache(self._function(item.pack("v"))))
+            return self._sequence(item)._replace(pack=(name + "({})").format)
         if _Marker.TEXT in markers:
             return _WireForm(str, "str({})".format, "int({})".format)
         if _Marker.WORD in markers:

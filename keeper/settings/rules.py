@@ -24,7 +24,17 @@ class Rules:
     blake2b_state: bool = False
     """The agreed state is hashed with BLAKE2b instead of Keccak."""
     max_outstanding: int = 4_096
-    """The most decisions in flight: a minute's worth when a venue settles all its accounts."""
+    """The most decisions in flight, of all kinds and on all chains together."""
+    names_rule_set: bool = False
+    """The agreed state contains the number of its rule set, so that readers apply the same one."""
+    chain_queues: bool = False
+    """Each chain has a queue for each kind of decision, sized as rate × finality. Otherwise all
+    chains share a fixed number of places, and a halted chain can take them all."""
+    rate_parameters: bool = False
+    """Governance can change the rates that size the queues, such as `credits_per_hour`."""
+    serves_largest_first: bool = False
+    """The largest credits, withdrawals and transfers alternate with a rotation over all of them.
+    Otherwise each view draws them at random."""
     repeats_voted_decisions: bool = False
     """Views repeat the open decisions that need finality votes, which a view may lack."""
     repeats_limited_decisions: bool = False
@@ -151,6 +161,14 @@ class Rules:
     reset that."""
     window_follows_views: bool = False
     """The limit on liquidated value refills while a chain finalizes nothing."""
+    counts_awards_in_turn: bool = False
+    """Members that bid get an award's later ranks, and it then counts against its winner only
+    during the winner's turn. Otherwise it counts until it is final."""
+    frees_excused_locks: bool = False
+    """An excused winner's bond is free at once, so a halted chain does not keep it locked."""
+    merges_penalties: bool = False
+    """A keeper's penalties that wait for a place are added up, so that it cannot escape them by
+    their number."""
 
     # Orders and flows
 
@@ -289,8 +307,19 @@ RULES_3 = replace(
     queues_payments=True,
     deducts_unmined_releases=True,
 )
+RULES_4 = replace(
+    RULES_3,
+    max_outstanding=350_000,
+    names_rule_set=True,
+    chain_queues=True,
+    rate_parameters=True,
+    serves_largest_first=True,
+    counts_awards_in_turn=True,
+    frees_excused_locks=True,
+    merges_penalties=True,
+)
 
-RULES = {1: RULES_1, 2: RULES_2, 3: RULES_3}
+RULES = {1: RULES_1, 2: RULES_2, 3: RULES_3, 4: RULES_4}
 RULE_SETS = tuple(RULES)
 """The numbers of the rule sets that this release supports."""
 

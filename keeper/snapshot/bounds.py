@@ -1,54 +1,144 @@
-"""Limit the decisions in flight per kind, and order requests fairly when not all can be served.
+"""Limit the decisions in flight, and order requests fairly when not all can be served.
 
-A decision is in flight from the view that makes it until its contract executes it or it expires.
-
-Each kind has its own limit in `MAX_IN_FLIGHT`, so requests of one kind cannot starve another, and
-the limits sum to no more than the agreed state can hold. Untrusted requests are ordered by a hash
-of the view, so no account can choose to be first.
+A decision is in flight from the view that makes it until a final block shows it executed or
+expired. Each chain has a queue for each kind (keeper/settings/parameters/capacity.py), so neither
+another kind nor a halted chain can take a decision's place. Before rule set 4, all chains share the
+places of a kind.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import chain as concatenate
 from itertools import zip_longest
+from operator import attrgetter
 from typing import TypeVar
 
 from keeper.common.hashing import keccak
-from keeper.snapshot.decisions import Context
+from keeper.common.memoize import memoize_by_identity
+from keeper.common.units import ChainId
+from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.settings.parameters.capacity import MAX_IN_FLIGHT, queue_size
+from keeper.settings.rules import Rules
+from keeper.snapshot.decisions import Context, Decision
 
-MAX_IN_FLIGHT: Mapping[str, int] = {
-    "Transfer": 1_024,  # moves collateral between accounts; a venue may settle all at once
-    "Release": 512,  # pays a withdrawal
-    "Credit": 512,
-    "Award": 512,  # several liquidations a second, at a lifetime of a minute or two
-    "Attestation": 256,  # cancels an award whose account became healthy
-    "Penalty": 256,  # slashes a keeper's bond
-    "FlowOutcome": 256,
-    "Filled": 128,  # this and the next attest to the outcome of a cross-chain order
-    "Unfilled": 128,
-    "StandbyClaim": 128,
-    "StandbyWithdrawal": 64,
-    "BreakerChange": 128,
-    "CommitteeChange": 32,  # one a chain
-    "Revocation": 32,  # of a stolen key, one a chain
-    "Heartbeat": 32,  # two a venue
-    "Stop": 64,  # vetoes a forged payment
-    "Stay": 256,  # challenges an exit (a withdrawal without keepers); many may come at once
-}
-"""Maximum decisions in flight, by kind."""
 MAX_EVALUATED = 256
 """Maximum requests of one kind evaluated per view. Each needs one or two margin calculations, at
 0.1 ms each."""
 MAX_PER_ACCOUNT = 4
 """Maximum decisions of one kind in flight for one account. Its further requests wait."""
+_ROTATION_STEP = MAX_EVALUATED // 2 - 1
+"""How far the rotation over all requests advances in a view: about as many as it can evaluate."""
 
 Request = TypeVar("Request")
 
 
-def free_slots(context: Context, kind: str, limit: int) -> int:
-    """Return how many decisions of a kind may be made now, up to `limit`."""
-    in_flight = [decision.kind for decision in context.outstanding].count(kind)
-    free = context.rules.max_outstanding - len(context.outstanding)
-    return max(0, min(limit, MAX_IN_FLIGHT[kind] - in_flight, free))
+@partial(memoize_by_identity, maxsize=2)  # every rule asks, and thousands can be in flight
+def _counts(decisions: tuple[Decision, ...]) -> Mapping[tuple[str, ChainId], int]:
+    return Counter(map(attrgetter("kind", "chain"), decisions))
+
+
+def _shared_count(decisions: tuple[Decision, ...], kind: str) -> int:
+    return sum(count for (name, _), count in _counts(decisions).items() if name == kind)
+
+
+def _size(parameters: Parameters, kind: str, spec: ChainSpec) -> int:
+    if spec.ledger and kind in ("Release", "Transfer"):
+        return MAX_IN_FLIGHT[kind] // 2  # a Bitcoin-family chain makes few payments an hour
+    return queue_size(parameters, kind, spec.id)
+
+
+class Queues:
+    """The places that one rule may fill in this view with decisions of one kind.
+
+    Args:
+        context: the view's inputs.
+        kind: the kind of decision.
+        per_view: the most that the rule may decide in one view, on all chains together.
+        reserved: places in flight that these decisions must leave free.
+    """
+
+    def __init__(self, context: Context, kind: str, per_view: int, reserved: int = 0) -> None:
+        self._context, self._kind, self._reserved = context, kind, reserved
+        free = context.rules.max_outstanding - len(context.outstanding)
+        if not context.rules.chain_queues:
+            shared = MAX_IN_FLIGHT[kind] - _shared_count(context.outstanding, kind)
+            free = min(free, shared) - reserved
+        self.left = max(0, min(per_view, free))
+        """The decisions that this view may still make."""
+        self._free: dict[ChainId, int] = {}
+
+    def is_full(self, chain: ChainId) -> bool:
+        """Return whether a chain's own queue is full. Before rule set 4, no chain has one."""
+        context = self._context
+        if not context.rules.chain_queues:
+            return False
+        if chain not in self._free:
+            size = _size(context.parameters, self._kind, context.network.chain(chain))
+            used = _counts(context.outstanding).get((self._kind, chain), 0)
+            self._free[chain] = size - used - self._reserved
+        return self._free[chain] <= 0
+
+    def has_room(self, chain: ChainId) -> bool:
+        """Return whether this view may make another decision for a chain."""
+        return self.left > 0 and not self.is_full(chain)
+
+    def take(self, chain: ChainId) -> bool:
+        """Take a place for a decision on a chain, and return whether there was one."""
+        if not self.has_room(chain):
+            return False
+        self.left -= 1
+        if chain in self._free:
+            self._free[chain] -= 1
+        return True
+
+    def fitting(self, decisions: Iterable[Decision]) -> list[Decision]:
+        """Take places for the decisions in their order, and return those that got one."""
+        return [decision for decision in decisions if self.take(decision.chain)]
+
+
+def full_queues(
+    network: NetworkSpec, parameters: Parameters, rules: Rules, in_flight: tuple[Decision, ...]
+) -> list[tuple[str, ChainId]]:
+    """Return (kind, chain) for each queue whose next decision waits for a final block."""
+    return [
+        (kind, chain)
+        for (kind, chain), count in sorted(_counts(in_flight).items())
+        if (
+            count >= _size(parameters, kind, network.chain(chain))
+            if rules.chain_queues
+            else _shared_count(in_flight, kind) + shared_reserve(rules, kind) >= MAX_IN_FLIGHT[kind]
+        )
+    ]
+
+
+def shared_reserve(rules: Rules, kind: str) -> int:
+    """Return the shared places that rule set 3 keeps for pools: four credits for 16 venues."""
+    return 64 if kind == "Credit" and rules.reserves_pool_slots and not rules.chain_queues else 0
+
+
+def in_service_order(
+    context: Context,
+    requests: Iterable[Request],
+    name: Callable[[Request], bytes],
+    value: Callable[[Request], int],
+) -> list[Request]:
+    """Return requests in the order in which this view serves them.
+
+    The largest alternate with a rotation over all of them. A flood of small requests therefore
+    delays no large one, and large ones that are always refused delay no small one for ever.
+    """
+    if not context.rules.serves_largest_first:
+        return shuffled(context, requests, name)
+    by_name = sorted(requests, key=name)
+    values = list(map(value, by_name))
+    largest = sorted(range(len(values)), key=values.__getitem__, reverse=True)
+    first = context.view * _ROTATION_STEP % max(1, len(values))
+    rotation = [*range(first, len(values)), *range(first)]
+    sources = (rotation, largest) if context.view % 2 else (largest, rotation)
+    alternating = concatenate.from_iterable(zip(*sources, strict=True))
+    return [by_name[at] for at in dict.fromkeys(alternating)]
 
 
 def shuffled(

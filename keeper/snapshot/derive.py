@@ -50,7 +50,7 @@ from keeper.snapshot.marks import FIXED_LATENCY_KEY, marks_of
 from keeper.snapshot.outstanding import decisions_to_repeat, is_expired, is_used, still_outstanding
 from keeper.snapshot.prices import agree_prices, max_ages_by_market
 from keeper.snapshot.registry import register, state_tree, without_empty
-from keeper.snapshot.state import EMPTY_STATE, SnapshotState
+from keeper.snapshot.state import EMPTY_STATE, RULE_SET_KEY, SnapshotState
 
 MAX_DECISIONS = 512
 """Maximum decisions per view, so that a proposal stays far below the largest network frame."""
@@ -389,6 +389,7 @@ def _context(
         forgery.QUEUED_KEY: forged.encode_queued(),
         forgery.UNSPENT_KEY: unspent,
         FIXED_LATENCY_KEY: b"\1" if fixed else b"",
+        RULE_SET_KEY: setting.rule_set.to_bytes(4) if rules.names_rule_set else b"",
     }
     if sources.dust:
         optional[dust.STATE_KEY] = dust.next_state(

@@ -24,7 +24,7 @@ from keeper.common.units import ChainId
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.change_limits import wait_s
-from keeper.settings.parameters.parameter_set import has_optional
+from keeper.settings.parameters.parameter_set import unknown_to
 from keeper.settings.parameters.proposals import refused_proposal
 from keeper.settings.rules import rules_of
 
@@ -123,9 +123,7 @@ def _proposed(raw: bytes, rule_set: int) -> Parameters:
     Raises:
         ValueError: with the reason for the refusal, which is part of the agreed state.
     """
-    if not rules_of(rule_set).optional_parameters and has_optional(
-        raw
-    ):  # it sets a parameter that was added later
+    if unknown_to(rules_of(rule_set), raw):
         raise ValueError("parameters do not decode")
     return Parameters.decode(raw)
 

@@ -39,7 +39,7 @@ from keeper.contracts.records.committee import (
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot import clock, governance
 from keeper.snapshot.bitcoin import has_unmoved_coins
-from keeper.snapshot.bounds import free_slots
+from keeper.snapshot.bounds import Queues
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 from keeper.snapshot.seats import seat_price
 from keeper.snapshot.state import SnapshotState
@@ -276,7 +276,7 @@ def _revocations(context: Context, current: Rotation) -> tuple[Decision, ...]:
             decisions.append(
                 context.decide(REVOCATION_LEAF, spec.id, contract, key, (epoch,), until)
             )
-    return tuple(decisions[: free_slots(context, REVOCATION_LEAF.name, len(decisions))])
+    return tuple(Queues(context, REVOCATION_LEAF.name, len(decisions)).fitting(decisions))
 
 
 def _upgraded_members(context: Context, current: Rotation) -> tuple[tuple[bytes, ...], bool]:
@@ -420,8 +420,8 @@ def _changes(context: Context, current: Rotation) -> tuple[Decision, ...]:
         proposed = pending(spec, context.tables[spec.id], context.epoch + 1)
         if proposed is None or proposed.group_key != current.group_key:
             decisions.append(_change(context, spec, contract, current))
-    limit = free_slots(context, KIND, len(decisions))
-    return tuple(sorted(decisions, key=lambda decision: decision.order)[:limit])
+    decisions.sort(key=lambda decision: decision.order)
+    return tuple(Queues(context, KIND, len(decisions)).fitting(decisions))
 
 
 def _change(context: Context, spec: ChainSpec, contract: bytes, current: Rotation) -> Decision:

@@ -17,12 +17,15 @@ from nacl.encoding import RawEncoder
 from nacl.hash import blake2b
 
 from keeper.common.chunks import Chunked, Splitter
-from keeper.common.codec import CacheEncoding, Codec, Inline, SelfKeyed
+from keeper.common.codec import CacheEncoding, CacheItems, Codec, Inline, SelfKeyed
 from keeper.common.hashing import keccak
 from keeper.common.memoize import memoize_by_identity
 from keeper.settings.rules import rules_of
 from keeper.snapshot.decisions import AgreedPrice, Decision
 from keeper.snapshot.marks import FIXED_LATENCY_KEY
+
+RULE_SET_KEY = "rule set"
+"""From rule set 4 on, the key of its number among the rules' states."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,11 +44,13 @@ class SnapshotState:
     prices: Mapping[bytes, SelfKeyed[AgreedPrice]]
     registry: CacheEncoding[Mapping[bytes, Inline[RegisteredAccount]]]
     rules: Mapping[str, bytes]
-    outstanding: tuple[Decision, ...]
+    outstanding: CacheItems[tuple[Decision, ...]]
 
     @property
     def rule_set(self) -> int:
         """The rule set that derived this state. A state of set 1 looks like one of set 2."""
+        if RULE_SET_KEY in self.rules:
+            return int.from_bytes(self.rules[RULE_SET_KEY])
         return 3 if FIXED_LATENCY_KEY in self.rules else 2
 
     def encode(self) -> bytes:

@@ -12,7 +12,7 @@ from keeper.common.hashing import keccak
 from keeper.contracts.order import GaslessOrder, OnchainOrder, OrderTerms, ResolvedOrder, resolve
 from keeper.contracts.records.intents import orders
 from keeper.margin.breaker import BreakerLevel
-from keeper.snapshot.bounds import MAX_IN_FLIGHT
+from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.settlement.attest import MAX_PER_VIEW
 from tests.support.contracts import NETWORK, ContractEnv, Reverted
 from tests.support.flow_net import DAY_S, FIRST, LAG, START_BALANCE, Net, rolled_back, small_env

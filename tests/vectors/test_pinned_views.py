@@ -2,7 +2,7 @@
 
 import pytest
 
-from keeper.snapshot.bounds import MAX_IN_FLIGHT
+from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from tests.support.pinned.replay import PAIRS, path_of, read, replay
 
 

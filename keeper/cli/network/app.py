@@ -13,7 +13,7 @@ which get no contracts.
 import json
 import os
 from collections.abc import Mapping
-from dataclasses import astuple, replace
+from dataclasses import astuple, fields, replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -35,7 +35,7 @@ from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.devnet.batch_sender import BatchSender
-from keeper.network.deploy import network_plan, plan_parameters
+from keeper.network.deploy import network_plan, plan_capacity, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.contracts import deploy_chain
 from keeper.network.deploy.descriptor import (
@@ -134,6 +134,7 @@ def verify(
     reader = _reader(plan)
     timings, parameters, tokens = check_plan(reader, plan, deployed)
     rows = plan_rows(plan, timings, parameters, tokens, pins)
+    rows |= plan_capacity.describe(plan, timings, parameters, deployed)
     rows |= {"deployment": "not deployed yet", "unsafe_contracts": None}
     if _progress_file(path).exists():
         rows["deployment"] = "interrupted: repeat `keeper network deploy` to finish it"
@@ -181,7 +182,10 @@ def _digest(plan: NetworkPlan) -> str:
     chains = tuple(replace(chain, rpc=()) for chain in plan.chains)
     ledgers = tuple(replace(ledger, rpc=()) for ledger in plan.ledgers)
     plan = replace(plan, chains=chains, ledgers=ledgers, folder=Path())
-    return keccak(repr(astuple(plan)).encode()).hex()
+    # Without a `pool_usd`, a deployment that an earlier release began has the same hash.
+    rows = tuple(astuple(chain)[: None if chain.pool_usd else -1] for chain in chains)
+    values = dict(zip((field.name for field in fields(plan)), astuple(plan), strict=True))
+    return keccak(repr(tuple((values | {"chains": rows}).values())).encode()).hex()
 
 
 @app.command()
@@ -241,6 +245,8 @@ def deploy(
         typer.echo(f"WARNING: {warning}", err=True)
     if warning := plan_parameters.feed_warning(plan, timings):
         typer.echo(f"WARNING: {warning}", err=True)
+    for label, text in plan_capacity.describe(plan, timings, parameters).items():
+        typer.echo(f"{label}: {text}", err=True)
     typer.echo("If this is interrupted, repeat the command to continue.", err=True)
     spec = trio.run(_deploy, plan, timings, parameters, secret, started)
     descriptor_file.write_text(json.dumps(spec.to_json(), indent=2) + "\n")

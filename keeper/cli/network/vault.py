@@ -47,7 +47,7 @@ from keeper.network.deploy.provenance import genuine_successor, has_code, vault_
 from keeper.network.deploy.vault_moves import BalanceMove, move_balances
 from keeper.settings import config, keys, network
 from keeper.settings.network import ChainSpec
-from keeper.settings.rules import RULE_SETS
+from keeper.settings.rules import rules_of
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.cli_sender import CliSender
 from keeper.transactions.signer import Signer
@@ -259,7 +259,8 @@ def hand_over(
     old = vaults.current
     if any(to):
         _check_successor(vaults, old, to)
-        if vaults.network.rule_set < RULE_SETS[-1]:  # network.json shows only the first rule set
+        # network.json shows only the first rule set.
+        if not rules_of(vaults.network.rule_set).discounts_exits:
             typer.echo(
                 f"WARNING: this network was founded with rule set {vaults.network.rule_set}. Unless"
                 " it has switched to rule set 3, do that before balances move, or vote for `none`;"

@@ -21,7 +21,7 @@ from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cache
 
-from keeper.common.codec import BigInt, Codec, Inline, OmitDefault
+from keeper.common.codec import BigInt, CacheItems, Codec, Inline, OmitDefault
 from keeper.common.units import ChainId
 from keeper.contracts.port import Tables
 from keeper.contracts.records.events import leaf_used
@@ -60,7 +60,7 @@ class LossLedger:
     """
 
     settled: Mapping[Inline[Key], BigInt] = field(default_factory=SettledAmounts)
-    pending: tuple[PendingTransfer, ...] = ()
+    pending: CacheItems[tuple[PendingTransfer, ...]] = ()
     queued: tuple[PendingTransfer, ...] = ()
     nonce: int = 0
     window: int = 0
@@ -132,9 +132,12 @@ class LossLedger:
             return _remember(same)[0]
         # One byte opens the list of fields, and the second is the empty list of settled amounts.
         raw = b"".join([rest[:1], *self.amounts.encoded_parts(), rest[2:]])
-        # The other fields are read back, so that their order is the same as after a restart.
-        known = _recall(raw) or (raw, replace(_CODEC.decode(rest), settled=self.settled))
-        return _remember(known)[0]
+        return _remember(_recall(raw) or (raw, self._as_decoded()))[0]
+
+    def _as_decoded(self) -> "LossLedger":
+        """Return the ledger with its mappings in the same order as after a restart."""
+        small = _CODEC.decode(_encode_rest(replace(self, pending=())))
+        return replace(small, settled=self.settled, pending=self.pending)
 
 
 _WAITING, _STOPPED, _DONE = "waiting", "stopped", "done"

@@ -32,6 +32,7 @@ from keeper.network.deploy.ledger_plan import LedgerPlan, read_ledger
 from keeper.settings.network import Feed
 
 DAY_S = 86_400
+MAX_POOL_USD = 10**11
 _OPTIONAL = {"min_bond", "payout_s", "timelock_s", "native_usd"}
 
 TEMPLATE = """\
@@ -78,6 +79,9 @@ rpc = ["{url}"]
 # The largest penalty for a missed standby duty of which the owner gets half, in dollars. Keep it
 # below the cost of filling this chain's blocks for 30 seconds, or owners can force penalties.
 # max_penalty = "200"
+# The value that you expect this chain's liquidity pool to reach, in dollars. It sets the limit on
+# liquidated value, which governance can change only in small steps. The default suits $50 million.
+# pool_usd = "50000000"
 # The tokens that are accepted as collateral, each with the feed of its price in dollars.
 # heartbeat_s is the time after which the feed republishes an unchanged price, as stated by its
 # operator. Keepers cannot detect a failed feed sooner, so prefer a feed with a short heartbeat.
@@ -128,6 +132,8 @@ class ChainPlan:
     """µUSD; 0 selects the default for the chain's block time."""
     max_penalty: int = 0
     """µUSD; 0 selects the descriptor's default."""
+    pool_usd: int = 0
+    """The expected value of the chain's liquidity pool in dollars; 0 if the plan states none."""
 
     @property
     def new_markets(self) -> tuple[NewMarket, ...]:
@@ -203,7 +209,7 @@ def _amount(raw: Mapping[str, Any], key: str, decimals: int, default: int) -> in
         units = Decimal(str(raw[key])) * 10**decimals
         if 1 <= units < 2**96 and units == int(units):
             return int(units)
-    raise ValueError(f'{key} {raw[key]!r} is not a positive amount like "0.5"')
+    raise ValueError(f'{key} {raw[key]!r} is not a positive amount like "{0.5 if decimals else 5}"')
 
 
 def _heartbeat(row: Mapping[str, Any], name: str) -> int:
@@ -240,6 +246,11 @@ def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
     tokens = tuple(_token(name, entry) for name, entry in sorted(row.get("tokens", {}).items()))
     if len({token.address for token in tokens}) < len(tokens):
         raise ValueError(f"two tokens of chain {chain} have the same address")
+    pool_usd = _amount(row, "pool_usd", 0, 0)
+    if pool_usd and not row.get("markets"):
+        raise ValueError(f"chain {chain} has a pool_usd, but no markets and therefore no pool")
+    if pool_usd > MAX_POOL_USD:
+        raise ValueError(f"pool_usd of chain {chain} is above {MAX_POOL_USD:,} dollars")
     return ChainPlan(
         ChainId(int(chain)),
         tuple(map(str, rpc)),
@@ -249,6 +260,7 @@ def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
         _bounded_integer(row.get("fill_fee", FILL_FEE), "fill_fee"),
         _bounded_integer(row.get("transaction_cost", 0), "transaction_cost"),
         _amount(row, "max_penalty", 6, 0),
+        pool_usd,
     )
 
 

@@ -23,6 +23,7 @@ from keeper.network.deploy.ledger_plan import with_ledger
 from keeper.network.deploy.network_plan import NetworkPlan
 from keeper.settings.feed_check import DOLLAR, DOLLAR_RANGE_E8, wrong_feed
 from keeper.settings.parameters import ChainParameters, Parameters
+from keeper.settings.parameters.capacity import DELIVERY_S, Pool, with_liquidation_limit
 from keeper.settings.parameters.json_format import parse
 
 SLOW_BLOCK_MS = 10_000
@@ -35,8 +36,6 @@ MAX_DEVIATION_PERCENT = 25
 """`native_usd` and the feed may differ by this share of the lower price without a warning."""
 _WEI_PER_UNIT_E8 = 10 ** (18 + PRICE_DECIMALS) // PPM
 """Divided by a native token's price in 10**-8 dollars, this gives the wei worth one µUSD."""
-_MARGIN_S = 120
-"""Time to certify, relay and mine a decision once its block is final."""
 _MIN_OUTAGE_S = 1_800
 """The shortest absence of keepers after which the set "main" lets anyone liquidate."""
 _MEASURED = {"bond_per_unit": 10} | dict.fromkeys((
@@ -63,6 +62,15 @@ def unplanned(plan: NetworkPlan, planned: Parameters, deployed: Parameters) -> l
         for name, wanted, actual in _differences("", planned, deployed)
         if plan.set != "main" or not could_be_measured(name, wanted, actual)
     }
+    if plan.set == "main":  # the limit follows from the deployed latencies
+        least = Parameters.devnet().liquidation
+        liquidation = dataclasses.replace(deployed.liquidation, window_value=least.window_value)
+        pools = (pool for pool in _pools(plan) if pool.chain in deployed.margin.chain_of)
+        ruled = with_liquidation_limit(
+            dataclasses.replace(deployed, liquidation=liquidation), pools
+        )
+        if ruled.liquidation == deployed.liquidation:
+            names.discard("liquidation.window_value")
     if plan.set == "main" and deployed.liquidation.public_after_blocks < _MIN_OUTAGE_S:
         names.add("liquidation.public_after_blocks")
     return sorted(names)
@@ -71,7 +79,7 @@ def unplanned(plan: NetworkPlan, planned: Parameters, deployed: Parameters) -> l
 def could_be_measured(name: str, wanted: Any, actual: Any) -> bool:
     """Return whether another day's measurement explains a difference. Two minutes always do."""
     factor = _MEASURED.get(name.rpartition(".")[2])
-    return factor is not None and max(wanted, actual) <= factor * min(wanted, actual) + _MARGIN_S
+    return factor is not None and max(wanted, actual) <= factor * min(wanted, actual) + DELIVERY_S
 
 
 def _differences(name: str, one: object, other: object) -> Iterator[tuple[str, object, object]]:
@@ -89,14 +97,23 @@ def _differences(name: str, one: object, other: object) -> Iterator[tuple[str, o
 def _named_set(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Parameters:
     base = Parameters.devnet([chain.id for chain in plan.chains])
     if plan.set == "devnet":
-        return base
+        return with_liquidation_limit(base, _pools(plan))
     if plan.set == "main":
-        return _with_costs(main_set(base, timings), plan, timings)
+        main = _with_costs(main_set(base, timings), plan, timings)
+        return with_liquidation_limit(main, _pools(plan))
     path = plan.folder / plan.set
     try:
         return parse(parse_toml(read_text(path)) if path.suffix == ".toml" else _json(path))
     except ValueError as error:
         raise ConfigError(f"cannot use the set: {error}", where=str(path)) from error
+
+
+def _pools(plan: NetworkPlan) -> list[Pool]:
+    return [
+        Pool(chain.id, chain.pool_usd * PPM, min(market.gap_ppm for market in chain.markets))
+        for chain in plan.chains
+        if chain.pool_usd
+    ]
 
 
 def _json(path: Path) -> Any:
@@ -274,8 +291,8 @@ def faults(
                 f"{where}: contracts cannot read block hashes (EIP-2935) as far back as its final"
                 " block, so a false block cannot be challenged"
             )
-        needed_s = timing.final_s + _MARGIN_S
-        too_short = f"{final} and a decision takes {_MARGIN_S} s more"
+        needed_s = timing.final_s + DELIVERY_S
+        too_short = f"{final} and a decision takes {DELIVERY_S} s more"
         # The delay varies between two measurements, so the advice allows for a longer one.
         advised_s = max(2 * timing.final_s, timing.final_s + 5)
         for name in ("credit", "release", "transfer"):
@@ -283,12 +300,12 @@ def faults(
             if lifetime < needed_s:
                 yield (
                     f"{where}: a {name} expires after {lifetime} s, but {too_short}:"
-                    f" set clearing.{name}_blocks to {advised_s + _MARGIN_S} or more"
+                    f" set clearing.{name}_blocks to {advised_s + DELIVERY_S} or more"
                 )
         if limits.state_soft_age_s < needed_s:
             yield (
                 f"{where}: state is stale after {limits.state_soft_age_s} s, but {too_short}:"
-                f" set breakers.state_soft_age_s to {advised_s + _MARGIN_S} or more"
+                f" set breakers.state_soft_age_s to {advised_s + DELIVERY_S} or more"
             )
         declared = parameter_set.margin.chain_of.get(chain.id)
         if declared is None:

@@ -329,7 +329,13 @@ async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> l
 
 
 def rule_defects(founded_with: int) -> str:
-    """Return the defects of a network that was founded with a rule set before 3."""
+    """Return the defects of a network that was founded with an earlier rule set."""
+    if rules_of(founded_with).fixed_latency:
+        return (
+            f"founded with rule set {founded_with}. Until governance has moved to rule set 4, four"
+            " keepers liquidate at most 256 positions in a finality period, and a halted chain can"
+            " stop the liquidations, credits and withdrawals of all others."
+        )
     lasting = " A member can always escape the penalty for a false head in that way."
     return (
         f"founded with rule set {founded_with}. Until governance has moved to rule set 3, a late"

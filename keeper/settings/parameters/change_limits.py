@@ -17,7 +17,7 @@ from collections.abc import Iterator
 
 from keeper.common.units import PPM
 from keeper.settings.parameters.breakers import BreakerParameters
-from keeper.settings.parameters.parameter_set import Parameters, is_optional
+from keeper.settings.parameters.parameter_set import Parameters
 
 MIN_STEP_PPM = 1_000
 """A rate may always move by a tenth of a percent, so that it can leave zero."""
@@ -67,8 +67,8 @@ def _refusals(name: str, old: object, new: object, limits: BreakerParameters) ->
             if parameter.init:
                 inner = f"{name}.{parameter.name}".lstrip(".")
                 before, after = getattr(old, parameter.name), getattr(new, parameter.name)
-                # An optional parameter is one with a default of 0, which means unset.
-                if not (is_optional(parameter) and before == 0 and after <= MAX_INITIAL_VALUE):
+                # A parameter with a default of 0 is unset while it has that value.
+                if not (parameter.default == before == 0 and after <= MAX_INITIAL_VALUE):
                     yield from _refusals(inner, before, after, limits)
     elif isinstance(old, tuple) and isinstance(new, tuple):
         grows = name.rpartition(".")[2] in APPENDABLE_TABLES

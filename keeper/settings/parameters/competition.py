@@ -6,6 +6,8 @@ on networks of the first release, whose contracts count blocks.
 
 from dataclasses import dataclass
 
+from keeper.common.codec import OmitDefault
+
 
 @dataclass(frozen=True, slots=True)
 class CompetitionParameters:
@@ -25,7 +27,7 @@ class CompetitionParameters:
         no_reveal_penalty: µUSD, for committing to a hidden bid and not revealing it.
         jail_after: the maximum number of times that repeated misses double a keeper's cooldown,
             during which it is ranked behind the others.
-        open_awards: exclusive awards one keeper may hold at once.
+        open_awards: the awards that one keeper may hold at once (snapshot/competition/turns.py).
         recent_awards, share_ppm, rival_ppm: a keeper that won more than `share_ppm` of the last
             `recent_awards` yields to the next bidder if that bid is within `rival_ppm` of its own.
         standing_health_ppm: keepers may bid in advance on accounts below this health factor.
@@ -34,6 +36,7 @@ class CompetitionParameters:
         reward_ticks: ticks between two payments of rewards.
         gas_allowance: the maximum µUSD of gas refunded for one execution. A keeper that spends less
             also gets half of the difference, up to the amount that it spent.
+        awards_per_hour: the rate that sizes each chain's queue of awards from rule set 4 on.
     """
 
     reserve_ppm: int
@@ -59,3 +62,4 @@ class CompetitionParameters:
     protocol_ppm: int
     reward_ticks: int
     gas_allowance: int
+    awards_per_hour: OmitDefault[int] = 72_000  # not encoded, so this default must never change

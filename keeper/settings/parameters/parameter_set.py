@@ -9,7 +9,7 @@ The `clearing` section covers credits, withdrawals and transfers of profit and l
 the task auctions, and `rotation` the replacement of the committee between epochs.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import MISSING, Field, dataclass, fields, is_dataclass
 
 from keeper.common.codec import Codec
@@ -21,6 +21,7 @@ from keeper.settings.parameters.competition import CompetitionParameters
 from keeper.settings.parameters.liquidation import LiquidationParameters
 from keeper.settings.parameters.margin import MarginParameters
 from keeper.settings.parameters.rotation import RotationParameters
+from keeper.settings.rules import Rules
 
 VERSION = 2
 
@@ -89,24 +90,33 @@ class Parameters:
 
 
 def is_optional(field: Field[object]) -> bool:
-    """Return whether a parameter was added with rule set 2. Its default, 0, means unset."""
+    """Return whether a parameter was added after the first release, and so has a default."""
     return field.init and field.default is not MISSING
 
 
-def has_optional(raw: bytes) -> bool:
-    """Return whether an encoded set gives a value to an optional parameter."""
+def unknown_to(rules: Rules, raw: bytes) -> list[str]:
+    """Return the optional parameters that an encoded set changes, but a rule set does not have."""
     try:
         version, value = _CODEC.decode(raw)
     except ValueError:
-        return False
-    return version == VERSION and _sets_optional(value)
+        return []
+    return [
+        name
+        for name in (_changed_optional(value) if version == VERSION else ())
+        if not (rules.rate_parameters if name.endswith("_per_hour") else rules.optional_parameters)
+    ]
 
 
-def _sets_optional(value: object) -> bool:
-    if is_dataclass(value):
-        parts = [(field, getattr(value, field.name)) for field in fields(value) if field.init]
-        return any(part if is_optional(field) else _sets_optional(part) for field, part in parts)
-    return isinstance(value, tuple) and any(map(_sets_optional, value))
+def _changed_optional(value: object) -> Iterator[str]:
+    if isinstance(value, tuple):
+        for item in value:
+            yield from _changed_optional(item)
+    elif is_dataclass(value):
+        for field in fields(value):
+            if is_optional(field) and getattr(value, field.name) != field.default:
+                yield field.name
+            elif field.init:
+                yield from _changed_optional(getattr(value, field.name))
 
 
 _CODEC = Codec[tuple[int, Parameters]](tuple[int, Parameters])

@@ -16,8 +16,9 @@ from dataclasses import dataclass, replace
 
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ceil_div
 from keeper.contracts.records.vault import balance
+from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.bitcoin import min_payment, stranded_balance
-from keeper.snapshot.bounds import MAX_IN_FLIGHT, MAX_PER_ACCOUNT
+from keeper.snapshot.bounds import MAX_PER_ACCOUNT
 from keeper.snapshot.clearing.outstanding import Holding, field_bytes, reserved_fee
 from keeper.snapshot.decisions import Context
 
@@ -139,10 +140,12 @@ def available_balances(context: Context, reserved: Mapping[Holding, int]) -> Vau
         for decision in context.outstanding
         if decision.kind == "Transfer" and decision.chain in ledgers
     )
-    per_account = MAX_PER_ACCOUNT if queued.total() < MAX_LEDGER_TRANSFERS else 0
+    per_chain = Counter(chain for chain, _ in queued.elements())
 
     def find(account: bytes) -> Iterator[VaultBalance]:
         for spec, records in context.vaults_at_cut():
+            in_flight = per_chain[spec.id] if context.rules.chain_queues else per_chain.total()
+            per_account = MAX_PER_ACCOUNT if in_flight < MAX_LEDGER_TRANSFERS else 0
             slots = per_account - queued[spec.id, account] if spec.id in ledgers else None
             if slots is not None and slots <= 0:
                 continue

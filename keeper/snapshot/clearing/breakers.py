@@ -43,8 +43,9 @@ from keeper.margin.breaker import (
     next_board,
 )
 from keeper.settings.network import ChainSpec
+from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import MAX_IN_FLIGHT, free_slots
+from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.clearing import outflow, readings
 from keeper.snapshot.clearing.readings import ChainLevel, Cuts, Key, Samples
@@ -159,9 +160,10 @@ def _within_slots(context: Context, changes: list[Decision]) -> list[Decision]:
         for change in changes:
             scope, _, level, _, _ = _fields(change)
             (urgent if level != BreakerLevel.CLOSED or scope in scopes else other).append(change)
-        spare = free_slots(context, kind, MAX_IN_FLIGHT[kind]) - MAX_IN_FLIGHT[kind] // 2
-        changes = urgent + other[: max(0, spare - len(urgent))]
-    fitting = changes[: free_slots(context, kind, MAX_PER_VIEW)]
+        spare = Queues(context, kind, MAX_IN_FLIGHT[kind], reserved=MAX_IN_FLIGHT[kind] // 2)
+        spare.fitting(urgent)
+        changes = urgent + spare.fitting(other)
+    fitting = Queues(context, kind, MAX_PER_VIEW).fitting(changes)
     return sorted(fitting, key=lambda change: change.order)
 
 

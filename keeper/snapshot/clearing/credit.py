@@ -20,6 +20,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cache, partial
+from operator import attrgetter
 
 from keeper.common.codec import Codec, Inline
 from keeper.common.legs import Leg, LegKind
@@ -36,10 +37,10 @@ from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import (
     MAX_EVALUATED,
-    MAX_IN_FLIGHT,
     MAX_PER_ACCOUNT,
-    free_slots,
-    shuffled,
+    Queues,
+    in_service_order,
+    shared_reserve,
 )
 from keeper.snapshot.breaker_levels import reliable_legs, slowed, stopped
 from keeper.snapshot.clearing.heartbeat import heartbeats
@@ -57,9 +58,6 @@ from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 48
 """Maximum credits per view. With all payments they stay far below the largest proposal."""
-POOL_SLOTS = 64
-"""Credits in flight that only liquidity pools get from rule set 3 on: four for each of 16 venues.
-A venue whose pool's credit expires opens no position, and may allow public liquidation."""
 
 Forged = Mapping[Inline[tuple[ChainId, bytes]], int]
 """(chain, account) → nonce of its forged credit."""
@@ -76,16 +74,16 @@ class CreditRule(DecisionRule):
         """Return the credits and heartbeats of this view."""
         engine = context.engine
         limits = active_limits(context, context.outstanding)
-        reserved = POOL_SLOTS if context.rules.reserves_pool_slots else 0
-        slots = free_slots(context, "Credit", MAX_IN_FLIGHT["Credit"])
         due_heartbeats = heartbeats(context)
-        capacity = max(0, min(MAX_PER_VIEW - len(due_heartbeats), slots - reserved))
+        reserved = shared_reserve(context.rules, "Credit")
+        queues = Queues(context, "Credit", MAX_PER_VIEW - len(due_heartbeats), reserved)
         increase_stopped = cache(partial(stopped, context, RestrictedAction.INCREASE))
         forged = _forged_credits(context, state)
-        decisions = _revocations(context, forged)[:capacity]
+        decisions = queues.fitting(_revocations(context, forged))
         requests = [
             request
             for spec, records in context.chains_at_cut()
+            if queues.has_room(spec.id)
             for request in _open_requests(context, spec, records)
         ]
         if (
@@ -102,9 +100,10 @@ class CreditRule(DecisionRule):
                 and (request.chain, request.account) not in revoked
             ]
         paying = payments_of(context.outstanding if requests else ())
-        for request in shuffled(context, requests, lambda request: request.account)[:MAX_EVALUATED]:
-            if len(decisions) >= capacity:
-                break
+        in_order = in_service_order(context, requests, attrgetter("account"), attrgetter("limit"))
+        for request in in_order[:MAX_EVALUATED]:
+            if not queues.has_room(request.chain):
+                continue
             place = (request.chain, request.venue)
             account_limits = dict(limits.get(request.account, {}))
             account_limits[place] = max(request.limit, account_limits.get(place, 0))
@@ -135,6 +134,7 @@ class CreditRule(DecisionRule):
             if is_exiting(context, request.account):
                 continue
             limits[request.account] = account_limits
+            queues.take(request.chain)
             decisions.append(_decision(context, request))
         decisions += due_heartbeats
         return _FORGED_CODEC.encode(forged), tuple(

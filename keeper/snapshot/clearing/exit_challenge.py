@@ -20,7 +20,7 @@ from keeper.contracts.records.request_index import indexed_accounts
 from keeper.contracts.records.vault import exits
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import free_slots
+from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import reliable_legs
 from keeper.snapshot.clearing.outstanding import Place, active_limits
 from keeper.snapshot.clearing.write_off import collateral_value
@@ -67,10 +67,7 @@ class ExitChallengeRule(DecisionRule):
         ]
         challenges = [entry for entry in challenges if entry[1].key not in in_flight]
         challenges.sort(key=lambda entry: (entry[0], entry[1].key))
-        # `free_slots` lowers the limit if too many decisions are in flight.
-        decisions = [
-            decision for _, decision in challenges[: free_slots(context, KIND, MAX_PER_VIEW)]
-        ]
+        decisions = Queues(context, KIND, MAX_PER_VIEW).fitting(entry[1] for entry in challenges)
         return b"", tuple(sorted(decisions, key=lambda decision: decision.order))
 
 

@@ -11,10 +11,11 @@ from keeper.contracts.records import perps
 from keeper.contracts.records.awards import alive_until
 from keeper.contracts.records.positions import pool_account
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import MAX_IN_FLIGHT, free_slots
+from keeper.snapshot.bounds import Queues
 from keeper.snapshot.clearing.outstanding import field_int
 from keeper.snapshot.decisions import Context, Decision
 
+MAX_PER_VIEW = 32
 LIFETIME_S = 3_600
 LEAD_S = 300
 """A heartbeat is made this long before the last sign of life expires."""
@@ -40,4 +41,4 @@ def heartbeats(context: Context) -> list[Decision]:
         if credit.limit or perps.at_risk(spec, records):
             until, key = now + LIFETIME_S, spec.id.to_bytes(8, "big")
             decisions.append(context.decide(HEARTBEAT_LEAF, spec.id, awards, key, (until,), until))
-    return decisions[: free_slots(context, kind, MAX_IN_FLIGHT[kind])]
+    return Queues(context, kind, MAX_PER_VIEW).fitting(decisions)

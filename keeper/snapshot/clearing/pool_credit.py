@@ -23,7 +23,7 @@ from keeper.contracts.records.pool import PoolShares
 from keeper.contracts.records.positions import pool_account
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import MAX_PER_ACCOUNT, free_slots
+from keeper.snapshot.bounds import MAX_PER_ACCOUNT, Queues
 from keeper.snapshot.clearing.balances import VaultBalances
 from keeper.snapshot.clearing.credit import latest_expiry
 from keeper.snapshot.clearing.lenders import Lenders
@@ -53,11 +53,7 @@ def serve_pools(
     decisions, values = list[Decision](), dict[ChainId, int]()
     if not context.network.contracts.has_pools:
         return decisions, ledger, values
-    # `free_slots` is the number of credits that may be issued now, given those in flight.
-    capacity, lenders = (
-        free_slots(context, CREDIT_LEAF.name, MAX_PER_VIEW),
-        Lenders(context, balances),
-    )
+    capacity, lenders = _capacity(context), Lenders(context, balances)
     network, holdings_by_chain = context.network, holdings_at(context)
     for spec, records in context.chains_at_cut():
         holdings = holdings_by_chain.get(spec.id)
@@ -99,7 +95,12 @@ def zero_credits(context: Context) -> list[Decision]:
         if spec.contract("Perps") is not None
         for decision in _renewal(context, spec, _credits(context, spec, records), free=0)
     ]
-    return decisions[: free_slots(context, CREDIT_LEAF.name, MAX_PER_VIEW)]
+    return decisions[: _capacity(context)]
+
+
+def _capacity(context: Context) -> int:
+    """Return how many pools may get a credit now. A pool does not wait in its chain's queue."""
+    return Queues(context, CREDIT_LEAF.name, MAX_PER_VIEW).left
 
 
 def _stale_value(context: Context, values: Mapping[bytes, int]) -> int:

@@ -19,6 +19,7 @@ cut, and `outstanding` the decisions in flight.
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from operator import itemgetter
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, ceil_div
@@ -34,14 +35,14 @@ from keeper.margin.breaker import RestrictedAction
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import ChainSpec
+from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot import clock, dust
 from keeper.snapshot.bitcoin import min_payment, stranded_balance
 from keeper.snapshot.bounds import (
     MAX_EVALUATED,
-    MAX_IN_FLIGHT,
     MAX_PER_ACCOUNT,
-    free_slots,
-    shuffled,
+    Queues,
+    in_service_order,
 )
 from keeper.snapshot.breaker_levels import reliable_legs, stopped, without_gain
 from keeper.snapshot.clearing.backoff import (
@@ -68,16 +69,17 @@ from keeper.snapshot.clearing.outstanding import (
 )
 from keeper.snapshot.clearing.pool_value import STALE_HOLDBACK_MULTIPLE
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
+from keeper.snapshot.settlement.order_book import value_uusd
 
 MAX_PER_VIEW = 48
 """Maximum releases per view. The rest follow in the next view."""
 MAX_LEDGER_RELEASES = MAX_IN_FLIGHT["Release"] // 2
-"""With this many releases in flight on Bitcoin-family chains, a view adds none (rule set 3). They
-never expire, so stalled payments could otherwise stop the withdrawals of all chains."""
+"""The shared places that Bitcoin-family chains may take under rule set 3. Their releases never
+expire, so stalled payments could otherwise stop the withdrawals of all chains."""
 SMALL_SAMPLE = 16
 """Requests per vault and token among which a view looks for those of omitted small accounts."""
 SMALL_SLOTS = 32
-"""Releases in flight for omitted small accounts. Every view encodes them all."""
+"""A queue's releases for omitted small accounts, whose requests cost their owners no capital."""
 SMALL_BACKOFFS, SMALL_CHECKS = 2 * SMALL_SLOTS, 4
 """Backoffs kept for omitted small accounts, and how many of their requests a view looks up."""
 
@@ -92,30 +94,37 @@ class ReleaseRule(DecisionRule):
         """Return the next backoff state and this view's releases."""
         engine = context.engine
         limits = active_limits(context, context.outstanding)
-        capacity = free_slots(context, "Release", MAX_PER_VIEW)
+        queues = Queues(context, "Release", MAX_PER_VIEW)
         backoffs, requests = decode(state), _open_requests(context)
         in_flight = payments_of(context.outstanding)
         decisions: list[Decision] = []
-        small_slots = SMALL_SLOTS - sum(
-            decision.kind == "Release" and field_bytes(decision, 0) not in context.legs
+        small = Counter(
+            _queue_of(context, decision.chain)
             for decision in context.outstanding
+            if decision.kind == "Release" and field_bytes(decision, 0) not in context.legs
         )
-        for name, request in _due(context, requests, backoffs):
-            if len(decisions) >= capacity:
-                break
+        for name, request in _due(context, queues, requests, backoffs):
+            if not queues.has_room(request.chain):
+                continue
             is_small = context.rules.omits_small_accounts and request.account not in context.legs
-            if is_small and small_slots <= 0:
+            if is_small and small[_queue_of(context, request.chain)] >= SMALL_SLOTS:
                 continue
             decision, account_limits = _decision(context, request), limits.get(request.account, {})
             account_payments = in_flight.setdefault(request.account, [])
             if _allowed(context, engine, account_payments, decision, request, account_limits):
                 decisions.append(decision)
-                small_slots -= is_small
+                queues.take(request.chain)
+                small[_queue_of(context, request.chain)] += is_small
                 account_payments.append(decision)
                 lifetime = context.parameters.clearing.release_blocks
                 backoffs[name] = after_answer(backoffs.get(name), decision.expiry, lifetime)
         after = encode(backoffs, (*requests, *_small_backoffs(context, backoffs)))
         return after, tuple(sorted(decisions, key=lambda decision: decision.order))
+
+
+def _queue_of(context: Context, chain: ChainId) -> ChainId | None:
+    """Return the chain in whose queue a release counts, or None if chains share places."""
+    return chain if context.rules.chain_queues else None
 
 
 def _open_requests(context: Context) -> dict[bytes, WithdrawRequest]:
@@ -185,7 +194,7 @@ def _small_backoffs(context: Context, backoffs: Backoffs) -> set[bytes]:
 
 
 def _due(
-    context: Context, requests: Mapping[bytes, WithdrawRequest], backoffs: Backoffs
+    context: Context, queues: Queues, requests: Mapping[bytes, WithdrawRequest], backoffs: Backoffs
 ) -> list[tuple[bytes, WithdrawRequest]]:
     """Return the requests to evaluate in this view, those with the fewest releases so far first."""
     in_flight = {
@@ -193,30 +202,37 @@ def _due(
         for decision in context.outstanding
         if decision.kind == "Release"
     }
-    in_flight_count = Counter(account for _, _, account, _ in in_flight)
+    in_flight_count = Counter((_queue_of(context, at), account) for at, _, account, _ in in_flight)
     stopped_chains = {
         spec.id
         for spec, _ in context.chains_at_cut()
-        if stopped(context, RestrictedAction.WITHDRAW, spec.id)
+        if not queues.has_room(spec.id) or stopped(context, RestrictedAction.WITHDRAW, spec.id)
     }
     ledgers = {
         spec.id for spec in context.network.chains if spec.ledger and context.rules.queues_payments
     }
-    if sum(chain in ledgers for chain, *_ in in_flight) >= MAX_LEDGER_RELEASES:
+    if (
+        not context.rules.chain_queues
+        and sum(chain in ledgers for chain, *_ in in_flight) >= MAX_LEDGER_RELEASES
+    ):
         stopped_chains |= ledgers
     due = [
         (name, request)
         for name, request in requests.items()
         if request.chain not in stopped_chains
         and (request.chain, request.vault, request.account, request.nonce) not in in_flight
-        and in_flight_count[request.account] < MAX_PER_ACCOUNT
+        and in_flight_count[_queue_of(context, request.chain), request.account] < MAX_PER_ACCOUNT
         and request.account not in context.forgery.recipients  # favoured by a stolen key's seal
         and clock.at_cut(context, request.chain) >= backoffs.get(name, (0, 0))[1]
     ]
-    due = shuffled(context, due, lambda entry: entry[0])
-    if (
-        context.rules.ignores_unfunded_requests
-    ):  # else requests that always fail would starve all retries
+    tokens = {(spec.id, at.address): at for spec in context.network.chains for at in spec.tokens}
+
+    def value(entry: tuple[bytes, WithdrawRequest]) -> int:
+        _, request = entry
+        return value_uusd(tokens[request.chain, request.token], request.amount, context.prices)
+
+    due = in_service_order(context, due, itemgetter(0), value)
+    if context.rules.ignores_unfunded_requests:  # else failing requests would starve all retries
         due = due[:MAX_EVALUATED]
     return sorted(due, key=lambda entry: backoffs.get(entry[0], (0, 0))[0])[:MAX_EVALUATED]
 

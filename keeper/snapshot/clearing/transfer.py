@@ -22,6 +22,7 @@ The ledger records how much of each account's result at each venue is already se
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
+from itertools import takewhile
 
 from keeper.common.legs import LegKind
 from keeper.contracts.leaves import TRANSFER_LEAF
@@ -40,9 +41,10 @@ from keeper.margin.adl import pro_rata
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import ChainSpec
+from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import min_payment
-from keeper.snapshot.bounds import MAX_IN_FLIGHT, free_slots, shuffled
+from keeper.snapshot.bounds import Queues, in_service_order, shuffled
 from keeper.snapshot.breaker_levels import finality_broken
 from keeper.snapshot.clearing import pool_credit, write_off
 from keeper.snapshot.clearing.balances import (
@@ -59,8 +61,8 @@ from keeper.snapshot.decisions import Context, Decision, DecisionRule
 MAX_PER_VIEW = 96
 """Maximum transfers per view: a fifth of what a proposal may carry, so no other rule is starved."""
 SMALL_PROFIT_SLOTS = MAX_IN_FLIGHT["Transfer"] * 3 // 4
-"""With this many transfers in flight, profits below `Rules.min_capital_uusd` wait. Anyone
-can create thousands of them from fill fees."""
+"""Under rule set 3, profits below `Rules.min_capital_uusd` wait while this many transfers are in
+flight. Anyone can create thousands of them from fill fees."""
 _ABOVE_ANY_TOTAL = 2**256
 
 
@@ -105,16 +107,14 @@ class TransferRule(DecisionRule):
             return ledger, []
         if any(finality_broken(context, chain) for chain in context.cut):
             return ledger, pool_credit.zero_credits(context)  # balances there are unreliable
-        capacity = free_slots(context, "Transfer", MAX_PER_VIEW)
+        queues = Queues(context, "Transfer", MAX_PER_VIEW)
         balances = available_balances(context, reserved_tokens(context, context.outstanding))
         # A pool's credit is the most that traders may win from it.
         issued, ledger, pool_values = pool_credit.serve_pools(context, ledger, balances)
+        queues.left -= len(issued)  # they count against this rule's share of a view
         venues = [spec for spec, _ in context.chains_at_cut() if spec.contract("Perps") is not None]
         for spec in shuffled(context, venues, lambda spec: spec.id.to_bytes(8, "big")):
-            pool_value = pool_values.get(spec.id)
-            venue = VenueClearing(
-                context, spec, ledger, balances, capacity - len(issued), pool_value
-            )
+            venue = VenueClearing(context, spec, ledger, balances, queues, pool_values.get(spec.id))
             decisions, ledger = venue.clear()
             issued += decisions
         return replace(ledger, window=window), issued
@@ -140,11 +140,11 @@ class VenueClearing:
         spec: ChainSpec,
         ledger: LossLedger,
         balances: VaultBalances,
-        capacity: int,
+        queues: Queues,
         pool_value: int | None,
     ) -> None:
         self.context, self.spec, self.ledger, self.balances = context, spec, ledger, balances
-        self.capacity, self.pool_value = capacity, pool_value
+        self.queues, self.pool_value = queues, pool_value
         self.pool = pool_account(context.network, spec.id)
         self.insurance = system_account(context.network, SystemAccount.INSURANCE)
         # These are read once for all debtors. This netting pays none of them, and its transfers
@@ -170,18 +170,25 @@ class VenueClearing:
             if account not in not_traders and not -loss < amount < gain
         }
         decisions, shares = list[Decision](), self._payouts(venue, due)
-        least = self.context.rules.min_capital_uusd
-        small = {account for account, amount in due.items() if 0 < amount < least}
-        drawn = shuffled(self.context, due, bytes)  # fair order if not all fit in this view
-        for account in sorted(drawn, key=small.__contains__):
-            if account in small and len(self.ledger.pending) >= SMALL_PROFIT_SLOTS:
-                break
+        for account in self._in_order(due):
             if due[account] < 0:
                 decisions += self._issue(self._collect(venue, account, -due[account]))
-            elif account in shares and self.capacity > 0:
+            elif account in shares and self.queues.left > 0:
                 decisions += self._issue(self._pay(venue, account, shares[account]))
         self._charge_profits(venue)
         return decisions, self.ledger
+
+    def _in_order(self, due: Mapping[bytes, int]) -> Iterator[bytes]:
+        """Yield the accounts whose results this netting settles, while transfers have places."""
+        rules = self.context.rules
+        accounts = in_service_order(self.context, due, bytes, lambda account: abs(due[account]))
+        if rules.serves_largest_first:
+            return takewhile(lambda _: self.queues.left > 0, accounts)
+        small = {account for account, amount in due.items() if 0 < amount < rules.min_capital_uusd}
+        return takewhile(
+            lambda account: account not in small or len(self.ledger.pending) < SMALL_PROFIT_SLOTS,
+            sorted(accounts, key=small.__contains__),
+        )
 
     def _due_at(
         self, spec: ChainSpec, venue: bytes, accounts: Collection[bytes]
@@ -405,7 +412,7 @@ class VenueClearing:
             if remaining == 0:
                 break
             amount, value = paying_amount(source, remaining, to_owner=True)
-            if value == 0:
+            if value == 0 or self.queues.is_full(source.chain):
                 continue
             remaining -= value
             entries = self._entries(venue, account, value)
@@ -415,9 +422,8 @@ class VenueClearing:
         """Return numbered decisions for the movements, and reserve their tokens."""
         decisions = []
         for movement in movements:
-            if self.capacity <= 0:
+            if not self.queues.take(movement.source.chain):
                 break
-            self.capacity -= 1
             self.balances.deduct(movement.source, movement.amount)
             decision = self._decision(movement)
             pending = PendingTransfer(

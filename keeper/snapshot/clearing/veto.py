@@ -22,7 +22,7 @@ from keeper.contracts.leaves import ATTESTATION_LEAF
 from keeper.contracts.records.vault import queued_leaves
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import free_slots
+from keeper.snapshot.bounds import Queues
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 from keeper.snapshot.forgery import largest_first
 
@@ -58,11 +58,10 @@ class VetoRule(DecisionRule):
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the known legitimate leaves and this view's vetoes."""
         legitimate = frozenset(_CODEC.decode(state))
-        # The number of outstanding decisions is limited, per kind and in total.
-        capacity = free_slots(context, "Stop", MAX_PER_VIEW)
+        queues = Queues(context, "Stop", MAX_PER_VIEW)
         vetoes: list[Decision] = []
         waiting: set[bytes] = set()
-        in_flight = {decision.leaf for decision in context.outstanding}
+        in_flight = {d.leaf for d in context.outstanding if d.kind == "Stop"}
         vaults = tuple(context.vaults_at_cut())
         if len({spec.id for spec, _ in vaults}) < len(context.network.chains):
             waiting |= legitimate  # a chain has no cut, so keep every leaf
@@ -76,10 +75,10 @@ class VetoRule(DecisionRule):
         if context.rules.tracks_queued_forgeries:
             forged = largest_first(forged, lambda row: row[2])
         for spec, leaf, _ in forged:
-            if len(vetoes) >= capacity:
-                break
+            if not queues.has_room(spec.id):
+                continue
             decision = _stop(context, spec, spec.vault, leaf)
-            if decision.leaf not in in_flight:
+            if decision.leaf not in in_flight and queues.take(spec.id):
                 vetoes.append(decision)
         sealed = {d.leaf for d in context.outstanding if d.kind in ("Release", "Transfer")}
         decisions = tuple(sorted(vetoes, key=lambda decision: decision.order))

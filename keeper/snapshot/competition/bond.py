@@ -25,14 +25,12 @@ class FreeBonds:
 
     Args:
         free: the amount that each keeper can still lock.
-        award_counts: the number of awards that each keeper holds.
         largest: the largest bond, including its locked part.
 
     Invariants: no more than the free amount is ever locked.
     """
 
     free: dict[bytes, int]
-    award_counts: dict[bytes, int]
     largest: int = 0
 
     def eligible(self) -> dict[bytes, int]:
@@ -42,7 +40,6 @@ class FreeBonds:
     def lock(self, keeper: bytes, amount: int) -> None:
         """Lock an amount for one more award."""
         self.free[keeper] -= amount
-        self.award_counts[keeper] = self.award_counts.get(keeper, 0) + 1
         assert self.free[keeper] >= 0, "locks exceed the bond"
 
 
@@ -63,11 +60,9 @@ def free_bonds_of(
     if records is not None:
         bond_records = bonds(context.network.chain(hub), records)
     locked = dict(order_locks)
-    award_counts: dict[bytes, int] = {}
     for award in awards:
         keeper = award.ranks[0]  # the winner
         locked[keeper] = locked.get(keeper, 0) + award.lock
-        award_counts[keeper] = award_counts.get(keeper, 0) + 1
     charged = penalties_in_flight(context.outstanding)
     for charge in charges:
         charged[charge.keeper] = charged.get(charge.keeper, 0) + charge.amount
@@ -78,7 +73,7 @@ def free_bonds_of(
         keeper: max(0, amount - locked.get(keeper, 0) - charged.get(keeper, 0))
         for keeper, amount in active.items()
     }
-    return FreeBonds(free, award_counts, max(active.values(), default=0))
+    return FreeBonds(free, max(active.values(), default=0))
 
 
 def penalties_in_flight(decisions: Iterable[Decision]) -> dict[bytes, int]:

@@ -23,7 +23,7 @@ from keeper.contracts.records.awards import executions, no_shows
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balance
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import free_slots
+from keeper.snapshot.bounds import Queues
 from keeper.snapshot.clearing.balances import min_transfer
 from keeper.snapshot.competition.rewards import consistency, gas_refund, participation, pool_shares
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
@@ -121,12 +121,12 @@ class PayoutRule(DecisionRule):
             (SystemAccount.PROTOCOL, owed, True),
             (SystemAccount.CONSISTENCY, reliability, False),
         )
-        capacity = free_slots(context, "Transfer", MAX_PER_VIEW)
+        queues = Queues(context, "Transfer", MAX_PER_VIEW)
         all_payments: list[Payment] = []
         paid: dict[SystemAccount, list[Payment]] = {}
         for pool, weights, capped in pools:
-            payments = _pay(context, pool, weights, before.nonce + len(all_payments), capped)
-            paid[pool] = payments[: capacity - len(all_payments)]
+            first = before.nonce + len(all_payments)
+            paid[pool] = _pay(context, queues, pool, weights, first, capped)
             all_payments += paid[pool]
         for payment in paid[SystemAccount.PROTOCOL]:
             refunded[payment.keeper] = refunded.get(payment.keeper, 0) + payment.value
@@ -194,6 +194,7 @@ def _add_relaying(context: Context, track_records: dict[bytes, TrackRecord]) -> 
 
 def _pay(
     context: Context,
+    queues: Queues,
     pool: SystemAccount,
     weights: Mapping[bytes, int],
     nonce: int,
@@ -203,6 +204,7 @@ def _pay(
 
     Args:
         context: the view's inputs.
+        queues: the places for transfers.
         pool: the paying account.
         weights: keeper → share; if `capped`, the µUSD it is owed and never paid more than.
         nonce: the number of the first payment.
@@ -224,7 +226,7 @@ def _pay(
                 min(free_value, sum(left.values())) if capped else free_value, left
             )
             for keeper, value in shares.items():
-                if value >= minimum:
+                if value >= minimum and queues.take(spec.id):
                     to = context.network.account(keeper)
                     place, amount = (spec.id, vault, token), value * units[token] // PPM
                     decision = _transfer(context, place, account, to, amount, nonce + len(payments))

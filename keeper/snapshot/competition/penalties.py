@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from keeper.contracts.records.bonds import is_slashed
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import free_slots
+from keeper.snapshot.bounds import Queues
 from keeper.snapshot.competition.decisions import penalty_decision
 from keeper.snapshot.competition.false_heads import accusations
 from keeper.snapshot.competition.missed_turns import (
@@ -57,11 +57,20 @@ class Penalties:
         least = min(charge.amount, unpaid * self.rules.bond_per_unit)
         amount = max(least, self.count_missed_turn(charge.keeper, charge.amount))
         if amount:
-            self.due.append(replace(charge, amount=amount))
+            self._add(replace(charge, amount=amount))
 
     def charge_default(self, charge: Charge) -> None:
         """Charge an unpaid bid or a missed duty in full, even within an incident: a user lost."""
         self.count_missed_turn(charge.keeper, 0)
+        self._add(charge)
+
+    def _add(self, charge: Charge) -> None:
+        """Queue a charge. One that must wait joins another between the same two parties."""
+        if self.context.rules.merges_penalties and len(self.due) >= MAX_PENALTIES_PER_VIEW:
+            for at, other in enumerate(self.due):
+                if (other.keeper, other.beneficiary) == (charge.keeper, charge.beneficiary):
+                    self.due[at] = replace(other, amount=other.amount + charge.amount)
+                    return
         self.due.append(charge)
 
     def count_missed_turn(self, keeper: bytes, cost: int) -> int:
@@ -77,7 +86,7 @@ class Penalties:
         if records is None:
             return list(self.before.in_flight), []
         spec, remaining, expired = self.context.network.chain(hub), [], []
-        outstanding = {decision.leaf for decision in self.context.outstanding}
+        outstanding = {d.leaf for d in self.context.outstanding if d.kind == "Penalty"}
         for penalty in self.before.in_flight:
             if is_slashed(spec, records, penalty.charge.keeper, penalty.charge.task):
                 continue
@@ -91,8 +100,12 @@ class Penalties:
         """Return the penalties of this view, and remove their charges from `due`."""
         if self.context.network.hub not in self.context.cut:
             return []
-        until = clock.default_expiry(self.context, self.context.network.hub, DELIVERY_BLOCKS)
-        slots = free_slots(self.context, "Penalty", MAX_PENALTIES_PER_VIEW)
+        hub, queues = (
+            self.context.network.hub,
+            Queues(self.context, "Penalty", MAX_PENALTIES_PER_VIEW),
+        )
+        until = clock.default_expiry(self.context, hub, DELIVERY_BLOCKS)
+        slots = sum(queues.take(hub) for _ in self.due)
         due, self.due = self.due[:slots], self.due[slots:]
         decisions = []
         for nonce, charge in enumerate(due, self.before.nonce):

@@ -21,7 +21,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.contracts.leaves import TRANSFER_LEAF
 from keeper.contracts.records import vault
 from keeper.snapshot import clock, dust
-from keeper.snapshot.bounds import free_slots
+from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import finality_broken, reliable_legs
 from keeper.snapshot.clearing.balances import (
     VaultBalance,
@@ -68,6 +68,10 @@ class RebatePayer:
         return available_balances(
             self.context, reserved_tokens(self.context, self.context.outstanding)
         )
+
+    @cached_property
+    def _queues(self) -> Queues:
+        return Queues(self.context, "Transfer", MAX_PER_VIEW)
 
     @cached_property
     def _limits(self) -> dict[bytes, Limits]:
@@ -131,7 +135,7 @@ class RebatePayer:
         """Return the rebate after this view, or None if the keeper has defaulted on it."""
         context, value = self.context, rebate.result.rebate
         account, now = context.network.account(rebate.result.keeper), context.now_ms // 1000
-        if len(self.transfers) >= free_slots(context, "Transfer", MAX_PER_VIEW):
+        if not self._queues.left:
             return rebate
         free = self._free_collateral(account)
         if free is None or any(finality_broken(context, chain) for chain in context.cut):
@@ -142,11 +146,14 @@ class RebatePayer:
         source = min(
             sources,
             key=lambda balance: (
-                # Prefer a payment that is worth its fee, and then the order's origin chain.
+                # Prefer a payment that has a place and is worth its fee, then the order's origin.
+                self._queues.is_full(balance.chain),
                 _tokens(balance, value) < balance.minimum,
                 balance.chain != rebate.origin,
             ),
         )
+        if not self._queues.take(source.chain):
+            return rebate
         amount = _tokens(source, value)
         self._balances.deduct(source, amount)
         expiry = clock.expiry_after(

@@ -5,16 +5,16 @@
 
 An award gives the best bidders turns, in rank order, to execute a liquidation.
 
-Everything is bounded: rounds by their age, tasks and awards by constants, `recent` by governance.
-The annotations `BigInt`, `Grouped`, `Inline` and `OmitDefault` affect only the encoding.
+Everything is bounded: rounds by their age, tasks by a constant, awards and `recent` by governance.
+The annotations from `keeper.common.codec` affect only the encoding.
 """
 
+from collections import deque
 from collections.abc import Mapping
-from dataclasses import dataclass, field
-from functools import lru_cache
+from dataclasses import dataclass, field, replace
 from typing import Annotated
 
-from keeper.common.codec import BigInt, Codec, Grouped, Inline, OmitDefault
+from keeper.common.codec import BigInt, CacheItems, Codec, Grouped, Inline, OmitDefault
 from keeper.common.units import ChainId
 from keeper.snapshot.competition.duty_state import StandbyState
 from keeper.snapshot.competition.missed_turns import MissedTurns
@@ -73,6 +73,7 @@ class OpenAward:
             rule set 3 on, a recovery after the winner's turn counts only if the position is closed.
         void_until: the expiry of a pending decision that voids the award because the account has
             recovered, or 0 if there is none.
+        is_backed: whether members have enough ranks to execute it in the winner's place (turns.py).
     """
 
     task: LiquidationTask
@@ -87,6 +88,12 @@ class OpenAward:
     last: _Window
     liable: Annotated[bool, Grouped("liability")] = True
     void_until: Annotated[int, Grouped("liability")] = 0
+    is_backed: OmitDefault[bool] = False
+
+    @property
+    def turn_end(self) -> int:
+        """The time from which the winner is no longer the only keeper that may execute it."""
+        return self.start + self.exclusive
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +125,7 @@ class AwardState:
             entry stands for one final view, and is 0 if that view's round is not open.
         revealing: rounds that wait for reveals, oldest first.
         tasks: tasks that are not awarded yet, riskiest first.
-        awards: open awards, sorted by task id.
+        awards: open awards, oldest first. Before rule set 4 they are sorted by task id.
         recent: winners of the last awards, newest last.
         missed: each keeper's recent failures to execute an award or to reveal a bid.
         windows: usage of the rate limit on liquidations, as (chain, market, period number, µUSD
@@ -138,7 +145,7 @@ class AwardState:
     late: tuple[int, ...] = ()
     revealing: tuple[Round, ...] = ()
     tasks: tuple[LiquidationTask, ...] = ()
-    awards: tuple[OpenAward, ...] = ()
+    awards: CacheItems[tuple[OpenAward, ...]] = ()
     recent: tuple[bytes, ...] = ()
     missed: tuple[MissedTurns, ...] = ()
     windows: tuple[tuple[ChainId, bytes, int, BigInt], ...] = ()
@@ -154,8 +161,22 @@ class AwardState:
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""
-        return _CODEC.encode(self)
+        raw = _CODEC.encode(self)
+        if self.awards:  # the next view reads this state, and need not decode thousands of awards
+            rest = _CODEC.decode(_CODEC.encode(replace(self, awards=())))
+            _recent.appendleft((raw, replace(rest, awards=self.awards)))
+        return raw
 
 
 _CODEC = Codec[AwardState](AwardState)
-decode = lru_cache(maxsize=8)(_CODEC.decode)
+_recent = deque[tuple[bytes, AwardState]](maxlen=8)
+"""The states that were last encoded or decoded: those of open views and competing proposals."""
+
+
+def decode(raw: bytes) -> AwardState:
+    """Decode a state, or raise ValueError."""
+    state = next((state for known, state in tuple(_recent) if known == raw), None)
+    if state is None:
+        state = _CODEC.decode(raw)
+        _recent.appendleft((raw, state))
+    return state

@@ -75,7 +75,7 @@ class Target:
         return _subject(self.chain, self.account, self.venue, self.market)
 
 
-@lru_cache(maxsize=4 * MAX_TASKS)  # the open tasks and awards, which every view names many times
+@lru_cache(maxsize=4 * MAX_TASKS)  # the open tasks, which every view names many times
 def _subject(chain: ChainId, account: bytes, venue: bytes, market: bytes) -> bytes:
     types = ("bytes32", "uint64", "bytes32", "address", "bytes32")
     return abi_hash(types, (_SUBJECT, chain, account, venue, market))

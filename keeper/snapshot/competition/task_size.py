@@ -7,7 +7,7 @@ from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId
 from keeper.margin.breaker import RestrictedAction
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import free_slots
+from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import slowed
 from keeper.snapshot.competition.bond import FreeBonds
 from keeper.snapshot.competition.close_plan import PositionClose
@@ -18,6 +18,7 @@ from keeper.snapshot.competition.task import (
     make_task,
     required_closes,
 )
+from keeper.snapshot.competition.turns import HeldAwards
 from keeper.snapshot.decisions import Context
 
 HALVING_VIEWS, MAX_HALVINGS = 8, 7
@@ -35,11 +36,14 @@ class TaskSizer:
     def __init__(self, context: Context, before: AwardState) -> None:
         self.context, self.before = context, before
         self.rules = context.parameters.competition
+        self._queues = Queues(context, "Award", 1)
         self.window_usage = {
             (chain, market): (window, amount) for chain, market, window, amount in before.windows
         }
 
-    def tasks(self, awards: Sequence[OpenAward], free_bonds: FreeBonds) -> list[LiquidationTask]:
+    def tasks(
+        self, awards: Sequence[OpenAward], free_bonds: FreeBonds, held: HeldAwards
+    ) -> list[LiquidationTask]:
         """Return the open tasks of this view, riskiest first.
 
         An old one keeps its id, and its reserve never rises: a bid that reached it stays valid.
@@ -49,9 +53,7 @@ class TaskSizer:
             for award in awards
         }
         previous = {task.target: task for task in self.before.tasks}
-        ages = (
-            self.context.rules.ages_tasks and bool(previous) and not self._is_saturated(free_bonds)
-        )
+        ages = self.context.rules.ages_tasks and bool(previous) and not self._is_saturated(held)
         gas_doublings = {  # an account's oldest task decides
             task.target.account: min(task.age // HALVING_VIEWS, MAX_HALVINGS)
             for task in sorted(self.before.tasks, key=lambda task: task.age)
@@ -119,14 +121,13 @@ class TaskSizer:
         legs = self.context.legs.get(account, ())
         return {leg.size > 0 for leg in legs if leg.kind is LegKind.PERP and leg.size}
 
-    def _is_saturated(self, free_bonds: FreeBonds) -> bool:
+    def _is_saturated(self, held: HeldAwards) -> bool:
         """Return whether tasks wait for open awards to end, so that shrinking them would not help.
 
         Only more than f members count, because an owner could keep its own keepers at their limit.
         """
-        counts, limit = free_bonds.award_counts, self.rules.open_awards
-        full = sum(counts.get(member, 0) >= limit for member in self.context.members)
-        return full > self.context.faults or not free_slots(self.context, "Award", 1)
+        full = sum(map(held.is_at_limit, self.context.members))
+        return full > self.context.faults or not self._queues.left
 
     def _max_task_value(self, free_bonds: FreeBonds, old: LiquidationTask | None) -> int | None:
         """Return the largest value of a task, µUSD; None if unlimited.
@@ -156,7 +157,10 @@ class TaskSizer:
         return time_on(self.context, chain) // blocks
 
     def _window_capacity(self) -> dict[tuple[ChainId, bytes], int]:
-        """Return the µUSD per chain and market left under this window's liquidation rate limit."""
+        """Return the µUSD per chain and market left under this window's liquidation rate limit.
+
+        A chain whose queue of awards is full has none, so its positions take no place among tasks.
+        """
         limit = self.context.parameters.liquidation.window_value
         capacity = {}
         for chain in self.context.cut:
@@ -165,7 +169,8 @@ class TaskSizer:
                 used = amount if amount and window == self._window_number(chain) else 0
                 slow = slowed(self.context, RestrictedAction.LIQUIDATE, chain, market.symbol)
                 slowed_limit = limit * self.context.parameters.breakers.slow_window_ppm // PPM
-                capacity[chain, market.symbol] = max(0, (slowed_limit if slow else limit) - used)
+                left = max(0, (slowed_limit if slow else limit) - used)
+                capacity[chain, market.symbol] = 0 if self._queues.is_full(chain) else left
         return capacity
 
     def add_to_window(self, task: LiquidationTask) -> None:

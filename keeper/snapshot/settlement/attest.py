@@ -30,7 +30,7 @@ from keeper.contracts.order import filled_event, unfilled_event
 from keeper.contracts.records.events import address
 from keeper.contracts.records.intents import OpenOrder
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import free_slots, shuffled
+from keeper.snapshot.bounds import Queues, shuffled
 from keeper.snapshot.breaker_levels import usable_chains
 from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
@@ -53,22 +53,20 @@ class AttestationRule(DecisionRule):
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the attestations of this view."""
-        # Outstanding decisions are neither executed nor expired, and each takes a limited slot.
-        in_flight = {decision.leaf for decision in context.outstanding}
         kinds = (*_KINDS, *standby_claims.KINDS)
-        slots = {kind: free_slots(context, kind, MAX_PER_VIEW) for kind in kinds}
+        in_flight = {decision.leaf for decision in context.outstanding if decision.kind in kinds}
+        queues = {kind: Queues(context, kind, MAX_PER_VIEW) for kind in kinds}
         decisions: list[Decision] = []
-        for decision in _due(context, slots):
+        for decision in _due(context, queues):
             if len(decisions) >= MAX_PER_VIEW:
                 break
-            if decision.leaf not in in_flight and slots[decision.kind]:
-                slots[decision.kind] -= 1
+            if decision.leaf not in in_flight and queues[decision.kind].take(decision.chain):
                 decisions.append(decision)
         # `decision.order` is a sort key, not a cross-chain order.
         return b"", tuple(sorted(decisions, key=lambda decision: decision.order))
 
 
-def _due(context: Context, slots: Mapping[str, int]) -> Iterator[Decision]:
+def _due(context: Context, queues: Mapping[str, Queues]) -> Iterator[Decision]:
     """Yield the attestations of open orders that have an outcome, the most urgent first."""
     book = order_book(context.network, context.tables, context.cut)
     unusable = {spec.id for spec in context.network.chains} - usable_chains(context)
@@ -78,9 +76,10 @@ def _due(context: Context, slots: Mapping[str, int]) -> Iterator[Decision]:
         return
     attested = {decision.key for decision in context.outstanding if decision.kind in _KINDS}
     for kind, status in _KINDS.items():
-        largest = book.largest(status, context.prices, DUST_UUSD, unusable)
+        full = set(filter(queues[kind].is_full, context.cut))
+        largest = book.largest(status, context.prices, DUST_UUSD, unusable, full)
         waiting = (order for order in largest if _key(order) not in attested)
-        yield from (_attestation(context, order) for order in islice(waiting, slots[kind]))
+        yield from (_attestation(context, order) for order in islice(waiting, queues[kind].left))
     if has_standby(context) and (auctions := context.previous_states.get("award")):
         roster = award_state.decode(auctions).standby.roster
         yield from standby_claims.standby_decisions(context, roster)

@@ -40,7 +40,7 @@ from keeper.contracts.records.escrow import (
     outcomes,
 )
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import free_slots, in_turns, shuffled
+from keeper.snapshot.bounds import Queues, in_turns, shuffled
 from keeper.snapshot.breaker_levels import finality_broken
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 from keeper.snapshot.settlement.flow_sample import largest_flows, sampled
@@ -252,18 +252,18 @@ class FlowRule(DecisionRule):
                 rows.append(allowed)
                 aborts += allowed.outcome == ABORT
         # Outstanding decisions are sealed, and not yet executed or expired.
-        in_flight = {decision.leaf for decision in context.outstanding}
-        capacity = free_slots(context, "FlowOutcome", MAX_PER_VIEW)
+        in_flight = {d.leaf for d in context.outstanding if d.kind == "FlowOutcome"}
+        queues = Queues(context, "FlowOutcome", MAX_PER_VIEW)
         due = {
             row: [
                 decision
                 for chain in waiting[row.flow].waiting_chains
                 if (decision := outcome_decision(context, chain, row)).leaf not in in_flight
             ]
-            for row in (shuffled(context, rows, lambda row: row.flow) if capacity else ())
+            for row in (shuffled(context, rows, lambda row: row.flow) if queues.left else ())
         }
         in_order = _by_priority(context, [row for row in due if due[row]], largest)
-        decisions = [decision for row in in_order for decision in due[row]][:capacity]
+        decisions = queues.fitting(decision for row in in_order for decision in due[row])
         rows.sort(key=lambda row: row.flow)
         window_rows = tuple((*key, *usage) for key, usage in sorted(windows.items()))
         after = FlowState(tuple(rows), window_rows)

@@ -131,6 +131,7 @@ class OrderBook:
         prices: Mapping[bytes, AgreedPrice],
         minimum: int = 0,
         without: Collection[ChainId] = (),
+        without_origins: Collection[ChainId] = (),
     ) -> Iterator[OpenOrder]:
         """Yield the orders of a status by the value of their input, largest first.
 
@@ -141,6 +142,7 @@ class OrderBook:
             prices: by asset.
             minimum: the least input in µUSD. Smaller orders cost no time.
             without: chains that must be neither origin nor destination.
+            without_origins: chains that must not be the origin.
         """
 
         def valued(
@@ -155,6 +157,7 @@ class OrderBook:
             valued(overdue, origin, self._tokens[origin, token], bucket)
             for (kind, overdue, origin, destination, token), bucket in self._buckets.items()
             if kind is status and origin not in without and destination not in without
+            if origin not in without_origins
         ]
         return (self._orders[key] for *_, key in merge(*buckets))
 

@@ -22,7 +22,7 @@ from typing import TypeVar
 from keeper.common.hashing import keccak
 from keeper.contracts.leaves import STANDBY_CLAIM, STANDBY_WITHDRAWAL, LeafKind
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import free_slots, in_turns
+from keeper.snapshot.bounds import Queues, in_turns
 from keeper.snapshot.breaker_levels import usable_chains
 from keeper.snapshot.competition.duty_state import Roster
 from keeper.snapshot.decisions import Context, Decision
@@ -50,19 +50,20 @@ def standby_decisions(context: Context, roster: Roster) -> Iterator[Decision]:
     """Yield the claims and withdrawals that are due and not in flight."""
     if not (book := standby_book(context)):
         return
-    slots = {kind: free_slots(context, kind, most) for kind, most in KINDS.items()}
+    claims = Queues(context, STANDBY_CLAIM.name, KINDS[STANDBY_CLAIM.name])
+    withdrawals = Queues(context, STANDBY_WITHDRAWAL.name, KINDS[STANDBY_WITHDRAWAL.name])
     usable = usable_chains(context)
     in_flight = {decision.key for decision in context.outstanding if decision.kind in KINDS}
 
-    def is_new(order: StandbyOrder, key: bytes) -> bool:
+    def is_new(order: StandbyOrder, key: bytes, queues: Queues) -> bool:
         terms = order.terms
         if key in in_flight or not {terms.funding_chain, terms.loan_chain} <= usable:
             return False
         in_flight.add(key)
-        return True
+        return not queues.is_full(terms.funding_chain)
 
     def new_claims(due: Iterable[_Claim]) -> Iterator[_Claim]:
-        return ((order, payee) for order, payee in due if is_new(order, order.id + payee))
+        return ((order, payee) for order, payee in due if is_new(order, order.id + payee, claims))
 
     owing = book.largest(StandbyStage.OWING, context.prices)
     sources = [
@@ -70,7 +71,7 @@ def standby_decisions(context: Context, roster: Roster) -> Iterator[Decision]:
         new_claims(_premiums_due(context, book, roster)),
         (one for due in _drawn(context, book) for one in islice(new_claims(due), 1)),
     ]
-    for order, payee in islice(in_turns(context, sources), slots[STANDBY_CLAIM.name]):
+    for order, payee in islice(in_turns(context, sources), claims.left):
         premiums = max(roster.premiums.get((order.id, payee), 0), order.claimed(payee)[1])
         totals = (payee, order.fills.get(payee, 0), premiums)
         yield _decision(context, STANDBY_CLAIM, order, order.id + payee, totals)
@@ -78,12 +79,14 @@ def standby_decisions(context: Context, roster: Roster) -> Iterator[Decision]:
     with_premiums = {order_id for order_id, _ in roster.premiums}
 
     def is_due(order: StandbyOrder) -> bool:
-        return not (order.id in with_premiums or roster.of(order.id)) and is_new(order, order.id)
+        return not (order.id in with_premiums or roster.of(order.id)) and is_new(
+            order, order.id, withdrawals
+        )
 
     largest = book.largest(StandbyStage.ENDED, context.prices)
     oldest = filter(None, (book.get(order_id) for _, order_id in book.ended))
     settled = in_turns(context, [filter(is_due, largest), filter(is_due, oldest)])
-    for order in islice(settled, slots[STANDBY_WITHDRAWAL.name]):
+    for order in islice(settled, withdrawals.left):
         total = sum(map(sum, order.claims.values()))
         yield _decision(context, STANDBY_WITHDRAWAL, order, order.id, (total,))
 

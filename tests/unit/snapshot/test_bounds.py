@@ -1,10 +1,15 @@
-"""The rules' limits on decisions in flight together fit in the agreed state."""
+"""Each chain's queues are sized as rate × finality, and one chain's backlog delays no other's."""
 
-from unittest.mock import Mock
 
-from keeper.settings.rules import RULES_3, rules_of
-from keeper.snapshot.bounds import MAX_IN_FLIGHT, free_slots
-from tests.unit.snapshot.competition.test_bounds import WIDEST
+import pytest
+
+from keeper.settings.parameters import Parameters
+from keeper.settings.parameters.capacity import MAX_IN_FLIGHT, queue_size
+from keeper.settings.rules import RULES, RULES_3, RULES_4
+from keeper.snapshot.bounds import MAX_EVALUATED, full_queues
+from tests.support.clearing_model import USD, A, B, fields, trader
+from tests.support.slow_finality import SlowNetwork, main_parameters, with_rates
+from tests.unit.snapshot.competition.test_bounds import CHAINS, WIDEST
 
 
 def test_the_limits_of_all_rules_fit_in_the_agreed_state() -> None:
@@ -12,7 +17,91 @@ def test_the_limits_of_all_rules_fit_in_the_agreed_state() -> None:
     assert {kind for kind, _, _ in WIDEST.values()} <= set(MAX_IN_FLIGHT)
 
 
-def test_released_rule_sets_keep_their_limit() -> None:
-    outstanding = [Mock(kind="Transfer")] * 4_090
-    contexts = [Mock(rules=rules_of(rule_set), outstanding=outstanding) for rule_set in (1, 2, 3)]
-    assert [free_slots(context, "Award", 16) for context in contexts] == [6, 6, 16]
+@pytest.mark.parametrize("count", [2, 3, CHAINS])
+def test_at_any_rate_all_queues_can_be_full_at_once(count):
+    parameters = with_rates(Parameters.devnet(range(count)), 2**40)
+    sizes = [
+        queue_size(parameters, kind, row.chain)
+        for kind in MAX_IN_FLIGHT
+        for row in parameters.margin.chains[kind in ("Award", "Attestation") :]  # not on the hub
+    ]
+    assert sum(sizes) <= RULES_4.max_outstanding
+
+
+def test_a_queue_holds_its_rate_for_as_long_as_margins_assume_finality_to_take():
+    parameters = main_parameters(960)
+    assert queue_size(parameters, "Award", B) == 20 * (1_440 + 120)
+    assert queue_size(parameters, "Credit", B) == 6 * (1_440 + 120)
+    assert queue_size(with_rates(parameters, 0), "Credit", B) == MAX_IN_FLIGHT["Credit"]
+
+
+@pytest.fixture
+def small_queues(monkeypatch):
+    """Return a function that makes a network whose queues have a few places."""
+    for kind in ("Award", "Release", "Transfer"):
+        monkeypatch.setitem(MAX_IN_FLIGHT, kind, 8)
+    monkeypatch.setitem(MAX_IN_FLIGHT, "Credit", 72)
+    parameters = with_rates(main_parameters(30), 0)
+    return lambda rule_set: SlowNetwork(30, rule_set=rule_set, parameters=parameters)
+
+
+def _cause(network, kind, chain, numbers):
+    """Make one decision of a kind due on a chain for each number."""
+    if kind == "Award":
+        network.open_longs(len(numbers), len(numbers), chain, first=numbers[0])
+        return
+    for account in map(trader, numbers):
+        network.deposit(account, chain, 1_000 * USD)
+        if kind == "Credit":
+            network.request_credit(account, 100 * USD, chain)
+        elif kind == "Release":
+            network.request_withdraw(account, chain, 100 * USD)
+        else:
+            network.chains[chain].add_realised(account, -200 * USD)
+
+
+@pytest.mark.parametrize("kind", ["Award", "Credit", "Release", "Transfer"])
+@pytest.mark.parametrize(("rule_set", "served"), [(3, 0), (4, 2)])
+def test_a_halted_chain_delays_no_decision_of_another(small_queues, kind, rule_set, served):
+    network = small_queues(rule_set)
+    _cause(network, kind, A, range(300))
+    network.settle_in()
+    network.slow_chains[A].is_halted = True
+    network.fall(12 * (kind == "Award"))
+    for _ in range(8):
+        network.step()
+    state = network.snapshot.state
+    assert (kind, A) in full_queues(
+        network.network, network.parameters, RULES[rule_set], state.outstanding
+    )
+    _cause(network, kind, B, range(300, 302))
+    network.step(31)
+    network.fall(12 * (kind == "Award"))
+    for _ in range(8):
+        network.step()
+    made = [at for at in network.snapshot.state.outstanding if (at.kind, at.chain) == (kind, B)]
+    accounts = {fields(decision)[kind == "Award"] for decision in made}
+    assert len(accounts & {trader(300), trader(301)}) == served
+
+
+def test_a_large_withdrawal_precedes_a_flood_of_small_ones():
+    network = SlowNetwork(30)
+    _cause(network, "Release", A, range(600))
+    network.deposit(trader(600), A, 50_000 * USD)
+    network.request_withdraw(trader(600), A, 50_000 * USD)
+    network.step(32)
+    assert trader(600) in {fields(decision)[0] for decision in network.snapshot.decisions}
+
+
+def test_large_requests_that_are_always_refused_do_not_starve_a_small_one():
+    network, refused = SlowNetwork(30), 2 * MAX_EVALUATED
+    for account in map(trader, range(refused)):
+        network.deposit(account, A, 200 * USD)
+        network.request_credit(account, 10**9 * USD)
+    _cause(network, "Credit", B, [refused])
+    network.step(32)
+    for _ in range(4):
+        network.step()
+    assert set(network.chains[B].credits) & set(map(trader, range(refused + 1))) == {
+        trader(refused)
+    }

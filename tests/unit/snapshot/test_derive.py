@@ -10,7 +10,7 @@ from keeper.network.epoch.member import rules
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import forgery, rotation
 from keeper.snapshot.clearing import breakers, credit, exit_challenge, release, transfer, veto
-from keeper.snapshot.competition import award, payout, penalties
+from keeper.snapshot.competition import award, open_awards, payout, penalties
 from keeper.snapshot.decisions import MAX_NONCE, DecisionRule
 from keeper.snapshot.derive import MAX_DECISIONS, derive
 from keeper.snapshot.holdings import MAX_LEG
@@ -53,7 +53,9 @@ def test_the_bounds_of_all_rules_fit_into_one_view_for_any_number_of_chains():
     modules = (breakers, transfer, payout, release, credit, flow, attest, rotation)
     bounds = [module.MAX_PER_VIEW for module in (*modules, exit_challenge, veto)]
     bounds.append(
-        award.MAX_AWARDS_PER_VIEW + penalties.MAX_PENALTIES_PER_VIEW + award.MAX_VOIDS_PER_VIEW
+        award.MAX_AWARDS_PER_VIEW
+        + penalties.MAX_PENALTIES_PER_VIEW
+        + open_awards.MAX_VOIDS_PER_VIEW
     )
     assert len(bounds) == len(rules())
     assert sum(bounds) <= MAX_DECISIONS

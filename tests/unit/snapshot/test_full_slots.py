@@ -27,7 +27,7 @@ def test_a_request_for_credit_reads_only_the_payments_of_its_account(monkeypatch
 def test_an_expired_award_is_voided_only_in_a_spare_place(
     monkeypatch, rule_set, expired, places, voids
 ):
-    monkeypatch.setattr("keeper.snapshot.competition.award.MAX_VOIDS_PER_VIEW", places)
+    monkeypatch.setattr("keeper.snapshot.competition.open_awards.MAX_VOIDS_PER_VIEW", places)
     env = ClearingEnv(rule_set=rule_set)
     keepers = env.addresses[:2]
     for keeper in keepers:

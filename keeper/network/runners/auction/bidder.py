@@ -8,7 +8,9 @@ Bond is reserved when a bid is made, so two open rounds never count on the same 
 Bids for open tasks come first, liquidations before orders, and then the highest profit. A bid that
 does not fit is left out.
 Subjects already bid for in an open round come last, so that overlapping rounds cover more than one
-vector can hold. This is a pure state machine: salts and signatures are passed in.
+vector can hold. In a backlog, even and odd rounds prefer different subjects, so that keepers bid
+for the same ones although one of them has missed a round. This is a pure state machine: salts and
+signatures are passed in.
 
 A subject identifies the position or order that a bid is for. A commitment is frozen once consensus
 has fixed it, and an award names the winners. A body is an encoded vector, which is `opened` once
@@ -99,6 +101,8 @@ class Bidder:
     """Commitments whose round has not closed yet; at most `MAX_ROUNDS`."""
     unfunded: list[DesiredBid] = field(default_factory=list)
     """Bids on open tasks that the latest `commit` left out for lack of bond."""
+    _subject_of: dict[bytes, bytes] = field(default_factory=dict)
+    """The subject of each award held, by task. Hashing thousands in every view would be slow."""
 
     def restore(self, vector: BidVector) -> None:
         """Restore a vector that an earlier run of this keeper committed to."""
@@ -145,12 +149,15 @@ class Bidder:
         bids: list[Bid] = []
         reservations: dict[bytes, int] = {}
 
-        def rank(desired: DesiredBid) -> tuple[bool, bool, bool, int, bytes]:
-            is_repeat = desired.subject in open_subjects
+        desired_bids = list(desired_bids)
+        is_backlog = sum(not (bid.standing or bid.payee) for bid in desired_bids) > 2 * MAX_BIDS
+
+        def rank(desired: DesiredBid) -> tuple[bool, bool, bool, bool, int, bytes]:
             return (
                 desired.standing,
                 bool(desired.payee),
-                is_repeat,
+                desired.subject in open_subjects,
+                is_backlog and not desired.payee and (desired.subject[-1] + view) % 2 == 1,
                 -desired.profit,
                 desired.subject,
             )
@@ -219,7 +226,11 @@ class Bidder:
             if (self.address, vector.commitment) in round_.frozen:
                 reveals.append(vector.encode())
         won = [award for award in state.awards if award.ranks[0] == self.address]
-        self.award_reservations = {award.task.target.subject: award.lock for award in won}
+        self._subject_of = {
+            award.task.id: self._subject_of.get(award.task.id) or award.task.target.subject
+            for award in won
+        }
+        self.award_reservations = {self._subject_of[award.task.id]: award.lock for award in won}
         orders = state.orders
         locks = [(award.task.order, award.keeper, award.lock) for award in orders.awards]
         locks += [

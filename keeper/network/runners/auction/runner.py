@@ -122,7 +122,7 @@ class AuctionRunner:
         self._has_seen_state = False
         self._final_at = 0.0
         self._turns: set[bytes] = set()
-        """The open awards that rank this keeper, and that it has not executed."""
+        """The awards that rank this keeper, and that have not expired."""
         self._executed: set[bytes] = set()
         self.bids = 0
         self._bids_total = node.metrics.counter(
@@ -189,7 +189,9 @@ class AuctionRunner:
         self._report_uncertified(state)
         self._on_state(state)
         self._final_at, me = trio.current_time(), self._node.keys.address
-        self._turns = {award.task.id for award in state.awards if me in award.ranks}
+        now_ms = network.genesis_time_ms + snapshot.header.tick * network.tick_ms
+        now = now_ms // 1000 if network.contracts.counts_seconds else 0
+        self._turns = {at.task.id for at in state.awards if at.last >= now and me in at.ranks}
         self._executed &= self._turns
         self._newest = snapshot
         # `collecting` is the round that accepts commitments, or 0 if there is none.

@@ -6,7 +6,8 @@ from typing import cast
 import pytest
 
 from keeper.contracts.records.positions import pool_account
-from keeper.snapshot.bounds import MAX_IN_FLIGHT, MAX_PER_ACCOUNT
+from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
+from keeper.snapshot.bounds import MAX_PER_ACCOUNT
 from keeper.snapshot.clearing import backoff
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import HOUSE, NETWORK, USD, A, B, ClearingEnv, fields, trader

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keeper.margin.breaker import GLOBAL_SCOPE, RestrictedAction, TripRule, chain_scope
-from keeper.snapshot.bounds import MAX_IN_FLIGHT
+from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.clearing.breakers import BreakerRule
 from keeper.snapshot.clearing.release import ReleaseRule
 from tests.simulation.test_margin_breaker_rule import BreakerEnv, graded, paused

@@ -3,7 +3,7 @@
 from keeper.common.units import ChainId
 from keeper.network.epoch.member import rules
 from keeper.snapshot.clearing import breakers, credit, exit_challenge, release, transfer, veto
-from keeper.snapshot.competition import award, payout, penalties
+from keeper.snapshot.competition import award, open_awards, payout, penalties
 from keeper.snapshot.competition.auction import MAX_REVEALS_PER_VIEW
 from keeper.snapshot.competition.bids import MAX_REVEAL_BYTES
 from keeper.snapshot.decisions import Decision
@@ -24,7 +24,7 @@ MAX_BY_RULE = {
     "credit": credit.MAX_PER_VIEW,
     "award": award.MAX_AWARDS_PER_VIEW
     + penalties.MAX_PENALTIES_PER_VIEW
-    + award.MAX_VOIDS_PER_VIEW,
+    + open_awards.MAX_VOIDS_PER_VIEW,
     "flow": flow.MAX_PER_VIEW,
     "intent": attest.MAX_PER_VIEW,
     "committee": CHAINS,

@@ -7,8 +7,8 @@ import pytest
 from keeper.common.hashing import keccak
 from keeper.common.standby import DUTY_S, RENEWAL_S
 from keeper.contracts.standby import REQUEST_LIFE_S
+from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot import breaker_levels
-from keeper.snapshot.bounds import MAX_IN_FLIGHT
 from keeper.snapshot.clock import DEFAULT_LIFETIME_S
 from keeper.snapshot.competition import duties
 from keeper.snapshot.competition.duties import PAGE_VIEWS, PLACES
@@ -433,7 +433,7 @@ def test_a_claim_that_nobody_relays_does_not_always_go_first(env, monkeypatch, s
             env.request(order, usd * USD)
             env.rescue(order, to)
     monkeypatch.setitem(standby_claims.KINDS, "StandbyClaim", 1)
-    monkeypatch.setitem(MAX_IN_FLIGHT, "StandbyClaim", 1)
+    monkeypatch.setattr("keeper.snapshot.bounds.queue_size", lambda *_: 1)
     for _ in range(24):
         env.wait(DEFAULT_LIFETIME_S + 60)
     assert {to for _, to, *_ in made(env, "StandbyClaim")} == {payee(K0), payee(K1)}

@@ -14,7 +14,7 @@ from keeper.contracts.records.escrow import (
     FlowLeg,
     FlowTerms,
 )
-from keeper.snapshot.bounds import MAX_IN_FLIGHT
+from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.settlement import flow
 from keeper.snapshot.settlement.flow import ABORT, COMMIT, FlowRule
 from tests.support.clearing_model import NETWORK, USD, A, B, ClearingEnv, address, fields

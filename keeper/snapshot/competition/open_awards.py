@@ -1,0 +1,236 @@
+"""Follow the open awards on their chains: end them, void them, and charge missed turns.
+
+    Award ─▶ executed ─▶ done              rank 0 late on another chain than the hub ─▶ Penalty
+          ─▶ healthy again ─▶ Attestation(Healed) ─▶ voided              no penalty
+          ─▶ its last block is past ─▶ if never healthy, Penalty         then a new task
+
+A winner is liable while it can be charged. `Healed` is the signed statement (attestation) that the
+account has recovered. An award stays open until a final block shows its outcome, so thousands can
+be open. A view therefore computes once whatever the awards of a market have in common.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from functools import cache
+
+from keeper.chain.index.table import Table
+from keeper.common.abi import word
+from keeper.common.units import PPM, ChainId
+from keeper.contracts.records.awards import EXECUTED_TOPIC, NO_SHOW_TOPIC, VOIDED_TOPIC
+from keeper.contracts.records.bonds import is_slashed
+from keeper.contracts.records.events import leaf_used, unsigned
+from keeper.margin.breaker import RestrictedAction
+from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
+from keeper.snapshot import clock
+from keeper.snapshot.bitcoin import age_s
+from keeper.snapshot.bounds import Queues
+from keeper.snapshot.breaker_levels import stopped
+from keeper.snapshot.competition.decisions import cancellation_decision
+from keeper.snapshot.competition.penalties import DELIVERY_BLOCKS, Penalties
+from keeper.snapshot.competition.state import Charge, OpenAward
+from keeper.snapshot.competition.task import LiquidationTask
+from keeper.snapshot.decisions import Context, Decision
+
+MAX_VOIDS_PER_VIEW = 24
+
+
+def max_bonus_ppm(context: Context, task: LiquidationTask) -> int:
+    """Return the maximum bonus that the venue pays, as a share of the closed value."""
+    if context.network.contracts.award_names_bonus:
+        return task.bonus_ppm
+    return context.parameters.liquidation.bonus_max_ppm
+
+
+@dataclass(frozen=True, slots=True)
+class _Market:
+    """What the awards of one market on one chain have in common.
+
+    Args:
+        records, contract: the chain's events at the cut, and the address of its `Awards`.
+        at_cut: the contracts' time at the cut.
+        has_forgery: whether a forged award may have used up a task.
+        is_blocked: whether a breaker or a stale state stops liquidations.
+    """
+
+    records: Table
+    contract: bytes
+    at_cut: int
+    has_forgery: bool
+    is_blocked: bool
+
+
+class OpenAwards:
+    """One view of the open awards. `voids` collects the decisions that cancel some."""
+
+    def __init__(self, context: Context, penalties: Penalties) -> None:
+        self.context, self.penalties, self._rules = context, penalties, context.rules
+        self.voids: list[Decision] = []
+        self._queues = Queues(context, "Attestation", MAX_VOIDS_PER_VIEW)
+        reserved = 0 if self._rules.chain_queues else MAX_IN_FLIGHT["Attestation"] // 2
+        self._late_queues = Queues(context, "Attestation", MAX_VOIDS_PER_VIEW // 2, reserved)
+        """Voids of expired awards leave half of a view's places to the others."""
+
+    def follow(self, awards: Iterable[OpenAward]) -> list[OpenAward]:
+        """Return the awards that are still open according to their chains."""
+        remaining, market_of = [], cache(self._market)
+        for award in awards:
+            target = award.task.target
+            market = market_of(target.chain, target.market)
+            if market is None:
+                remaining.append(award)
+                continue
+            if market.has_forgery or (market.at_cut >= award.start and self._stalled(award)):
+                award = replace(award, liable=False)
+            if leaf_used(market.records, market.contract, award.leaf):
+                self._on_executed(award, market.contract)
+            elif market.records.get(market.contract, VOIDED_TOPIC, award.task.id) is None:
+                if market.at_cut > award.last:  # its expiry
+                    self._on_expired(award)
+                else:
+                    remaining.append(self._updated(award, market))
+        return remaining
+
+    def _market(self, chain: ChainId, symbol: bytes) -> _Market | None:
+        context = self.context
+        records, now = context.tables.get(chain), context.clocks.get(chain)
+        contract = context.network.chain(chain).contract("Awards")
+        if records is None or now is None or contract is None:
+            return None
+        is_stale = age_s(context, chain) > context.parameters.breakers.state_soft_age_s
+        return _Market(
+            records,
+            contract,
+            now,
+            self._rules.ignores_forged_events and context.forgery.is_new_at(chain, contract),
+            is_stale or stopped(context, RestrictedAction.LIQUIDATE, chain, symbol),
+        )
+
+    def _stalled(self, award: OpenAward) -> bool:
+        """Return whether the chain lacked blocks for half the winner's turn since the last cut."""
+        if (
+            not self._rules.excuses_chain_faults
+            or not self.context.network.contracts.counts_seconds
+        ):
+            return False
+        chain = award.task.target.chain
+        return clock.stalled(self.context, chain, award.start, award.last, award.exclusive)
+
+    def _on_executed(self, award: OpenAward, contract: bytes) -> None:
+        """Handle an executed award, and charge the winner if another rank had to execute it."""
+        target, winner = award.task.target, award.ranks[0]
+        records = self.context.tables[target.chain]
+        if records.get(contract, NO_SHOW_TOPIC, award.task.id, word(winner)) is None:
+            self.penalties.count_success(winner)
+            return
+        substitute, bonus = self._substitute(award, contract)
+        if not award.liable or (bonus < award.price and not self._owes_price):
+            return  # a void was in flight, a breaker blocked it, or the venue refused it
+        hub = self.context.network.chain(self.context.network.hub)
+        if target.chain == hub.id and (
+            not self.context.rules.checks_hub_slashes
+            or is_slashed(hub, records, winner, award.task.id)
+        ):
+            # An older Bonds contract has already slashed the winner.
+            self.penalties.count_missed_turn(winner, award.lock)
+            return
+        if self._owes_price:
+            self._charge_price(award, bonus)
+        else:
+            self._charge_no_show(award, substitute)
+
+    def _charge_price(self, award: OpenAward, bonus: int) -> None:
+        """Charge a winner at least the price that the keeper that executed did not have to pay.
+
+        That keeper may be the winner's second identity. So it gets no part of the penalty, and the
+        price is due for every award of an incident.
+        """
+        charge = Charge(award.task.id, award.ranks[0], award.lock, beneficiary=bytes(20))
+        self.penalties.charge_turn(charge, min(award.price, bonus))
+
+    def _substitute(self, award: OpenAward, contract: bytes) -> tuple[bytes, int]:
+        """Return the keeper that executed instead of the winner, and the bonus paid, µUSD."""
+        target = award.task.target
+        records = self.context.tables[target.chain]
+        for keeper in award.ranks[1:]:
+            data = records.get(
+                contract, EXECUTED_TOPIC, award.task.id, target.account, word(keeper)
+            )
+            if data is not None:
+                return keeper, unsigned(data, 3)
+        return bytes(20), award.price
+
+    def _on_expired(self, award: OpenAward) -> None:
+        """Charge a winner whose award expired although it was executable throughout."""
+        # Any fall of a position's value takes its bonus below the highest valid bid. If that
+        # excused the winner, an owner could hold all ranks and let every award expire for free.
+        least = min(1, award.price) if self._owes_price else award.price
+        recovered = award.void_until or self._healthy(award)  # a void ends the winner's retries
+        if award.liable and not recovered and self._remaining_bonus(award) >= least:
+            self._charge_no_show(award, bytes(20))
+
+    @property
+    def _owes_price(self) -> bool:
+        """Whether a winner is liable for a bonus below its price, which the venue then lowers."""
+        return (
+            self.context.rules.winner_owes_price
+            and self.context.network.contracts.award_names_bonus
+        )
+
+    def _remaining_bonus(self, award: OpenAward) -> int:
+        """Return the largest bonus for closing the rest of an awarded position, µUSD."""
+        target, rules = award.task.target, self.context.parameters
+        price, market = self.context.prices[target.market], rules.margin.market_of[target.market]
+        unit: int = 10 ** (market.decimals + 2)
+        value = min(self._position_size(award), award.task.size) * price.price_e8 // unit
+        return value * max_bonus_ppm(self.context, award.task) // PPM
+
+    def _charge_no_show(self, award: OpenAward, substitute: bytes) -> None:
+        self.penalties.charge_turn(Charge(award.task.id, award.ranks[0], award.lock, substitute))
+
+    def _healthy(self, award: OpenAward) -> bool:
+        margin = self.context.margins.get(award.task.target.account)
+        return margin is None or margin.healthy
+
+    def _recovery_excuses(self, award: OpenAward) -> bool:
+        """Return whether a recovery that this view shows can be why the winner missed its turn.
+
+        A later price cannot, and would let the winner execute as the next rank without paying. A
+        closed position can, because the cut shows it only after finality.
+        """
+        if not self._owes_price:
+            return True
+        now = clock.now_on(self.context, award.task.target.chain)
+        return now <= award.start + award.exclusive or not self._position_size(award)
+
+    def _position_size(self, award: OpenAward) -> int:
+        target = award.task.target
+        return sum(
+            abs(leg.size)
+            for leg in self.context.legs.get(target.account, ())
+            if (leg.chain, leg.venue, leg.market) == (target.chain, target.venue, target.market)
+        )
+
+    def _updated(self, award: OpenAward, market: _Market) -> OpenAward:
+        """Return an open award after this view, and void it if the account has become healthy."""
+        healthy = self._healthy(award)
+        if award.liable and (market.is_blocked or (healthy and self._recovery_excuses(award))):
+            award = replace(award, liable=False)
+        if not award.liable and award.lock and self._rules.frees_excused_locks:
+            award = replace(award, lock=0)
+        needs_void = (healthy or award.void_until) and market.at_cut > award.void_until
+        chain = award.task.target.chain
+        if not needs_void or not self._queues.has_room(chain):
+            return award
+        if self._has_expired(award) and not self._late_queues.take(chain):
+            return award
+        self._queues.take(chain)
+        until = min(clock.default_expiry(self.context, chain, DELIVERY_BLOCKS), award.last)
+        self.voids.append(cancellation_decision(self.context, award.task, until))
+        return replace(award, void_until=until)
+
+    def _has_expired(self, award: OpenAward) -> bool:
+        """Return whether only a chain that resumes with old timestamps can still execute it."""
+        context = self.context
+        if not self._rules.voids_expired_awards or not context.network.contracts.counts_seconds:
+            return False
+        return clock.now_on(context, award.task.target.chain) > award.last

@@ -1,0 +1,96 @@
+"""Count the awards that a keeper holds against its limit, `open_awards`.
+
+Only a final block shows whether a winner has executed, so a keeper could win one award after
+another and execute none. An award is *backed* if its ranks include enough members that one of them
+is honest, and executes it in the winner's place.
+
+    every award          counts during its winner's turn
+    an unbacked award    also counts until it is final, against further unbacked ones on its chain
+
+Before rule set 4, every award counts until it is final.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+
+from keeper.common.units import ChainId
+from keeper.settings.parameters import Parameters
+from keeper.settings.parameters.checks import MAX_RANKS
+from keeper.settings.rules import Rules
+from keeper.snapshot import clock
+from keeper.snapshot.competition.state import OpenAward
+from keeper.snapshot.decisions import Context
+
+MAX_UNBACKED = 512
+"""Unbacked awards on one chain, so that many small bonds cannot hold all of its positions."""
+
+
+def backers_needed(faults: int) -> int:
+    """Return how many members back an award: f + 1, but at most the ranks after the winner's."""
+    return min(faults + 1, MAX_RANKS - 1)
+
+
+def backed_ranks(
+    context: Context, ranks: Sequence[bytes], backers: Sequence[bytes]
+) -> tuple[bytes, ...]:
+    """Return the ranks with enough members, which displace the last outsiders.
+
+    Args:
+        context: the view's inputs.
+        ranks: the best bidders, the winner first.
+        backers: the members that bid, best first.
+    """
+    missing = backers_needed(context.faults) - sum(keeper in backers for keeper in ranks)
+    after = [*ranks, *[member for member in backers if member not in ranks][: max(0, missing)]]
+    while len(after) > context.parameters.competition.ranks:
+        after.remove(next(keeper for keeper in reversed(after) if keeper not in backers))
+    return tuple(after)
+
+
+class HeldAwards:
+    """The awards that count against each keeper, as one view adds more."""
+
+    def __init__(self, context: Context, awards: Iterable[OpenAward]) -> None:
+        self._limit = context.parameters.competition.open_awards
+        self._by_turn = context.rules.counts_awards_in_turn
+        self._now = {chain: clock.now_on(context, chain) for chain in context.cut if self._by_turn}
+        self._held, self._unbacked = Counter[bytes](), Counter[tuple[ChainId, bytes]]()
+        self._unbacked_on = Counter[ChainId]()
+        self.add(awards)
+
+    def add(self, awards: Iterable[OpenAward]) -> None:
+        """Count awards against their winners."""
+        for award in awards:
+            chain = award.task.target.chain
+            if not self._by_turn or self._now.get(chain, 0) < award.turn_end:
+                self._held[award.ranks[0]] += 1
+            if self._by_turn and not award.is_backed:
+                self._unbacked[chain, award.ranks[0]] += 1
+                self._unbacked_on[chain] += 1
+
+    def is_at_limit(self, keeper: bytes) -> bool:
+        """Return whether a keeper may win no award now."""
+        return self._held[keeper] >= self._limit
+
+    def may_win(self, keeper: bytes, chain: ChainId, *, is_backed: bool) -> bool:
+        """Return whether a keeper may win another award on a chain."""
+        return not self.is_at_limit(keeper) and (
+            is_backed
+            or (
+                self._unbacked[chain, keeper] < self._limit
+                and self._unbacked_on[chain] < MAX_UNBACKED
+            )
+        )
+
+
+def keepers_at_limit(
+    awards: Collection[OpenAward], parameters: Parameters, rules: Rules, now: int
+) -> set[bytes]:
+    """Return the keepers that `open_awards` keeps from winning, at a time on the awards' clock."""
+    by_turn = rules.counts_awards_in_turn
+    held = Counter(award.ranks[0] for award in awards if not by_turn or now < award.turn_end)
+    unbacked = Counter(
+        (award.task.target.chain, award.ranks[0]) for award in awards if not award.is_backed
+    )
+    counts = (*held.items(), *((keeper, count) for (_, keeper), count in unbacked.items()))
+    return {keeper for keeper, count in counts if count >= parameters.competition.open_awards}

@@ -1,0 +1,100 @@
+"""Measure how fast four keepers work off a backlog when blocks are final after 16 minutes.
+
+The real rules, policy and bidder run with the set "main" on model chains, in simulated time. Each
+figure has its baseline under rule set 3, with the fixed limit on liquidated value of its release.
+"""
+
+from statistics import median
+
+from keeper.settings.rules import RULE_SETS
+from scripts.benches._figure import at_least, at_most, figure
+from tests.support.clearing_model import USD, A, B, trader
+from tests.support.slow_finality import SlowNetwork, main_parameters
+
+FINAL_S, BASELINE = 960, 3
+REQUESTS = 10_000
+"""More requests of each kind than any queue holds."""
+
+
+def _network(rule_set: int, pool_usd: int) -> SlowNetwork:
+    parameters = main_parameters(FINAL_S, 0 if rule_set == BASELINE else pool_usd * USD)
+    return SlowNetwork(FINAL_S, rule_set=rule_set, pool_usd=pool_usd, parameters=parameters)
+
+
+def _fall(network: SlowNetwork, accounts: int, unhealthy: int, most_s: int) -> list[int]:
+    """Return the seconds from a fall of 12 % to each account's liquidation, in ascending order."""
+    waiting = network.open_longs(accounts, unhealthy)
+    network.settle_in()
+    network.fall()
+    network.step()
+    start, quiet = network.now, 0
+    while waiting - network.liquidated.keys() and network.now - start < most_s:
+        quiet = 0 if network.is_busy else quiet + 1
+        # While every keeper waits for final blocks, time passes in larger steps.
+        since_final = (network.now - start) % FINAL_S
+        network.step(min(120, FINAL_S - since_final) if quiet > 12 and since_final > 20 else 1)
+    return sorted(at - start for at in network.liquidated.values())
+
+
+def last_liquidation() -> None:
+    """Print the time until the last of 573 unhealthy accounts among 2,000 is liquidated."""
+    name, pool_usd = "scale.backlog.last_of_573", 100_000_000
+    old, new = (
+        _fall(_network(at, pool_usd), 2_000, 573, 9_000) for at in (BASELINE, RULE_SETS[-1])
+    )
+    assert len(old) == len(new) == 573, "some accounts were not liquidated"
+    figure(f"{name}.pool", pool_usd, "USD")
+    figure(f"{name}.baseline", old[-1], "s")
+    at_most(name, new[-1], "s", 65)
+
+
+def sustained_rate() -> None:
+    """Print the liquidations a second with 5,000 unhealthy accounts, and a view's cost after it."""
+    name, pool_usd = "scale.backlog.sustained", 1_000_000_000
+    figure(f"{name}.pool", pool_usd, "USD")
+    old = _fall(_network(BASELINE, pool_usd), 5_000, 5_000, FINAL_S)
+    figure(f"{name}.baseline", len(old) / FINAL_S, "liquidations/s")
+    network = _network(RULE_SETS[-1], pool_usd)
+    new = _fall(network, 5_000, 5_000, FINAL_S)
+    at_least(name, len(new) / new[-1] if len(new) == 5_000 else 0, "liquidations/s", 20)
+    awards, costs = network.competition.awards, []
+    per_dollar = USD * network.parameters.competition.bond_per_unit
+    figure(f"{name}.locked_bonds", sum(award.lock for award in awards) // per_dollar, "USD")
+    for _ in range(9):
+        network.step()
+        costs.append(network.derive_s)
+    at_most(f"scale.backlog.view_with_{len(awards)}_open_awards", 1e3 * median(costs), "ms", 100)
+
+
+def _served(rule_set: int) -> tuple[int, int]:
+    """Return the credits and withdrawals that are served before the first of them is final."""
+    network = _network(rule_set, 100_000_000)
+    for account in map(trader, range(REQUESTS)):
+        network.deposit(account, A, 1_000 * USD)
+    network.settle_in()
+    before = network.delivered.copy()  # the pools' credits
+    for account in map(trader, range(REQUESTS)):
+        network.request_credit(account, 100 * USD)
+        network.request_withdraw(account, A, 200 * USD)
+    network.step(FINAL_S + 1)
+    end = network.now + FINAL_S
+    while network.is_busy and network.now < end:
+        network.step()
+    served = network.delivered - before
+    return served["Credit", B], served["Release", A]
+
+
+def requests() -> None:
+    """Print the credits and withdrawals that one finality period serves."""
+    for kind, old, new in zip(
+        ("credits", "withdrawals"), _served(BASELINE), _served(RULE_SETS[-1]), strict=True
+    ):
+        figure(f"scale.backlog.{kind}.baseline", old, "in a finality period")
+        at_least(f"scale.backlog.{kind}", new, "in a finality period", 10 * old)
+
+
+def run() -> None:
+    """Print all figures."""
+    last_liquidation()
+    sustained_rate()
+    requests()

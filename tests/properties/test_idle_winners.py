@@ -1,0 +1,125 @@
+"""Keepers that outbid everyone and execute nothing cannot hold up liquidations for long.
+
+Finality takes longer than these runs, so no view can see that the winners do not execute.
+
+- An honest member executes every backed award before its last rank's turn ends.
+- No keeper holds more than `open_awards` awards in its turn, or as many unbacked ones.
+- Locks never exceed a bond.
+- Once the blocks are final, the winner pays the price of every award that another keeper executed.
+"""
+
+from collections import Counter
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from keeper.common.codec import Codec
+from keeper.network.runners.auction.bidder import DesiredBid
+from keeper.snapshot.competition import award, turns
+from keeper.snapshot.competition.state import AwardState
+from tests.support.clearing_model import USD, A, B
+from tests.support.slow_finality import SlowNetwork, main_parameters
+
+FINAL_S, OPEN_AWARDS, ACCOUNTS = 120, 12, 150
+
+
+def outbid(random):
+    """Return a strategy that bids the whole bonus, for tasks in an order of its own."""
+    return lambda tasks: [
+        DesiredBid(task.target.subject, task.bonus, task.value, profit=random.randrange(100))
+        for task in tasks
+    ]
+
+
+def crash(seed, members=4, outsiders=1, idle_members=0):
+    """Return a network after a fall, in which the idle keepers bid the most."""
+    parameters = main_parameters(FINAL_S, 10**9 * USD)
+    competition = replace(parameters.competition, open_awards=OPEN_AWARDS)
+    network = SlowNetwork(
+        FINAL_S, members=members, parameters=replace(parameters, competition=competition)
+    )
+    network.idle = {
+        *network.addresses[:idle_members],
+        *(bytes([at]) * 20 for at in range(1, outsiders + 1)),
+    }
+    for keeper in sorted(network.idle):
+        network.add_keeper(keeper, 1_000_000, outbid(Random(f"{seed} {keeper.hex()}")))
+    network.open_longs(ACCOUNTS, ACCOUNTS)
+    network.settle_in()
+    network.fall()
+    return network
+
+
+def check(network):
+    awards, now = network.competition.awards, network.now
+    in_turn = Counter(at.ranks[0] for at in awards if now < at.turn_end)
+    unbacked = Counter(at.ranks[0] for at in awards if not at.is_backed)
+    assert max((*in_turn.values(), *unbacked.values()), default=0) <= OPEN_AWARDS
+    for keeper, bond in network.chains[A].stakes.items():
+        assert sum(at.lock for at in awards if at.ranks[0] == keeper) <= bond
+    for at in awards:
+        assert len(set(at.ranks)) == len(at.ranks) <= network.parameters.competition.ranks
+        if at.is_backed and now >= at.open_at:
+            assert at.task.target.account in network.liquidated
+
+
+@pytest.mark.parametrize(
+    ("seed", "members", "outsiders", "idle_members"),
+    [(1, 4, 1, 0), (2, 4, 4, 0), (3, 4, 3, 1), (4, 7, 2, 2)],
+)
+def test_idle_winners_hold_only_their_unbacked_awards(seed, members, outsiders, idle_members):
+    network = crash(seed, members, outsiders, idle_members)
+    for _ in range(80):
+        network.step()
+        check(network)
+    won = [at for at in network.competition.awards if at.ranks[0] in network.idle]
+    held = sum(not at.is_backed for at in won)
+    assert len(won) > OPEN_AWARDS * len(network.idle)
+    assert len(network.liquidated) == ACCOUNTS - held
+    # A keeper that restarts reads the same state as the one that kept it in memory.
+    assert Codec(AwardState).decode(network.snapshot.state.rules["award"]) == network.competition
+
+
+def test_many_small_bonds_hold_no_more_than_a_chains_unbacked_awards(monkeypatch):
+    monkeypatch.setattr(turns, "MAX_UNBACKED", 5)
+    network = crash(5, outsiders=6)
+    for _ in range(80):
+        network.step()
+    assert sum(not at.is_backed for at in network.competition.awards) == 5
+    assert len(network.liquidated) >= ACCOUNTS - 5
+
+
+def test_an_idle_winner_pays_every_price_however_many_penalties_wait(monkeypatch):
+    monkeypatch.setattr(award, "MAX_CHARGES", 2)
+    network = crash(6)
+    for _ in range(80):
+        network.step()
+    (keeper,) = network.idle
+    bond = network.chains[A].stakes[keeper]
+    missed = [at for at in network.competition.awards if at.ranks[0] == keeper and at.is_backed]
+    assert len(missed) > 30
+    for seconds in (FINAL_S, 1, 1):
+        network.step(seconds)
+    per_unit = network.parameters.competition.bond_per_unit
+    assert bond - network.chains[A].stakes[keeper] >= sum(at.price for at in missed) * per_unit
+
+
+def test_honest_keepers_win_again_once_their_turns_have_ended():
+    network = crash(7, outsiders=0)
+    for _ in range(50):
+        network.step()
+        check(network)
+    assert len(network.liquidated) == ACCOUNTS > 4 * OPEN_AWARDS
+
+
+def test_a_halted_chain_keeps_no_bond_locked_once_its_winners_are_excused():
+    network = crash(8, outsiders=0)
+    network.slow_chains[B].is_halted = True
+    for _ in range(4):
+        network.step()
+    before = network.competition.awards
+    assert before
+    assert all(at.lock for at in before)
+    network.step(network.parameters.breakers.state_soft_age_s)
+    assert [at.lock for at in network.competition.awards[: len(before)]] == [0] * len(before)
