@@ -196,3 +196,20 @@ def test_a_parameter_file_without_optional_parameters_opens_unchanged() -> None:
     for chain in written["margin"]["chains"]:
         del chain["transfer_minimum"]
     assert parse(written).encode() == BASE.encode()
+
+
+@pytest.mark.parametrize("rule_set", [1, 2, 3, 4])
+def test_the_rates_of_the_queues_can_change_only_from_rule_set_4_on(rule_set) -> None:
+    wanted = replace(BASE, clearing=replace(BASE.clearing, credits_per_hour=23_000))
+    net = ClearingEnv(parameters=BASE, rule_set=rule_set)
+    propose(net, wanted.encode())
+    wait(net, DELAY)
+    assert in_force(net) == (wanted if rule_set == 4 else BASE)
+    assert state(net).why == ("" if rule_set == 4 else "parameters do not decode")
+
+
+def test_a_rate_changes_in_steps_like_any_other_parameter() -> None:
+    net = ClearingEnv(parameters=BASE, rule_set=4)
+    propose(net, replace(BASE, competition=replace(BASE.competition, awards_per_hour=1)).encode())
+    wait(net, DELAY)
+    assert "a step from 72000 to 1" in state(net).why

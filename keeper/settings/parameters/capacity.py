@@ -33,10 +33,9 @@ MAX_IN_FLIGHT: Mapping[str, int] = {
     "Stay": 256,  # challenges an exit (a withdrawal without keepers); many may come at once
 }
 """By kind, the size of the smallest queue. Before rule set 4, all chains share this many places."""
-OTHER_KINDS = frozenset(
-    {"Penalty", "FlowOutcome", "Filled", "Unfilled", "StandbyClaim", "StandbyWithdrawal", "Stay"}
-)
-"""The kinds whose rate is `others_per_hour`. Users and bidders decide how many of them are due."""
+OTHER_KINDS = frozenset({"Penalty", "FlowOutcome", "Filled", "Unfilled", "Stay"})
+"""The kinds whose rate is `others_per_hour`. Kinds without a rate keep the smallest queue. They are
+rare or, like the claims of standby orders, can be caused in any number for a dollar each."""
 MAX_QUEUED, MAX_QUEUED_OTHERS = 40_960, 8_192
 """The chains divide this many places of a kind equally, whatever its rate. A lagging keeper must be
 able to fetch the agreed state, in which an award takes about 900 bytes and a transfer 600."""

@@ -12,7 +12,7 @@ which only `Standby.escape` returns.
 import threading
 from bisect import bisect_left, insort
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 from heapq import merge
@@ -111,7 +111,7 @@ class StandbyBook:
         """The orders of the stage ENDED, by the time of their lock."""
         self._ends: dict[ChainId, list[_Entry]] = {chain: [] for chain in self._contracts}
         """By loan's chain, the orders by the time of their last possible fill."""
-        self._by_size: dict[tuple[StandbyStage, bool, Token], list[_Entry]] = defaultdict(list)
+        self._by_size = defaultdict[tuple[StandbyStage, bool, Token, ChainId], list[_Entry]](list)
         """By stage, whether the lock holds shares, and asset: the orders by negated amount."""
 
     def update(self, tables: Mapping[ChainId, Table], times: Mapping[ChainId, int]) -> None:
@@ -149,18 +149,28 @@ class StandbyBook:
         return self._orders.get(order_id)
 
     def largest(
-        self, stage: StandbyStage, prices: Mapping[bytes, AgreedPrice]
+        self,
+        stage: StandbyStage,
+        prices: Mapping[bytes, AgreedPrice],
+        without: Container[ChainId] = (),
     ) -> Iterator[StandbyOrder]:
         """Yield the orders of a stage by the value of their lock, or of their unclaimed fills.
 
         Locks of shares come last, because anyone can deploy a vault whose shares cost nothing.
+        Orders that are funded on a chain in `without` are left out.
         """
 
-        def valued(shares: bool, asset: Token) -> Iterator[tuple[bool, int, int, bytes]]:
-            for negated, order_id in self._by_size[stage, shares, asset]:
+        def valued(
+            shares: bool, asset: Token, chain: ChainId
+        ) -> Iterator[tuple[bool, int, int, bytes]]:
+            for negated, order_id in self._by_size[stage, shares, asset, chain]:
                 yield shares, -value_uusd(asset, -negated, prices), negated, order_id
 
-        lists = [valued(shares, asset) for at, shares, asset in self._by_size if at is stage]
+        lists = [
+            valued(shares, asset, chain)
+            for at, shares, asset, chain in self._by_size
+            if at is stage and chain not in without
+        ]
         return (self._orders[order_id] for *_, order_id in merge(*lists))
 
     def _rows(self, chain: ChainId, topic: bytes, order_id: bytes) -> list[tuple[bytes, bytes]]:
@@ -206,7 +216,7 @@ class StandbyBook:
     def _places(self, order: StandbyOrder) -> list[tuple[list[_Entry], int]]:
         """Return the sorted lists that hold an order, and its sort key in each."""
         lock, terms = order.lock, order.lock.terms
-        kind = terms.holds_shares, order.asset
+        kind = terms.holds_shares, order.asset, terms.funding_chain
         places = [(self._ends[terms.loan_chain], terms.final_at)]
         if not order.ended:
             places += [(self._by_size[StandbyStage.LIVE, *kind], -lock.value), (self.live, lock.at)]

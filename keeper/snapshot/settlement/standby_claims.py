@@ -16,10 +16,11 @@ has broken finality. See docs/explanation/standby.md.
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import accumulate, islice
+from itertools import accumulate, islice, takewhile
 from typing import TypeVar
 
 from keeper.common.hashing import keccak
+from keeper.common.units import ChainId
 from keeper.contracts.leaves import STANDBY_CLAIM, STANDBY_WITHDRAWAL, LeafKind
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues, in_turns
@@ -47,7 +48,10 @@ _Item = TypeVar("_Item")
 
 
 def standby_decisions(context: Context, roster: Roster) -> Iterator[Decision]:
-    """Yield the claims and withdrawals that are due and not in flight."""
+    """Yield the claims and withdrawals that are due and not in flight.
+
+    No view reads through the orders of a chain whose queue is full, because they can be a flood.
+    """
     if not (book := standby_book(context)):
         return
     claims = Queues(context, STANDBY_CLAIM.name, KINDS[STANDBY_CLAIM.name])
@@ -55,21 +59,25 @@ def standby_decisions(context: Context, roster: Roster) -> Iterator[Decision]:
     usable = usable_chains(context)
     in_flight = {decision.key for decision in context.outstanding if decision.kind in KINDS}
 
-    def is_new(order: StandbyOrder, key: bytes, queues: Queues) -> bool:
+    no_claims, no_withdrawals = (set(filter(at.is_full, usable)) for at in (claims, withdrawals))
+
+    def is_new(order: StandbyOrder, key: bytes, full: set[ChainId]) -> bool:
         terms = order.terms
         if key in in_flight or not {terms.funding_chain, terms.loan_chain} <= usable:
             return False
         in_flight.add(key)
-        return not queues.is_full(terms.funding_chain)
+        return terms.funding_chain not in full
 
     def new_claims(due: Iterable[_Claim]) -> Iterator[_Claim]:
-        return ((order, payee) for order, payee in due if is_new(order, order.id + payee, claims))
+        return (
+            (order, payee) for order, payee in due if is_new(order, order.id + payee, no_claims)
+        )
 
-    owing = book.largest(StandbyStage.OWING, context.prices)
+    owing = book.largest(StandbyStage.OWING, context.prices, no_claims)
     sources = [
         new_claims(claim for order in owing for claim in _fills_due(order)),
         new_claims(_premiums_due(context, book, roster)),
-        (one for due in _drawn(context, book) for one in islice(new_claims(due), 1)),
+        (one for due in _drawn(context, book, no_claims) for one in islice(new_claims(due), 1)),
     ]
     for order, payee in islice(in_turns(context, sources), claims.left):
         premiums = max(roster.premiums.get((order.id, payee), 0), order.claimed(payee)[1])
@@ -79,12 +87,11 @@ def standby_decisions(context: Context, roster: Roster) -> Iterator[Decision]:
     with_premiums = {order_id for order_id, _ in roster.premiums}
 
     def is_due(order: StandbyOrder) -> bool:
-        return not (order.id in with_premiums or roster.of(order.id)) and is_new(
-            order, order.id, withdrawals
-        )
+        is_settled = not (order.id in with_premiums or roster.of(order.id))
+        return is_settled and is_new(order, order.id, no_withdrawals)
 
-    largest = book.largest(StandbyStage.ENDED, context.prices)
-    oldest = filter(None, (book.get(order_id) for _, order_id in book.ended))
+    largest = book.largest(StandbyStage.ENDED, context.prices, no_withdrawals)
+    oldest = _until_full(book, book.ended, no_withdrawals)
     settled = in_turns(context, [filter(is_due, largest), filter(is_due, oldest)])
     for order in islice(settled, withdrawals.left):
         total = sum(map(sum, order.claims.values()))
@@ -106,13 +113,21 @@ def _rotated(items: Sequence[_Item], first: int) -> Iterator[_Item]:
     return (items[(first + at) % len(items)] for at in range(len(items)))
 
 
-def _drawn(context: Context, book: StandbyBook) -> Iterator[Iterator[_Claim]]:
+def _until_full(
+    book: StandbyBook, entries: Iterable[tuple[int, bytes]], full: set[ChainId]
+) -> Iterator[StandbyOrder]:
+    """Yield the entries' orders, up to the first whose chain has a full queue."""
+    orders = filter(None, (book.get(order_id) for _, order_id in entries))
+    return takewhile(lambda order: order.terms.funding_chain not in full, orders)
+
+
+def _drawn(context: Context, book: StandbyBook, full: set[ChainId]) -> Iterator[Iterator[_Claim]]:
     """Yield each order's claims of fills, beginning with an order that the view selects.
 
     A payee is first with a probability that is its part of the order's unclaimed fills.
     """
     lot = _lot(context)
-    for order in filter(None, (book.get(order_id) for _, order_id in _rotated(book.owing, lot))):
+    for order in _until_full(book, _rotated(book.owing, lot), full):
         due, unclaimed = _fills_due(order), order.unclaimed()
         sums = list(accumulate(unclaimed[payee] for _, payee in due))
         yield _rotated(due, bisect_right(sums, lot // len(book.owing) % sums[-1]))

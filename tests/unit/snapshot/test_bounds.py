@@ -1,5 +1,6 @@
 """Each chain's queues are sized as rate × finality, and one chain's backlog delays no other's."""
 
+from dataclasses import replace
 
 import pytest
 
@@ -105,3 +106,17 @@ def test_large_requests_that_are_always_refused_do_not_starve_a_small_one():
     assert set(network.chains[B].credits) & set(map(trader, range(refused + 1))) == {
         trader(refused)
     }
+
+
+def test_a_running_network_gets_its_queues_with_rule_set_4_and_no_proposal():
+    network = SlowNetwork(120, rule_set=3)
+    unhealthy = network.open_longs(400, 400)
+    network.settle_in()
+    network.fall()
+    for _ in range(15):
+        network.step()
+    assert (len(network.liquidated), network.snapshot.state.rule_set) == (256, 3)
+    network.setting = replace(network.setting, rule_set=4)
+    for _ in range(15):
+        network.step()
+    assert (network.liquidated.keys(), network.snapshot.state.rule_set) == (unhealthy, 4)

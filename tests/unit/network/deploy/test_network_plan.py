@@ -6,9 +6,10 @@ import pytest
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
-from keeper.network.deploy import ledger_plan, network_plan, plan_parameters
+from keeper.network.deploy import ledger_plan, network_plan, plan_capacity, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import RULES_3
 
 FEED = b"\2" * 20
 ETHEREUM, POLYGON = 1, 137
@@ -197,3 +198,65 @@ def test_a_chains_cap_on_standby_penalties_is_stated_in_dollars(tmp_path):
     text = text.replace("# USDC", "USDC").replace("0x…", f"0x{FEED.hex()}")
     (tmp_path / "plan").write_text(text.replace('# max_penalty = "200"', 'max_penalty = "250.5"'))
     assert network_plan.read(tmp_path / "plan").chains[0].max_penalty == 250_500_000
+
+
+MARKET = f'ETH-USD = "0x{FEED.hex()}"'
+
+
+def venue_plan(folder, extra="", market=MARKET):
+    """Return a plan with a hub and one venue."""
+    (folder / "plan").write_text(
+        'name = "x"\nset = "main"\ntick_ms = 1000\ncommittee_size = 4\nhub = 1\n'
+        '[chains.1]\nrpc = ["/ipc"]\n[chains.1.tokens]\n'
+        f'USDC = {{ address = "0x{"01" * 20}", feed = "0x{FEED.hex()}" }}\n'
+        f'[chains.137]\nrpc = ["/ipc"]\n{extra}\n[chains.137.markets]\n{market}\n'
+    )
+    return network_plan.read(folder / "plan")
+
+
+def slow(final_s=960):
+    return dict.fromkeys((ETHEREUM, POLYGON), BlockTiming(1_000, final_s))
+
+
+@pytest.mark.parametrize(
+    ("extra", "dollars"),
+    [("", 10**7), ("pool_usd = 1_000_000", 10**7), ('pool_usd = "291000000"', 6 * 10**7)],
+)
+def test_the_liquidation_limit_closes_what_the_pool_backs_within_the_latency(
+    tmp_path, extra, dollars
+):
+    # The pool backs twice its value, the latency is 2,910 s, and a window lasts 300 s.
+    plan = venue_plan(tmp_path, extra)
+    numbers = plan_parameters.parameters(plan, slow())
+    assert numbers.liquidation.window_value == dollars * 10**6
+    text = plan_capacity.describe(plan, slow(), numbers)["liquidation limit"]
+    assert text.startswith(f"${dollars:,} a market in 300 s, or ${dollars // 4:,} while")
+
+
+def test_the_limit_verifies_on_another_day_but_not_for_another_pool(tmp_path):
+    plan = venue_plan(tmp_path, "pool_usd = 300_000_000")
+    deployed, today = (plan_parameters.parameters(plan, slow(at)) for at in (960, 800))
+    assert plan_parameters.unplanned(plan, today, deployed) == []
+    larger = plan_parameters.parameters(venue_plan(tmp_path, "pool_usd = 400_000_000"), slow())
+    assert plan_parameters.unplanned(plan, today, larger) == ["liquidation.window_value"]
+
+
+@pytest.mark.parametrize("value", ["0", "1.5", '"much"', "1e12"])
+def test_an_impossible_pool_is_refused(tmp_path, value):
+    with pytest.raises(ConfigError, match="pool_usd"):
+        venue_plan(tmp_path, f"pool_usd = {value}")
+
+
+def test_a_chain_without_markets_has_no_pool(tmp_path):
+    with pytest.raises(ConfigError, match="no markets"):
+        venue_plan(tmp_path, "pool_usd = 5", market="")
+
+
+def test_the_plan_prints_each_chains_capacity(tmp_path):
+    plan = venue_plan(tmp_path)
+    numbers = plan_parameters.parameters(plan, slow())
+    rows = plan_capacity.describe(plan, slow(), numbers)
+    assert rows["capacity of chain 1"] == "34,990 withdrawals an hour under rule set 4"
+    assert rows["capacity of chain 137"].startswith("76,800 liquidations, 34,990 credits an hour")
+    earlier = plan_capacity.per_hour(plan, slow()[POLYGON], numbers, RULES_3, POLYGON)
+    assert earlier == {"Award": 957, "Credit": 1_674, "Release": 1_914}

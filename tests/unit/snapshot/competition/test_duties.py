@@ -433,7 +433,7 @@ def test_a_claim_that_nobody_relays_does_not_always_go_first(env, monkeypatch, s
             env.request(order, usd * USD)
             env.rescue(order, to)
     monkeypatch.setitem(standby_claims.KINDS, "StandbyClaim", 1)
-    monkeypatch.setattr("keeper.snapshot.bounds.queue_size", lambda *_: 1)
+    monkeypatch.setitem(MAX_IN_FLIGHT, "StandbyClaim", 1)
     for _ in range(24):
         env.wait(DEFAULT_LIFETIME_S + 60)
     assert {to for _, to, *_ in made(env, "StandbyClaim")} == {payee(K0), payee(K1)}
