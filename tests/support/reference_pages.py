@@ -143,7 +143,7 @@ def reasons() -> str:
     lines = [
         "# Reason codes",
         "",
-        "This page lists the codes that a keeper reports when it drops a message, rejects an",
+        "This page is generated. A keeper reports these codes when it drops a message, rejects an",
         "answer or abandons a transaction: in logs, `/status`, metrics and `keeper audit view`.",
         "",
         "The codes come from [consensus](../explanation/consensus.md), [threshold",

@@ -8,6 +8,7 @@ from itertools import pairwise
 
 from keeper.settings.contract_versions import CONTRACT_VERSIONS, Contracts
 from keeper.settings.rules import RULES, Rules
+from keeper.contracts.releases import DEFECTS
 
 
 def rule_sets() -> str:
@@ -21,6 +22,19 @@ def rule_sets() -> str:
         "network keeps the contracts with which it was deployed.",
         *_changes("Rule set", Rules, RULES),
         *_changes("Contract version", Contracts, CONTRACT_VERSIONS),
+        "",
+        "## Defects of older contracts",
+        "",
+        "The two builds of 0.1.0 deployed versions 1 and 2, 0.2.0 version 3, and 0.3.0 version 4.",
+        "Before version 4, nothing proves that the deployer planted no balances.",
+        "`keeper network verify` lists the defects of a deployed network.",
+        "",
+        "| Fixed in version | Contract | Defect | Can lose funds |",
+        "|---|---|---|---|",
+        *(
+            f"| {one.fixed_in} | {one.contract} | {one.text} | {'yes' * one.loses_funds} |"
+            for one in sorted(DEFECTS, key=lambda one: (-one.fixed_in, not one.loses_funds))
+        ),
     ]
     return "\n".join(lines) + "\n"
 
