@@ -3,9 +3,8 @@
     TCP accept ─► HandshakeSlots (bounded) ─► GatedNoise (encrypts, then admits or refuses the peer)
                ─► yamux (the stream muxer) ─► isolate_exceptions (an exception ends one stream)
 
-Each defence has a regression test that shows the upstream library failing without it. A table in
-docs/reference/wire-protocol.md lists them. The workarounds reduce the CPU time per message and
-detect a port that is in use.
+Each defence has a regression test that shows the upstream library failing without it. The
+workarounds reduce the CPU time per message and detect a port that is in use.
 """
 
 import errno

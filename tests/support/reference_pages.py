@@ -26,6 +26,7 @@ from keeper.node.api import objects as node_objects
 from keeper.node.dashboard import objects as dashboard_objects
 from keeper.node.monitoring.alerts import ALERT_KINDS, Urgency
 from keeper.snapshot import objects as snapshot_objects
+from p2p.scoring import POINTS, REJECTED_POINTS
 
 EVERYWHERE = ("help", "home", "as_json", "install_completion", "show_completion")
 """Options that the page's first lines explain."""
@@ -149,11 +150,12 @@ def reasons() -> str:
         "The codes come from [consensus](../explanation/consensus.md), [threshold",
         "signing](../explanation/threshold-signing.md), [light",
         "clients](../explanation/light-clients.md) and transactions. The [glossary](glossary.md)",
-        "defines their terms.",
+        "defines their terms. A rejected message adds its points to the",
+        f"[peer's score](wire-protocol.md#peer-scoring), or {REJECTED_POINTS:g} if it has none.",
         "",
-        "| code | meaning and remedy |",
-        "|---|---|",
-        *(f"| `{code.value}` | {TEXTS[code][1]} |" for code in TEXTS),
+        "| code | meaning and remedy | points |",
+        "|---|---|---:|",
+        *(f"| `{code.value}` | {TEXTS[code][1]} | {POINTS.get(code, '')} |" for code in TEXTS),
         "",
     ]
     return "\n".join(lines)

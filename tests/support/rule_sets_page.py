@@ -6,9 +6,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import asdict
 from itertools import pairwise
 
+from keeper.contracts.releases import DEFECTS
 from keeper.settings.contract_versions import CONTRACT_VERSIONS, Contracts
 from keeper.settings.rules import RULES, Rules
-from keeper.contracts.releases import DEFECTS
 
 
 def rule_sets() -> str:

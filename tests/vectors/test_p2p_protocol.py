@@ -1,25 +1,22 @@
-"""The example bytes in docs/reference/wire-protocol.md match what the code produces."""
+"""The page of example encodings has the bytes that the code produces."""
 
-import re
-from pathlib import Path
+import textwrap
 
-import pytest
-
-from p2p.scoring import POINTS
 from tests.support.p2p_examples import examples
+from tests.support.shared_data import ROOT
 
-DOCUMENT = Path(__file__).resolve().parents[2] / "docs" / "reference/wire-protocol.md"
-
-
-@pytest.mark.parametrize("name", examples())
-def test_example_bytes_are_current(name: str) -> None:
-    section = DOCUMENT.read_text().split(f"\n#### {name}\n", 1)
-    assert len(section) == 2, f"docs/reference/wire-protocol.md has no example of {name}"
-    example = re.search(r"```\n([0-9a-f\n]+)```", section[1])
-    assert example is not None
-    assert bytes.fromhex(example.group(1).replace("\n", "")) == examples()[name]
+PAGE = ROOT / "docs" / "reference/wire-examples.md"
 
 
-def test_every_reason_with_penalty_points_is_listed() -> None:
-    text = DOCUMENT.read_text()
-    assert not [reason for reason in POINTS if f"`{reason.value}`" not in text]
+def test_example_bytes_are_current(request):
+    text = (
+        "# Example encodings\n\n"
+        "This page is generated. It has one encoded example of each message of the\n"
+        "[wire protocol](wire-protocol.md).\n"
+    )
+    for name, data in examples().items():
+        lines = "\n".join(textwrap.wrap(data.hex(), 96))
+        text += f"\n## {name}\n\n{len(data)} bytes.\n\n```\n{lines}\n```\n"
+    if request.config.getoption("--update"):
+        PAGE.write_text(text)
+    assert PAGE.read_text() == text, "the wire format is released, so these bytes must not change"
