@@ -114,6 +114,7 @@ def _end_of_chunk(raw: bytes, start: int) -> int:
         end = marker + len(_MARKER)
         if crc32(raw[end - _WINDOW_BYTES : end]) % _ONE_IN == 0:
             return end
+        end += 32  # markers within the value do not count, so no content makes this loop long
     return limit
 
 

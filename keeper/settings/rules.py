@@ -23,6 +23,8 @@ class Rules:
     """Small accounts without positions leave the agreed state once there are many."""
     blake2b_state: bool = False
     """The agreed state is hashed with BLAKE2b instead of Keccak."""
+    chunked_state: bool = False
+    """The agreed state's hash is the root of its chunks, so a view hashes only what it changed."""
     max_outstanding: int = 4_096
     """The most decisions in flight, of all kinds and on all chains together."""
     names_rule_set: bool = False
@@ -310,6 +312,7 @@ RULES_3 = replace(
 RULES_4 = replace(
     RULES_3,
     max_outstanding=350_000,
+    chunked_state=True,
     names_rule_set=True,
     chain_queues=True,
     rate_parameters=True,

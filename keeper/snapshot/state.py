@@ -62,13 +62,14 @@ class SnapshotState:
         return _chunked(self.encode())
 
     def hash(self) -> bytes:
-        """Return keccak of the canonical bytes, or from rule set 3 on their BLAKE2b-256.
+        """Return the root of the chunks, or up to rule set 3 a hash of all canonical bytes.
 
-        Every view hashes the whole ledger of settled results, and BLAKE2b is fast without special
-        instructions in the processor. No contract computes this hash.
+        That is keccak, and under rule set 3 BLAKE2b-256. No contract computes this hash.
         """
-        digest = _blake2b if rules_of(self.rule_set).blake2b_state else keccak
-        return digest(self.encode())
+        rules = rules_of(self.rule_set)
+        if rules.chunked_state:
+            return self.chunks().id
+        return (_blake2b if rules.blake2b_state else keccak)(self.encode())
 
 
 def _blake2b(raw: bytes) -> bytes:
@@ -78,7 +79,9 @@ def _blake2b(raw: bytes) -> bytes:
 
 def has_hash(raw: bytes, state_hash: bytes) -> bool:
     """Return whether bytes are the state with this hash under any rule set. Nothing is decoded."""
-    return _blake2b(raw) == state_hash or keccak(raw) == state_hash
+    return (
+        _blake2b(raw) == state_hash or _chunked(raw).id == state_hash or keccak(raw) == state_hash
+    )
 
 
 EMPTY_STATE = SnapshotState({}, {}, {}, ())

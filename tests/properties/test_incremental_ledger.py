@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from keeper.common import rows
+from keeper.common.chunks import split
 from keeper.common.hashing import keccak
 from keeper.contracts.records import ledger as ledger_module
 from keeper.contracts.records import perps
@@ -112,12 +113,13 @@ def test_views_equal_those_of_a_restarted_keeper_that_reads_everything(rule_set,
         assert again(restarted(parent), child, observed)[0] == child
 
 
-@pytest.mark.parametrize("rule_set", [1, 2, 3])
+@pytest.mark.parametrize("rule_set", [1, 2, 3, 4])
 def test_a_peers_state_is_checked_against_the_hash_of_its_rule_set(rule_set):
     env = ClearingEnv(rule_set=rule_set)
     snapshot, keeper = env.view(), SnapshotApplication(env.setting, env)
     raw = snapshot.state.encode()
-    expected = blake2b(raw, digest_size=32).digest() if rule_set == 3 else keccak(raw)
+    newer = {3: blake2b(raw, digest_size=32).digest(), 4: split(raw).id}
+    expected = newer.get(rule_set, keccak(raw))
     assert snapshot.header.book_hash == expected
     block = MissingState(snapshot.header, snapshot.decisions)
     assert keeper.restore_missing(block, env.view().state.encode() + b"\0") is None
