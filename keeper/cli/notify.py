@@ -8,7 +8,8 @@ import typer
 from keeper.cli.common.output import JsonFlag, print_json, print_table
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.node.monitoring import notifier
-from keeper.node.monitoring.alerts import ALERT_KINDS, Urgency
+from keeper.node.monitoring.alerts import Urgency
+from keeper.node.monitoring.kinds import ALERT_KINDS
 from keeper.settings import config
 
 app = typer.Typer(no_args_is_help=True, help="List and test notifications.")

@@ -1,8 +1,11 @@
 """The one way in which a component tells the operator whether it works.
 
 A component's `conditions()` returns one `Condition` for everything that it checks. The node looks
-up each kind in `keeper.node.monitoring.alerts.ALERT_KINDS`, and derives /readyz, the heartbeat, the
+up each kind in `keeper.node.monitoring.kinds.ALERT_KINDS`, and derives /readyz, the heartbeat, the
 dashboard, notifications and metrics from the result.
+
+A condition without a subject also stands for each subject of its kind that has none of its own. A
+check whose subjects exist only while they fail, such as tripped breakers, therefore adds one `ok`.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -38,6 +41,8 @@ class Condition:
         cause: a clause with the values, such as "chain 1 has made no block for 40 s".
         remedies: what the operator can do.
         venue: an account's venue, if its address has several accounts.
+        tolerated: the keeper can do its work in spite of it. It counts only for a kind whose row
+            leaves the readiness to the component.
     """
 
     kind: str
@@ -46,6 +51,7 @@ class Condition:
     cause: str = ""
     remedies: tuple[Remedy, ...] = ()
     venue: str = ""
+    tolerated: bool = False
 
 
 class Reporter(Protocol):
@@ -61,9 +67,11 @@ def ok(kind: str, subject: str = "") -> Condition:
     return Condition(kind, subject, State.OK)
 
 
-def bad(kind: str, subject: str, cause: str, *remedies: Remedy) -> Condition:
+def bad(
+    kind: str, subject: str, cause: str, *remedies: Remedy, tolerated: bool = False
+) -> Condition:
     """Return the condition of a check that has failed."""
-    return Condition(kind, subject, State.BAD, cause, remedies)
+    return Condition(kind, subject, State.BAD, cause, remedies, tolerated=tolerated)
 
 
 def unknown(kind: str, subject: str = "", waits_for: str = "") -> Condition:

@@ -1,4 +1,4 @@
-"""Present the status of a guarded account for /status, /readyz and the metrics."""
+"""Present the status of a guarded account for /status and the metrics."""
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -133,21 +133,6 @@ def as_reported(status: AccountStatus, keeper_status: Any) -> AccountStatus:
             protection = replace(status.protection, state=ProtectionState(state), reason=reason)
             return replace(status, protection=protection)
     return status
-
-
-Entries = list[tuple[str, str]]
-
-
-def readiness(statuses: Iterable[AccountStatus]) -> tuple[Entries, Entries]:
-    """Return the reasons and the notes for /readyz; each account that is not protected has one."""
-    reasons: Entries = []
-    notes: Entries = []
-    for status in statuses:
-        protection = status.protection
-        if protection.state is not ProtectionState.PROTECTED:
-            entry = "guard", f"0x{status.account.owner.hex()}: {protection.reason}"
-            (reasons if protection.is_failing else notes).append(entry)
-    return reasons, notes
 
 
 class GuardMetrics:

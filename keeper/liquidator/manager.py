@@ -3,7 +3,7 @@
 The liquidator's modules and NumPy are imported only if a venue is liquidated on.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -12,6 +12,7 @@ import structlog
 import trio
 
 from keeper.chain.port import Chain
+from keeper.common.condition import Condition, Remedy, State, check, unknown
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
@@ -194,14 +195,16 @@ class VenueManager:
         bids = BidStore(services.store, spec.name)
         return OracleAuctionBidder(venue, auction, policy, self._signers[spec.name], bids)
 
-    def starting(self) -> list[str]:
-        """Return a clause for each liquidator that has neither examined a block nor failed yet."""
+    def conditions(self) -> Iterator[Condition]:
+        """Report each liquidator. It is starting until it has examined a block or has failed."""
         started = {runner.name for runner in self.runners if not runner.is_starting}
-        return [
-            f"the liquidator of {spec.name} has not examined a block yet"
-            for spec in self._specs
-            if spec.name not in started and spec.name not in self._errors
-        ]
+        found = {row["venue"]: venue_condition(row) for row in self.status()}
+        for name in (spec.name for spec in self._specs):
+            if name in started or (name in found and found[name].state is State.BAD):
+                yield found[name]
+            else:
+                cause = f"the liquidator of {name} has not examined a block yet"
+                yield unknown("venue", name, cause)
 
     def status(self) -> list[Json[VenueRow] | Json[UnopenedVenue]]:
         """Return the /status rows of running venues and of those that are not open."""
@@ -209,6 +212,13 @@ class VenueManager:
             UnopenedVenue(venue=name, error=error).json() for name, error in self._errors.items()
         ]
         return [*(runner.status() for runner in self.runners), *waiting]
+
+
+def venue_condition(row: Json[VenueRow] | Json[UnopenedVenue]) -> Condition:
+    """Return the condition of a venue from its row of /status."""
+    name, error = row["venue"], row["trouble"]
+    step = Remedy("See the venue's status:", "keeper status")
+    return check("venue", name, error and f"{name}: {error}", step)
 
 
 def _cause(error: BaseException) -> str:

@@ -4,7 +4,7 @@ start ─▶ chains respond, indexes start ─▶ p2p ─▶ EpochManager: the f
                                                  member: MemberWork     otherwise: FollowerWork
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing
 from functools import partial
 from typing import Any, BinaryIO
@@ -18,6 +18,7 @@ from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Chain
 from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.condition import Reporter
 from keeper.common.encrypted_file import PRODUCTION_KDF_COST, KdfCost
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import CHAINS
@@ -33,15 +34,18 @@ from keeper.network.objects import GuardsStatus
 from keeper.network.recorder import CompetitionRecorder
 from keeper.network.runners.standby.service import StandbyService
 from keeper.network.status.breaker_text import history_subject
+from keeper.network.status.consensus_checks import ConsensusConditions
 from keeper.network.status.dashboard import NetworkDashboard
 from keeper.network.status.margins import MarginsRoute
+from keeper.network.status.network_checks import NetworkConditions
 from keeper.network.status.network_status import NetworkStatus
 from keeper.network.status.owner_keys import OwnerKeyStore
 from keeper.network.status.reachability import ReachabilityMonitor
 from keeper.network.status.standby import StandbyReport
-from keeper.node.api.status import Health, StatusRoutes
+from keeper.node.api.status import StatusRoutes
 from keeper.node.base import BaseNode
 from keeper.node.dashboard.overview import Overview
+from keeper.node.monitoring.gas_balance import GasBalanceMonitor
 from keeper.node.startup import wait_for_endpoints
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
@@ -193,17 +197,33 @@ class Node(BaseNode):
         # Collects the account owners' public keys, for the ring signatures of solvency proofs.
         self.owners = OwnerKeyStore(network, self.store, self.chains, self.watchers)
         self.margins = MarginsRoute(self.owners, lambda: self.epochs.snapshots)
+        self.gas = self._gas_monitor(evm_chains)
         self.dashboard: NetworkDashboard = NetworkDashboard(
-            self.parts, self.epochs, network_status, config, self._events
+            self.parts, self.epochs, network_status, config, self._events, self.gas
         )
         self.live_page = LivePage(self.parts, self.epochs)
         self._add_overview(
             self.dashboard.accounts, subject=history_subject, sources=[self._standby_report]
         )
 
-    def _own_health(self) -> Health:
-        network, standby = self._network_status.health(), self._standby_report.health()
-        return Health((*network.reasons, *standby.reasons), (*network.notes, *standby.notes))
+    def _gas_monitor(self, evm_chains: Mapping[ChainId, Chain]) -> GasBalanceMonitor:
+        """Return the monitor of each role's account. Bitcoin has neither gas nor exact times."""
+        roles = SenderRole if self.config.node.mode == "live" else ()
+        return GasBalanceMonitor(
+            evm_chains,
+            {role.value: account_of(self.keys, role) for role in roles},
+            self.executor.signer_errors,
+            estimates=self.executor.gas,
+            unused=(SenderRole.HOUSEKEEPING.value,),
+        )
+
+    def _reporters(self) -> Iterable[Reporter]:
+        return (
+            NetworkConditions(self.parts, self.epochs, self._network_status),
+            ConsensusConditions(self.parts, self.epochs),
+            self._standby_report,
+            self.gas,
+        )
 
     def _guards_status(self) -> Json[GuardsStatus]:
         return GuardsStatus(
@@ -284,7 +304,7 @@ class Node(BaseNode):
                 nursery.start_soon(self.executor.run)
                 nursery.start_soon(self.recorder.run)
                 nursery.start_soon(restarting, "slasher", self.slasher.run)
-                nursery.start_soon(restarting, "gas monitor", self.dashboard.run)
+                nursery.start_soon(restarting, "gas monitor", self.gas.run)
                 nursery.start_soon(restarting, "dashboard", self.overview.run)
                 nursery.start_soon(self.venues.run)
                 nursery.start_soon(self.guard.run)

@@ -1,27 +1,39 @@
 """Build the components that a network node and a standalone node have in common."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Protocol
+
+import trio
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Chain
+from keeper.common.condition import Condition, Reporter, unknown
 from keeper.common.errors import LocalError
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.guard.status import GuardRow, readiness
+from keeper.guard.status import GuardRow
 from keeper.guard.wiring import build_guard
 from keeper.liquidator.manager import VenueManager
-from keeper.node.api.objects import VenueRows
 from keeper.node.api.status import Health
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.guard import GuardDashboard
-from keeper.node.dashboard.overview import Accounts, Overview, PageSource, SubjectText, subject_text
+from keeper.node.dashboard.overview import (
+    POLL_S,
+    Accounts,
+    Overview,
+    PageSource,
+    SubjectText,
+    subject_text,
+)
 from keeper.node.dashboard.policies import PolicyDashboard
-from keeper.node.monitoring.heartbeat import report_liveness
+from keeper.node.monitoring.conditions import Monitor
+from keeper.node.monitoring.heartbeat import HeartbeatSender, announce_stop
 from keeper.node.monitoring.loop_lag import LoopLagMonitor
+from keeper.node.monitoring.node_checks import Disk
 from keeper.node.monitoring.notifier import Notifier, setup_steps
 from keeper.node.monitoring.restarts import Restarter
 from keeper.policy_runtime.recorder import Recorder
@@ -37,7 +49,7 @@ if TYPE_CHECKING:
 
 
 class NodeDashboard(PageSource, Protocol):
-    """The source of a node's own alerts and sections."""
+    """The source of a node's own sections."""
 
     def name(self) -> str:
         """Return the keeper's name and mode."""
@@ -67,6 +79,11 @@ class BaseNode(ABC):
         self.metrics = Metrics()
         self.loop_lag = LoopLagMonitor(self.metrics)
         self.restarter = Restarter()
+        self.monitor = Monitor()
+        # The dashboard's last poll is recent enough for the heartbeat, which saves CPU time.
+        self.heartbeat = HeartbeatSender(
+            config.notify.heartbeat, partial(self.monitor.health, POLL_S)
+        )
         self.store = Store(config.store_file)
         try:
             self.store.hold_write_lock()
@@ -77,6 +94,18 @@ class BaseNode(ABC):
             self._notifier = Notifier(config.notify, self.metrics)
             self.policies = PolicyDashboard(config, self.store, keys.address, self.metrics)
             self._compose()
+            self.monitor.reporters += (
+                self,
+                *self._reporters(),
+                self.venues,
+                self._guard_dashboard,
+                self.policies,
+                Disk(config.home),
+                self.restarter,
+                self.loop_lag,
+                self._notifier,
+                self.heartbeat,
+            )
             self.recorder.on_result = self.policies.results.on_entry
         except BaseException:
             self.store.close()  # otherwise a restart would find it locked
@@ -89,42 +118,24 @@ class BaseNode(ABC):
         """Build the other components without starting them."""
 
     @abstractmethod
-    def _own_health(self) -> Health:
-        """Return the readiness of the subclass's components."""
+    def _reporters(self) -> Iterable[Reporter]:
+        """Return the subclass's components that report conditions."""
 
     def health(self) -> Health:
         """Return the readiness. A service that has no first result yet is not ready."""
-        own = self._own_health()
-        venues = [
-            ("venue", f"{row['venue']}: {row['trouble']}")
-            for row in self._venue_statuses()
-            if row["trouble"]
-        ]
-        guards, notes = readiness(self.guard.statuses())
-        starting = [("starting", cause) for cause in self._starting()]
-        reasons = (*own.reasons, *venues, *guards, *starting)
-        return self.policies.with_health(Health(reasons, (*own.notes, *notes)))
+        return self.monitor.health()
 
-    def _starting(self) -> list[str]:
-        """Return a clause for each service that has neither a first result nor an error yet."""
-        light_clients = [
-            f"the light client of chain {chain} has not verified a header yet"
-            for chain, service in self.light_clients.items()
-            if service.client is None and not service.last_error
-        ]
-        return [*light_clients, *self.venues.starting(), *self.policies.starting()]
-
-    def _venue_statuses(self) -> VenueRows:
-        return self.venues.status()
+    def conditions(self) -> Iterator[Condition]:
+        """Report each light client that has neither a first result nor an error yet."""
+        for chain, service in self.light_clients.items():
+            if service.client is None and not service.last_error:
+                cause = f"the light client of chain {chain} has not verified a header yet"
+                yield unknown("starting", str(chain), cause)
 
     async def _report_liveness(self) -> None:
-        await report_liveness(
-            self.config.notify,
-            self.guard,
-            self.dashboard.name,
-            self.health,
-            self._notifier.note_heartbeat,
-        )
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.heartbeat.run)
+            await announce_stop(self.config.notify, self.guard, self.dashboard.name)
 
     def _light_client(self, chain: ChainId) -> "LightClientService":
         from keeper.chain.light_client.service import light_client_of  # only if one is configured
@@ -208,12 +219,12 @@ class BaseNode(ABC):
         sources: Iterable[PageSource] = (),
     ) -> None:
         """Build the dashboard. It lists the guarded accounts before `accounts`."""
-        common = self._guard_dashboard, self.policies, self.loop_lag, self.restarter
         self.overview = Overview(
             self.dashboard.name,
             self.keys.address,
             self._events,
-            (self.dashboard, *sources, *common),
+            self.monitor.conditions,
+            (self.dashboard, *sources, self._guard_dashboard, self.policies),
             (self._guard_dashboard, *accounts),
             lambda: (
                 self._guard_dashboard.status_sentence()
@@ -224,5 +235,4 @@ class BaseNode(ABC):
             self.metrics,
             subject=subject,
             setup=lambda: setup_steps(self.config.notify) if self.guard.owners else (),
-            starting=self._starting,
         )

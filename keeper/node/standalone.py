@@ -8,7 +8,7 @@ directory as a network node, so it can join a network later. No failure of anoth
 the guard.
 """
 
-import time
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from functools import partial
 from typing import Any
@@ -20,16 +20,20 @@ import trio
 from keeper.chain.batching import register_call_metrics
 from keeper.chain.passive_health import PassiveChainHealth
 from keeper.common import hashing
+from keeper.common.clock import CLOCK, Instant
+from keeper.common.condition import Condition, Remedy, Reporter, State, check, unknown
 from keeper.common.errors import ConfigError
 from keeper.common.json_object import Json
 from keeper.common.units import ChainId
-from keeper.liquidator.manager import VenueManager
+from keeper.guard.wiring import liquidator_chains
+from keeper.liquidator.manager import VenueManager, venue_condition
 from keeper.liquidator.objects import UnopenedVenue
 from keeper.node.api.objects import StandaloneChain, StandaloneStatus, VenueRows
-from keeper.node.api.status import Health, StatusRoutes
+from keeper.node.api.status import StatusRoutes
 from keeper.node.base import BaseNode
 from keeper.node.dashboard.standalone import StandaloneDashboard
-from keeper.node.monitoring.alerts import Urgency
+from keeper.node.monitoring.gas_balance import CLOCK_POLL_S, LIQUIDATOR_POLL_S, GasBalanceMonitor
+from keeper.node.monitoring.node_checks import chain_condition, unmined_condition
 from keeper.node.reload import report_start
 from keeper.node.startup import wait_for_endpoints
 from keeper.policy_runtime.recorder import Recorder
@@ -45,10 +49,8 @@ log = structlog.get_logger(__name__)
 
 SENDER_ROLES = (SenderRole.URGENT, SenderRole.SETTLEMENT)
 """The accounts of a standalone keeper: one for liquidations, and one for the guard."""
-ALERTS_IN_READINESS = (
-    "signer", "disk", "unwritten", "little_disk", "little_gas", "endpoint", "clock", "notify",
-    "liquidated", "unmined",
-)  # fmt: skip
+FIRST_BLOCK_S = 15.0
+"""How long a chain may take to answer for the first time."""
 
 
 class StandaloneNode(BaseNode):
@@ -83,6 +85,8 @@ class StandaloneNode(BaseNode):
         self._add_guard(self.chains)
         self._not_started: VenueRows = []
         self.venues = self._liquidators(config)
+        self.gas = self._gas_monitor(ledger)
+        self._started_at: Instant | None = None
         self.status = StatusRoutes(
             config.node.mode,
             self.metrics,
@@ -94,16 +98,27 @@ class StandaloneNode(BaseNode):
             keys.address,
             self.chains,
             self._chain_status,
-            {SenderRole.URGENT.value: account_of(keys, SenderRole.URGENT)},
+            self.gas,
             self._venue_statuses,
             self._events,
             ledger,
-            self.executor.signer_errors,
             self._guard_dashboard.native_price,
-            self.executor.stalls,
         )
         self.recorder.on_entry = self.dashboard.on_record_entry
         self._add_overview()
+
+    def _gas_monitor(self, ledger: TransactionLedger) -> GasBalanceMonitor:
+        """Return the monitor of the liquidators' gas. The guard reads its own gas."""
+        config, role = self.config, SenderRole.URGENT
+        paying = {role.value: account_of(self.keys, role)} if config.node.mode == "live" else {}
+        return GasBalanceMonitor(
+            {at: self.chains[at] for at in liquidator_chains(config) if at in self.chains},
+            paying,
+            self.executor.signer_errors,
+            LIQUIDATOR_POLL_S if paying else CLOCK_POLL_S,
+            ledger.gas,
+            unused=() if config.mode_of("liquidation") == "live" else paying,
+        )
 
     def _liquidators(self, config: Config) -> VenueManager:
         """Return the liquidators. If they cannot be set up, guarded accounts are still guarded."""
@@ -138,7 +153,7 @@ class StandaloneNode(BaseNode):
         with closing(self.store), closing(self.guard), closing(self.recorder), self.loop_lag:
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)
-                nursery.start_soon(self.restarter.run, "gas monitor", self.dashboard.run)
+                nursery.start_soon(self.restarter.run, "gas monitor", self.gas.run)
                 nursery.start_soon(self.restarter.run, "dashboard", self.overview.run)
                 on_unreached = {
                     chain: partial(self._unreached, chain) for chain in self.chain_health
@@ -163,30 +178,30 @@ class StandaloneNode(BaseNode):
                 nursery.start_soon(self._serve_published_orders)
                 nursery.start_soon(self._report_liveness)
 
-    def _starting(self) -> list[str]:
-        return super()._starting() + self.dashboard.starting()
+    def _reporters(self) -> Iterable[Reporter]:
+        return (self.gas,)
 
-    def _own_health(self) -> Health:
-        """Return whether every chain is followed, and the liquidators have gas."""
-        chains = [
-            ("chain", f"chain {chain}: {last_error}")
-            for chain in self.chains
-            if (last_error := self._last_error(chain))
-        ]
-        gas = [("gas", reason) for reason in self.dashboard.out_of_gas()]
-        reasons = [*chains, *gas, *self.restarter.health_entries()]
-        notes: list[tuple[str, str]] = []
-        # The alerts whose causes are not read above, so that /readyz agrees with the dashboard.
-        for alert in self.overview.alerts():
-            if alert.kind in ALERTS_IN_READINESS:
-                critical = alert.definition.urgency is Urgency.ACT
-                (reasons if critical else notes).append((alert.kind, alert.cause))
-        return Health(tuple(reasons), tuple(notes))
+    def conditions(self) -> Iterator[Condition]:
+        """Report each chain, and liquidators that could not be set up."""
+        self._started_at = CLOCK.now() if self._started_at is None else self._started_at
+        stalls, step = self.executor.stalls(), Remedy("Check the endpoints:", "keeper doctor")
+        for chain, health in self.chain_health.items():
+            read = chain_condition(chain, self._last_error(chain))
+            if health.head is None and CLOCK.age_s(self._started_at) < FIRST_BLOCK_S:
+                read = unknown("chain", str(chain), read.cause)
+            yield read
+            if read.state is State.OK:
+                yield check("endpoint", str(chain), "; ".join(health.chain.warnings()), step)
+            else:
+                yield unknown("endpoint", str(chain))
+            yield unmined_condition(chain, stalls, read)
+        yield from (venue_condition(row) for row in self._not_started)
+        yield from super().conditions()
 
     def _last_error(self, chain: ChainId) -> str:
         client = self.light_clients.get(chain)
         error = self.chain_health[chain].last_error or (client.last_error if client else "")
-        return error or self.dashboard.gas_error(chain)
+        return error or self.gas.error(chain)
 
     def _unreached(self, chain: ChainId, reason: str) -> None:
         """Record why a chain cannot be followed yet; empty once it can."""
@@ -198,7 +213,7 @@ class StandaloneNode(BaseNode):
         return StandaloneChain(
             head=health.head,
             final=health.final.number if health.final else None,
-            age_s=max(int(time.time()) - timestamp, 0) if timestamp else None,
+            age_s=max(CLOCK.unix_s() - timestamp, 0) if timestamp else None,
             error=self._last_error(chain),
             warnings=health.chain.warnings(),
             calls_a_day=health.chain.calls_a_day,

@@ -22,7 +22,7 @@ import trio
 from keeper.common import disk_reserve
 from keeper.common.errors import ConfigError, StoreBlockedError, first_error
 from keeper.common.store import Store
-from keeper.node.api.status import Health
+from keeper.node.monitoring.conditions import readiness
 from keeper.node.monitoring.storage_outage import StorageOutage
 from keeper.settings.config import Config
 from keeper.web.server import Response, Server
@@ -95,15 +95,14 @@ async def supervise(config: Config, make: Callable[[], SupervisedNode], name: st
         if blocked is None:
             return
         log.warning("node_waits", error=str(blocked))
-        await _until_writable(config, blocked, StorageOutage(config, name, blocked))
+        await _until_writable(config, StorageOutage(config, name, blocked))
         log.info("node_goes_on")
 
 
-async def _until_writable(config: Config, error: StoreBlockedError, outage: StorageOutage) -> None:
-    health = Health((("database", str(error)),))
+async def _until_writable(config: Config, outage: StorageOutage) -> None:
     routes = {
         "/livez": lambda _: Response(b'{"live": true}'),
-        "/readyz": lambda _: health.response(),
+        "/readyz": lambda _: readiness(outage.conditions()).response(),
     }
     async with trio.open_nursery() as nursery:
         await nursery.start(Server(config.http.host, config.http.port, routes).run)

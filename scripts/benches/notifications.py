@@ -39,7 +39,7 @@ from keeper.devnet.scenarios.lending_chains import (
     deploy_stage,
 )
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed
-from keeper.node.monitoring.alerts import ALERT_KINDS
+from keeper.node.monitoring.kinds import ALERT_KINDS
 from keeper.settings import home as home_folder
 from keeper.settings.keys import Keys
 from keeper.transactions.key_derivation import role_address

@@ -16,171 +16,15 @@
      }
     },
     {
-     "alert": "KeeperTombstoned",
-     "expr": "keeper_trouble{kind=\"tombstoned\"} > 0",
+     "alert": "KeeperFloor",
+     "expr": "keeper_trouble{kind=\"floor\"} > 0",
      "for": "0s",
      "labels": {
       "severity": "critical"
      },
      "annotations": {
-      "summary": "Your bond was slashed.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperDisk",
-     "expr": "keeper_trouble{kind=\"disk\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "The disk is full.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperUnwritten",
-     "expr": "keeper_trouble{kind=\"unwritten\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "Database writes fail.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperStolen",
-     "expr": "keeper_trouble{kind=\"stolen\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "The group key is stolen.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperRule",
-     "expr": "keeper_trouble{kind=\"rule\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "A decision rule fails.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperConservation",
-     "expr": "keeper_trouble{kind=\"conservation\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "Funds do not add up.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperCoinsUnmoved",
-     "expr": "keeper_trouble{kind=\"coins_unmoved\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "Bitcoin has not moved.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperComponent",
-     "expr": "keeper_trouble{kind=\"component\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "A component has failed.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperQuorum",
-     "expr": "keeper_trouble{kind=\"quorum\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "Consensus has no quorum.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperChain",
-     "expr": "keeper_trouble{kind=\"chain\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "A chain cannot be read.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperChainBehind",
-     "expr": "keeper_trouble{kind=\"chain_behind\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "Chain indexing lags.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperHalted",
-     "expr": "keeper_trouble{kind=\"halted\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "The network has halted.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperGas",
-     "expr": "keeper_trouble{kind=\"gas\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "Your keeper lacks gas.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperSigner",
-     "expr": "keeper_trouble{kind=\"signer\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "The signer is failing.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "summary": "An account is in danger.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Repay debt or add margin yourself. `keeper guard explain ADDRESS` shows why the guard does not. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -192,103 +36,7 @@
      },
      "annotations": {
       "summary": "A guard lacks funds.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperFloor",
-     "expr": "keeper_trouble{kind=\"floor\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "An account is in danger.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperOverdue",
-     "expr": "keeper_trouble{kind=\"overdue\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "A rescue is overdue.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperSlowRescue",
-     "expr": "keeper_trouble{kind=\"slow_rescue\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "A rescue is slow.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperDuty",
-     "expr": "keeper_trouble{kind=\"duty\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "A duty cannot be filled.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperDutyLate",
-     "expr": "keeper_trouble{kind=\"duty_late\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "A standby fill is late.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperDelta",
-     "expr": "keeper_trouble{kind=\"delta\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "A pair has an open delta.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperUneven",
-     "expr": "keeper_trouble{kind=\"uneven\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "A pair is uneven.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperCarry",
-     "expr": "keeper_trouble{kind=\"carry\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "The carry is negative.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Send the token that the alert names. `keeper wallet balances` prints the address. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -300,7 +48,31 @@
      },
      "annotations": {
       "summary": "A daily limit is used up.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Run the command in the alert, which has the limit that the account needs. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperOverdue",
+     "expr": "keeper_trouble{kind=\"overdue\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A rescue is overdue.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Repay or add margin yourself if you can, and read `keeper guard history`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperSlowRescue",
+     "expr": "keeper_trouble{kind=\"slow_rescue\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A rescue is slow.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Repay yourself if the price keeps falling. Funds on the loan's own chain avoid the wait. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -312,43 +84,7 @@
      },
      "annotations": {
       "summary": "An account cannot be read.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperUnmined",
-     "expr": "keeper_trouble{kind=\"unmined\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "critical"
-     },
-     "annotations": {
-      "summary": "Transactions are stuck.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperRescuing",
-     "expr": "keeper_trouble{kind=\"rescuing\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "A rescue is under way.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperLiquidated",
-     "expr": "keeper_trouble{kind=\"liquidated\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "An account was liquidated.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Run `keeper doctor`, and add a second provider. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -360,7 +96,7 @@
      },
      "annotations": {
       "summary": "An account is unprotected.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Follow the alert's step, such as `keeper mode live`. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -372,187 +108,79 @@
      },
      "annotations": {
       "summary": "Protection is reduced.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. `keeper guard explain ADDRESS` shows what is short. The keeper's dashboard shows the cause."
      }
     },
     {
-     "alert": "KeeperStuck",
-     "expr": "keeper_trouble{kind=\"stuck\"} > 0",
+     "alert": "KeeperRescuing",
+     "expr": "keeper_trouble{kind=\"rescuing\"} > 0",
      "for": "0s",
      "labels": {
       "severity": "warning"
      },
      "annotations": {
-      "summary": "Your keeper is behind.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "summary": "A rescue is under way.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Nothing. If it takes too long, the alert `overdue` follows. The keeper's dashboard shows the cause."
      }
     },
     {
-     "alert": "KeeperUnsealed",
-     "expr": "keeper_trouble{kind=\"unsealed\"} > 0",
+     "alert": "KeeperDelta",
+     "expr": "keeper_trouble{kind=\"delta\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A pair has an open delta.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Bring the legs to the same size yourself, and check `keeper guard pairs`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperUneven",
+     "expr": "keeper_trouble{kind=\"uneven\"} > 0",
      "for": "0s",
      "labels": {
       "severity": "warning"
      },
      "annotations": {
-      "summary": "No views are sealed.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "summary": "A pair is uneven.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Match them yourself, or name a moved position as a further leg of the pair. The keeper's dashboard shows the cause."
      }
     },
     {
-     "alert": "KeeperSealGap",
-     "expr": "keeper_trouble{kind=\"seal_gap\"} > 0",
+     "alert": "KeeperCarry",
+     "expr": "keeper_trouble{kind=\"carry\"} > 0",
      "for": "0s",
      "labels": {
       "severity": "warning"
      },
      "annotations": {
-      "summary": "Sealing falls behind.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "summary": "The carry is negative.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Keep it, or close it with `keeper guard close GROUP`. The keeper's dashboard shows the cause."
      }
     },
     {
-     "alert": "KeeperUncertified",
-     "expr": "keeper_trouble{kind=\"uncertified\"} > 0",
+     "alert": "KeeperLiquidated",
+     "expr": "keeper_trouble{kind=\"liquidated\"} > 0",
      "for": "0s",
      "labels": {
       "severity": "warning"
      },
      "annotations": {
-      "summary": "Your bids come too late.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "summary": "An account was liquidated.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Check the account and `keeper guard history`. The keeper's dashboard shows the cause."
      }
     },
     {
-     "alert": "KeeperBarred",
-     "expr": "keeper_trouble{kind=\"barred\"} > 0",
+     "alert": "KeeperChain",
+     "expr": "keeper_trouble{kind=\"chain\"} > 0",
      "for": "0s",
      "labels": {
-      "severity": "warning"
+      "severity": "critical"
      },
      "annotations": {
-      "summary": "Your keeper is barred.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperCeremony",
-     "expr": "keeper_trouble{kind=\"ceremony\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "A key ceremony is stuck.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperCoinsStranded",
-     "expr": "keeper_trouble{kind=\"coins_stranded\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "Bitcoin cannot be spent.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperAddress",
-     "expr": "keeper_trouble{kind=\"address\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "Your address has changed.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperBehind",
-     "expr": "keeper_trouble{kind=\"behind\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "Your keeper ranks last.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperOutdated",
-     "expr": "keeper_trouble{kind=\"outdated\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "A new release is needed.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperSlow",
-     "expr": "keeper_trouble{kind=\"slow\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "Your keeper is too slow.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperLeaving",
-     "expr": "keeper_trouble{kind=\"leaving\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "Your keeper is leaving.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperClock",
-     "expr": "keeper_trouble{kind=\"clock\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "Your clock is wrong.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperLittleGas",
-     "expr": "keeper_trouble{kind=\"little_gas\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "Gas runs low.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
-     }
-    },
-    {
-     "alert": "KeeperLittleDisk",
-     "expr": "keeper_trouble{kind=\"little_disk\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "Disk space is low.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "summary": "A chain cannot be read.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. `keeper doctor` tests each endpoint. Check the provider's key and quota. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -564,55 +192,127 @@
      },
      "annotations": {
       "summary": "An RPC endpoint fails.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Run `keeper doctor`, and replace the endpoint if it lasts. The keeper's dashboard shows the cause."
      }
     },
     {
-     "alert": "KeeperVenue",
-     "expr": "keeper_trouble{kind=\"venue\"} > 0",
+     "alert": "KeeperGas",
+     "expr": "keeper_trouble{kind=\"gas\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "Your keeper lacks gas.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Send the amount in the alert to the address in the alert. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperLittleGas",
+     "expr": "keeper_trouble{kind=\"little_gas\"} > 0",
      "for": "0s",
      "labels": {
       "severity": "warning"
      },
      "annotations": {
-      "summary": "A venue has an error.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "summary": "Gas runs low.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. `keeper wallet balances` gives the advice for each chain. The keeper's dashboard shows the cause."
      }
     },
     {
-     "alert": "KeeperBreaker",
-     "expr": "keeper_trouble{kind=\"breaker\"} > 0",
+     "alert": "KeeperSigner",
+     "expr": "keeper_trouble{kind=\"signer\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "The signer is failing.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Check the signer, and run `keeper doctor`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperUnmined",
+     "expr": "keeper_trouble{kind=\"unmined\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "Transactions are stuck.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. If an endpoint accepts transactions and drops them, add another provider. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperClock",
+     "expr": "keeper_trouble{kind=\"clock\"} > 0",
      "for": "0s",
      "labels": {
       "severity": "warning"
      },
      "annotations": {
-      "summary": "A breaker has tripped.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "summary": "Your clock is wrong.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Switch on time synchronisation. The keeper's dashboard shows the cause."
      }
     },
     {
-     "alert": "KeeperPolicy",
-     "expr": "keeper_trouble{kind=\"policy\"} > 0",
+     "alert": "KeeperDisk",
+     "expr": "keeper_trouble{kind=\"disk\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "The disk is full.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Free some space. The keeper then resumes by itself. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperLittleDisk",
+     "expr": "keeper_trouble{kind=\"little_disk\"} > 0",
      "for": "0s",
      "labels": {
       "severity": "warning"
      },
      "annotations": {
-      "summary": "A policy fails.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "summary": "Disk space is low.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Free some space. Old files in `records` serve only backtests and replays. The keeper's dashboard shows the cause."
      }
     },
     {
-     "alert": "KeeperLastSpare",
-     "expr": "keeper_trouble{kind=\"last_spare\"} > 0",
+     "alert": "KeeperUnwritten",
+     "expr": "keeper_trouble{kind=\"unwritten\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "Database writes fail.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Stop the other program, or repair the disk and restore a backup. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperSlow",
+     "expr": "keeper_trouble{kind=\"slow\"} > 0",
      "for": "0s",
      "labels": {
       "severity": "warning"
      },
      "annotations": {
-      "summary": "No member can fail now.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "summary": "Your keeper is too slow.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Stop other programs, or use a machine with more cores. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperComponent",
+     "expr": "keeper_trouble{kind=\"component\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A component has failed.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Report it with the traceback from the log. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -624,7 +324,31 @@
      },
      "annotations": {
       "summary": "Messages do not arrive.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Check the URL under `[notify]`. `keeper notify test` tries the targets. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperVenue",
+     "expr": "keeper_trouble{kind=\"venue\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A venue has an error.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. `keeper status` gives the reason. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperPolicy",
+     "expr": "keeper_trouble{kind=\"policy\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A policy fails.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Read its traceback in the log, and run `keeper policy check NAME`. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -636,7 +360,295 @@
      },
      "annotations": {
       "summary": "New settings are refused.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Correct `keeper.toml`, and send SIGHUP. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperQuorum",
+     "expr": "keeper_trouble{kind=\"quorum\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "Consensus has no quorum.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. `keeper network peers` shows which are missing. Check the p2p port and the bootstrap addresses. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperHalted",
+     "expr": "keeper_trouble{kind=\"halted\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "The network has halted.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. `keeper audit view` names them. Ask their operators to run `keeper doctor`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperStuck",
+     "expr": "keeper_trouble{kind=\"stuck\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Your keeper is behind.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. See `keeper audit view` and `keeper network peers`. If the endpoints omitted an event, a restart reads the logs since the last view again. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperUnsealed",
+     "expr": "keeper_trouble{kind=\"unsealed\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "No views are sealed.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. `keeper network peers` shows which signers are missing. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperSealGap",
+     "expr": "keeper_trouble{kind=\"seal_gap\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Sealing falls behind.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Check the members' links and load with `keeper network peers`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperHeldBack",
+     "expr": "keeper_trouble{kind=\"held_back\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Your keeper is held back.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Stop any other keeper that has the same keys, and see `keeper network peers`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperLastSpare",
+     "expr": "keeper_trouble{kind=\"last_spare\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "No member can fail now.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Contact the operators of the members that the alert names. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperChainBehind",
+     "expr": "keeper_trouble{kind=\"chain_behind\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "Chain indexing lags.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Use faster endpoints or a larger plan. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperUncertified",
+     "expr": "keeper_trouble{kind=\"uncertified\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Your bids come too late.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Check the machine's load, and the round trips in `keeper network peers`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperBehind",
+     "expr": "keeper_trouble{kind=\"behind\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Your keeper ranks last.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. `keeper network bond status` gives the reason and the end. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperCeremony",
+     "expr": "keeper_trouble{kind=\"ceremony\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A key ceremony is stuck.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. See `keeper network peers`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperBarred",
+     "expr": "keeper_trouble{kind=\"barred\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Your keeper is barred.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Keep it running and reachable. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperAddress",
+     "expr": "keeper_trouble{kind=\"address\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Your address has changed.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Set `p2p.announce` to the new address, or to a DNS name. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperOutdated",
+     "expr": "keeper_trouble{kind=\"outdated\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A new release is needed.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Install a newer release. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperLeaving",
+     "expr": "keeper_trouble{kind=\"leaving\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Your keeper is leaving.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. `keeper network bond status` says when it can be withdrawn. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperTombstoned",
+     "expr": "keeper_trouble{kind=\"tombstoned\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "Your bond was slashed.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Never run one home on two machines. `keeper network bond status` shows what remains. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperBreaker",
+     "expr": "keeper_trouble{kind=\"breaker\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A breaker has tripped.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. The command in the alert says which, and for how long. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperStolen",
+     "expr": "keeper_trouble{kind=\"stolen\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "The group key is stolen.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Find out whether your key files were copied. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperCoinsUnmoved",
+     "expr": "keeper_trouble{kind=\"coins_unmoved\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "Bitcoin has not moved.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Ask every member of the previous committee to run, and to check its Bitcoin node with `keeper doctor`. The log line `payment_not_signed` shows a member that refuses to sign. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperCoinsStranded",
+     "expr": "keeper_trouble{kind=\"coins_stranded\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Bitcoin cannot be spent.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Tell the depositors. Only their exit keys recover the coins. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperConservation",
+     "expr": "keeper_trouble{kind=\"conservation\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "Funds do not add up.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Rule out a faulty endpoint with `keeper doctor`, and warn the other operators. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperRule",
+     "expr": "keeper_trouble{kind=\"rule\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A decision rule fails.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Report it with the output of `keeper status --json`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperDuty",
+     "expr": "keeper_trouble{kind=\"duty\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A duty cannot be filled.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Remove the cause that the alert names. A miss costs the penalty. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperDutyLate",
+     "expr": "keeper_trouble{kind=\"duty_late\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A standby fill is late.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Remove the cause that the alert names. The keeper tries again until the request expires. The keeper's dashboard shows the cause."
      }
     }
    ]

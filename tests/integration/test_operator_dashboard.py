@@ -105,7 +105,7 @@ async def test_the_dashboard_answers_a_new_operators_questions(
             assert not any(secret in verdict for secret in ("word", "SECRET", "key=1"))
 
     def fall_silent() -> None:
-        shop.active_alerts[A] = (
+        shop.chain_errors[A] = (
             "no new block for 12 s; at https://me:word@rpc.example/v2/SECRET?key=1"
         )
         shop.poll()

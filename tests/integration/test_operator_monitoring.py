@@ -132,7 +132,7 @@ async def test_a_fault_fires_its_alert_and_every_panel_is_answered(tmp_path: Pat
     dashboard = DashboardFixture(tmp_path)
     routes = StatusRoutes("live", dashboard.metrics, lambda: Health(()), ()).routes()
     server = Server("127.0.0.1", free_port(), routes)
-    dashboard.active_alerts[A] = "no new block for 12 s"
+    dashboard.chain_errors[A] = "no new block for 12 s"
     for _ in range(4):
         dashboard.poll()
     async with trio.open_nursery() as nursery:

@@ -28,9 +28,8 @@ def receiver():
 async def test_a_fault_and_its_recovery_each_send_one_message(
     tmp_path: Path, receiver: Receiver
 ) -> None:
-    dashboard = DashboardFixture(tmp_path)
     notifier = Notifier(Notify((receiver.url,)), Metrics())
-    dashboard.overview._notifier = notifier
+    dashboard = DashboardFixture(tmp_path, notifier=notifier)
 
     def looks(seconds: float) -> None:
         for _ in range(int(seconds / POLL_S)):
@@ -42,11 +41,11 @@ async def test_a_fault_and_its_recovery_each_send_one_message(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(notifier.run)
         dashboard.poll()
-        dashboard.active_alerts[A] = "no new block for 12 s"
+        dashboard.chain_errors[A] = "no new block for 12 s"
         looks(15)
         first = await next_message()
         looks(60)
-        dashboard.active_alerts.clear()
+        dashboard.chain_errors.clear()
         looks(25)
         second = await next_message()
         looks(60)

@@ -15,7 +15,6 @@ from keeper.cli.main import app
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.node import supervisor
-from keeper.node.api.status import Health
 from keeper.node.dashboard.policies import PolicyDashboard
 from keeper.node.dashboard.status_text import policy_text
 from keeper.node.doctor import home as doctor
@@ -28,6 +27,7 @@ from policies.api import Act, MarketView
 from policies.sandbox import discovery
 from policies.sandbox.kernel import Isolation
 from policies.sandbox.process import ChildProcess, PolicySpec
+from tests.support import conditions
 from tests.support.policy_views import market_view
 from tests.support.timeouts import fail_after
 
@@ -104,7 +104,7 @@ class Keeper:
             await trio.sleep(0.05)
 
     def alerts(self):
-        return [alert.cause for alert in self.page.active_alerts(trio.current_time())]
+        return [one.cause for one in conditions.alerts(self.page) if one.kind.startswith("policy")]
 
     async def command(self, *arguments):
         """Run a command while views keep arriving."""
@@ -165,7 +165,7 @@ async def test_a_misspelt_setting_is_reported_until_it_is_corrected(keeper):
     assert "unknown field `facter`" in str(doctor.policies(config.load(keeper.home)))
     async with keeper.running():
         assert "does not load" in keeper.alerts()[0]
-        assert not keeper.page.with_health(Health(())).ready
+        assert not conditions.health(keeper.page).ready
         keeper.configure("factor = 3")
         await keeper.until(state="running")
         assert (await keeper.price(), keeper.alerts()) == (15, [])

@@ -37,7 +37,7 @@ async def test_it_shows_the_code_the_losses_the_inventory_and_the_profit(tmp_pat
     ):
         page.results.on_entry(entry)
     shop = DashboardFixture(tmp_path)
-    shop.overview._sources = (*shop.overview._sources, page)
+    shop.overview.sources.append(page)
     shop.poll()
 
     def read(url):

@@ -22,9 +22,10 @@ from keeper.guard.formatting import USD
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.guard.port import Phase
 from keeper.guard.rescue import Rescue, RescueMethod
-from keeper.node.dashboard.guard_alerts import GuardAlerts, remedy_of
-from keeper.node.dashboard.portfolio import carry_alerts, portfolio_section
+from keeper.node.dashboard.guard_alerts import AccountConditions, remedy_of
+from keeper.node.dashboard.portfolio import carry_conditions, portfolio_section
 from keeper.node.monitoring.alerts import Urgency
+from keeper.node.monitoring.conditions import alerts_of
 from keeper.transactions.request import Mode
 from tests.support import guard_pairs, hyperliquid
 from tests.support.cached_packages import CCXT, installed
@@ -928,12 +929,12 @@ async def test_a_carry_that_stays_negative_raises_an_alert(autojump_clock, env, 
         assert [row["rate"] for row in section["funding"]] == ["-21.9%", "+11.0%"]
         assert section["funding"][0]["accrued"].startswith("-$40")
         assert [yearly for _, yearly in section["carry"][0]["line"]] == [-10_950 * USD]
-        assert not list(carry_alerts(guard))
+        assert not alerts_of(carry_conditions(guard))
         await trio.sleep(22)
-        assert [alert.kind for alert in carry_alerts(guard)] == ["carry"]
+        assert [alert.kind for alert in alerts_of(carry_conditions(guard))] == ["carry"]
         exchange.listings["ETH"].funding = Decimal(0)
         await trio.sleep(11)
-        assert not list(carry_alerts(guard))
+        assert not alerts_of(carry_conditions(guard))
 
 
 async def test_closing_waits_while_a_leg_cannot_follow(autojump_clock, env):
@@ -1041,8 +1042,8 @@ async def test_a_leg_that_waits_for_the_other_venue_raises_a_critical_alert(
     await hedge(env, leg, margin=10_000, one_sided=one_sided)
 
     def notices():
-        raised = GuardAlerts().step(0, guard.statuses(), "", live=True)
-        return [alert for alert in raised if "`--one-sided`" in alert.cause]
+        raised = AccountConditions().step(0, guard.statuses(), "", live=True)
+        return [alert for alert in alerts_of(raised) if "`--one-sided`" in alert.cause]
 
     async with env.running() as guard:
         await trio.sleep(5)

@@ -521,7 +521,7 @@ async def test_a_liquidation_during_downtime_is_reported_and_shown_for_a_day(
         await trio.sleep(40)
         assert [title.split(" ", 1)[1] for title, _ in env.messages] == [f"{verb} liquidated"]
         assert (state(env), env.verdict, kinds(env)) == ("protected", Urgency.SOON, set())
-        env.dashboard._clock = lambda: now() + 86_400
+        env.dashboard_clock.start_s += 86_400
         await trio.sleep(20)
         assert env.verdict is Urgency.FINE
 

@@ -15,6 +15,7 @@ import trio
 
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.index.accounts import IndexedBlock
+from keeper.common.clock import Clock, Instant
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
@@ -23,13 +24,17 @@ from keeper.margin import report
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.member import MemberWork
 from keeper.network.status.breaker_text import history_subject
+from keeper.network.status.consensus_checks import ConsensusConditions
 from keeper.network.status.dashboard import NetworkDashboard
+from keeper.network.status.network_checks import NetworkConditions
 from keeper.network.status.network_status import NetworkStatus
 from keeper.network.status.risk import tick_of
 from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.overview import Overview
-from keeper.node.monitoring.gas_balance import GasBalance
+from keeper.node.monitoring.conditions import Monitor
+from keeper.node.monitoring.gas_balance import GasBalance, GasBalanceMonitor
+from keeper.node.monitoring.notifier import Notifier
 from keeper.node.monitoring.restarts import Restarter
 from keeper.settings.config import Config
 from keeper.settings.sections import ChainSection, Http, NodeSection, SignerSection
@@ -66,8 +71,8 @@ NOW = 1_000.0
 class Watched:
     """A stand-in for a node's state of one chain."""
 
-    def __init__(self, at: ChainId, active_alerts: dict[ChainId, str]) -> None:
-        self._at, self._errors = at, active_alerts
+    def __init__(self, at: ChainId, chain_errors: dict[ChainId, str]) -> None:
+        self._at, self._errors = at, chain_errors
         self.chain, self.index = SimpleNamespace(calls_a_day=0, progress=""), None
         self.behind = self.waiting = ""
 
@@ -76,10 +81,18 @@ class Watched:
         return self._errors.get(self._at, "")
 
 
+class _PageClock(Clock):
+    def __init__(self, page: "DashboardFixture") -> None:
+        self._page = page
+
+    def now(self) -> Instant:
+        return Instant(self._page.now)
+
+
 class DashboardFixture:
     """One keeper of four, with its dashboard."""
 
-    def __init__(self, home: Path, traders: int = 12) -> None:
+    def __init__(self, home: Path, traders: int = 12, notifier: Notifier | None = None) -> None:
         self.env = ClearingEnv(
             rules=(BreakerRule(), TransferRule(), ReleaseRule(), CreditRule(), AwardRule())
         )
@@ -89,7 +102,7 @@ class DashboardFixture:
         self.now, self.metrics = NOW, Metrics()
         self.liquidated = b""
         """The account that this keeper liquidated."""
-        self.active_alerts: dict[ChainId, str] = {}
+        self.chain_errors: dict[ChainId, str] = {}
         members = tuple(Member(keeper, b"peer" + keeper) for keeper in KEEPERS)
         self.committee = Committee(NETWORK.id, 1, members, b"\0" * 32)
         self.log = StoreLog(self.store)
@@ -115,7 +128,7 @@ class DashboardFixture:
             SimpleNamespace(tick=None, report=None, imbalances=()),
             None,
         )
-        self.work.session = SimpleNamespace(missing_votes=dict)
+        self.work.session = SimpleNamespace(missing_votes=dict, last_error="")
         self.work.auction = SimpleNamespace(
             policy=SimpleNamespace(host=SimpleNamespace(faults={})), recent=[]
         )
@@ -132,7 +145,7 @@ class DashboardFixture:
                 p2p=SimpleNamespace(peers=lambda: self.peers),
                 recorder=SimpleNamespace(on_entry=None),
                 executor=SimpleNamespace(signer_errors=dict, stalls=dict, gas=GasEstimates()),
-                watchers={chain: Watched(chain, self.active_alerts) for chain in (A, B)},
+                watchers={chain: Watched(chain, self.chain_errors) for chain in (A, B)},
             ),
         )
         self.epochs = cast(
@@ -154,21 +167,26 @@ class DashboardFixture:
             http=Http(1),
             chains=dict.fromkeys((A, B), ChainSection(("http://127.0.0.1:1",))),
         )
+        balances = {chain: {"urgent": GasBalance(ME, 10**18, 900)} for chain in (A, B)}
+        gas, clock = Mock(GasBalanceMonitor, balances=balances), _PageClock(self)
+        checks = NetworkConditions(self.parts, self.epochs, self.status, clock)
+        self.monitor = Monitor((checks, ConsensusConditions(self.parts, self.epochs, clock)), clock)
         self.dashboard = NetworkDashboard(
-            self.parts, self.epochs, self.status, config, self.event_log
+            self.parts, self.epochs, self.status, config, self.event_log, gas
         )
         self.overview = Overview(
             self.dashboard.name,
             ME,
             self.event_log,
+            self.monitor.conditions,
             (self.dashboard,),
             (self.dashboard.accounts,),
             self.dashboard.status_sentence,
-            metrics=self.metrics,
+            notifier,
+            self.metrics,
+            clock,
             subject=history_subject,
         )
-        for chain in (A, B):
-            self.dashboard._gas_balances.balances[chain] = {"urgent": GasBalance(ME, 10**18, 900)}
         for keeper in KEEPERS:
             self.env.bond(keeper)
         self._open(traders)

@@ -398,6 +398,7 @@ class GuardEnv:
         self.service_status, self.disk_full, self.mints_nothing = 200, False, False
         self.expired_proofs = self.refunds = False
         self.ledger_blind_until, self.clock = 0.0, TrioClock(EPOCH)
+        self.dashboard_clock = TrioClock(EPOCH)
         self.liquidated: list[bytes] = []
         self.executor = MemoryExecutor(self, mode)
         self._databases = Store(":memory:")
@@ -521,7 +522,7 @@ class GuardEnv:
                 self.guard,
                 self.events,
                 lambda title, body, _: self.messages.append((title, body)),
-                now,
+                self.dashboard_clock,
             )
             self.running = True
             with trio.CancelScope() as self._process:
@@ -534,7 +535,7 @@ class GuardEnv:
     async def _look(self) -> None:
         while True:
             self.dashboard.poll(now())
-            self.changes += self.alerts.step(now(), self.dashboard.active_alerts(now()))
+            self.changes += self.alerts.step(now(), list(self.dashboard.conditions()))
             await trio.sleep(POLL_S)
 
     @property

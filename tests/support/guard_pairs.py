@@ -28,7 +28,8 @@ from keeper.guard.port import GuardedVenue
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, Rescue
 from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
-from keeper.node.dashboard.guard_alerts import GuardAlerts
+from keeper.node.dashboard.guard_alerts import AccountConditions
+from keeper.node.monitoring.conditions import alerts_of
 from keeper.settings.keys import address_of
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import Mode, SenderRole
@@ -183,5 +184,5 @@ class PairEnv:
 
 
 def alerts(guard: Guard) -> set[str]:
-    raised = GuardAlerts().step(0, guard.statuses(), KEEPER, live=guard.live)
-    return {alert.kind for alert in raised}
+    raised = AccountConditions().step(0, guard.statuses(), KEEPER, live=guard.live)
+    return {alert.kind for alert in alerts_of(raised)}

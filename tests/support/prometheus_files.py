@@ -8,7 +8,8 @@ The gauge `keeper_trouble` is 1 for each active alert, and `about` is its chain,
 
 from typing import Any
 
-from keeper.node.monitoring.alerts import ALERT_KINDS, Urgency
+from keeper.node.monitoring.alerts import Urgency
+from keeper.node.monitoring.kinds import ALERT_KINDS
 
 SEVERITY = {Urgency.ACT: "critical", Urgency.SOON: "warning"}
 DOWN_S = 15
@@ -93,7 +94,7 @@ def rules() -> dict[str, Any]:
                     "annotations": {
                         "summary": kind.title,
                         "description": "{{ $labels.instance }} {{ $labels.about }}. "
-                        "Its dashboard shows the cause and the remedy; in a terminal: keeper top",
+                        f"{kind.advice} The keeper's dashboard shows the cause.",
                     },
                 }
             )

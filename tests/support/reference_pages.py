@@ -1,4 +1,4 @@
-"""Pages of docs/ that are made from the code: commands, reasons, metrics and the HTTP API."""
+"""The generated pages of docs/: commands, reasons, metrics, alerts and the HTTP API."""
 
 import ast
 import inspect
@@ -24,7 +24,8 @@ from keeper.network import objects as network_objects
 from keeper.network.live import objects as live_objects
 from keeper.node.api import objects as node_objects
 from keeper.node.dashboard import objects as dashboard_objects
-from keeper.node.monitoring.alerts import ALERT_KINDS, Urgency
+from keeper.node.monitoring.alerts import NEVER_S, AlertKind, Urgency
+from keeper.node.monitoring.kinds import KIND_GROUPS
 from keeper.snapshot import objects as snapshot_objects
 from p2p.scoring import POINTS, REJECTED_POINTS
 
@@ -195,11 +196,12 @@ def _texts(nodes: Iterable[ast.expr]) -> list[str]:
 
 
 def metrics() -> str:
-    """Return docs/reference/metrics.md: every metric, and every alert."""
+    """Return docs/reference/metrics.md: every metric."""
     lines = [
-        "# Metrics and alerts",
+        "# Metrics",
         "",
-        "This page lists the Prometheus metrics at `GET /metrics`, and the [alerts](#alerts).",
+        "This page is generated, and lists the Prometheus metrics at `GET /metrics`.",
+        "`keeper_trouble` holds the [alerts](alerts.md).",
         "`scripts/deploy/` has the scrape settings, the alert rules and a Grafana dashboard.",
         "",
         "In names and labels, `desk` means a third-party venue, `lane` a sending account, and",
@@ -209,27 +211,58 @@ def metrics() -> str:
         "|---|---|---|---|",
         *(f"| `{n}` | {k} | {la} | {text} |" for n, (k, la, text) in sorted(declared().items())),
         "",
-        "## Alerts",
-        "",
-        "The dashboard, notifications and the metric `keeper_trouble` report the same alerts. The",
-        "level *act* is critical, and *soon* is a warning. An alert that flaps must stay clear for",
-        "longer each time before it counts as resolved, up to the time in the last column.",
-        "",
-        "A keeper that misses a key ceremony is *barred* from the next. It *ranks last* in",
-        "auctions for a time after it fails to execute an award or reveal a bid. A bid is",
-        "*certified* if consensus included it in time. `address` means the keeper's IP address.",
-        "",
-        "| kind | level | message | message when resolved | longest wait, s |",
-        "|---|---|---|---|---|",
-        *(
-            f"| `{name}` | {kind.urgency} | {kind.title} | {kind.resolved} |"
-            f" {kind.max_resolve_delay_s:.0f} |"
-            for name, kind in ALERT_KINDS.items()
-            if kind.urgency in (Urgency.ACT, Urgency.SOON)
-        ),
-        "",
     ]
     return "\n".join(lines)
+
+
+ALERTS_OPENING = """\
+# Alerts
+
+This page is generated from the table that decides `/readyz`, the heartbeat, the dashboard,
+notifications and the metric `keeper_trouble`, on both kinds of keeper.
+
+| Column | Meaning |
+|---|---|
+| Alert | The headline on the dashboard, and the kind, which is its label in `keeper_trouble`. |
+| Level | `act` is critical, `soon` is a warning, and `info` appears only in the history. A *silent* alert sends no message and sets no metric. |
+| `/readyz` | Its code there. *Fails* gives status 503 and stops the heartbeat, and *note* does neither. *May fail* depends on the case. |
+
+A guarded account fails `/readyz` if it cannot be read, its rescue is slow or overdue, or it can be
+liquidated. An unprotected account also fails it below its trigger, or if the guard lacks gas or a
+working source of funds. A check without a first result fails `/readyz` with its own code or with
+`starting`.
+
+An alert is resolved once its check has passed for 15 s, or for up to ten minutes if it flaps. It
+stays open while the check has no result. If its subject is removed, it ends as "No longer checked".
+"""  # noqa: E501
+
+
+def alerts() -> str:
+    """Return docs/reference/alerts.md: every kind of condition."""
+    lines = [ALERTS_OPENING]
+    for group, kinds in KIND_GROUPS.items():
+        lines += [
+            f"## {group}",
+            "",
+            "| Alert | Level | `/readyz` | Cause | Remedy |",
+            "|---" * 5 + "|",
+        ]
+        lines += [
+            f"| {kind.title} (`{name}`) | {kind.urgency}"
+            f"{', silent' * (kind.raise_after_s == NEVER_S)}"
+            f" | {kind.readiness}: {_code(kind)} | {kind.meaning} | {kind.advice} |"
+            for name, kind in kinds.items()
+            if kind.title
+        ]
+        lines.append("")
+    notes = (kind for kinds in KIND_GROUPS.values() for kind in kinds.values() if not kind.title)
+    lines += ["## Notes without an alert", "", "| Code | Meaning |", "|---|---|"]
+    lines += [f"| {_code(kind)} | {kind.meaning} |" for kind in notes]
+    return "\n".join((*lines, ""))
+
+
+def _code(kind: AlertKind) -> str:
+    return f"`{kind.code.format(subject='…')}`"
 
 
 HTTP_API_OPENING = """\

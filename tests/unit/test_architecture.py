@@ -118,6 +118,22 @@ def test_only_the_web_package_reads_a_retry_after_and_carries_http() -> None:
     assert modules_with(r"\bHttpRequest\(") == {"keeper.web.remote"}
 
 
+def test_readiness_and_alerts_are_derived_only_from_conditions() -> None:
+    sources = _sources()
+
+    def modules_with(pattern: str) -> set[str]:
+        return {name for name, text in sources.items() if re.search(pattern, text)}
+
+    conditions, dashboard = "keeper.node.monitoring.conditions", "keeper.node.dashboard"
+    assert modules_with(r"\bHealth\(") == {conditions}
+    # The dashboard loads stored alerts, and reports that its own poll is missing.
+    assert modules_with(r"\bAlert\(") == {
+        conditions,
+        f"{dashboard}.event_log",
+        f"{dashboard}.overview",
+    }
+
+
 def test_every_folder_of_unit_tests_mirrors_a_package() -> None:
     unit = ROOT / "tests" / "unit"
     for folder in {path.parent.relative_to(unit) for path in unit.glob("*/**/test_*.py")}:

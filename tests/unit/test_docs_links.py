@@ -1,8 +1,7 @@
-"""Every relative link in the docs leads to a file, and no page or alert is left unlisted."""
+"""Every relative link in the docs leads to a file, and no page is left unlisted."""
 
 import re
 
-from keeper.node.monitoring.alerts import ALERT_KINDS
 from tests.support.shared_data import ROOT
 
 DOCS = ROOT / "docs"
@@ -22,11 +21,3 @@ def test_relative_links_lead_to_files():
 def test_the_index_lists_every_page():
     index = DOCS / "README.md"
     assert set(DOCS.rglob("*.md")) - linked(index) == {index}
-
-
-def test_the_troubleshooting_page_has_a_cause_and_a_remedy_for_every_alert():
-    page = (DOCS / "how-to/troubleshoot.md").read_text()
-    rows = re.findall(r"^\| (.+) \(`(\w+)`\) \| \S.+ \| \S.+ \|$", page, re.MULTILINE)
-    assert {kind: title for title, kind in rows} == {
-        name: kind.title for name, kind in ALERT_KINDS.items()
-    }

@@ -16,6 +16,7 @@ DOCS = Path(__file__).resolve().parents[2] / "docs"
         ("cli", reference_pages.commands),
         ("reason-codes", reference_pages.reasons),
         ("metrics", reference_pages.metrics),
+        ("alerts", reference_pages.alerts),
         ("http-api", reference_pages.http_api),
         ("rule-sets", rule_sets_page.rule_sets),
     ],

@@ -14,6 +14,7 @@ from eth_utils.address import to_checksum_address
 from keeper.cli.common.keeper_api import ask_if_running
 from keeper.cli.common.output import print_json, print_rows
 from keeper.cli.common.reload import is_running
+from keeper.common.condition import Remedy
 from keeper.common.units import PPM
 from keeper.guard.drafts import draft_of
 from keeper.guard.formatting import USD, approx_dollars, duration, percent, ratio
@@ -37,7 +38,6 @@ from keeper.guard.setup.context import GuardContext, read_status
 from keeper.guard.setup.text import date_text
 from keeper.guard.status import FALLS_PPM, AccountStatus, as_reported
 from keeper.node.dashboard.guard_alerts import gas_remedy, remedy_of
-from keeper.node.monitoring.alerts import Remedy
 from keeper.node.monitoring.notifier import setup_steps
 
 Rows = list[tuple[str, str]]

@@ -1,4 +1,4 @@
-"""Alert on coins that stay under an earlier committee's key."""
+"""Report coins that stay under an earlier committee's key."""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -6,10 +6,10 @@ from decimal import Decimal
 
 from keeper.chain.bitcoin.ledger import COINS_TOPIC, decode_coins
 from keeper.chain.index.table import Table
+from keeper.common.condition import Condition, Remedy, check
 from keeper.common.formatting import chain_name
 from keeper.common.units import ChainId
 from keeper.contracts.records.committee import group_key_of
-from keeper.node.monitoring.alerts import Alert, Remedy
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.bitcoin import min_payment
 
@@ -30,10 +30,10 @@ _TEXTS = {
 }
 
 
-def coin_alerts(
+def coin_conditions(
     network: NetworkSpec, tables: Mapping[ChainId, Table], epoch: int, began_s: int, now_s: int
-) -> Iterator[Alert]:
-    """Yield the alerts on coins that are worth moving, in an epoch that began at `began_s`."""
+) -> Iterator[Condition]:
+    """Report the coins that are worth moving, in an epoch that began at `began_s`."""
     previous, *current = (group_key_of(network, tables, epoch + step) for step in (-1, 0, 1))
     for spec in network.chains:
         if not spec.ledger or spec.id not in tables or not previous:
@@ -47,8 +47,7 @@ def coin_alerts(
                     amounts["coins_stranded"] += coin.value
                 elif now_s - max(began_s, coin.time) > MOVE_S:
                     amounts["coins_unmoved"] += coin.value
-        for kind, amount in amounts.items():
-            cause, advice, command = _TEXTS[kind]
-            coins = Decimal(amount).scaleb(-spec.tokens[0].decimals)
-            cause = f"on {chain_name(spec.id)}, an amount of {coins:f} {cause}"
-            yield Alert(kind, str(spec.id), cause, (Remedy(advice, command),))
+        for kind, (cause, advice, command) in _TEXTS.items():
+            coins = Decimal(amounts[kind]).scaleb(-spec.tokens[0].decimals)
+            text = f"on {chain_name(spec.id)}, an amount of {coins:f} {cause}" if coins else ""
+            yield check(kind, str(spec.id), text, Remedy(advice, command))

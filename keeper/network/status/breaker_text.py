@@ -7,7 +7,7 @@ one trust model).
 from keeper.common.formatting import chain_name
 from keeper.margin.breaker import DESCRIPTIONS, Trip, TripRule, scope_text
 from keeper.node.dashboard import overview
-from keeper.node.monitoring.alerts import Alert
+from keeper.node.monitoring.conditions import Alert
 
 RULE_NAMES: dict[str, str] = {
     TripRule.ORACLE: "unreliable price",

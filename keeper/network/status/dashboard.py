@@ -1,4 +1,4 @@
-"""The dashboard of a network keeper: alerts, committee members, earnings and risk.
+"""The dashboard of a network keeper: committee members, earnings and risk.
 
 It only reads the components of the running node and makes no decisions. `epochs.work` runs the
 active epoch, and a watcher indexes one chain.
@@ -7,12 +7,12 @@ In the JSON, `say` is a summary sentence, `state` a row's severity (`SOON` is a 
 critical), `standing` its label, and `uusd` millionths of a dollar.
 """
 
-import time
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from keeper.bridges.shipment_store import ShipmentStore
+from keeper.common.clock import CLOCK
 from keeper.common.formatting import (
     chain_name,
     count,
@@ -32,7 +32,6 @@ from keeper.network.epoch.manager import EpochManager
 from keeper.network.epoch.member import MemberWork
 from keeper.network.status.accounts import NetworkAccounts
 from keeper.network.status.breaker_text import cause_text
-from keeper.network.status.network_checks import NetworkAlerts
 from keeper.network.status.network_events import NetworkEvents
 from keeper.network.status.network_income import NetworkIncome
 from keeper.network.status.network_status import NetworkStatus
@@ -49,12 +48,10 @@ from keeper.node.dashboard.objects import (
 )
 from keeper.node.dashboard.routing_history import RoutingHistory
 from keeper.node.dashboard.venues import venue_rows
-from keeper.node.monitoring.alerts import Alert, Urgency
+from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.gas_balance import GasBalanceMonitor
 from keeper.settings.config import Config
-from keeper.transactions.accounts import account_of
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import SenderRole
 from p2p.consensus.wal import StoreLog
 from p2p.port import PeerView
 from p2p.types import Committee, Kind, Member
@@ -75,6 +72,7 @@ class NetworkDashboard:
         status: provides the chains' status.
         config: provides the mode, and the price market of each chain's native token.
         event_log: the stored history.
+        gas: the balances of the sending accounts.
     """
 
     def __init__(
@@ -84,6 +82,7 @@ class NetworkDashboard:
         status: NetworkStatus,
         config: Config,
         event_log: EventLog,
+        gas: GasBalanceMonitor,
     ) -> None:
         self._parts, self._epochs, self._status, self._native_markets = (
             parts,
@@ -94,21 +93,8 @@ class NetworkDashboard:
         self._config = config
         self._consensus_log = StoreLog(parts.store)
         self._view_samples: deque[tuple[float, int]] = deque(maxlen=VIEW_SAMPLES)
-        self._alerts = NetworkAlerts(parts, epochs, status)
-        # A Bitcoin chain has no gas accounts, and its timestamps may be two hours ahead.
-        chains = {
-            chain: watcher.chain
-            for chain, watcher in parts.watchers.items()
-            if not parts.network.chain(chain).ledger  # set only for Bitcoin-family chains
-        }
-        # Each sender role, such as liquidating or relaying, has its own account that needs gas.
-        roles = SenderRole if config.node.mode == "live" else ()
-        senders = {role.value: account_of(parts.keys, role) for role in roles}
-        self._gas_balances = GasBalanceMonitor(
-            chains, senders, time.time, parts.executor.signer_errors, estimates=parts.executor.gas
-        )
         self._earnings = Earnings(
-            event_log, TransactionLedger(parts.store), self._gas_balances, self._native_price
+            event_log, TransactionLedger(parts.store), gas, self._native_price
         )
         self.accounts = NetworkAccounts(
             parts.network, parts.parameters, lambda: epochs.snapshots, self._marks, event_log
@@ -126,10 +112,6 @@ class NetworkDashboard:
         )
         parts.recorder.on_entry = self._events.on_record_entry
 
-    async def run(self) -> None:
-        """Read balances and clocks until cancelled."""
-        await self._gas_balances.run()
-
     def poll(self, now: float) -> None:
         """Sample the accounts, the new decisions and the current view."""
         self.accounts.poll(now)
@@ -138,11 +120,6 @@ class NetworkDashboard:
         self._routing.poll()
         if self._epochs.work is not None:
             self._view_samples.append((now, self._epochs.work.state.view))
-
-    def active_alerts(self, now: float) -> Iterator[Alert]:
-        """Yield the current alerts."""
-        yield from self._alerts.active_alerts(now)
-        yield from self._gas_balances.active_alerts()
 
     def _marks(self) -> Marks | None:
         """Return the prices and funding indices of the latest risk report."""
@@ -255,11 +232,11 @@ class NetworkDashboard:
             state=Urgency.ACT if last_error or behind else Urgency.FINE,
             label="silent" if last_error else "behind" if behind else "read",
             final=newest.number if newest else None,
-            age_s=max(0, int(time.time()) - newest.timestamp) if newest else None,
+            age_s=max(0, CLOCK.unix_s() - newest.timestamp) if newest else None,
         ).json()
 
     def _risk(self, report: Report | None) -> Json[RiskSection]:
-        trips = self._alerts.tripped_breakers()
+        trips = self._status.tripped_breakers()
         text = (
             f"{count(len(trips), 'breaker has', 'breakers have')} tripped."
             if trips

@@ -8,10 +8,10 @@ The archive stores the finalized views. The recorder logs this keeper's bids and
 `ranks` list the keepers that may execute it, the winner first. `Urgency.SOON` is a warning.
 """
 
-import time
 from collections import OrderedDict
 from collections.abc import Callable
 
+from keeper.common.clock import CLOCK
 from keeper.common.formatting import (
     chain_name,
     gas,
@@ -174,5 +174,5 @@ class NetworkEvents:
                     ("Expected", truncated_dollars(entry.predicted)),
                 ),
             ),
-            int(time.time() * 1000),
+            CLOCK.unix_ms(),
         )

@@ -1,4 +1,4 @@
-"""Report the status of a network keeper: its epoch, chains, peers and readiness.
+"""Report the status of a network keeper: its epoch, chains and peers.
 
 A watcher indexes the contract events of one chain. `epochs.work` runs the active epoch as a
 committee member or as a follower (a non-voting keeper), and is None before the first epoch.
@@ -7,20 +7,18 @@ committee member or as a follower (a non-voting keeper), and is None before the 
 `epochs.waits()` lists its and its committee's pending conditions.
 """
 
-import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from keeper.chain.evm.client import EvmChain
 from keeper.chain.light_client.service import LightClientService
 from keeper.common import hashing
+from keeper.common.clock import CLOCK
 from keeper.common.json_object import Json
 from keeper.common.units import ChainId
-from keeper.margin.breaker import Board, scope_text
+from keeper.margin.breaker import Board
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.manager import EpochManager
 from keeper.network.epoch.member import MemberWork
-from keeper.network.epoch.rule_versions import unsupported_rules_text, unsupported_upgrade_text
 from keeper.network.objects import (
     NetworkChain,
     NetworkKeeperStatus,
@@ -29,9 +27,7 @@ from keeper.network.objects import (
     WaitRow,
 )
 from keeper.network.status.reachability import UNCHECKED, Reachability
-from keeper.node.api import status
 from keeper.node.api.objects import VenueRows
-from keeper.node.monitoring.node_checks import unmined_alerts
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.cooldown import Cooldown, cooldown_of
 from keeper.transactions.accounts import account_of
@@ -72,89 +68,11 @@ class NetworkStatus:
             equivocations,
         )
 
-    def health(self) -> status.Health:
-        """Return whether this node is ready, with the reasons if it is not."""
-        linked = sum(row.reachable and row.role.value == "committee" for row in self._p2p.peers())
-        work = self._epochs.work
-        needed = work.session.committee.quorum - 1 if isinstance(work, MemberWork) else 0
-        blocked_by = unsupported_rules_text(self._parts.network, self._epochs)
-        if work and not blocked_by:
-            blocked_by = (work.session if isinstance(work, MemberWork) else work.state).last_error
-        health = status.readiness(
-            self._epochs.phase,
-            {chain: self.last_error(chain) for chain in self._parts.watchers},
-            status.now(),
-            work.state.final_at if work else None,
-            work.state.sealed_at if work else None,
-            linked,
-            needed,
-            blocked_by,
-        )
-        cooldown = self.cooldown()
-        notes = {
-            "outdated": unsupported_upgrade_text(self._parts.network, self._epochs),
-            "behind": cooldown.text if cooldown else "",
-            "last_seal": self._last_seal(),
-        }
-        waits = [(f"wait_{wait.code}", wait.text) for wait in self._epochs.waits()]
-        waits += [
-            ("chain_waits", f"chain {chain}: {watcher.waiting}")
-            for chain, watcher in self._parts.watchers.items()
-            if watcher.waiting
-        ]
-        unconfirmed = [
-            ("logs_unconfirmed", f"chain {chain}: {text}")
-            for chain, watcher in self._parts.watchers.items()
-            if isinstance(watcher.chain, EvmChain)
-            for text in watcher.chain.log_warnings()
-        ]
-        votes = [("votes_missing", text) for text in self.missing_votes().values()]
-        lags = [
-            ("chain_behind", f"chain {chain}: {lag}")
-            for chain, watcher in self._parts.watchers.items()
-            if (lag := watcher.behind)
-        ]
-        unmined = [(one.kind, one.cause) for one in unmined_alerts(self._parts.executor.stalls())]
-        # These are the failures of the node's components, each as (code, text).
-        failed = self._parts.restarter.health_entries()
-        return status.Health(
-            (*lags, *health.reasons, *unmined),
-            (
-                *health.notes,
-                *(note for note in notes.items() if note[1]),
-                *waits,
-                *unconfirmed,
-                *votes,
-                *self._breaker_notes(),
-                *failed,
-            ),
-        )
-
-    def _last_seal(self) -> str:
-        """Name the newest archived seal until this keeper sees a new one."""
-        work = self._epochs.work
-        if work is None or work.state.sealed_at is not None:
-            return ""
-        sealed = self._parts.archive.newest_sealed()
-        if sealed is None:
-            return ""
-        return f"the newest sealed view in this keeper's database is {sealed.header.view:,}"
-
     def tripped_breakers(self) -> Board:
         """Return the tripped circuit breakers in the consensus state."""
         newest = None if self._epochs.snapshots is None else self._epochs.snapshots.newest
         state = None if newest is None else newest.state.rules.get("breakers")
         return () if state is None else breakers.decode(state).board
-
-    def _breaker_notes(self) -> list[tuple[str, str]]:
-        return [
-            (
-                "breaker",
-                f"the {trip.rule} breaker is tripped ({scope_text(trip.scope)}): {trip.why};"
-                f" see `keeper audit breaker explain {trip.rule}`",
-            )
-            for trip in self.tripped_breakers()
-        ]
 
     def missing_votes(self) -> dict[int, str]:
         """Return a clause with the cause for each other member that has stopped voting."""
@@ -167,7 +85,7 @@ class NetworkStatus:
         if newest is None:
             return None
         return cooldown_of(
-            self._parts.network, newest.state, self._parts.keys.address, int(time.time())
+            self._parts.network, newest.state, self._parts.keys.address, CLOCK.unix_s()
         )
 
     def last_error(self, chain: ChainId) -> str:

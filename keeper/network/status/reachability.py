@@ -1,5 +1,6 @@
 """Check with other keepers that this one can be dialled at the address that it announces."""
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
@@ -7,6 +8,7 @@ from enum import StrEnum
 import structlog
 import trio
 
+from keeper.common.schedule import Schedule
 from p2p.port import Network, Role
 from p2p.transport import dialback
 from p2p.transport.dialback import DialBack, canonical_ip
@@ -88,15 +90,15 @@ class ReachabilityMonitor:
 
     async def run(self) -> None:
         """Check until cancelled; return at once if no address is announced."""
-        due = 0.0
+        checks = Schedule()
         while self._announced:
-            await trio.sleep(FIRST_CHECK_S if not due else RECHECK_S)
+            await trio.sleep(FIRST_CHECK_S if checks.idle_s == math.inf else RECHECK_S)
             keepers = [row for row in self._host.peers() if row.role is not Role.FOLLOWER]
             linked = [row.peer for row in keepers if row.connected]
             missing = any(row.role is Role.COMMITTEE and not row.connected for row in keepers)
             unsettled = missing or self.result.state is not Reach.REACHABLE
-            if linked and (unsettled or trio.current_time() >= due):
-                due = trio.current_time() + CHECK_S
+            if linked and (unsettled or checks.is_due(CHECK_S)):
+                checks.start()
                 self._apply(await check(self._host, linked, self._announced))
 
     def _apply(self, result: Reachability) -> None:

@@ -1,16 +1,15 @@
-"""Report a keeper's standby duties: readiness, alerts, /status, the dashboard and metrics.
+"""Report a keeper's standby duties: their conditions, /status, the dashboard and metrics.
 
-All of them use one list of problems. A keeper on duty is ready only if a recent reading shows that
-it could fill every duty in a crash.
+A keeper on duty is ready only if a recent reading shows that it could fill every duty in a crash.
 """
 
-import time
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 import structlog
-import trio
 
+from keeper.common.clock import CLOCK
+from keeper.common.condition import Condition, Remedy, bad, check, ok
 from keeper.common.formatting import (
     chain_name,
     count,
@@ -31,9 +30,8 @@ from keeper.network.runners.standby.capacity import max_fills
 from keeper.network.runners.standby.loan_chain import LoanChain
 from keeper.network.runners.standby.orders import KnownOrder
 from keeper.network.runners.standby.service import StandbyService
-from keeper.node.api.status import Health
 from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
-from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
+from keeper.node.monitoring.alerts import Urgency
 from keeper.snapshot.competition.duty_state import DutyAward, DutyOutcome, DutyResult
 from keeper.transactions.request import Mode, TaskOutcome
 
@@ -49,7 +47,7 @@ _CHECK_BALANCES = Remedy("Check the account's balances:", "keeper wallet balance
 
 
 def _is_fresh(chain: LoanChain) -> bool:
-    return trio.current_time() - chain.polled_at <= FRESH_S
+    return CLOCK.now() - chain.polled_at <= FRESH_S
 
 
 def _gas_text(need: GasNeed, fills: int) -> str:
@@ -91,20 +89,23 @@ class StandbyReport:
         )
         self._fills = self._requests = 0
 
-    # problems
+    def conditions(self) -> Iterator[Condition]:
+        """Report why a duty could not be filled, and why other orders cannot be served."""
+        yield from self._duty_conditions()
+        yield from (bad("standby", "", text) for text in self._notes())
 
-    def _alerts(self) -> Iterator[Alert]:
-        """Yield at most one alert of each kind for each chain on which this keeper has a duty."""
+    def _duty_conditions(self) -> Iterator[Condition]:
         for at, chain in self._service.chains.items():
             orders = [order for order, _ in self._service.duties(at)]
-            if late := self._late(chain):
-                yield Alert("duty_late", str(at), late)
+            yield check("duty_late", str(at), self._late(chain))
             if unknown := self._service.unknown_duties(at):
                 text = f"it cannot fill {count(len(unknown), 'duty', 'duties')} on {chain_name(at)}"
-                yield Alert("duty", str(at), f"{text} until it has read the chain of the lock")
+                yield bad("duty", str(at), f"{text} until it has read the chain of the lock")
             elif orders and (found := next(self._obstacles(chain, orders), None)):
                 text = f"it has {count(len(orders), 'duty', 'duties')} on {chain_name(at)}, but"
-                yield Alert("duty", str(at), f"{text} {found[0]}", found[1:])
+                yield bad("duty", str(at), f"{text} {found[0]}", *found[1:])
+            else:
+                yield ok("duty", str(at))
 
     def _obstacles(
         self, chain: LoanChain, orders: list[KnownOrder]
@@ -161,7 +162,7 @@ class StandbyReport:
 
     def _late(self, chain: LoanChain) -> str:
         """Describe the duty whose order has been due longest, if that is too long."""
-        now, obstacle_of = trio.current_time(), self._service.executor.obstacle
+        now, obstacle_of = CLOCK.now(), self._service.executor.obstacle
         late = [
             (attempts.since, key)
             for key, attempts in chain.attempts.items()
@@ -177,11 +178,6 @@ class StandbyReport:
         state = "been below its trigger" if due.deadline is None else "needed a fill"
         others = f", and {len(late) - 1} more are late" if late[1:] else ""
         return f"order {short(key)} has {state} for {now - since:.0f} s{others}: {cause}"
-
-    def health(self) -> Health:
-        """Return why a duty could not be filled, and as notes why other orders cannot be served."""
-        reasons = tuple((alert.kind, alert.cause) for alert in self._alerts())
-        return Health(reasons, tuple(("standby", text) for text in self._notes()))
 
     def _notes(self) -> Iterator[str]:
         service = self._service
@@ -262,7 +258,7 @@ class StandbyReport:
                 self._premiums.inc(premium / 1e6)
 
     def _add(self, event: DashboardEvent) -> bool:
-        return self._event_log.add(event, int(time.time() * 1000))
+        return self._event_log.add(event, CLOCK.unix_ms())
 
     # /status
 
@@ -282,7 +278,7 @@ class StandbyReport:
             on_duty=len(duties) + sum(len(service.unknown_duties(at)) for at in service.chains),
             duties=[self._duty_row(*row) for row in duties[:MAX_ROWS]],
             inventory=[row for at in service.chains for row in self._inventory_rows(at)],
-            problems=[alert.cause for alert in self._alerts()],
+            problems=[one.cause for one in self._duty_conditions() if one.cause],
             fills=self._fills,
             requests=self._requests,
             fees_uusd=earned.get(EarningKind.STANDBY_FEES, 0),
@@ -343,10 +339,6 @@ class StandbyReport:
             for row in self._inventory_rows(at):
                 self._required.labels(at, row["asset"]).set(row["required_uusd"] / 1e6)
                 self._available.labels(at, row["asset"]).set(row["available_uusd"] / 1e6)
-
-    def active_alerts(self, now: float) -> Iterator[Alert]:
-        """Yield the current alerts."""
-        return self._alerts()
 
     def sections(self, now: float) -> Mapping[str, Mapping[str, Any]]:
         """Return the section `standby`, if this keeper has a duty or a protection policy."""

@@ -19,16 +19,11 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 from urllib.parse import parse_qs
 
-import trio
-
 from keeper import __version__
 from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.metrics import Metrics
 from keeper.node.api.objects import HealthStatus, KeeperStatus, ReadinessEntry, ReadinessResponse
 from keeper.web.server import Response, Route
-
-STALE_VIEWS_S = 10.0
-"""A node is not ready after this long without a finalized or sealed view: many view timeouts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,57 +177,6 @@ def account_id(query: str) -> bytes | None:
     return raw if len(raw) == 32 else None
 
 
-def readiness(
-    phase: str,
-    chains: Mapping[int, str],
-    now: float,
-    final_at: float | None,
-    sealed_at: float | None,
-    peers_connected: int,
-    peers_needed: int,
-    blocked_by: str = "",
-) -> Health:
-    """Return the readiness of a network node.
-
-    Args:
-        phase: "member" or "follower" (not voting) in an epoch. Otherwise "starting", "waiting",
-            "ceremony" (key generation), "registering", or "outdated" (a newer release is needed).
-        chains: the error in reading each chain; empty if there is none.
-        now: this node's clock.
-        final_at: when the latest view was finalized; None before the first.
-        sealed_at: when the latest seal arrived; None before the first.
-        peers_connected: links to other committee members.
-        peers_needed: the number of other members needed for a quorum.
-        blocked_by: why this keeper cannot or must not take part now; empty if it can.
-    """
-    reasons = [
-        ("chain", f"chain {chain}: {last_error}")
-        for chain, last_error in chains.items()
-        if last_error
-    ]
-    if phase == "outdated":
-        return Health((*reasons, (phase, blocked_by)))
-    if phase not in {"member", "follower"}:
-        reasons.append((phase, f"the node is still in phase {phase!r}"))
-        return Health(tuple(reasons))
-    if phase == "member" and peers_connected < peers_needed:
-        reasons.append(
-            (
-                "peers",
-                f"{peers_connected} other members are connected, and a quorum needs {peers_needed}",
-            )
-        )
-    if blocked_by:
-        reasons.append(("held_back", blocked_by))
-    ages = {"final": final_at, "sealed": sealed_at}
-    late = {name: at for name, at in ages.items() if at is None or now - at > STALE_VIEWS_S}
-    for name, at in late.items():
-        age = "yet" if at is None else f"for {now - at:.0f} s"
-        reasons.append((f"no_{name}_view", f"no view became {name} here {age}"))
-    note = ("no_view_yet", "it waits for the first view since its start or the committee change")
-    return Health(tuple(reasons), (note,) if set(late.values()) == {None} else ())
-
-
 def json_response(value: Any) -> Response:
     """Return a JSON response, with bytes as 0x-prefixed hex."""
 
@@ -242,8 +186,3 @@ def json_response(value: Any) -> Response:
         raise TypeError(f"cannot show {type(item).__name__}")
 
     return Response(json.dumps(value, default=bytes_as_hex).encode())
-
-
-def now() -> float:
-    """Return the monotonic time used to measure ages."""
-    return trio.current_time()

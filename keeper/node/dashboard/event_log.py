@@ -15,10 +15,13 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
+from keeper.common.condition import Remedy
 from keeper.common.json_object import Json
 from keeper.common.store import Store
 from keeper.node.dashboard.objects import EventRow
-from keeper.node.monitoring.alerts import ALERT_KINDS, Alert, Remedy, Urgency
+from keeper.node.monitoring.alerts import Urgency
+from keeper.node.monitoring.conditions import Alert
+from keeper.node.monitoring.kinds import ALERT_KINDS
 
 MAX_EVENTS = 10_000
 """Events to keep: months of a quiet keeper, about 5 MB."""

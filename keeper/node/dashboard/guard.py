@@ -4,11 +4,12 @@
 dollar, `say` and `says` are sentences, and `standing` is the label of a row's `state`.
 """
 
-import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
+from keeper.common.clock import CLOCK, Clock
+from keeper.common.condition import Condition, Remedy, bad, check, graded, ok, unknown
 from keeper.common.formatting import (
     CHAINS,
     MAX_HEALTH,
@@ -36,7 +37,7 @@ from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.guard.service import Guard
 from keeper.guard.status import FALLS_PPM, AccountStatus
 from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
-from keeper.node.dashboard.guard_alerts import GuardAlerts, gas_remedy
+from keeper.node.dashboard.guard_alerts import AccountConditions, gas_remedy
 from keeper.node.dashboard.objects import (
     GuardFundsSection,
     GuardGasRow,
@@ -48,8 +49,9 @@ from keeper.node.dashboard.objects import (
     StateRow,
 )
 from keeper.node.dashboard.overview import SPARKLINE_POINTS
-from keeper.node.dashboard.portfolio import carry_alerts, portfolio_section
-from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
+from keeper.node.dashboard.portfolio import carry_conditions, portfolio_section
+from keeper.node.monitoring.alerts import Urgency
+from keeper.node.monitoring.gas_balance import GAS_GRADES
 
 URGENCY = {
     ProtectionState.PROTECTED: Urgency.FINE,
@@ -82,13 +84,13 @@ Announce = Callable[[str, str, Urgency], None]
 
 
 class GuardDashboard:
-    """The guard's accounts, alerts and events.
+    """The guard's accounts, conditions and events.
 
     Args:
         guard: the running guard.
         events: the stored history. Its keys make sure that each event is announced once.
         announce: sends a message to the owner.
-        clock: returns unix seconds.
+        clock: times the conditions and the events.
     """
 
     title = "My positions"
@@ -98,10 +100,10 @@ class GuardDashboard:
         guard: Guard,
         events: EventLog,
         announce: Announce = lambda title, body, urgency: None,
-        clock: Callable[[], float] = time.time,
+        clock: Clock = CLOCK,
     ) -> None:
         self._guard, self._events, self._announce, self._clock = guard, events, announce, clock
-        self._alerts = GuardAlerts()
+        self._accounts = AccountConditions()
         self._samples: dict[bytes, deque[tuple[float, int]]] = defaultdict(
             lambda: deque(maxlen=SPARKLINE_POINTS)
         )
@@ -137,7 +139,7 @@ class GuardDashboard:
                 f"{LIQUIDATION_KEY}{liquidation.id} {liquidation.account.hex()}", Urgency.ACT, text,
                 sentence(liquidation.detail), account="0x" + liquidation.account.hex(),
             )  # fmt: skip
-            if self._events.add(event, int(self._clock() * 1000)):
+            if self._events.add(event, self._clock.unix_ms()):
                 self._announce(text, event.why, Urgency.ACT)
                 self._liquidations = self._events.with_prefix(LIQUIDATION_KEY, MAX_LIQUIDATIONS)
             guard.liquidations.popleft()
@@ -166,7 +168,7 @@ class GuardDashboard:
             step, urgency, text = "began", Urgency.SOON, f"{amount} is on its way to {name}"
         elif rescue.outgoing:
             urgency, text = Urgency.INFO, f"{amount} of profit was withdrawn from {name}"
-            notify = self._clock() - (rescue.ended_s or rescue.began_s) < NOTIFY_WITHIN_S
+            notify = self._clock.unix() - (rescue.ended_s or rescue.began_s) < NOTIFY_WITHIN_S
         elif transfer and not rescue.repays_on_arrival:
             urgency, text = Urgency.INFO, f"{amount} arrived for {name}"
         else:
@@ -184,14 +186,14 @@ class GuardDashboard:
                     else "of margin added"
                 )
                 text = f"{name} at {rescue.venue}: {amount} {done}"
-            notify = self._clock() - rescue.began_s < NOTIFY_WITHIN_S
+            notify = self._clock.unix() - rescue.began_s < NOTIFY_WITHIN_S
         facts = ("Amount", amount), ("Health factor before", health(rescue.health_ppm))
         explanation = f"{sentence(rescue.why)} {result if step != 'began' else ''}".strip()
         event = DashboardEvent(
             f"rescue {rescue.id.hex()} {step}", urgency, text, explanation,
             account="0x" + rescue.account.hex(), facts=facts,
         )  # fmt: skip
-        at_s = rescue.began_s if step == "began" else rescue.ended_s or self._clock()
+        at_s = rescue.began_s if step == "began" else rescue.ended_s or self._clock.unix()
         if self._events.add(event, int(at_s * 1000)) and notify:
             self._announce(text, f"{explanation}\n{self._summary(rescue.account)}", Urgency.SOON)
         if phase in (Phase.APPLIED, Phase.DONE) and rescue.fee and not rescue.order:
@@ -207,24 +209,29 @@ class GuardDashboard:
             return text
         return f"{text} It is {status.protection.state.value}: {status.protection.reason}."
 
-    def active_alerts(self, now: float) -> Iterator[Alert]:
-        """Yield the alerts of accounts that are not protected, and of the guard's own account."""
+    def conditions(self) -> Iterator[Condition]:
+        """Report the guarded accounts, their liquidations, and the guard's own gas and journal."""
         guard, address = self._guard, self._guard.venues.funding_address
-        yield from self._alerts.step(now, guard.statuses(), address, live=guard.live)
-        yield from carry_alerts(guard)
-        if guard.journal.error:
-            yield Alert("unwritten", "guard.db", f"rescues are not stored: {guard.journal.error}")
+        statuses = guard.statuses()
+        yield from self._accounts.step(self._clock.now(), statuses, address, live=guard.live)
+        yield from carry_conditions(guard)
+        error = guard.journal.error
+        yield check("unwritten", "guard.db", error and f"rescues are not stored: {error}")
         for need in self._gas_needs() if guard.live else ():
-            if need.is_short:
+            subject = f"{address[:6]}… on {chain_name(need.chain)}"
+            found = ok("gas", subject)
+            if need.is_short:  # each account's condition says whether this prevents its rescue
                 kind = "gas" if need.is_short_now else "little_gas"
-                about = f"{address[:6]}… on {chain_name(need.chain)}"
-                yield Alert(kind, about, need.text, (gas_remedy(need, address),))
-        since_ms = int((self._clock() - LIQUIDATION_SHOWN_S) * 1000)
+                found = bad(kind, subject, need.text, gas_remedy(need, address), tolerated=True)
+            yield from graded(GAS_GRADES, found)
+        if any(status.protection.state is ProtectionState.UNKNOWN for status in statuses):
+            yield from graded(GAS_GRADES, unknown("gas"))
+        since_ms = self._clock.unix_ms() - LIQUIDATION_SHOWN_S * 1000
         for event in self._liquidations:
             if event["at"] >= since_ms:
                 cause = f"{event['text']}. {event['why']}".removesuffix(".")
                 step = Remedy("Check the account, and what the guard did:", "keeper guard history")
-                yield Alert("liquidated", event["text"].split()[0], cause, (step,))
+                yield bad("liquidated", event["text"].split()[0], cause, step)
 
     def _gas_needs(self) -> list[GasNeed]:
         """Return the largest need of any account, on each chain where the guard may send."""

@@ -1,12 +1,14 @@
-"""Turn the protection state of each guarded account into alerts, without I/O or a clock.
+"""Turn the protection state of each guarded account into conditions, without I/O or a clock.
 
 `live` is whether the keeper may send transactions.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import lru_cache
 
+from keeper.common.condition import Condition, Remedy, State
 from keeper.common.formatting import chain_name, gas, short
 from keeper.guard.formatting import USD, round_up
 from keeper.guard.loans.gas_reserve import GasNeed
@@ -15,14 +17,23 @@ from keeper.guard.planner import Shortage, needed_limit
 from keeper.guard.position import Position
 from keeper.guard.protection import STALE_S, ProtectionState
 from keeper.guard.status import AccountStatus
-from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
+from keeper.node.monitoring.alerts import Urgency
+from keeper.node.monitoring.kinds import ALERT_KINDS
 
-MAX_REASON_LENGTH = 400
 SHOWN_WEI = 10**14
 """Amounts of gas are shown rounded down to this."""
 MATCH_THE_LEGS = Remedy(
     "Bring both legs to the same size yourself, and check:", "keeper guard pairs"
 )
+_GRADES = (
+    ("unread",),
+    ("floor", "funds", "limit", "overdue", "slow_rescue", "rescuing", "delta"),
+    ("unprotected", "uneven"),
+    ("guard_gas",),
+    ("degraded",),
+)
+"""The kinds of an account, worst first. While one applies, the milder ones are unknown."""
+_GRADE_OF = {kind: grade for grade, kinds in enumerate(_GRADES) for kind in kinds}
 _PENDING_STATES = (ProtectionState.RESCUING, ProtectionState.OVERDUE, ProtectionState.UNKNOWN)
 
 
@@ -96,52 +107,85 @@ def _alert_kind(status: AccountStatus, *, live: bool) -> str:
     return state.value
 
 
-class GuardAlerts:
-    """The alerts of all guarded accounts.
+@lru_cache(maxsize=4_096)  # about 3 kB each
+def _passed(subject: str, venue: str, worst: int = len(_GRADES)) -> tuple[Condition, ...]:
+    """Return all kinds of an account: ok up to its worst grade, and unknown beyond it."""
+    return tuple(
+        Condition(kind, subject, State.OK if grade <= worst else State.UNKNOWN, venue=venue)
+        for kind, grade in _GRADE_OF.items()
+    )
 
-    An urgent alert stays until its account is above the trigger with nothing pending. Otherwise
+
+class AccountConditions:
+    """The conditions of all guarded accounts.
+
+    An urgent one stays bad until its account is above the trigger with nothing pending. Otherwise
     the start of a rescue would be announced as the end of the danger. If an owner has several
-    accounts, an alert names the venue, so that one account's alert does not hide another's.
+    accounts, a condition names the venue, so that one account's alert does not hide another's.
     """
 
     def __init__(self) -> None:
         self._started: float | None = None
-        self._urgent: dict[bytes, dict[str, tuple[Alert, float]]] = {}
+        self._urgent: dict[bytes, dict[str, tuple[Condition, float]]] = {}
 
     def step(
         self, now: float, statuses: Sequence[AccountStatus], funding_address: str, *, live: bool
-    ) -> Iterator[Alert]:
-        """Yield the alerts that apply now."""
+    ) -> list[Condition]:
+        """Return the conditions of each account."""
         self._started = now if self._started is None else self._started
         previous, self._urgent = self._urgent, {}
         accounts_of = Counter(status.account.owner for status in statuses)
+        found: list[Condition] = []
         for status in statuses:
-            protection, owner = status.protection, status.account.owner
-            venue = status.account.venue if accounts_of[owner] > 1 else ""
-            name = f"{short(owner)} at {venue}" if venue else short(owner)
-            if protection.state is ProtectionState.PROTECTED:
-                continue
-            reason = f"for {name}, {protection.reason}"[:MAX_REASON_LENGTH]
-            kind = _alert_kind(status, live=live)
-            if status.planned is None and not status.error and now - self._started < STALE_S:
-                yield Alert("starting", "guard", "the guarded accounts have not been read yet")
-                continue
-            if kind == "degraded" and protection.shortage is Shortage.GAS:
-                continue  # the alert about the gas names the cause
-            steps = () if kind == "rescuing" else (remedy_of(status, funding_address, live=live),)
-            alert = Alert(kind, short(owner), reason, steps, venue)
-            earlier = previous.get(status.account.key, {})
-            still_urgent = {
-                other: (replace(old, cause=reason, remedies=steps or old.remedies), since)
-                for other, (old, since) in earlier.items()
-                if (protection.endangered or protection.state in _PENDING_STATES)
-                and other not in (kind, "unread")
-                and now - since > old.definition.raise_after_s
-            }
-            yield alert
-            if protection.is_uneven and kind == ProtectionState.UNPROTECTED.value:
-                yield Alert("uneven", short(owner), reason, (MATCH_THE_LEGS,), venue)
-            yield from (old for old, _ in still_urgent.values())
-            if alert.definition.urgency is Urgency.ACT:  # the highest urgency
-                still_urgent[kind] = alert, earlier.get(kind, (alert, now))[1]
-            self._urgent[status.account.key] = still_urgent
+            subject = short(status.account.owner)
+            venue = status.account.venue if accounts_of[status.account.owner] > 1 else ""
+            if status.protection.state is ProtectionState.PROTECTED:
+                found += _passed(subject, venue)
+            elif status.planned is None and not status.error and now - self._started < STALE_S:
+                unread = "the guarded accounts have not been read yet"
+                found.append(Condition("unread", subject, State.UNKNOWN, unread, venue=venue))
+                found += _passed(subject, venue, 0)[1:]
+            else:
+                current = _current(status, venue, funding_address, live=live)
+                earlier = previous.get(status.account.key, {})
+                failed = {one.kind: one for one in self._lasting(now, status, current, earlier)}
+                worst = min(_GRADE_OF[kind] for kind in failed)
+                found += failed.values()
+                found += (one for one in _passed(subject, venue, worst) if one.kind not in failed)
+        return found
+
+    def _lasting(
+        self,
+        now: float,
+        status: AccountStatus,
+        current: Condition,
+        earlier: Mapping[str, tuple[Condition, float]],
+    ) -> Iterator[Condition]:
+        """Yield an account's bad conditions: the current one, and earlier ones that still apply."""
+        protection, kind = status.protection, current.kind
+        yield current
+        if protection.is_uneven and kind == ProtectionState.UNPROTECTED.value:
+            yield replace(current, kind="uneven", remedies=(MATCH_THE_LEGS,))
+        still_urgent = {
+            other: (replace(current, kind=other, remedies=current.remedies or old.remedies), since)
+            for other, (old, since) in earlier.items()
+            if (protection.endangered or protection.state in _PENDING_STATES)
+            and other not in (kind, "unread")
+            and now - since > ALERT_KINDS[other].raise_after_s
+        }
+        yield from (old for old, _ in still_urgent.values())
+        if ALERT_KINDS[kind].urgency is Urgency.ACT:
+            still_urgent[kind] = current, earlier.get(kind, (current, now))[1]
+        self._urgent[status.account.key] = still_urgent
+
+
+def _current(status: AccountStatus, venue: str, funding_address: str, *, live: bool) -> Condition:
+    """Return the condition that describes an account which is not protected."""
+    protection, subject = status.protection, short(status.account.owner)
+    kind = _alert_kind(status, live=live)
+    if kind == "degraded" and protection.shortage is Shortage.GAS and not protection.is_failing:
+        kind = "guard_gas"  # the alert about the gas names the cause
+    is_silent = kind in ("rescuing", "guard_gas")
+    steps = () if is_silent else (remedy_of(status, funding_address, live=live),)
+    reason = f"for {subject}{venue and f' at {venue}'}, {protection.reason}"
+    return Condition(kind, subject, State.BAD, reason, steps, venue, not protection.is_failing)

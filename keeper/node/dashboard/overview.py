@@ -1,7 +1,7 @@
 """Poll a keeper's components every few seconds, keep its history, and serve the dashboard.
 
-    every POLL_S: alerts ─▶ AlertTracker ─┬─ raised, resolved ─▶ EventLog, Notifier
-                                          └─ verdict ───────┐
+    every POLL_S: conditions ─▶ AlertTracker ─┬─ raised, resolved ─▶ EventLog, Notifier
+                                              └─ verdict ───┐
     while a client is connected: sections ──────────────────┴─▶ GET /events
     rows, on request: GET /positions, /history
 
@@ -13,8 +13,7 @@ alerts have been raised and not resolved yet; they are stored, so a restart does
 
 import json
 import math
-import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any, Protocol
 from urllib.parse import parse_qs
@@ -24,6 +23,8 @@ import trio
 
 from keeper import __version__
 from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.clock import CLOCK, Clock
+from keeper.common.condition import Condition, Remedy
 from keeper.common.formatting import chain_name, sentence
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
@@ -44,7 +45,8 @@ from keeper.node.monitoring.alert_tracker import (
     AlertVerdict,
     overall_status,
 )
-from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
+from keeper.node.monitoring.alerts import Urgency
+from keeper.node.monitoring.conditions import Alert
 from keeper.node.monitoring.notifier import Notifier
 from keeper.web.assets import static_file_route
 from keeper.web.server import Response, Route, Send, StreamingResponse
@@ -70,14 +72,10 @@ FILES = {
 
 
 class PageSource(Protocol):
-    """A component that supplies alerts and sections to the dashboard."""
+    """A component that supplies sections to the dashboard."""
 
     def poll(self, now: float) -> None:
         """Update time-dependent state. Called at every poll, before the other methods."""
-        ...
-
-    def active_alerts(self, now: float) -> Iterable[Alert]:
-        """Return the current alerts."""
         ...
 
     def sections(self, now: float) -> Mapping[str, Mapping[str, Any]]:
@@ -120,15 +118,15 @@ class Overview:
         name: returns the keeper's name and mode.
         address: the operator's address.
         event_log: the stored history.
-        sources: supply alerts and sections.
+        conditions: returns the conditions of all components.
+        sources: supply the sections.
         accounts: at least one list of accounts, with the owner's own first.
         status_sentence: returns the status sentence for when there is no alert.
         notifier: sends notifications.
         metrics: exports the alerts to Prometheus.
-        clock: returns unix seconds for stored events.
+        clock: times the polls and the stored events.
         subject: words the subjects of alerts.
         setup: returns the steps to show while there is no alert.
-        starting: returns a clause for each service that has no first result yet.
     """
 
     def __init__(
@@ -136,18 +134,22 @@ class Overview:
         name: Callable[[], str],
         address: bytes,
         event_log: EventLog,
+        conditions: Callable[[], Sequence[Condition]],
         sources: Sequence[PageSource],
         accounts: Sequence[Accounts],
         status_sentence: Callable[[], str],
         notifier: Notifier | None = None,
         metrics: Metrics | None = None,
-        clock: Callable[[], float] = time.time,
+        clock: Clock = CLOCK,
         subject: SubjectText = subject_text,
         setup: Callable[[], Sequence[Remedy]] = tuple,
-        starting: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         self._name, self._address, self._event_log = name, address, event_log
-        self._sources, self._accounts, self._status_sentence = sources, accounts, status_sentence
+        self.sources, self._accounts, self._status_sentence = (
+            list(sources),
+            accounts,
+            status_sentence,
+        )
         self._notifier, self._clock, self._subject = notifier, clock, subject
         self._gauge = (metrics or Metrics()).gauge(
             "keeper_trouble", "1 for each active alert.", ("kind", "about")
@@ -155,7 +157,7 @@ class Overview:
         self._exported: dict[str, tuple[str, str]] = {}
         """By key, the labels of the alerts in the gauge. Several alerts can share their labels."""
         self._tracker = AlertTracker(event_log.announced_alerts())
-        self._setup, self._starting = setup, starting
+        self._setup, self._conditions = setup, conditions
         self._polled, self._has_polled = trio.Event(), False
         self._loop_polled_at = math.inf
         """When `run` last completed a poll."""
@@ -165,25 +167,22 @@ class Overview:
     async def run(self) -> None:
         """Poll until cancelled."""
         announced = self._event_log.announced_alerts()
-        self._tracker = AlertTracker(announced, trio.current_time())
+        self._tracker = AlertTracker(announced, self._clock.now())
         for alert in announced:
             self._export(alert)
         async with trio.open_nursery() as nursery:
             if self._notifier is not None:
                 nursery.start_soon(self._notifier.run)
             while True:
-                self.poll(trio.current_time())
-                self._loop_polled_at = trio.current_time()
+                self.poll(self._clock.now())
+                self._loop_polled_at = self._clock.now()
                 await aligned_sleep(POLL_S)
 
     def poll(self, now: float) -> None:
         """Poll every source once."""
-        alerts = [Alert("starting", "", cause) for cause in self._starting()[:1]]
-        for source in self._sources:
+        for source in self.sources:
             source.poll(now)
-            alerts += source.active_alerts(now)
-        alerts += self._notifier.active_alerts() if self._notifier else ()
-        changes, self._has_polled = self._tracker.step(now, alerts), True
+        changes, self._has_polled = self._tracker.step(now, self._conditions()), True
         for change in changes:
             self._add_to_history(change)
         if changes:
@@ -200,10 +199,11 @@ class Overview:
 
     def _add_to_history(self, change: AlertRaised | AlertResolved) -> None:
         """Add a change to the history."""
-        alert, at_ms = change.alert, int(self._clock() * 1000)
+        alert, at_ms = change.alert, self._clock.unix_ms()
         resolved = isinstance(change, AlertResolved)
         state = Urgency.INFO if resolved or alert.kind == "starting" else alert.definition.urgency
-        text = alert.definition.resolved if resolved else alert.definition.title.removesuffix(".")
+        title = alert.definition.title.removesuffix(".")
+        text = change.text if isinstance(change, AlertResolved) else title
         about = self._subject(alert, resolved)
         text += f": {about}" if about else ""
         explanation = "" if resolved else sentence(alert.cause)
@@ -236,10 +236,6 @@ class Overview:
             active.insert(0, Alert("component", "dashboard", cause))
         return overall_status(active, self._status_sentence(), self._setup())
 
-    def alerts(self) -> tuple[Alert, ...]:
-        """Return the alerts of the last poll that need attention, worst first."""
-        return self._tracker.present()
-
     def sections(self, now: float) -> dict[str, Any]:
         """Return every section of the dashboard."""
         verdict = self.verdict(now)
@@ -258,7 +254,7 @@ class Overview:
             ).json(),
             "history": self._history(),
         }
-        for source in self._sources:
+        for source in self.sources:
             by_name |= source.sections(now)
         return by_name
 
@@ -277,7 +273,7 @@ class Overview:
         """Return the handler of each dashboard path."""
         return {path: static_file_route(*file) for path, file in FILES.items()} | {
             "/events": lambda _: StreamingResponse(self._stream_events),
-            "/overview": lambda _: Response(_json(self.sections(trio.current_time()))),
+            "/overview": lambda _: Response(_json(self.sections(self._clock.now()))),
             "/positions": self._positions,
             "/history": self._history_page,
         }
@@ -294,7 +290,7 @@ class Overview:
         self._clients += 1
         try:
             if self._clients == 1:
-                self._sections = self._server_sent_events(trio.current_time())
+                self._sections = self._server_sent_events(self._clock.now())
             while True:
                 polled, sections = self._polled, self._sections
                 fresh = [raw for name, raw in sections.items() if sent.get(name) != raw]

@@ -1,26 +1,23 @@
-"""The section "My policies", the alerts about policies, and their part of /status and /readyz.
+"""The section "My policies", the conditions of the policies, and their part of /status.
 
 All of them read the state of the running policies, so an alert ends only when a policy has answered
 again.
 """
 
-import time
-from collections.abc import Callable, Iterator
-from dataclasses import replace
+from collections.abc import Iterator
 from shlex import quote
 from typing import Any
 
-import trio
-
+from keeper.common.clock import CLOCK, NEVER, Clock
+from keeper.common.condition import Condition, Remedy, State, bad, check, ok, unknown
 from keeper.common.formatting import chain_name, count, title, truncated_dollars
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol_text
 from keeper.node.api.objects import PoliciesStatus, PolicyRow
-from keeper.node.api.status import Health
 from keeper.node.dashboard.objects import InventoryRow, LossRow, PoliciesSection, PolicyStateRow
-from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
+from keeper.node.monitoring.alerts import Urgency
 from keeper.node.reload import refusal
 from keeper.policy_runtime.control import KindControl, control_of
 from keeper.policy_runtime.results import BIDS, PREDICTED, REALISED, WON, Loss, PolicyResults
@@ -53,10 +50,10 @@ class PolicyDashboard:
         store: Store,
         address: bytes,
         metrics: Metrics,
-        clock: Callable[[], float] = time.time,
+        clock: Clock = CLOCK,
     ) -> None:
         self._config, self._control = config, control_of(store)
-        self.results = PolicyResults(store, address, metrics, self._is_bidding, clock)
+        self.results = PolicyResults(store, address, metrics, self._is_bidding, clock.unix)
         self._up = metrics.gauge(
             "keeper_policy_up", "1 if a policy is loaded and answers, otherwise 0.", ("kind",)
         )
@@ -66,7 +63,7 @@ class PolicyDashboard:
             ("source",),
         )
         self._starved: dict[PolicyHost, int] = {}
-        self._starved_at = -STARVED_S
+        self._starved_at, self._clock = NEVER, clock
 
     def _is_bidding(self, kind: str) -> bool:
         control = self._control.kinds.get(kind)
@@ -84,50 +81,52 @@ class PolicyDashboard:
             self._up.labels(control.kind).set(_state(control) not in ("failing", "starting"))
             for host in (instance.host for instance in control.instances):
                 self._starved[host] = host.starved
-                self._starved_at = now if host.starved > before.get(host, 0) else self._starved_at
+                if host.starved > before.get(host, 0):
+                    self._starved_at = self._clock.now()
         totals = self.results.totals("liquidation")
         for name in (PREDICTED, REALISED):
             self._profit.labels(name).set(totals[name] / 10**6)
 
-    def active_alerts(self, now: float) -> Iterator[Alert]:
-        """Yield the current alerts."""
-        for control in self._running():
-            if (host := _failing_host(control)) is not None:
-                yield Alert("policy", control.spec.name, _cause(control, host), _remedies(control))
-            elif control.settings_error:
-                cause = f"{control.spec.name} keeps its earlier settings: {control.settings_error}"
+    def conditions(self) -> Iterator[Condition]:
+        """Report each running policy, refused settings, a slow machine and an orderly stop."""
+        running = self._running()
+        results = [self._policy_condition(control) for control in running]
+        yield from results
+        if results and all(result.state is State.OK for result in results):
+            yield ok("policy")  # also for a failing policy that was swapped for another
+        for control, result in zip(running, results, strict=True):
+            name, error = control.spec.name, control.settings_error
+            if result.state is State.BAD:
+                yield unknown("policy_settings", name)
+            else:
+                cause = error and f"{name} keeps its earlier settings: {error}"
                 step = Remedy(f"Correct [policy.{control.kind}] in keeper.toml, or restart.")
-                yield Alert("policy_settings", control.spec.name, cause[:400], (step,))
-        if refused := refusal():
-            cause = f"the keeper runs with its earlier settings: {refused}"
-            step = Remedy("Correct keeper.toml, and send SIGHUP. A restart may fail until then.")
-            yield Alert("policy_settings", "keeper.toml", cause[:400], (step,))
-        if now - self._starved_at < STARVED_S:
+                yield check("policy_settings", name, cause, step)
+            yield from (bad("policy_note", name, remark) for remark in _remarks(control))
+        refused = refusal()
+        cause = refused and f"the keeper runs with its earlier settings: {refused}"
+        step = Remedy("Correct keeper.toml, and send SIGHUP. A restart may fail until then.")
+        yield check("policy_settings", "keeper.toml", cause, step)
+        if self._clock.age_s(self._starved_at) < STARVED_S:
             cause = "this machine was too slow to run a policy in time; the policy is not at fault"
             step = Remedy("Stop other programs, or use a machine with more cores.")
-            yield Alert("slow", "policies", cause, (step,))
-
-    def starting(self) -> list[str]:
-        """Return a clause for each policy in use that has neither loaded nor failed yet."""
-        return [
-            f"the policy {control.spec.name} has not loaded yet"
-            for control in self._running()
-            if _state(control) == "starting" and self._config.mode_of(control.kind) != "off"
-        ]
-
-    def with_health(self, health: Health) -> Health:
-        """Return a node's readiness together with that of its policies."""
-        reasons, notes = list(health.reasons), list(health.notes)
-        for control in self._running():
-            if (host := _failing_host(control)) is not None:
-                lasts = trio.current_time() - host.failing_since >= NOT_READY_S
-                is_needed = self._config.mode_of(control.kind) != "off"
-                entries = reasons if is_needed and (lasts or not host.has_loaded) else notes
-                entries.append(("policy", _cause(control, host)))
-            notes += (("policy", remark) for remark in _remarks(control))
+            yield bad("slow", "policies", cause, step)
+        else:
+            yield ok("slow", "policies")
         if self._control.stopping:
-            reasons.append(("stopping", "the keeper finishes its open bids, and then stops"))
-        return replace(health, reasons=tuple(reasons), notes=tuple(notes))
+            yield bad("stopping", "", "the keeper finishes its open bids, and then stops")
+
+    def _policy_condition(self, control: KindControl) -> Condition:
+        name, is_off = control.spec.name, self._config.mode_of(control.kind) == "off"
+        if (host := _failing_host(control)) is not None:
+            is_brief = host.has_loaded and self._clock.now() - host.failing_since < NOT_READY_S
+            cause, steps = _cause(control, host), _remedies(control)
+            return bad("policy", name, cause, *steps, tolerated=is_off or is_brief)
+        if _state(control) == "starting":
+            return unknown(
+                "policy", name, "" if is_off else f"the policy {name} has not loaded yet"
+            )
+        return ok("policy", name)
 
     def status_sentence(self) -> str:
         """Return the headline's sentence about policies that work, or an empty text."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from keeper.common.condition import Condition, Remedy, bad, ok, unknown
 from keeper.common.formatting import count, short
 from keeper.common.json_object import Json
 from keeper.guard.formatting import duration, percent
@@ -15,7 +16,7 @@ from keeper.node.dashboard.objects import (
     PortfolioRow,
     PortfolioSection,
 )
-from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
+from keeper.node.monitoring.alerts import Urgency
 from keeper.venues.margin_account import net_delta
 
 MAX_ROWS = 50
@@ -23,8 +24,8 @@ MAX_ROWS = 50
 PLOT_POINTS = 120
 
 
-def carry_alerts(guard: Guard) -> Iterator[Alert]:
-    """Yield an alert for each group whose carry has been negative for longer than it allows."""
+def carry_conditions(guard: Guard) -> Iterator[Condition]:
+    """Report each group whose carry has been negative for longer than it allows."""
     for group in (status.group for status in guard.hedging.statuses):
         sample = guard.carry.samples.get(group.id)
         if sample and 0 < group.carry_alert_s <= sample.negative_s:
@@ -32,7 +33,9 @@ def carry_alerts(guard: Guard) -> Iterator[Alert]:
             lasted = duration(sample.negative_s)
             cause = f"its carry is {yearly} a year, and has been negative for {lasted}"
             close = Remedy("To see what closing it costs:", f"keeper guard close {group.id.hex()}")
-            yield Alert("carry", group.name, cause, (close,))
+            yield bad("carry", group.name, cause, close)
+        else:
+            yield (ok if sample else unknown)("carry", group.name)
 
 
 def _carry_rows(guard: Guard) -> tuple[list[Json[FundingRow]], list[Json[CarryPlot]]]:

@@ -7,9 +7,8 @@ liquidator ───▶ record ─▶ ReceiptEntry ─┬▶ earnings, net of ga
 `realised` are the net profit in µUSD; in the others they are 0.
 """
 
-import time
-
 from keeper.common.chain_facts import GWEI
+from keeper.common.clock import CLOCK
 from keeper.common.formatting import chain_name, title, truncated_dollars
 from keeper.common.units import ceil_div
 from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
@@ -50,5 +49,5 @@ def record_liquidation(event_log: EventLog, entry: ReceiptEntry) -> None:
                 ("Expected", truncated_dollars(entry.predicted)),
             ),
         ),
-        int(time.time() * 1000),
+        CLOCK.unix_ms(),
     )

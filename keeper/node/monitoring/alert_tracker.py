@@ -1,21 +1,23 @@
 """Debounce alerts into raised and resolved events, and derive the overall status.
 
-    absent ── present for raise_after_s ────▶ raised ── absent for resolve_after_s ─▶ resolved
-                                                └── returns: resolve_after_s doubles ─┘
+    ok ── bad for raise_after_s ────▶ raised ── ok for resolve_after_s ─▶ resolved
+                                        └── bad again: resolve_after_s doubles ─┘
 
-An alert that a worse one has replaced is not resolved until that one has ended too (`HIDDEN_BY`).
+An alert stays open while its condition is unknown. If no component reports the condition, as for a
+removed account, the alert is withdrawn, and its message does not claim that the problem is solved.
 A flapping alert is announced once, and again if it returns after a message that no alert applies.
 The status worsens immediately and improves only after `RESOLVE_AFTER_S` without the alert, so it
 does not flicker. The module has no I/O or clock.
 """
 
 import math
-from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from keeper.common.condition import Condition, Remedy, State
 from keeper.common.formatting import count, sentence
-from keeper.node.monitoring.alerts import BY_URGENCY, HIDDEN_BY, Alert, Remedy, Urgency
+from keeper.node.monitoring.alerts import BY_URGENCY, NEVER_S, Urgency
+from keeper.node.monitoring.conditions import Alert, alerts_of
 
 RESOLVE_AFTER_S = 15.0
 SERIOUS_URGENCIES = (Urgency.ACT, Urgency.SOON)
@@ -37,6 +39,14 @@ class AlertResolved:
 
     alert: Alert
     remaining: tuple[Alert, ...] = ()
+    is_withdrawn: bool = False
+
+    @property
+    def text(self) -> str:
+        """The headline of its message."""
+        kind = self.alert.definition
+        withdrawn = f"No longer checked: {kind.title.removesuffix('.')}"
+        return withdrawn if self.is_withdrawn else kind.resolved
 
 
 @dataclass(slots=True)
@@ -44,7 +54,7 @@ class _TrackedAlert:
     alert: Alert
     first_seen: float
     last_seen: float
-    last_hidden: float = -math.inf
+    last_unknown: float = -math.inf
     announced: bool = False
     needs_message: bool = True
     absent: bool = False
@@ -65,13 +75,13 @@ class AlertTracker:
             for alert in announced
         }
 
-    def step(self, now: float, alerts: Iterable[Alert]) -> tuple[AlertRaised | AlertResolved, ...]:
-        """Take the current alerts, and return those that were raised or resolved."""
-        seen = {alert.key: alert for alert in alerts}
+    def step(
+        self, now: float, conditions: Sequence[Condition]
+    ) -> tuple[AlertRaised | AlertResolved, ...]:
+        """Take the current conditions, and return the alerts that were raised or resolved."""
+        seen = {alert.key: alert for alert in alerts_of(conditions)}
         changes: list[AlertRaised | AlertResolved] = []
-        by_about: dict[str, list[Alert]] = defaultdict(list)
         for key, alert in seen.items():
-            by_about[alert.about].append(alert)
             tracked = self._tracked.get(key)
             if tracked is None:
                 tracked = self._tracked[key] = _TrackedAlert(alert, now, now)
@@ -85,29 +95,26 @@ class AlertTracker:
             if tracked.needs_message and now - tracked.first_seen >= alert.definition.raise_after_s:
                 tracked.announced, tracked.needs_message = True, False
                 changes.append(AlertRaised(alert))
-        is_starting = any(alert.kind == "starting" for alert in seen.values())
+        # A component that is starting or has failed may not report all its subjects.
+        is_incomplete = any(alert.kind in ("starting", "component") for alert in seen.values())
         for key in sorted(self._tracked.keys() - seen.keys()):
             tracked = self._tracked[key]
             alert, tracked.absent = tracked.alert, True
-            if (is_starting and alert.kind != "starting") or any(
-                _hides(other, alert) for other in by_about[alert.about]
-            ):
-                tracked.last_hidden = now
-            absent_s = now - max(tracked.last_seen, tracked.last_hidden)
+            is_cleared = alert.kind == "starting" or not tracked.announced
+            states = {State.OK} if is_cleared else _states(alert, conditions)
+            if states - {State.OK} or (is_incomplete and not states):
+                tracked.last_unknown = now
+            absent_s = now - max(tracked.last_seen, tracked.last_unknown)
             if tracked.announced and absent_s >= tracked.resolve_after_s:
                 tracked.announced, tracked.needs_message = False, True
                 remaining = _needing_attention(seen.values())
-                changes.append(AlertResolved(alert, remaining))
+                changes.append(AlertResolved(alert, remaining, is_withdrawn=not states))
                 if not remaining and alert.definition.urgency in SERIOUS_URGENCIES:
                     for other in self._tracked.values():
                         other.needs_message |= other.alert.definition.urgency in SERIOUS_URGENCIES
             elif absent_s >= alert.definition.max_resolve_delay_s:
                 del self._tracked[key]  # a later occurrence counts as a new alert
         return tuple(changes)
-
-    def present(self) -> tuple[Alert, ...]:
-        """Return the alerts of the last step that are more than information, worst first."""
-        return _needing_attention(one.alert for one in self._tracked.values() if not one.absent)
 
     def active(self, now: float) -> list[Alert]:
         """Return the active and just-ended alerts, most urgent first."""
@@ -123,13 +130,18 @@ class AlertTracker:
         return sorted(recent, key=_rank)
 
 
-def _hides(present: Alert, absent: Alert) -> bool:
-    """Return whether an alert takes the place of another one with the same `about`.
+def _states(alert: Alert, conditions: Sequence[Condition]) -> set[State]:
+    """Return the states that the components report for an alert's kind and subject.
 
     An alert gains or loses its venue when its address gains or loses another account.
     """
-    is_same_account = present.venue == absent.venue or not (present.venue and absent.venue)
-    return is_same_account and present.kind in (absent.kind, *HIDDEN_BY.get(absent.kind, ()))
+    of_kind = [one for one in conditions if one.kind == alert.kind]
+    return {
+        one.state
+        for one in of_kind
+        if one.subject == alert.about
+        and (one.venue == alert.venue or "" in (one.venue, alert.venue))
+    } or {one.state for one in of_kind if not one.subject and one.state is not State.BAD}
 
 
 def _rank(alert: Alert) -> tuple[int, str]:
@@ -138,7 +150,17 @@ def _rank(alert: Alert) -> tuple[int, str]:
 
 def _needing_attention(alerts: Iterable[Alert]) -> tuple[Alert, ...]:
     serious = (alert for alert in alerts if alert.definition.urgency is not Urgency.INFO)
-    return tuple(sorted(serious, key=_rank))
+    return tuple(sorted(_without_symptoms(list(serious)), key=_rank))
+
+
+def _without_symptoms(alerts: list[Alert]) -> list[Alert]:
+    """Omit the alerts that only say that the keeper is not ready, if another gives a cause."""
+    causes = [
+        alert
+        for alert in alerts
+        if (alert.definition.urgency, alert.definition.raise_after_s) != (Urgency.UNKNOWN, NEVER_S)
+    ]
+    return causes or alerts
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +183,9 @@ def overall_status(
         default_text: the sentence to show if there are none.
         setup: the steps to show if there are none, such as setting up notifications.
     """
-    serious = [alert for alert in active if alert.definition.urgency is not Urgency.INFO]
+    serious = _without_symptoms(
+        [alert for alert in active if alert.definition.urgency is not Urgency.INFO]
+    )
     if not serious:
         return AlertVerdict(
             Urgency.FINE,

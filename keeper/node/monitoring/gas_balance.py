@@ -1,8 +1,9 @@
 """Monitor the gas balance of every sending account, and how many transactions it pays for."""
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 
 import trio
 
@@ -11,10 +12,13 @@ from keeper.chain.port import Chain, Fees
 from keeper.chain.reads import ReadResults, read
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.chain_facts import crash_fee
-from keeper.common.errors import RemoteFault
+from keeper.common.clock import CLOCK, NEVER, Clock, Instant
+from keeper.common.condition import Condition, Remedy, bad, graded, ok, unknown
 from keeper.common.formatting import chain_name, count, gas, short
+from keeper.common.observed import Observed
+from keeper.common.schedule import Backoff
 from keeper.common.units import ChainId
-from keeper.node.monitoring.alerts import Alert, Remedy
+from keeper.node.monitoring.node_checks import chain_condition
 from keeper.transactions.accounts import ACCOUNT_NAMES
 
 NETWORK_POLL_S = 60.0
@@ -28,12 +32,15 @@ ALERT_POLL_S = 5.0
 _FEE_REFRESH_S = 4 * 3600
 """The tip and the gas schedule are read this rarely. The base fee comes with every read."""
 TIMEOUT_S = 10.0
+GRACE_S = 15.0
+"""A reading counts for this long beyond its interval, in which a failed read is repeated twice."""
 REPORTED_FAILURES = 3
-"""After this many failed reads in a row, their error is reported."""
+"""After this many failed reads without any success, their error is reported."""
 MIN_TRANSACTIONS = 20
 """An account should hold gas for this many transactions, and for one at the chain's crash fee."""
 MAX_CLOCK_SKEW_S = 5
 """A block this far in the future means that the local clock is behind."""
+GAS_GRADES = ("gas", "little_gas")
 _NAMES_BY_ROLE = {role.value: name for role, name in ACCOUNT_NAMES.items()}
 """The accounts' names in `keeper wallet`."""
 
@@ -60,124 +67,161 @@ def minimum_balance(chain: ChainId, price: int, units: int) -> int:
     return max(MIN_TRANSACTIONS * price, crash_fee(chain, price), 1) * units
 
 
+@dataclass(frozen=True, slots=True)
+class _Reading:
+    """The accounts of one chain by role, and by how much its newest block is in the future."""
+
+    accounts: dict[str, GasBalance]
+    skew_s: int
+
+    @property
+    def has_alert(self) -> bool:
+        is_low = any(account.wei < account.minimum for account in self.accounts.values())
+        return is_low or self.skew_s > MAX_CLOCK_SKEW_S
+
+
 class GasBalanceMonitor:
     """Polls the balances of a keeper's sending accounts, and checks the local clock.
 
     Args:
         chains: the chains to poll.
         senders: the sending addresses by role; empty if the keeper sends nothing.
-        clock: returns unix seconds.
         signer_errors: returns the accounts that cannot sign now, with the reasons.
         every_s: the time between two reads.
         estimates: provides the gas of one transaction.
+        unused: the roles that no live duty sends from. They may be empty in a keeper that is ready.
+        clock: the clock to check.
     """
 
     def __init__(
         self,
         chains: Mapping[ChainId, Chain],
         senders: Mapping[str, bytes],
-        clock: Callable[[], float],
         signer_errors: Callable[[], Mapping[bytes, str]] = dict,
         every_s: float = NETWORK_POLL_S,
         estimates: GasEstimates | None = None,
+        unused: Collection[str] = (),
+        clock: Clock = CLOCK,
     ) -> None:
         self._every_s, self._estimates = every_s, estimates or GasEstimates()
-        self._fees: dict[ChainId, tuple[float, Fees]] = {}
-        self._chains, self._senders, self._clock = chains, senders, clock
+        self._senders, self._unused, self._clock = senders, unused, clock
         self._signer_errors = signer_errors
-        self.balances: dict[ChainId, dict[str, GasBalance]] = {}
-        self._clock_skew_s: dict[ChainId, int] = {}
-        self.errors: dict[ChainId, str] = {}
-        """The error of each chain whose balances or fees cannot be read."""
+        self._fees: dict[ChainId, tuple[Instant, Fees]] = {}
+        retry = Backoff(ALERT_POLL_S, 2 * ALERT_POLL_S if senders else every_s)
+        self._readings = {
+            at: Observed(
+                partial(self._read, chain),
+                every_s + GRACE_S,
+                retry,
+                timeout_s=TIMEOUT_S,
+                clock=clock,
+            )
+            for at, chain in chains.items()
+        }
 
     @property
-    def unread(self) -> list[ChainId]:
-        """The chains on which the balances have not been read yet, and no error is reported."""
-        known = self.balances.keys() | self.errors.keys()
-        return [chain for chain in self._chains if self._senders and chain not in known]
+    def balances(self) -> dict[ChainId, dict[str, GasBalance]]:
+        """The accounts by role, on each chain with a current reading."""
+        readings = {chain: observed.value for chain, observed in self._readings.items()}
+        return {chain: one.accounts for chain, one in readings.items() if one and one.accounts}
+
+    def error(self, chain: ChainId) -> str:
+        """Return why the balances on a chain are not known, unless their first read is due."""
+        observed = self._readings.get(chain)
+        if observed is None or not self._senders or not observed.problem:
+            return ""
+        if observed.age_s == math.inf and observed.schedule.failures < REPORTED_FAILURES:
+            return ""
+        return f"the gas balance or the fees cannot be read: {observed.problem}"
 
     async def run(self) -> None:
         """Poll until cancelled."""
         async with trio.open_nursery() as nursery:
-            for chain in self._chains.values():
-                nursery.start_soon(self._watch, chain)
+            for observed in self._readings.values():
+                nursery.start_soon(self._watch, observed)
 
-    async def _watch(self, chain: Chain) -> None:
-        healthy_at, failures = trio.current_time(), 0
+    async def _watch(self, observed: Observed[_Reading]) -> None:
+        healthy_at = self._clock.now()
         while True:
-            error, now = await self._read(chain), trio.current_time()
-            failures = failures + 1 if error else 0
-            self.errors.pop(chain.id, None)
-            if self._senders and failures >= REPORTED_FAILURES:
-                self.errors[chain.id] = f"the gas balance or the fees cannot be read: {error}"
-            short_of_gas = any(
-                balance.wei < balance.minimum
-                for balance in self.balances.get(chain.id, {}).values()
-            )
-            if not (error or short_of_gas or self._clock_skew_s[chain.id] > MAX_CLOCK_SKEW_S):
-                await aligned_sleep(self._every_s)
-                healthy_at = trio.current_time()
+            reading = await observed.refresh()
+            if reading is None or observed.schedule.failures:
+                await trio.sleep(max(observed.schedule.wait_s(), ALERT_POLL_S))
+            elif reading.has_alert:
+                lasted_s = self._clock.age_s(healthy_at)
+                await aligned_sleep(min(self._every_s, max(ALERT_POLL_S, lasted_s / 4)))
             else:
-                await aligned_sleep(min(self._every_s, max(ALERT_POLL_S, (now - healthy_at) / 4)))
+                await aligned_sleep(self._every_s)
+                healthy_at = self._clock.now()
 
-    async def _read(self, chain: Chain) -> str:
-        """Read one chain, and return the error or an empty string."""
-        try:
-            with trio.fail_after(TIMEOUT_S):
-                reading = await read(chain, (), balances=tuple(self._senders.values()))
-                self._clock_skew_s[chain.id] = int(reading.timestamp - self._clock())
-                if self._senders:
-                    self.balances[chain.id] = await self._balances_of(chain, reading)
-        except (RemoteFault, trio.TooSlowError) as fault:
-            return str(fault) or f"no answer within {TIMEOUT_S:.0f} s"
-        return ""
+    async def _read(self, chain: Chain) -> _Reading:
+        results = await read(chain, (), balances=tuple(self._senders.values()))
+        skew_s = int(results.timestamp - self._clock.unix())
+        return _Reading(await self._balances_of(chain, results) if self._senders else {}, skew_s)
 
-    async def _balances_of(self, chain: Chain, reading: ReadResults) -> dict[str, GasBalance]:
-        read_at, fees = self._fees.get(chain.id, (-math.inf, None))
-        if fees is None or trio.current_time() - read_at > _FEE_REFRESH_S:
+    async def _balances_of(self, chain: Chain, results: ReadResults) -> dict[str, GasBalance]:
+        read_at, fees = self._fees.get(chain.id, (NEVER, None))
+        if fees is None or self._clock.age_s(read_at) > _FEE_REFRESH_S:
             fees = await chain.fees()
-            self._fees[chain.id] = trio.current_time(), fees
+            self._fees[chain.id] = self._clock.now(), fees
             self._estimates.observe(chain.id, fees.amsterdam)  # that hard fork changes gas costs
         units = self._estimates.largest(chain.id)  # the gas of the most expensive transaction
-        price = 2 * (reading.base_fee or fees.base) + fees.tip
+        price = 2 * (results.base_fee or fees.base) + fees.tip
         cost, minimum = max(1, price * units), minimum_balance(chain.id, price, units)
         return {
             name: GasBalance(address, wei, wei // cost, minimum)
-            for (name, address), wei in zip(self._senders.items(), reading.balances, strict=True)
+            for (name, address), wei in zip(self._senders.items(), results.balances, strict=True)
         }
 
-    def active_alerts(self) -> list[Alert]:
-        """Return alerts for accounts that cannot sign or are low on gas, and for a slow clock."""
+    def conditions(self) -> Iterator[Condition]:
+        """Report the accounts that cannot sign or are low on gas, and a slow clock."""
+        yield ok("signer")
         step = Remedy("Check the signer:", "keeper doctor")
-        alerts = [
-            Alert("signer", short(sender), f"{short(sender)} cannot send; {cause}"[:300], (step,))
-            for sender, cause in self._signer_errors().items()
-        ]
-        for chain, accounts in self.balances.items():
-            name, lowest = min(accounts.items(), key=lambda item: item[1].wei)
-            if lowest.wei >= lowest.minimum:
-                continue
-            where, address = chain_name(chain), "0x" + lowest.address.hex()
-            enough = (
-                count(lowest.affordable, "transaction") if lowest.affordable else "no transaction"
-            )
-            if lowest.affordable >= MIN_TRANSACTIONS:
-                enough = "no transaction at a crash's fee"
-            cause = (
-                f"the {_NAMES_BY_ROLE.get(name, name)} account {address}"
-                f" has {gas(lowest.wei, chain)} on {where}, enough for {enough}"
-            )
-            step = Remedy(f"Send gas on {where} to", address)
-            alerts.append(
-                Alert("little_gas" if lowest.affordable else "gas", str(chain), cause, (step,))
-            )
-        ahead = {chain: s for chain, s in self._clock_skew_s.items() if s > MAX_CLOCK_SKEW_S}
-        if ahead:
-            chain = max(ahead, key=ahead.__getitem__)
-            where = chain_name(chain)
-            cause = f"the local clock is {ahead[chain]} s behind the newest block of {where}"
-            if len(ahead) == 1 < len(self._clock_skew_s):
-                cause += "; no other chain confirms this, so its timestamps may be wrong instead"
-            step = Remedy("Enable time synchronization:", "timedatectl set-ntp true")
-            alerts.append(Alert("clock", "", cause, (step,)))
-        return alerts
+        for sender, cause in self._signer_errors().items():
+            yield bad("signer", short(sender), f"{short(sender)} cannot send; {cause}", step)
+        for chain, observed in self._readings.items() if self._senders else ():
+            if reading := observed.value:
+                found = self._gas(chain, reading.accounts)
+            elif error := self.error(chain):
+                found = unknown("gas", str(chain))
+                yield chain_condition(chain, error)
+            else:
+                unread = f"the gas balance on {chain_name(chain)} has not been read yet"
+                found = unknown("gas", str(chain), unread)
+            yield from graded(GAS_GRADES, found)
+        yield self._clock_condition()
+
+    def _gas(self, chain: ChainId, accounts: Mapping[str, GasBalance]) -> Condition:
+        """Describe an account that stops a duty, or else the one with the lowest balance."""
+
+        def rank(role: str) -> tuple[bool, int]:
+            return role in self._unused or accounts[role].affordable > 0, accounts[role].wei
+
+        role = min(accounts, key=rank)
+        lowest = accounts[role]
+        if lowest.wei >= lowest.minimum:
+            return ok("gas", str(chain))
+        where, address = chain_name(chain), "0x" + lowest.address.hex()
+        enough = count(lowest.affordable, "transaction") if lowest.affordable else "no transaction"
+        if lowest.affordable >= MIN_TRANSACTIONS:
+            enough = "no transaction at a crash's fee"
+        cause = (
+            f"the {_NAMES_BY_ROLE.get(role, role)} account {address}"
+            f" has {gas(lowest.wei, chain)} on {where}, enough for {enough}"
+        )
+        kind, step = "little_gas" if lowest.affordable else "gas", f"Send gas on {where} to"
+        return bad(kind, str(chain), cause, Remedy(step, address), tolerated=role in self._unused)
+
+    def _clock_condition(self) -> Condition:
+        readings = {chain: observed.value for chain, observed in self._readings.items()}
+        skews = {chain: reading.skew_s for chain, reading in readings.items() if reading}
+        ahead = {chain: skew_s for chain, skew_s in skews.items() if skew_s > MAX_CLOCK_SKEW_S}
+        if not ahead:
+            return unknown("clock") if len(skews) < len(readings) else ok("clock")
+        chain = max(ahead, key=ahead.__getitem__)
+        cause = (
+            f"the local clock is {ahead[chain]} s behind the newest block of {chain_name(chain)}"
+        )
+        if len(ahead) == 1 < len(skews):
+            cause += "; no other chain confirms this, so its timestamps may be wrong instead"
+        step = Remedy("Enable time synchronization:", "timedatectl set-ntp true")
+        return bad("clock", "", cause, step)

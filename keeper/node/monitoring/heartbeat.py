@@ -11,8 +11,11 @@ from contextlib import suppress
 import structlog
 import trio
 
+from keeper.common.clock import CLOCK
+from keeper.common.condition import Condition, Remedy, bad, ok, unknown
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.formatting import count
+from keeper.common.schedule import Schedule
 from keeper.guard.service import Guard
 from keeper.node.api.status import Health
 from keeper.node.monitoring.notifier import send
@@ -22,40 +25,59 @@ from keeper.web.remote import Remote
 
 log = structlog.get_logger(__name__)
 
-INTERVAL_S, RETRY_S = 60.0, 5.0
+INTERVAL_S = 60.0
+CHECK_S = 5.0
+"""The time between two checks of the readiness."""
 REPORT_AFTER_S = 2 * INTERVAL_S
 """The heartbeat is reported as failing once its requests have failed for this long."""
 SHUTDOWN_TIMEOUT_S = 4.0
 """How long a shutdown waits for its message."""
 
 
-async def report_liveness(
-    settings: Notify,
-    guard: Guard,
-    name: Callable[[], str],
-    health: Callable[[], Health],
-    on_result: Callable[[str], None],
-) -> None:
-    """Request the heartbeat URL until cancelled, and then announce that the guard has stopped.
+class HeartbeatSender:
+    """Requests the heartbeat URL while `health` says that the keeper is ready."""
 
-    `on_result` gets the cause of a lasting failure, and an empty string after each success.
-    """
+    def __init__(self, url: str, health: Callable[[], Health]) -> None:
+        self._url, self._health, self._requests = url, health, Schedule()
+        self._failing_since = math.inf
+
+    async def run(self) -> None:
+        """Send until cancelled."""
+        due_at = latest_at = float(CLOCK.now())
+        while self._url:
+            if not self._health().ready:  # a gap shows this, even if it is ready at each minute
+                due_at = min(due_at + CHECK_S, latest_at)
+            elif CLOCK.now() >= due_at and await self._send():
+                due_at, latest_at = CLOCK.now() + INTERVAL_S, CLOCK.now() + 2 * INTERVAL_S
+            await trio.sleep(CHECK_S)
+        await trio.sleep_forever()
+
+    async def _send(self) -> bool:
+        """Return whether the URL has answered. If not, it is soon requested again."""
+        answered, error = await _send_heartbeat(self._url)
+        if error:
+            log.warning("heartbeat_failed", error=error)
+            self._failing_since = min(self._failing_since, CLOCK.now())
+            if CLOCK.now() - self._failing_since >= REPORT_AFTER_S:
+                self._requests.fail(error)
+        else:
+            self._failing_since = math.inf
+            self._requests.succeed()
+        return answered
+
+    def conditions(self) -> list[Condition]:
+        """Report a heartbeat URL that keeps failing."""
+        if error := self._requests.failure:
+            cause = f"requests to the heartbeat URL keep failing ({error})"
+            step = Remedy("Check heartbeat under [notify] in keeper.toml.")
+            return [bad("notify", "", cause, step)]
+        is_untried = self._url and self._requests.age_s == math.inf
+        return [unknown("notify") if is_untried else ok("notify")]
+
+
+async def announce_stop(settings: Notify, guard: Guard, name: Callable[[], str]) -> None:
+    """Wait until cancelled, and then announce that the guard has stopped."""
     try:
-        due_at = latest_at = trio.current_time()
-        failing_since = math.inf
-        while settings.heartbeat:
-            if not health().ready:  # a gap shows this, even if the keeper is ready at each minute
-                due_at = min(due_at + RETRY_S, latest_at)
-            elif trio.current_time() >= due_at:
-                answered, error = await _send_heartbeat(settings.heartbeat)
-                now = trio.current_time()
-                failing_since = min(failing_since, now) if error else math.inf
-                on_result(error if now - failing_since >= REPORT_AFTER_S else "")
-                if error:
-                    log.warning("heartbeat_failed", error=error)
-                if answered:  # otherwise it is soon requested again
-                    due_at, latest_at = now + INTERVAL_S, now + 2 * INTERVAL_S
-            await trio.sleep(RETRY_S)
         await trio.sleep_forever()
     finally:
         if settings.urls and guard.live and guard.accounts and not is_reloading():

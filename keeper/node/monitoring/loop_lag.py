@@ -8,14 +8,12 @@ While one task runs, no vote is read and no timer fires, so peers see a slow kee
 """
 
 import time
-from collections.abc import Iterator, Mapping
-from typing import Any
 
 import structlog
 import trio
 
+from keeper.common.condition import Condition, Remedy, check
 from keeper.common.metrics import Metrics
-from keeper.node.monitoring.alerts import Alert, Remedy
 
 log = structlog.get_logger(__name__)
 
@@ -119,24 +117,9 @@ class LoopLagMonitor(trio.abc.Instrument):
         self._worst_s, self._worst_task, self._slow_steps, self._reported_at = 0.0, "", 0, now
         self._blocked_s = dict.fromkeys(self._blocked_s, 0.0)
 
-    # The dashboard calls the following methods on each of its data sources.
-
-    def poll(self, now: float) -> None:
-        """Evaluate the last minute even if no step was slow."""
-        del now
+    def conditions(self) -> list[Condition]:
+        """Report an event loop that was blocked for too much of the last whole minute."""
         if time.perf_counter() >= self._reported_at + REPORT_INTERVAL_S:
-            self._report(time.perf_counter())
-
-    def active_alerts(self, now: float) -> Iterator[Alert]:
-        """Yield an alert if the event loop is blocked too much."""
-        del now
-        if self.overload_cause:
-            step = Remedy(
-                "Stop other programs or use a faster machine, and check:", "keeper doctor"
-            )
-            yield Alert("slow", "", self.overload_cause, (step,))
-
-    def sections(self, now: float) -> Mapping[str, Mapping[str, Any]]:
-        """Return no dashboard section."""
-        del now
-        return {}
+            self._report(time.perf_counter())  # no step has been slow since the minute ended
+        step = Remedy("Stop other programs or use a faster machine, and check:", "keeper doctor")
+        return [check("slow", "", self.overload_cause, step)]

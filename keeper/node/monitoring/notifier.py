@@ -22,11 +22,15 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
+from keeper.common.clock import CLOCK
+from keeper.common.condition import Condition, Remedy, check
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import sentence
 from keeper.common.metrics import Metrics
+from keeper.common.schedule import Backoff
 from keeper.node.monitoring.alert_tracker import AlertRaised, AlertResolved
-from keeper.node.monitoring.alerts import BY_URGENCY, Alert, Remedy, Urgency
+from keeper.node.monitoring.alerts import BY_URGENCY, Urgency
+from keeper.node.monitoring.conditions import Alert
 from keeper.settings.sections import Notify
 
 if TYPE_CHECKING:
@@ -37,7 +41,7 @@ log = structlog.get_logger(__name__)
 MAX_QUEUED_MESSAGES = 64
 """Messages queued for an unresponsive service. More would flood the reader when it recovers.
 As many critical ones are queued on top of the others."""
-FIRST_RETRY_S, MAX_RETRY_S, GIVE_UP_S = 5.0, 15.0, 600.0
+RETRY, GIVE_UP_S = Backoff(5, 15), 600.0
 """After a certain failure, the retry delay doubles up to a limit, so that a warning arrives soon
 after an outage ends."""
 UNANSWERED_RETRIES_S = (20.0, 20.0, 20.0, 300.0)
@@ -64,10 +68,10 @@ def text_of(name: str, change: AlertRaised | AlertResolved) -> tuple[str, str]:
     if isinstance(change, AlertRaised):
         return f"{name}: {alert.definition.title.removesuffix('.')}", _details(alert)
     if not change.remaining:
-        return f"{name}: {alert.definition.resolved}", "There is nothing to do."
+        return f"{name}: {change.text}", "There is nothing to do."
     worst = change.remaining[0]
     body = f"Another alert still applies: {worst.definition.title} {_details(worst)}"
-    return f"{name}: {alert.definition.resolved}", body
+    return f"{name}: {change.text}", body
 
 
 def _details(alert: Alert) -> str:
@@ -127,7 +131,7 @@ class _Message:
 
     def reschedule(self, delivery: MessageOutcome, now: float) -> None:
         """Record a failed attempt. The message is overdue if it is then due after `give_up_at`."""
-        delay_s = min(FIRST_RETRY_S * 2 ** min(self.attempts, 8), MAX_RETRY_S)
+        delay_s = RETRY.pause_s(self.attempts + 1)
         if delivery is MessageOutcome.UNKNOWN:
             last_s = UNANSWERED_CRITICAL_S if self.level == LEVELS[Urgency.ACT] else math.inf
             delay_s = (*UNANSWERED_RETRIES_S[self.unanswered :], last_s)[0]
@@ -157,7 +161,6 @@ class Notifier:
         self._outboxes = {url: _Outbox() for url in settings.urls}
         self._errors: dict[str, str] = {}
         """By URL, why a receiver gets no messages. Only a message that it accepts clears that."""
-        self._heartbeat_error = ""
         self._sent = metrics.counter(
             "keeper_messages_total",
             "Notifications to each receiver, by outcome.",
@@ -199,19 +202,10 @@ class Notifier:
             else:
                 self._sent.labels("dropped").inc()
 
-    def note_heartbeat(self, error: str) -> None:
-        """Record why the heartbeat keeps failing, or an empty string after a success."""
-        self._heartbeat_error = error
-
-    def active_alerts(self) -> list[Alert]:
-        """Return an alert if a receiver is invalid or loses messages, or the heartbeat fails."""
+    def conditions(self) -> list[Condition]:
+        """Report the receivers that are invalid or lose messages."""
         step = Remedy("Correct [notify] in keeper.toml, and test it:", "keeper notify test")
-        steps = dict.fromkeys(self._errors.values(), step)
-        if self._heartbeat_error:
-            cause = f"requests to the heartbeat URL keep failing ({self._heartbeat_error})"
-            steps[cause] = Remedy("Check heartbeat under [notify] in keeper.toml.")
-        remedies = tuple(dict.fromkeys(steps.values()))
-        return [Alert("notify", "", "; ".join(steps), remedies)] if steps else []
+        return [check("notify", "", "; ".join(dict.fromkeys(self._errors.values())), step)]
 
     async def run(self) -> None:
         """Send until cancelled. An invalid receiver is reported, and the others are served."""
@@ -236,11 +230,11 @@ class Notifier:
         """Try the messages in order. Those that certainly failed do not wait until they are due."""
         failures = 0
         for message in list(messages):
-            now = trio.current_time()
+            now = CLOCK.now()
             if message.unanswered and now < message.due_at:
                 continue
             if message.attempts and failures >= FAILURES_PER_ROUND:
-                message.due_at = now + MAX_RETRY_S
+                message.due_at = now + RETRY.max_s
             elif await self._attempt(url, message, messages):
                 continue
             else:
@@ -261,7 +255,7 @@ class Notifier:
         )
         if delivery is not MessageOutcome.ACCEPTED:
             log.warning("message_waits", receiver=receiver_name(url), title=message.title)
-            message.reschedule(delivery, trio.current_time())
+            message.reschedule(delivery, CLOCK.now())
             return False
         messages.remove(message)
         self._sent.labels("sent").inc()

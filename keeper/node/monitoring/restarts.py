@@ -4,14 +4,16 @@ A `LocalError`, such as a full disk or a bad setting, still ends the node, becau
 the operator must resolve it.
 """
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Callable, Iterator
+from typing import TypeVar
 
 import structlog
 import trio
 
+from keeper.common.clock import CLOCK, Instant
+from keeper.common.condition import Condition, bad, ok
 from keeper.common.errors import LocalError
-from keeper.node.monitoring.alerts import Alert, Remedy
+from keeper.node.monitoring.conditions import REPORT_BUG
 
 log = structlog.get_logger(__name__)
 
@@ -25,8 +27,8 @@ class Restarter:
     """Runs named components, and records their unexpected exceptions."""
 
     def __init__(self) -> None:
-        self._failures: dict[str, tuple[float, str]] = {}
-        """The latest failure of each component, as (end of its report, description)."""
+        self._failures: dict[str, tuple[Instant, str]] = {}
+        """The latest failure of each component, with its description."""
 
     async def run(
         self,
@@ -67,31 +69,16 @@ class Restarter:
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
         text = f"the {name} failed and is retried: {error!r}"[:400]
-        self._failures[name] = trio.current_time() + RESTART_S, text
+        self._failures[name] = CLOCK.now(), text
 
     def failures(self) -> dict[str, str]:
         """Return a description for each component that failed within the last `RESTART_S`."""
         return {
-            name: text
-            for name, (until, text) in self._failures.items()
-            if trio.current_time() < until
+            name: text for name, (at, text) in self._failures.items() if CLOCK.age_s(at) < RESTART_S
         }
 
-    def health_entries(self) -> tuple[tuple[str, str], ...]:
-        """Return the failures as (code, text) for /readyz."""
-        return tuple(("component", text) for text in self.failures().values())
-
-    # dashboard source
-
-    def poll(self, now: float) -> None:
-        """Do nothing, because failures expire by time."""
-
-    def active_alerts(self, now: float) -> Iterator[Alert]:
-        """Yield an alert for each failed component."""
-        step = Remedy("Report this as a bug, with the log's component_failed entry.")
+    def conditions(self) -> Iterator[Condition]:
+        """Report each failed component."""
+        yield ok("component")
         for name, text in self.failures().items():
-            yield Alert("component", name, text, (step,))
-
-    def sections(self, now: float) -> Mapping[str, Mapping[str, Any]]:
-        """Return no dashboard section."""
-        return {}
+            yield bad("component", name, text, REPORT_BUG)

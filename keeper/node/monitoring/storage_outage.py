@@ -7,15 +7,15 @@ so that the restarted node announces its resolution.
 from collections.abc import Sequence
 from contextlib import closing
 
-import trio
-
+from keeper.common.clock import CLOCK
+from keeper.common.condition import Condition, Remedy, State, bad
 from keeper.common.errors import StoreBlockedError, StoreError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.monitoring.alert_tracker import AlertRaised, AlertTracker
-from keeper.node.monitoring.alerts import Alert, Remedy
-from keeper.node.monitoring.node_checks import disk_alerts
+from keeper.node.monitoring.conditions import Alert
+from keeper.node.monitoring.node_checks import Disk
 from keeper.node.monitoring.notifier import Notifier
 from keeper.settings.config import Config
 
@@ -30,12 +30,12 @@ class StorageOutage:
     """
 
     def __init__(self, config: Config, name: str, error: StoreBlockedError) -> None:
-        self._home, self._file, self._name = config.home, config.store_file, name
+        self._disk, self._file, self._name = Disk(config.home), config.store_file, name
         self._notifier = Notifier(config.notify, Metrics())
         steps = (Remedy(f"{error.remedy[:1].upper()}{error.remedy[1:]}."),) if error.remedy else ()
-        # The kind "unwritten" reports failed database writes, and "disk" a nearly full disk.
-        self._alert = Alert("unwritten", "", error.what, steps)
-        self._tracker = AlertTracker(self._announced_alerts(), trio.current_time())
+        self._stopped = bad("database", "", str(error))
+        self._unwritten = bad("unwritten", "", error.what, *steps)
+        self._tracker = AlertTracker(self._announced_alerts(), CLOCK.now())
         self._new: list[Alert] = []
 
     def _announced_alerts(self) -> Sequence[Alert]:
@@ -50,10 +50,14 @@ class StorageOutage:
         """Send messages until cancelled."""
         await self._notifier.run()
 
+    def conditions(self) -> list[Condition]:
+        """Report the stop, and its cause: a full disk, or else the failed write."""
+        full = [c for c in self._disk.conditions() if (c.kind, c.state) == ("disk", State.BAD)]
+        return [self._stopped, *(full or [self._unwritten])]
+
     def poll(self) -> None:
         """Announce the alert once it has lasted long enough not to be a brief fault."""
-        full = [alert for alert in disk_alerts(self._home) if alert.kind == "disk"]
-        for change in self._tracker.step(trio.current_time(), full or [self._alert]):
+        for change in self._tracker.step(CLOCK.now(), self.conditions()):
             if isinstance(change, AlertRaised):
                 self._new.append(change.alert)
                 self._notifier.notify(self._name, change)

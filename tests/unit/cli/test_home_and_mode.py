@@ -18,6 +18,7 @@ from keeper.node import reload, startup
 from keeper.node.standalone import StandaloneNode
 from keeper.node.supervisor import locked
 from keeper.settings import config, keys
+from tests.support import conditions
 from tests.support.timeouts import fail_after
 
 INIT = ("init", "--standalone", "--quick-keys", "--rpc", "base=http://127.0.0.1:9")
@@ -109,7 +110,7 @@ async def test_a_keeper_continues_after_a_reload_that_fails(home, monkeypatch, t
         async with trio.open_nursery() as nursery:
             await nursery.start(node.run)
             while True:
-                alerts[:] = node.policies.active_alerts(trio.current_time())
+                alerts[:] = conditions.alerts(node.policies)
                 up.set()
                 await trio.sleep(0.01)
 

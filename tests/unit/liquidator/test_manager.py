@@ -13,6 +13,7 @@ from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode
 from keeper.venues.deployments import section_of
+from tests.support.conditions import health
 
 CHAIN = ChainId(8453)
 
@@ -48,14 +49,16 @@ async def test_a_venue_without_a_liquidator_is_never_read(tmp_path, opened, extr
     venues = manager_of(tmp_path, extra)
     with trio.move_on_after(600):
         await venues.run()
-    assert (opened, venues.status(), venues.starting()) == ([], [], [])
+    assert (opened, venues.status(), list(venues.conditions())) == ([], [], [])
 
 
 async def test_an_unexpected_error_is_shown_and_retried(tmp_path, opened, autojump_clock):
     venues = manager_of(tmp_path, "")
-    assert venues.starting() == ["the liquidator of one has not examined a block yet"]
+    assert health(venues).reasons == (
+        ("starting", "the liquidator of one has not examined a block yet"),
+    )
     with trio.move_on_after(600):
         await venues.run()
     assert 5 < len(opened) < 20
-    assert not venues.starting()
+    assert [code for code, _ in health(venues).reasons] == ["venue"]
     assert "OverflowError: int too big" in venues.status()[0]["trouble"]

@@ -14,6 +14,7 @@ from keeper.common.reasons import Reason
 from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.guard.wiring import open_store
 from keeper.node.monitoring import gas_balance
+from keeper.node.monitoring.conditions import alerts_of
 from keeper.node.standalone import StandaloneNode
 from keeper.settings import config
 from keeper.settings import home as home_folder
@@ -48,9 +49,8 @@ async def test_a_keeper_is_not_ready_before_its_liquidator_has_examined_a_block(
     node = StandaloneNode(replace(settings, venues={"one": section_of("aave_v3@ethereum")}), keys)
     with closing(node.store), closing(node.guard):
         node.chains[1].latest.number = 1
-        node.overview.poll(0)
         assert dict(node.health().reasons)["starting"].startswith("the liquidator of one has not")
-        assert [alert.kind for alert in node.overview.alerts()] == ["starting"]
+        assert [alert.kind for alert in alerts_of(node.monitor.conditions())] == ["starting"]
 
 
 async def test_a_live_liquidator_shows_why_its_fees_cannot_be_read(
@@ -73,13 +73,13 @@ async def test_a_live_liquidator_shows_why_its_fees_cannot_be_read(
     node.chains[1].latest.number = 1
     with closing(node.store), closing(node.guard):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(node.dashboard.run)
+            nursery.start_soon(node.gas.run)
             await trio.sleep(16)
-            node.overview.poll(0)
             assert "eth_feeHistory" in dict(node.health().reasons)["chain"]
-            assert any("eth_feeHistory" in alert.cause for alert in node.overview.alerts())
-            assert not node.dashboard.starting()
+            assert any(
+                "eth_feeHistory" in alert.cause for alert in alerts_of(node.monitor.conditions())
+            )
             is_failing = False
             await trio.sleep(16)
-            assert not node.dashboard.gas_error(1)
+            assert not node.gas.error(1)
             nursery.cancel_scope.cancel()

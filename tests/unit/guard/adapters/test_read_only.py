@@ -10,7 +10,8 @@ import trio
 from msgspec import structs
 
 from keeper.guard.adapters.read_only import LighterVenue
-from keeper.node.dashboard.guard_alerts import GuardAlerts
+from keeper.node.dashboard.guard_alerts import AccountConditions
+from keeper.node.monitoring.conditions import alerts_of
 from keeper.web.transport import HttpResponse
 from tests.support.guard_pairs import SHORT, PairEnv, alerts
 from tests.support.hyperliquid import now
@@ -114,8 +115,8 @@ async def test_each_account_of_one_owner_has_its_own_alert(autojump_clock, env):
         await trio.sleep(1)
         (status,) = guard.statuses()
     other = replace(status, account=structs.replace(status.account, venue="gmx@arbitrum"))
-    raised = GuardAlerts().step(0, [status, other], "", live=True)
-    assert [alert.key for alert in raised] == [
+    raised = AccountConditions().step(0, [status, other], "", live=True)
+    assert [alert.key for alert in alerts_of(raised)] == [
         "floor 0x2222…2222 at lighter",
         "floor 0x2222…2222 at gmx@arbitrum",
     ]

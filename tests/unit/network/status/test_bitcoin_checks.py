@@ -1,21 +1,15 @@
 """Coins that stay under an earlier group key raise an alert."""
 
-from unittest.mock import Mock
-
 from keeper.chain.bitcoin.ledger import NewKey
-from keeper.network.status.bitcoin_checks import MOVE_S
-from keeper.network.status.network_checks import NetworkAlerts
-from keeper.snapshot.rotation import Rotation
+from keeper.network.status.bitcoin_checks import MOVE_S, coin_conditions
+from keeper.node.monitoring.conditions import alerts_of
 from tests.support.bitcoin_model import CHAIN, COIN, HUB, KEYS, CoinEnv
 
 
 def alerts(env, epoch_age_s):
-    newest, began = Mock(), env.time * 1000 // env.net.tick_ms
-    newest.cache.sources.tables = {HUB.id: env.hub, CHAIN: env.table}
-    newest.state.rules = {"committee": Rotation(env.epoch, began).encode()}
-    newest.header.tick = began + epoch_age_s * 1000 // env.net.tick_ms
-    checks = NetworkAlerts(Mock(network=env.net), Mock(snapshots=Mock(newest=newest)), Mock())
-    return {alert.kind: alert.cause for alert in checks._coins(0)}
+    tables = {HUB.id: env.hub, CHAIN: env.table}
+    found = coin_conditions(env.net, tables, env.epoch, env.time, env.time + epoch_age_s)
+    return {alert.kind: alert.cause for alert in alerts_of(found)}
 
 
 def rotated():

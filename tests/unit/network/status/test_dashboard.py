@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 import trio
 
+from keeper.common.condition import bad
 from keeper.margin.breaker import TripRule
 from keeper.network.status.breaker_text import RULE_NAMES, subject_text
-from keeper.node.monitoring.alert_tracker import AlertRaised, AlertResolved
-from keeper.node.monitoring.alerts import Alert
 from p2p.types import Certificate, Kind
-from tests.support.dashboard import DashboardFixture
+from tests.support.conditions import Reports
+from tests.support.dashboard import NOW, DashboardFixture
 
 AT_RISK = "3 of 4 members agree. If one more fails, consensus loses its quorum."
 
@@ -43,7 +43,6 @@ def test_a_member_that_signs_certificates_and_does_not_vote_is_not_counted(tmp_p
 async def test_the_verdict_is_not_fine_without_a_recent_poll(tmp_path, autojump_clock):
     page = DashboardFixture(tmp_path)
     assert page.overview.verdict(page.now).state == "unknown"
-    await trio.sleep_until(page.now)
     with trio.move_on_after(1):
         await page.overview.run()
     assert [page.overview.verdict(page.now + age).state for age in (0, 25)] == ["fine", "act"]
@@ -71,20 +70,21 @@ def test_a_keeper_keeps_its_name_when_its_member_number_changes(tmp_path):
     assert page.dashboard.name() == "Keeper 0x6464…6464, live mode"
 
 
-def test_the_history_names_a_breaker_in_words(tmp_path):
-    page = DashboardFixture(tmp_path)
-    page.overview._add_to_history(AlertRaised(Alert("breaker", "negative chain:31502", "why")))
-    history = page.overview.sections(page.now)["history"]
-    assert history["rows"][0]["text"] == "A breaker has tripped: uncovered bad debt on chain 31502"
-    assert history["say"] == "The newest event is first.", "`keeper top` has no rows to open"
-
-
-def test_the_history_gives_the_cause_of_a_reset_breaker_in_the_past_tense(tmp_path):
-    page = DashboardFixture(tmp_path)
-    page.overview._add_to_history(AlertResolved(Alert("breaker", "negative chain:31502", "why")))
-    assert page.overview.sections(page.now)["history"]["rows"][0]["text"] == (
-        "The breaker has been reset: it had tripped because of uncovered bad debt on chain 31502"
+def test_the_history_names_a_breaker_in_words_and_its_reset_in_the_past_tense(tmp_path):
+    page, trips = (
+        DashboardFixture(tmp_path),
+        Reports([bad("breaker", "negative chain:31502", "so")]),
     )
+    page.monitor.reporters.append(trips)
+    for _ in range(12):
+        page.poll()
+        trips.current = trips.current if page.now < NOW + 9 else []
+    history = page.overview.sections(page.now)["history"]
+    assert [row["text"] for row in history["rows"][:2]] == [
+        "The breaker has been reset: it had tripped because of uncovered bad debt on chain 31502",
+        "A breaker has tripped: uncovered bad debt on chain 31502",
+    ]
+    assert history["say"] == "The newest event is first.", "`keeper top` has no rows to open"
 
 
 def test_every_breaker_and_scope_has_a_name():

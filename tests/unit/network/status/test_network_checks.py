@@ -1,21 +1,35 @@
 """The alerts of a network node. The consequences of an incident raise no further alerts."""
 
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from unittest.mock import Mock
 
+import pytest
+
+from keeper.cli.doctor import check_status
+from keeper.contracts.records.committee import committee_of
+from keeper.margin.breaker import DESCRIPTIONS, TripRule
 from keeper.network.epoch.waits import Wait
-from keeper.network.status.network_checks import CATCH_UP_S, SEAL_GAP
+from keeper.network.status.consensus_checks import CATCH_UP_S, SEAL_GAP, STALE_VIEWS_S
 from keeper.network.status.reachability import Reach, Reachability
-from keeper.node.api.status import STALE_VIEWS_S
+from keeper.node.doctor.finding import Grade
+from keeper.node.monitoring.alerts import NEVER_S
+from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.rotation import Rotation
+from tests.support.clearing_model import NETWORK, A
+from tests.support.conditions import alerts
 from tests.support.dashboard import DashboardFixture
 
 
 def kinds(page: DashboardFixture, seconds: float) -> set[str]:
-    """Return the kinds of active alerts after some seconds without a final view."""
+    """Return the kinds of alerts to announce after some seconds without a final view."""
     page.now += seconds
-    return {alert.kind for alert in page.dashboard.active_alerts(page.now)} - {"member"}
+    announced = (one for one in alerts(page.monitor) if one.definition.raise_after_s != NEVER_S)
+    return {alert.kind for alert in announced} - {"member"}
+
+
+def codes(entries: tuple[tuple[str, str], ...]) -> list[str]:
+    return [code for code, _ in entries]
 
 
 def test_reconnected_keepers_get_time_to_catch_up_before_an_alert(tmp_path: Path) -> None:
@@ -24,15 +38,19 @@ def test_reconnected_keepers_get_time_to_catch_up_before_an_alert(tmp_path: Path
     here = page.peers
     page.peers = [replace(peer, connected=False) for peer in here]
     assert kinds(page, 60) == {"quorum"}
+    assert codes(page.monitor.health().reasons) == ["peers", "no_final_view", "no_sealed_view"]
     page.peers = here
     assert kinds(page, STALE_VIEWS_S + 1) == set()
+    page.overview.poll(page.now)
+    assert page.overview.verdict(page.now).state == "unknown", "it is not ready meanwhile"
     assert kinds(page, CATCH_UP_S) == {"stuck"}
+    assert codes(page.monitor.health().reasons) == ["no_final_view", "no_sealed_view"]
 
 
 def test_stuck_transactions_raise_an_alert_without_the_endpoints_key(tmp_path: Path) -> None:
     page = DashboardFixture(tmp_path)
-    page.parts.executor.stalls = lambda: {1: "https://rpc.example/v2/0123456789abcdef0123 refuses"}
-    (alert,) = page.dashboard.active_alerts(page.now)
+    page.parts.executor.stalls = lambda: {A: "https://rpc.example/v2/0123456789abcdef0123 refuses"}
+    (alert,) = alerts(page.monitor)
     assert alert.kind == "unmined"
     assert "0123456789abcdef" not in alert.cause
 
@@ -64,44 +82,42 @@ def test_missed_bids_a_bar_and_a_changed_address_raise_alerts(tmp_path: Path) ->
     page.work.auction.recent = [False, True] * 5
     page.epochs.waits = lambda: [Wait("barred", "this keeper is barred", 86_400)]
     page.status.reachability = lambda: Reachability(Reach.MOVED, "it has moved")
-    causes = {alert.kind: alert.cause for alert in page.dashboard.active_alerts(page.now)}
+    causes = {alert.kind: alert.cause for alert in alerts(page.monitor)}
     assert causes.keys() == {"uncertified", "barred", "address"}
     assert causes["barred"].endswith("until 1970-01-02 00:00:00 UTC")
 
 
-async def test_a_lag_behind_the_cut_is_shown_everywhere(tmp_path: Path) -> None:
+def test_a_lag_behind_the_cut_is_shown_everywhere(tmp_path: Path) -> None:
     page = DashboardFixture(tmp_path)
-    page.work.session = Mock(committee=page.committee, last_error="", missing_votes=dict)
     chain, watcher = next(iter(page.parts.watchers.items()))
     watcher.behind = lag = "60 blocks (40 s) behind the agreed cut"
-    (alert,) = page.dashboard.active_alerts(page.now)
+    (alert,) = alerts(page.monitor)
     assert (alert.kind, alert.about, alert.cause.endswith(lag)) == (
         "chain_behind",
         str(chain),
         True,
     )
-    assert page.status.health().reasons[0] == ("chain_behind", f"chain {chain}: {lag}")
+    assert page.monitor.health().reasons[0] == ("chain_behind", f"chain {chain}: {lag}")
     assert page.dashboard.sections(page.now)["network"]["chains"][0]["standing"] == "behind"
 
 
-async def test_an_expected_wait_for_a_block_is_a_note_and_no_alert(tmp_path: Path) -> None:
+def test_an_expected_wait_for_a_block_is_a_note_and_no_alert(tmp_path: Path) -> None:
     page = DashboardFixture(tmp_path)
-    page.work.session = Mock(committee=page.committee, last_error="", missing_votes=dict)
     chain, watcher = next(iter(page.parts.watchers.items()))
-    reasons, watcher.waiting = page.status.health().reasons, "block 7 waits"
-    assert page.status.health().notes == (("chain_waits", f"chain {chain}: block 7 waits"),)
-    assert [code for code, _ in page.status.health().reasons] == [code for code, _ in reasons]
+    reasons, watcher.waiting = page.monitor.health().reasons, "block 7 waits"
+    assert page.monitor.health().notes == (("chain_waits", f"chain {chain}: block 7 waits"),)
+    assert [code for code, _ in page.monitor.health().reasons] == [code for code, _ in reasons]
     assert kinds(page, 0) == set()
 
 
-async def test_a_halt_names_the_members_whose_votes_are_missing(tmp_path: Path) -> None:
+def test_a_halt_names_the_members_whose_votes_are_missing(tmp_path: Path) -> None:
     page, missing = DashboardFixture(tmp_path), {2: "member 2 does not vote"}
-    page.work.session = Mock(committee=page.committee, last_error="", missing_votes=missing.copy)
+    page.work.session.missing_votes = missing.copy
     assert kinds(page, 0) == {"votes", "last_spare"}
-    assert page.status.health().notes == (("votes_missing", missing[2]),)
+    assert ("votes_missing", missing[2]) in page.monitor.health().notes
     assert kinds(page, CATCH_UP_S) == {"stuck", "votes", "last_spare"}, "three are a quorum"
     missing[3] = "member 3 does not vote"
-    halted = next(iter(page.dashboard.active_alerts(page.now)))
+    halted = next(iter(alerts(page.monitor)))
     assert halted.kind == "halted"
     assert halted.cause.endswith(f"; {missing[2]}; {missing[3]}")
 
@@ -109,5 +125,54 @@ async def test_a_halt_names_the_members_whose_votes_are_missing(tmp_path: Path) 
 def test_a_vault_that_holds_too_little_raises_an_alert(tmp_path: Path) -> None:
     page = DashboardFixture(tmp_path)
     page.work.risk.imbalances = ("chain 1: the vault holds 4 of 0xaa, accounts 5",)
-    (alert,) = page.dashboard.active_alerts(page.now)
+    (alert,) = alerts(page.monitor)
     assert (alert.kind, alert.cause) == ("conservation", page.work.risk.imbalances[0])
+
+
+@pytest.mark.parametrize("phase", ["starting", "waiting", "ceremony", "registering"])
+def test_a_phase_before_the_first_epoch_is_its_own_code(tmp_path: Path, phase: str) -> None:
+    page = DashboardFixture(tmp_path)
+    page.epochs.phase, page.epochs.work, page.epochs.snapshots = phase, None, None
+    page.epochs.waits = lambda: [Wait("bonds", "1 of the first 4 bonds are final")]
+    health = page.monitor.health()
+    assert (codes(health.reasons), codes(health.notes)) == ([phase], ["wait_bonds"])
+    assert kinds(page, 0) == {"starting"}
+
+
+def test_a_release_without_the_rule_set_is_not_ready(tmp_path: Path) -> None:
+    page = DashboardFixture(tmp_path)
+    page.epochs.committee = committee_of(NETWORK, 2, page.committee.members, RULE_SETS[-1] + 1)
+    page.epochs.phase, page.epochs.work = "outdated", None
+    assert codes(page.monitor.health().reasons) == ["outdated"]
+
+
+def test_a_member_that_must_not_vote_is_not_ready_and_says_so(tmp_path: Path) -> None:
+    page = DashboardFixture(tmp_path)
+    page.work.session.last_error = "another keeper runs with the same keys"
+    assert codes(page.monitor.health().reasons) == ["held_back"]
+    assert kinds(page, 0) == {"held_back"}
+
+
+@pytest.mark.parametrize(
+    ("final_age_s", "grade"), [(None, Grade.WARNING), (1, Grade.WARNING), (99, Grade.FAILURE)]
+)
+def test_a_restarted_keeper_names_its_last_seal_and_the_doctor_tells_it_from_a_halt(
+    tmp_path: Path, final_age_s: int | None, grade: Grade
+) -> None:
+    page = DashboardFixture(tmp_path)
+    page.work.state.final_at = final_age_s and page.now - final_age_s
+    page.work.state.sealed_at = None
+    health = page.monitor.health()
+    assert "no_sealed_view" in codes(health.reasons)
+    assert dict(health.notes)["last_seal"].endswith(f"is {page.work.state.view}")
+    status = {"health": asdict(health), "peers": []}
+    assert [finding.grade for finding in check_status(status)] == [grade]
+
+
+def test_a_tripped_breaker_is_a_note_with_its_cause(tmp_path: Path) -> None:
+    page = DashboardFixture(tmp_path)
+    trip = Mock(rule=TripRule.ORACLE, scope=bytes(32))
+    page.status.tripped_breakers = lambda: (trip,)
+    health = page.monitor.health()
+    assert health.ready
+    assert dict(health.notes)["breaker"].endswith(DESCRIPTIONS[TripRule.ORACLE])

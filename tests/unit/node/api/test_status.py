@@ -11,7 +11,7 @@ from keeper.contracts.records.committee import committee_of
 from keeper.network.epoch.final_state import ViewGauges
 from keeper.network.epoch.follower import FollowerWork
 from keeper.network.epoch.rule_versions import unsupported_rules_text, unsupported_upgrade_text
-from keeper.node.api.status import Health, StatusRoutes, readiness
+from keeper.node.api.status import Health, StatusRoutes
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot import governance
 from keeper.snapshot.state import EMPTY_STATE
@@ -71,9 +71,6 @@ def test_a_missing_rule_set_is_reported_before_and_after_its_date():
     left: Any = Epochs("outdated", committee_of(SPEC, 2, members, next_))
     message = unsupported_rules_text(SPEC, left)
     assert f"rule set {next_}, which this release does not have" in message
-    assert readiness("outdated", {}, 0.0, None, None, 0, 0, message).reasons == (
-        ("outdated", message),
-    )
 
 
 def test_a_follower_exports_its_final_and_sealed_views() -> None:

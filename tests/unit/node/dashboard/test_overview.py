@@ -1,19 +1,17 @@
 """The alerts in the metric `keeper_trouble`."""
 
-from types import SimpleNamespace
-
+from keeper.common.condition import Condition, State
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.overview import Overview
-from keeper.node.monitoring.alerts import Alert
+from keeper.node.monitoring.conditions import Alert
 
 
 def test_an_address_stays_in_the_metric_until_all_its_accounts_are_safe():
-    alerts = [Alert("floor", "0x22", "it is so", venue=name) for name in ("lighter", "okx")]
-    source = SimpleNamespace(poll=lambda _: None, active_alerts=lambda _: alerts)
+    alerts = [Condition("floor", "0x22", State.BAD, "it is so", (), at) for at in ("gmx", "okx")]
     metrics, log = Metrics(), EventLog(Store(":memory:"))
-    overview = Overview(str, b"", log, (source,), (), str, metrics=metrics)
+    overview = Overview(str, b"", log, lambda: alerts, (), (), str, metrics=metrics)
     labels, values = {"kind": "floor", "about": "0x22"}, []
     for start in (0, 90, 180):
         for now in range(start, start + 90, 3):

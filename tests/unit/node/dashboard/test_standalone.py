@@ -11,6 +11,7 @@ from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.receipts import record_liquidation
 from keeper.node.dashboard.standalone import StandaloneDashboard
 from keeper.node.dashboard.venues import venue_summary
+from keeper.node.monitoring.gas_balance import GasBalanceMonitor
 from keeper.settings.config import Config
 from keeper.settings.sections import Http, NodeSection
 from keeper.transactions.ledger import TransactionLedger
@@ -41,7 +42,8 @@ def test_unsent_liquidations_report_their_predicted_profit(desk: dict[str, Any],
     modes = {"liquidation": "shadow"}
     config = Config(home=Path(), node=NodeSection("live"), http=Http(1), chains={}, modes=modes)
     owner = StandaloneDashboard(
-        config, bytes(20), {ChainId(1): None}, dict, {}, lambda: [{**DESK, **desk}],
+        config, bytes(20), [ChainId(1)], dict, GasBalanceMonitor({}, {}),
+        lambda: [{**DESK, **desk}],
         EventLog(store), TransactionLedger(store),
     )  # fmt: skip
     assert owner.name().endswith(", live mode, liquidation in shadow mode")
@@ -53,8 +55,8 @@ def test_liquidation_earnings_are_recorded_and_shown() -> None:
     config = Config(home=Path(), node=NodeSection("live"), http=Http(1), chains={})
     event_log = EventLog(store)
     owner = StandaloneDashboard(
-        config, bytes(20), {ChainId(8453): None}, lambda _: {**READ}, {}, list, event_log,
-        TransactionLedger(store),
+        config, bytes(20), [ChainId(8453)], lambda _: {**READ}, GasBalanceMonitor({}, {}), list,
+        event_log, TransactionLedger(store),
     )  # fmt: skip
     gas = (1, 200_000, 10**9)
     for entry in (

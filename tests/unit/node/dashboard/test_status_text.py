@@ -4,7 +4,6 @@ import json
 import time
 from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from typer.testing import CliRunner
@@ -65,14 +64,13 @@ def test_the_status_text_has_no_raw_amounts_and_no_nested_names(
 
 async def test_readyz_reports_the_end_of_a_cooldown(tmp_path: Path) -> None:
     page = DashboardFixture(tmp_path)
-    page.work.session = SimpleNamespace(committee=page.committee, last_error="", missing_votes=dict)
-    assert "behind" not in dict(page.status.health().notes)
+    assert "behind" not in dict(page.monitor.health().notes)
     state = AwardState(missed=(MissedTurns(ME, 2, int(time.time()), 100),))
     agreed = replace(EMPTY_STATE, rules={"award": state.encode()})
-    page.epochs.snapshots = SimpleNamespace(newest=SimpleNamespace(state=agreed))
+    page.snapshots.newest = replace(page.snapshots.newest, state=agreed)
     network = replace(page.parts.network, parameters=Parameters.devnet((A, B)).encode())
     page.parts.network = network  # type: ignore[misc]
-    body = json.loads(page.status.health().response().body)
+    body = json.loads(page.monitor.health().response().body)
     assert [note["code"] for note in body["notes"]] == ["behind"]
     assert "ranks last in auctions until 20" in body["notes"][0]["text"]
 

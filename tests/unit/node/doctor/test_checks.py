@@ -3,7 +3,7 @@
 import json
 import socket
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +21,6 @@ from keeper.contracts.records.bonds import BondStatus
 from keeper.margin.breaker import RestrictedAction
 from keeper.network.doctor import contracts
 from keeper.network.doctor.chains import NetworkChainChecks
-from keeper.node.api.status import readiness
 from keeper.node.doctor import accounts, chains, endpoints, machine
 from keeper.node.doctor import home as homes
 from keeper.node.doctor.endpoints import EndpointSample
@@ -330,9 +329,6 @@ def test_a_running_nodes_status_is_checked() -> None:
             for finding in cli.check_status(good | {"health": halted})
         ]
         assert graded == [(BAD, "why"), (ODD, "member 2")]
-    for final_at, grade in ((None, ODD), (99.0, ODD), (1.0, BAD)):  # a start, or a halt
-        health = asdict(readiness("member", {}, 100.0, final_at, None, 2, 2))
-        assert [one.grade for one in cli.check_status(good | {"health": health})] == [grade]
     started = "since this keeper's start or the committee change"
     for age, grade in (("ever", ODD), (started, ODD), ("for 99 s", BAD)):  # earlier releases
         health = {"reasons": [["no_final_view", f"no view became final here {age}"]]}

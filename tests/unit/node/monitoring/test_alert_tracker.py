@@ -2,6 +2,7 @@
 
 import pytest
 
+from keeper.common.condition import Condition, Remedy, State, ok, unknown
 from keeper.node.monitoring.alert_tracker import (
     RESOLVE_AFTER_S,
     AlertRaised,
@@ -9,16 +10,29 @@ from keeper.node.monitoring.alert_tracker import (
     AlertTracker,
     overall_status,
 )
-from keeper.node.monitoring.alerts import ALERT_KINDS, Alert, Remedy, Urgency
+from keeper.node.monitoring.alerts import NEVER_S, Urgency
+from keeper.node.monitoring.conditions import Alert
+from keeper.node.monitoring.kinds import ALERT_KINDS
 from keeper.node.monitoring.notifier import text_of
 
 CHAIN = Alert("chain", "1", "chain 1: no answer", (Remedy("Look:", "keeper doctor"),))
 GAS = Alert("little_gas", "2", "the urgent account has 0.1 coins")
 
 
-def announcements(watch: AlertTracker, times: range, wrong: object) -> list[object]:
-    """Return the alert changes over `times`, where `wrong(second)` gives the active alerts."""
-    return [change for now in times for change in watch.step(now, wrong(now))]  # type: ignore
+def reported(found: list[Alert | Condition]) -> list[Condition]:
+    """Return the conditions of a keeper whose other checks all pass."""
+    conditions = [
+        Condition(one.kind, one.about, State.BAD, one.cause, one.remedies, one.venue)
+        if isinstance(one, Alert)
+        else one
+        for one in found
+    ]
+    return [*conditions, *map(ok, ALERT_KINDS)]
+
+
+def announcements(watch: AlertTracker, times: range, found) -> list[object]:
+    """Return the alert changes over `times`, where `found(second)` gives the problems."""
+    return [change for now in times for change in watch.step(now, reported(found(now)))]
 
 
 def test_a_fault_and_its_end_are_each_reported_once() -> None:
@@ -30,8 +44,8 @@ def test_a_fault_and_its_end_are_each_reported_once() -> None:
 def test_a_fault_is_reported_well_within_half_a_minute() -> None:
     assert all(
         kind.raise_after_s + 2 * 3 < 30
-        for name, kind in ALERT_KINDS.items()
-        if name not in ("rescuing", "liquidated")
+        for kind in ALERT_KINDS.values()
+        if kind.raise_after_s != NEVER_S
     )
     assert RESOLVE_AFTER_S + 2 * 3 < 30
 
@@ -57,7 +71,7 @@ def test_after_a_restart_only_the_end_of_a_fault_is_reported() -> None:
 
 def test_the_verdict_worsens_at_once_and_improves_later() -> None:
     watch = AlertTracker()
-    watch.step(0, [CHAIN, GAS])
+    watch.step(0, reported([CHAIN, GAS]))
     worst = overall_status(watch.active(0), "fine")
     assert (worst.state, worst.title) == (Urgency.ACT, "A chain cannot be read.")
     assert worst.why == "Chain 1: no answer. 1 more alert is active."
@@ -73,17 +87,25 @@ def test_alert_titles_have_at_most_26_characters() -> None:
         assert len(kind.title) <= 26, name
 
 
-def test_an_alert_that_a_worse_one_replaced_ends_only_with_that_one() -> None:
+def test_an_alert_stays_open_while_its_condition_is_unknown() -> None:
     endpoint, watch = Alert("endpoint", "1", "a quota error"), AlertTracker()
     assert announcements(watch, range(0, 30, 3), lambda _: [endpoint]) == [AlertRaised(endpoint)]
-    assert announcements(watch, range(30, 900, 3), lambda _: [CHAIN]) == [AlertRaised(CHAIN)]
+    outage = [CHAIN, unknown("endpoint", "1")]
+    assert announcements(watch, range(30, 900, 3), lambda _: outage) == [AlertRaised(CHAIN)]
     ends = announcements(watch, range(900, 930, 3), lambda _: [])
     assert ends == [AlertResolved(CHAIN), AlertResolved(endpoint)]
 
 
 def test_nothing_ends_while_a_restarted_keeper_has_not_checked_it() -> None:
-    watch, starting = AlertTracker([GAS]), Alert("starting", "", "it reads its chains")
-    assert announcements(watch, range(0, 90, 3), lambda _: [starting]) == [AlertRaised(starting)]
+    watch, starting = AlertTracker([GAS]), unknown("chain", "1", "it reads its chains")
+    changes = [change for now in range(0, 90, 3) for change in watch.step(now, [starting])]
+    assert changes == [AlertRaised(Alert("starting", "", starting.cause))]
+
+
+def test_an_alert_that_nobody_checks_any_more_is_not_called_solved() -> None:
+    watch = AlertTracker([GAS])
+    (end,) = [change for now in range(0, 90, 3) for change in watch.step(now, [])]
+    assert text_of("K", end)[0] == "K: No longer checked: Gas runs low"
 
 
 def test_the_end_of_one_alert_does_not_say_that_all_is_well() -> None:

@@ -6,6 +6,7 @@ import trio
 
 from keeper.common.metrics import Metrics
 from keeper.node.monitoring import loop_lag
+from tests.support.conditions import alerts
 
 
 class Clock:
@@ -42,14 +43,13 @@ async def test_long_steps_are_counted_by_cause_and_reported(
                 nursery.start_soon(takes, seconds, worked)
         assert (count(loop_lag.CPU_BOUND), count(loop_lag.HOST_CONTENTION)) == (2, 1)
         assert not logs
-        assert not list(loop.active_alerts(0.0))
+        assert not alerts(loop)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(takes, loop_lag.REPORT_INTERVAL_S, 1.0)
     assert [(entry["event"], entry["task"]) for entry in logs] == [("loop_held", "takes (machine)")]
-    (alert,) = loop.active_alerts(0.0)
+    (alert,) = alerts(loop)
     assert alert.kind == "slow"
     assert "other programs" in alert.cause
     clock.now += loop_lag.REPORT_INTERVAL_S
-    loop.poll(0.0)
-    assert not list(loop.active_alerts(0.0)), "a quiet minute ends it"
+    assert not alerts(loop), "a quiet minute ends it"
     assert len(logs) == 1

@@ -12,9 +12,10 @@ import trio
 from keeper.common.metrics import Metrics
 from keeper.node.monitoring import notifier
 from keeper.node.monitoring.alert_tracker import AlertRaised, AlertResolved
-from keeper.node.monitoring.alerts import Alert
+from keeper.node.monitoring.conditions import Alert
 from keeper.node.monitoring.notifier import MessageOutcome, Notifier
 from keeper.settings.sections import Notify
+from tests.support.conditions import alerts
 
 DISK, GAS, CHAIN = (Alert(kind, "", "it is so") for kind in ("disk", "gas", "chain"))
 TIMEOUT_S = 4
@@ -78,7 +79,7 @@ async def test_a_failing_receiver_neither_delays_nor_duplicates_messages_to_othe
     assert accepted(tried) == titles(*changes)
     assert len(tried) < 100
     assert b'outcome="lost"} 3.0' in metrics.exposition()
-    assert "dead did not accept" in sender.active_alerts()[0].cause
+    assert "dead did not accept" in alerts(sender)[0].cause
 
 
 @pytest.mark.parametrize(
@@ -103,7 +104,7 @@ async def test_a_receiver_that_never_answers_gets_five_copies(autojump_clock, ru
         sender.notify("K", AlertRaised(DISK))
         await trio.sleep(3_600)
     assert len(tried) == 5
-    assert "did not confirm" in sender.active_alerts()[0].cause
+    assert "did not confirm" in alerts(sender)[0].cause
 
 
 @pytest.mark.parametrize("failure", [MessageOutcome.FAILED, MessageOutcome.UNKNOWN])
@@ -158,7 +159,7 @@ async def test_a_mistyped_url_is_reported_without_its_token(url, caplog):
     messenger = Notifier(Notify((url,)), Metrics())
     with caplog.at_level(1), structlog.testing.capture_logs() as logs:
         await messenger.run()
-    (alert,) = messenger.active_alerts()
+    (alert,) = alerts(messenger)
     assert "not a supported notification URL" in alert.cause
     assert "SECRET" not in f"{alert} {logs} {caplog.text}"
 
@@ -176,4 +177,4 @@ async def test_only_an_alert_that_still_applies_outlasts_a_long_outage(
         sender.notify("K", AlertResolved(GAS, (DISK,)))
         await trio.sleep(16_000 + late_s)
     assert accepted(tried) == titles(AlertRaised(DISK))
-    assert not sender.active_alerts()
+    assert not alerts(sender)

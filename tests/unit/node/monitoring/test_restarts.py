@@ -7,6 +7,7 @@ import trio
 
 from keeper.common.errors import StoreBlockedError
 from keeper.node.monitoring.restarts import RESTART_S, Restarter
+from tests.support.conditions import alerts, health
 
 
 async def test_a_component_is_restarted_unless_the_disk_is_full(autojump_clock):
@@ -24,9 +25,9 @@ async def test_components_with_one_name_may_fail_together(autojump_clock):
             run = AsyncMock(side_effect=[KeyError("bug"), None])
             nursery.start_soon(restarter.run, "light client", run)
         await trio.sleep(1)
-        (alert,) = restarter.active_alerts(1)
+        (alert,) = alerts(restarter)
         assert alert.cause == "the light client failed and is retried: KeyError('bug')"
-        assert restarter.health_entries() == (("component", alert.cause),)
+        assert health(restarter).reasons == (("component", alert.cause),)
     assert restarter.failures() == {}
 
 

@@ -19,14 +19,15 @@ LOCKED = StoreBlockedError("database is locked", remedy="stop the program that w
 
 
 async def notifications(settings: Any, store: Store) -> list[str]:
-    """Return the messages of half a minute in which nothing can be written."""
-    outage, titles = StorageOutage(settings, "Keeper 0", LOCKED), list[str]()
-    outage._notifier.notify = lambda _, change: titles.append(change.alert.definition.title)  # type: ignore
+    """Return the titles announced in half a minute in which nothing can be written."""
+    announced = EventLog(store).announced_alerts()
+    outage = StorageOutage(settings, "Keeper 0", LOCKED)
     for _ in range(15):
         outage.poll()
         await trio.sleep(2)
     outage.save_alerts(store)
-    return titles
+    new = (alert for alert in EventLog(store).announced_alerts() if alert not in announced)
+    return [alert.definition.title for alert in new]
 
 
 async def test_an_outage_is_reported_once_and_not_again_after_a_restart(

@@ -48,6 +48,7 @@ from keeper.transactions.request import Mode, Status, TaskOutcome
 from keeper.transactions.reservations import Reservations
 from policies.api import Act
 from policies.protection import Protection
+from tests.support import conditions
 from tests.support.clearing_model import USD, A, B, address
 from tests.support.standby_model import BUDGET, StandbyEnv
 
@@ -148,7 +149,7 @@ class Rig:
             nursery.cancel_scope.cancel()
 
     def problems(self):
-        return " | ".join(text for _, text in self.report.health().reasons)
+        return " | ".join(text for _, text in conditions.health(self.report).reasons)
 
     def request(self, order, amount):
         before = self.progress.get(order, StandbyProgress())
@@ -349,7 +350,7 @@ async def test_a_keeper_that_could_not_fill_is_not_ready_until_it_could(
         setattr(rig, name, value)
         await trio.sleep(125 if name == "transfer" else 15)
         assert text in rig.problems()
-        assert [alert.kind for alert in rig.report.active_alerts(0)] == ["duty"]
+        assert [alert.kind for alert in conditions.alerts(rig.report)] == ["duty"]
         setattr(rig, name, before)
         await trio.sleep(15)
         assert not rig.problems()
@@ -524,11 +525,11 @@ async def test_a_refused_payout_is_reported_and_collected_after_its_lock_has_clo
         rig.unpaid, rig.refusal = USD, "standby: token refused"
         await trio.sleep(CHECK_S)
         assert rig.service.known.book.get(order) is None
-        assert "standby: token refused" in rig.report.health().notes[0][1]
+        assert "standby: token refused" in conditions.health(rig.report).notes[0][1]
         rig.refusal = ""
         await trio.sleep(2 * CHECK_S)
         assert not rig.unpaid
-        assert not rig.report.health().notes
+        assert not conditions.health(rig.report).notes
         rig.reads = 0
         await trio.sleep(CHECK_S)
         assert not rig.reads
@@ -670,7 +671,7 @@ async def test_a_keeper_is_not_ready_while_its_endpoints_stay_too_slow(
         for rig.latency_s, polls, is_slow in (*steps, (0.1, 3, False)):
             await trio.sleep(polls * POLL_S)
             assert (text in rig.problems()) == is_slow
-            assert [alert.kind for alert in rig.report.active_alerts(0)] == ["duty"] * is_slow
+            assert [alert.kind for alert in conditions.alerts(rig.report)] == ["duty"] * is_slow
 
 
 @pytest.mark.parametrize(("latency_s", "renewed"), [(0.1, 3), (0.8, 2)])
@@ -707,7 +708,7 @@ async def test_a_small_duty_lapses_for_a_better_order(autojump_clock, monkeypatc
     rig.env.view()
     async with rig.running():
         (renewal,) = await round_()
-        assert "does not bid for 2 orders" in rig.report.health().notes[0][1]
+        assert "does not bid for 2 orders" in conditions.health(rig.report).notes[0][1]
         rig.env.bid([renewal.subject], {rig.me: 0})
         rig.env.wait_for_notice()
         rig.env.wait(1_900)
@@ -753,7 +754,7 @@ async def test_the_policy_is_not_offered_an_order_that_the_bond_excludes(autojum
     rig.env.view()
     async with rig.running():
         assert [bid.subject for bid in await round_()] == [small]
-        assert "1 order, because its bond is too small" in rig.report.health().notes[0][1]
+        assert "1 order, because its bond is too small" in conditions.health(rig.report).notes[0][1]
 
 
 @pytest.mark.parametrize("pause_s", [1, PERIOD_MS // 1000])
@@ -820,7 +821,7 @@ async def test_a_keeper_without_gas_for_a_crash_bids_for_no_duty(autojump_clock)
     rig.wei, (round_, _, _) = 10**9, duty_bidder(rig)
     async with rig.running():
         assert not await round_()
-        assert "it bids for no new duty" in rig.report.health().notes[0][1]
+        assert "it bids for no new duty" in conditions.health(rig.report).notes[0][1]
 
 
 async def test_a_keeper_takes_no_duty_whose_fill_endpoints_would_refuse_in_a_crash(
@@ -838,7 +839,7 @@ async def test_a_keeper_takes_no_duty_whose_fill_endpoints_would_refuse_in_a_cra
             polygon.setitem(FACTS, B, FACTS[137])
             assert not await round_()
             assert "allows it 555 gwei, and a crash's fee is 2,000" in rig.problems()
-            assert "it bids for no duty" in rig.report.health().notes[0][1]
+            assert "it bids for no duty" in conditions.health(rig.report).notes[0][1]
         rig.env.wait(PERIOD_MS // 1000)
         assert await round_()
         assert not rig.problems()
@@ -897,7 +898,7 @@ async def test_the_gas_must_pay_for_the_fills_of_all_duties(autojump_clock):
         await trio.sleep(POLL_S + 1)
         assert not rig.problems()
         assert not await round_()
-        assert "for 3 fills in a crash" in rig.report.health().notes[0][1]
+        assert "for 3 fills in a crash" in conditions.health(rig.report).notes[0][1]
 
 
 @pytest.mark.parametrize("native_price", [3_000 * E8, E8 // 5])
@@ -1003,7 +1004,10 @@ async def test_a_policy_that_bids_for_everything_commits_only_the_inventory(auto
     policy.decide = decide
     async with rig.running():
         assert len(await round_()) == 3
-        assert "needs 10,000 USDC, and 0 are not reserved" in rig.report.health().notes[-1][1]
+        assert (
+            "needs 10,000 USDC, and 0 are not reserved"
+            in conditions.health(rig.report).notes[-1][1]
+        )
 
 
 @pytest.mark.parametrize(("fee_ppm", "fills"), [(0, 0), (999, 0), (3_000, 1)])
@@ -1048,10 +1052,10 @@ async def test_a_keeper_says_why_it_does_not_bid_until_the_order_has_a_keeper(
     round_, _, _ = duty_bidder(rig)
     async with rig.running():
         assert not await round_()
-        assert reason in rig.report.health().notes[0][1]
+        assert reason in conditions.health(rig.report).notes[0][1]
         rig.env.bid([order], {rig.other: 0})
         await round_()
-        assert not rig.report.health().notes
+        assert not conditions.health(rig.report).notes
 
 
 def test_the_route_lists_all_orders_of_a_dutys_account_and_each_keepers_free_bond():

@@ -1,0 +1,424 @@
+"""The table of all kinds of condition, from which every status of a keeper is derived.
+
+A component supplies the subject, cause and remedy. The row decides the urgency, the wording and the
+effect on /readyz, so that both kinds of node and all surfaces agree. The names of announced kinds
+are released as Prometheus labels, and the codes are released in /readyz.
+"""
+
+from keeper.node.monitoring.alerts import NEVER_S, AlertKind, Readiness, Urgency
+
+ACT, SOON, UNKNOWN, INFO = Urgency.ACT, Urgency.SOON, Urgency.UNKNOWN, Urgency.INFO
+FAILS, MAY_FAIL, NOTE = Readiness.FAILS, Readiness.MAY_FAIL, Readiness.NOTE
+
+
+def _note(code: str, meaning: str) -> AlertKind:
+    """Return a kind that appears only among the notes of /readyz."""
+    return AlertKind(INFO, NOTE, code, "", "", meaning, "", raise_after_s=NEVER_S)
+
+
+# fmt: off
+_GUARD = {
+    # The released name means that the account is below its trigger.
+    "floor": AlertKind(
+        ACT, MAY_FAIL, "guard", "An account is in danger.",
+        "The account is above its trigger again",
+        "Its health factor is below the trigger, and no rescue restores it.",
+        "Repay debt or add margin yourself. `keeper guard explain ADDRESS` shows why the guard"
+        " does not.",
+    ),
+    "funds": AlertKind(
+        ACT, MAY_FAIL, "guard", "A guard lacks funds.", "The guard has funds again",
+        "The account is in danger, and the funds for it are spent.",
+        "Send the token that the alert names. `keeper wallet balances` prints the address.",
+    ),
+    "limit": AlertKind(
+        ACT, MAY_FAIL, "guard", "A daily limit is used up.", "The daily limit is available again",
+        "The guard has spent the account's `--max` for the day.",
+        "Run the command in the alert, which has the limit that the account"
+        " needs.",
+    ),
+    "overdue": AlertKind(
+        ACT, MAY_FAIL, "guard", "A rescue is overdue.", "The rescue has ended",
+        "A transaction is refused or not mined, a transfer is late, or a reduction waits for the"
+        " other side of its group. The alert says which.",
+        "Repay or add margin yourself if you can, and read `keeper guard history`.",
+        raise_after_s=0.0,
+    ),
+    "slow_rescue": AlertKind(
+        ACT, MAY_FAIL, "guard", "A rescue is slow.", "The slow transfer has ended",
+        "A bridge transfer is known to take longer than was planned, or the account is still"
+        " below its trigger 20 s after a fast transfer began.",
+        "Repay yourself if the price keeps falling. Funds on the loan's own chain avoid the wait.",
+        raise_after_s=0.0,
+    ),
+    "unread": AlertKind(
+        ACT, MAY_FAIL, "guard", "An account cannot be read.", "The account is read again",
+        "The account's newest reading is too old, because its endpoints or its exchange fail or"
+        " lag. Nothing guards it meanwhile.",
+        "Run `keeper doctor`, and add a second provider.",
+        raise_after_s=0.0,
+    ),
+    "unprotected": AlertKind(
+        SOON, MAY_FAIL, "guard", "An account is unprotected.", "The account can be rescued",
+        "The guard could not act now, for example in shadow mode or without usable funds.",
+        "Follow the alert's step, such as `keeper mode live`.",
+        raise_after_s=15.0,
+    ),
+    "degraded": AlertKind(
+        SOON, MAY_FAIL, "guard", "Protection is reduced.", "Protection is no longer reduced",
+        "The guard can act, but its funds, its gas or the daily limit fall short.",
+        "`keeper guard explain ADDRESS` shows what is short.",
+        raise_after_s=20.0,
+    ),
+    # The owner gets one message, when the rescue has worked.
+    "rescuing": AlertKind(
+        SOON, MAY_FAIL, "guard", "A rescue is under way.", "The rescue has ended",
+        "The guard is repaying, transferring or selling.",
+        "Nothing. If it takes too long, the alert `overdue` follows.",
+        raise_after_s=NEVER_S,
+    ),
+    "delta": AlertKind(
+        ACT, MAY_FAIL, "guard", "A pair has an open delta.", "The pair needs no order",
+        "The legs of a hedge no longer match, and the guard has not restored them.",
+        "Bring the legs to the same size yourself, and check `keeper guard pairs`.",
+        raise_after_s=10.0,
+    ),
+    "uneven": AlertKind(
+        SOON, MAY_FAIL, "guard", "A pair is uneven.", "The pair is even again",
+        "One side has grown or moved, which calls for no order.",
+        "Match them yourself, or name a moved position as a further leg of the pair.",
+        raise_after_s=10.0,
+    ),
+    "carry": AlertKind(
+        SOON, NOTE, "carry", "The carry is negative.", "The carry is positive again",
+        "A hedged group has cost more in funding and interest than it earned.",
+        "Keep it, or close it with `keeper guard close GROUP`.",
+    ),
+    # It is shown for a day. The liquidation has a message of its own.
+    "liquidated": AlertKind(
+        SOON, NOTE, "liquidated", "An account was liquidated.", "A day has passed",
+        "A third party liquidated a guarded account, possibly while the keeper was down.",
+        "Check the account and `keeper guard history`.",
+        raise_after_s=NEVER_S,
+    ),
+    "guard_gas": _note(
+        "guard",
+        "An account's protection is reduced by gas, which has its own alert.",
+    ),
+}
+
+_EVERY_KEEPER = {
+    "starting": AlertKind(
+        UNKNOWN, FAILS, "starting", "Your keeper is starting.", "Your keeper has started",
+        "The keeper has not read everything yet. A network node may also be waiting for a key"
+        " ceremony.",
+        "Wait. `keeper status` says for what.",
+    ),
+    "chain": AlertKind(
+        ACT, FAILS, "chain", "A chain cannot be read.", "The chain is read again",
+        "No endpoint of the chain gives a fresh, usable answer.",
+        "`keeper doctor` tests each endpoint. Check the provider's key and quota.",
+        raise_after_s=3.0,
+    ),
+    "endpoint": AlertKind(
+        SOON, NOTE, "endpoint", "An RPC endpoint fails.", "The endpoint works again",
+        "One of a chain's endpoints fails, lags or refuses requests.",
+        "Run `keeper doctor`, and replace the endpoint if it lasts.",
+    ),
+    "gas": AlertKind(
+        ACT, MAY_FAIL, "gas", "Your keeper lacks gas.", "There is gas again",
+        "A sending account cannot pay for a transaction. It is only a note if no live duty uses"
+        " the account, or if only the guard does.",
+        "Send the amount in the alert to the address in the alert.",
+        starting_code="starting",
+    ),
+    "little_gas": AlertKind(
+        SOON, NOTE, "little_gas", "Gas runs low.", "There is enough gas again",
+        "A sending account holds less than the advised gas.",
+        "`keeper wallet balances` gives the advice for each chain.",
+    ),
+    "signer": AlertKind(
+        ACT, FAILS, "signer", "The signer is failing.", "Transactions are signed again",
+        "The remote signer is down or refuses a key.",
+        "Check the signer, and run `keeper doctor`.",
+    ),
+    "unmined": AlertKind(
+        ACT, FAILS, "unmined", "Transactions are stuck.", "No transaction is stuck",
+        "For 15 s, a transaction could not be simulated, sent or paid for, or has stayed unmined"
+        " after three blocks. Waiting for the fee to fall below a cap does not count.",
+        "If an endpoint accepts transactions and drops them, add another provider.",
+        raise_after_s=0.0,
+    ),
+    "clock": AlertKind(
+        SOON, NOTE, "clock", "Your clock is wrong.", "The clock is right again",
+        "The machine's clock disagrees with the chains' timestamps.",
+        "Switch on time synchronisation.",
+    ),
+    "disk": AlertKind(
+        ACT, FAILS, "disk", "The disk is full.", "The disk has free space again",
+        "The disk of the home has less than 256 MiB free.",
+        "Free some space. The keeper then resumes by itself.",
+    ),
+    "little_disk": AlertKind(
+        SOON, NOTE, "little_disk", "Disk space is low.", "The disk has free space again",
+        "The disk of the home has less than 2 GiB free.",
+        "Free some space. Old files in `records` serve only backtests and replays.",
+    ),
+    "unwritten": AlertKind(
+        ACT, FAILS, "unwritten", "Database writes fail.", "The database can be written again",
+        "The disk fails, or another program writes to the keeper's database.",
+        "Stop the other program, or repair the disk and restore a backup.",
+    ),
+    "database": AlertKind(
+        UNKNOWN, FAILS, "database", "Your keeper waits.", "",
+        "The keeper has stopped until its database can be written.",
+        "See `disk` and `unwritten`, one of which is announced.",
+        raise_after_s=NEVER_S,
+    ),
+    "slow": AlertKind(
+        SOON, NOTE, "slow", "Your keeper is too slow.", "Your keeper is fast enough again",
+        "The machine is overloaded, so the keeper or a policy runs late.",
+        "Stop other programs, or use a machine with more cores.",
+    ),
+    "component": AlertKind(
+        ACT, FAILS, "component", "A component has failed.", "The component works again",
+        "A part of the keeper ended with an unexpected error and is being restarted.",
+        "Report it with the traceback from the log.",
+        raise_after_s=0.0,
+    ),
+    "notify": AlertKind(
+        SOON, NOTE, "notify", "Messages do not arrive.", "Messages arrive again",
+        "A notification target does not accept messages, or the heartbeat URL keeps failing.",
+        "Check the URL under `[notify]`. `keeper notify test` tries the targets.",
+    ),
+    "stopping": AlertKind(
+        UNKNOWN, FAILS, "stopping", "Your keeper is stopping.", "",
+        "The keeper finishes its open bids before it stops.",
+        "Wait.",
+        raise_after_s=NEVER_S,
+    ),
+}
+
+_POLICIES = {
+    "venue": AlertKind(
+        SOON, FAILS, "venue", "A venue has an error.", "The venue works again",
+        "A venue cannot be read or liquidated on, or its book misses too much of the market's"
+        " debt.",
+        "`keeper status` gives the reason.",
+        starting_code="starting",
+    ),
+    "policy": AlertKind(
+        SOON, MAY_FAIL, "policy", "A policy fails.", "The policy works again",
+        "A policy does not load, raises an error or takes too long. It is only a note for 10 s"
+        " after the policy has worked, and while its mode is off.",
+        "Read its traceback in the log, and run `keeper policy check NAME`.",
+        starting_code="starting",
+    ),
+    "policy_settings": AlertKind(
+        SOON, NOTE, "policy_settings", "New settings are refused.", "The new settings are in use",
+        "A changed setting is invalid, so the policy or the whole keeper keeps its earlier ones.",
+        "Correct `keeper.toml`, and send SIGHUP.",
+    ),
+    "policy_note": _note(
+        "policy",
+        "A policy is paused, or its file differs from the running code.",
+    ),
+}
+
+_NETWORK = {
+    "phase": AlertKind(
+        UNKNOWN, FAILS, "{subject}", "No epoch is active.", "",
+        "The keeper is in the phase `starting`, `waiting`, `ceremony` or `registering`, which is"
+        " the code.",
+        "Wait. `keeper status` says for what.",
+        raise_after_s=NEVER_S,
+    ),
+    "quorum": AlertKind(
+        ACT, FAILS, "peers", "Consensus has no quorum.", "Consensus has a quorum again",
+        "This member reaches too few others.",
+        "`keeper network peers` shows which are missing. Check the p2p port and the bootstrap"
+        " addresses.",
+    ),
+    "halted": AlertKind(
+        ACT, FAILS, "no_final_view", "The network has halted.", "Enough members vote again",
+        "Too few members vote, so no view becomes final.",
+        "`keeper audit view` names them. Ask their operators to run `keeper doctor`.",
+    ),
+    "stuck": AlertKind(
+        SOON, FAILS, "no_final_view", "Your keeper is behind.", "Your keeper keeps up again",
+        "The network has enough voters, but no view becomes final on this keeper.",
+        "See `keeper audit view` and `keeper network peers`. If the endpoints omitted an event, a"
+        " restart reads the logs since the last view again.",
+    ),
+    "no_final_view": AlertKind(
+        UNKNOWN, FAILS, "no_final_view", "No view is final.", "",
+        "No view has become final for 10 s, while the keeper starts, catches up or has no quorum.",
+        "Wait. If it lasts, `stuck` or `halted` follows.",
+        raise_after_s=NEVER_S,
+    ),
+    "unsealed": AlertKind(
+        SOON, FAILS, "no_sealed_view", "No views are sealed.", "Views are sealed again",
+        "Views become final without a seal, so no decision reaches the chains.",
+        "`keeper network peers` shows which signers are missing.",
+    ),
+    "no_sealed_view": AlertKind(
+        UNKNOWN, FAILS, "no_sealed_view", "No view is sealed.", "",
+        "No view has been sealed for 10 s, while views are not final or the keeper catches up.",
+        "Wait. If it lasts, `unsealed` follows.",
+        raise_after_s=NEVER_S,
+    ),
+    "seal_gap": AlertKind(
+        SOON, NOTE, "seal_gap", "Sealing falls behind.", "Sealing has caught up",
+        "More than 20 final views lack their seal.",
+        "Check the members' links and load with `keeper network peers`.",
+    ),
+    "held_back": AlertKind(
+        SOON, FAILS, "held_back", "Your keeper is held back.", "Your keeper takes part again",
+        "No peer supplies a state that the keeper lacks, or its key has cast a vote that its"
+        " database does not record.",
+        "Stop any other keeper that has the same keys, and see `keeper network peers`.",
+        raise_after_s=20.0,
+    ),
+    "last_spare": AlertKind(
+        SOON, NOTE, "last_spare", "No member can fail now.",
+        "The network tolerates a failure again",
+        "The network halts if one more member stops voting.",
+        "Contact the operators of the members that the alert names.",
+        raise_after_s=20.0,
+    ),
+    "votes": AlertKind(
+        INFO, NOTE, "votes_missing", "A keeper does not vote.", "The keeper votes again",
+        "A connected member has stopped voting.",
+        "Ask its operator to run `keeper doctor`.",
+    ),
+    "member": AlertKind(
+        INFO, NOTE, "member", "A keeper is unreachable.", "The keeper is back",
+        "There is no connection to a member.",
+        "See `keeper network peers`.",
+    ),
+    "chain_behind": AlertKind(
+        ACT, FAILS, "chain_behind", "Chain indexing lags.", "Chain indexing has caught up",
+        "This keeper indexes a chain more slowly than the chain grows.",
+        "Use faster endpoints or a larger plan.",
+        raise_after_s=0.0,
+    ),
+    "uncertified": AlertKind(
+        SOON, NOTE, "uncertified", "Your bids come too late.", "Bids are certified again",
+        "This keeper's bid commitments reach consensus after their round.",
+        "Check the machine's load, and the round trips in `keeper network peers`.",
+    ),
+    "behind": AlertKind(
+        SOON, NOTE, "behind", "Your keeper ranks last.", "Your keeper competes again",
+        "The keeper did not execute an award or reveal a bid, and ranks last for a time.",
+        "`keeper network bond status` gives the reason and the end.",
+    ),
+    "ceremony": AlertKind(
+        SOON, NOTE, "wait_ceremony", "A key ceremony is stuck.", "The key ceremony has ended",
+        "A key ceremony waits for a member to which there is no connection.",
+        "See `keeper network peers`.",
+    ),
+    "barred": AlertKind(
+        SOON, NOTE, "wait_barred", "Your keeper is barred.", "Your keeper is no longer barred",
+        "The keeper missed a key ceremony, and is excluded from the next one.",
+        "Keep it running and reachable.",
+    ),
+    "address": AlertKind(
+        SOON, NOTE, "address", "Your address has changed.", "The address is right again",
+        "Peers reach this keeper only at an address that it does not announce.",
+        "Set `p2p.announce` to the new address, or to a DNS name.",
+    ),
+    "outdated": AlertKind(
+        SOON, MAY_FAIL, "outdated", "A new release is needed.",
+        "The release supports the rule set again",
+        "The network uses a rule set that this release lacks. An announced one is only a note.",
+        "Install a newer release.",
+    ),
+    "leaving": AlertKind(
+        SOON, NOTE, "leaving", "Your keeper is leaving.", "Your keeper is no longer leaving",
+        "The keeper's bond is unbonding.",
+        "`keeper network bond status` says when it can be withdrawn.",
+    ),
+    "tombstoned": AlertKind(
+        ACT, FAILS, "tombstoned", "Your bond was slashed.", "The keeper has a bond again",
+        "The keeper signed two conflicting votes, and is banned for good.",
+        "Never run one home on two machines. `keeper network bond status` shows what remains.",
+    ),
+    "breaker": AlertKind(
+        SOON, NOTE, "breaker", "A breaker has tripped.", "The breaker has been reset",
+        "A circuit breaker restricts some actions.",
+        "The command in the alert says which, and for how long.",
+        raise_after_s=3.0,
+    ),
+    "stolen": AlertKind(
+        ACT, FAILS, "stolen", "The group key is stolen.", "The group key was replaced",
+        "The group key sealed a decision that no keeper made. The members revoke it and generate"
+        " a new one.",
+        "Find out whether your key files were copied.",
+        raise_after_s=3.0,
+    ),
+    "coins_unmoved": AlertKind(
+        ACT, NOTE, "coins_unmoved", "Bitcoin has not moved.",
+        "No bitcoin is overdue under the previous key",
+        "Coins have stayed under the previous group key for over a day. Members cannot spend them"
+        " after the next rotation, which waits seven days at most.",
+        "Ask every member of the previous committee to run, and to check its Bitcoin node with"
+        " `keeper doctor`. The log line `payment_not_signed` shows a member that refuses to sign.",
+    ),
+    "coins_stranded": AlertKind(
+        SOON, NOTE, "coins_stranded", "Bitcoin cannot be spent.",
+        "No bitcoin is under a retired key",
+        "Coins are under a retired group key, for which no member signs.",
+        "Tell the depositors. Only their exit keys recover the coins.",
+    ),
+    "conservation": AlertKind(
+        ACT, FAILS, "conservation", "Funds do not add up.", "The accounting checks pass again",
+        "The snapshot's balances of a token differ from what the contracts hold.",
+        "Rule out a faulty endpoint with `keeper doctor`, and warn the other operators.",
+        raise_after_s=15.0,
+    ),
+    "rule": AlertKind(
+        ACT, FAILS, "rule", "A decision rule fails.", "Every decision rule works again",
+        "A rule raised an error while the snapshot was derived.",
+        "Report it with the output of `keeper status --json`.",
+    ),
+    "duty": AlertKind(
+        ACT, FAILS, "duty", "A duty cannot be filled.", "The duties can be filled",
+        "The keeper is on duty for a standby order, and lacks inventory, gas, fast enough"
+        " endpoints or a current reading of the loan.",
+        "Remove the cause that the alert names. A miss costs the penalty.",
+        raise_after_s=10.0,
+    ),
+    "duty_late": AlertKind(
+        ACT, FAILS, "duty_late", "A standby fill is late.", "No standby fill is late",
+        "An order for which the keeper is on duty has needed a fill for 10 s.",
+        "Remove the cause that the alert names. The keeper tries again until the request expires.",
+        raise_after_s=0.0,
+    ),
+    "standby": _note(
+        "standby",
+        "The keeper does not bid for some standby orders, or a payout is held.",
+    ),
+    "wait": _note("wait_{subject}", "The keeper or its committee waits, for example for bonds."),
+    "no_view_yet": _note(
+        "no_view_yet",
+        "The keeper has seen no view since its start or the committee change.",
+    ),
+    "last_seal": _note(
+        "last_seal",
+        "Names the newest stored seal, until the keeper sees a new one.",
+    ),
+    "chain_waits": _note("chain_waits", "A chain's index waits for a block, as expected."),
+    "logs_unconfirmed": _note(
+        "logs_unconfirmed",
+        "A chain's logs lack the confirmation of a second endpoint.",
+    ),
+}
+# fmt: on
+
+KIND_GROUPS = {
+    "Guard": _GUARD,
+    "Every keeper": _EVERY_KEEPER,
+    "Liquidator and policies": _POLICIES,
+    "Network": _NETWORK,
+}
+ALERT_KINDS = {name: kind for group in KIND_GROUPS.values() for name, kind in group.items()}

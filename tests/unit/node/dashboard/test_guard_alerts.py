@@ -1,0 +1,48 @@
+"""The conditions of guarded accounts, and their effect on the readiness."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from keeper.common.condition import State
+from keeper.guard.planner import Shortage
+from keeper.guard.protection import AccountProtection, ProtectionState
+from keeper.guard.rescue import GuardedAccount, GuardSettings
+from keeper.guard.status import AccountStatus
+from keeper.node.dashboard.guard_alerts import AccountConditions
+from keeper.node.monitoring.conditions import readiness
+
+ACCOUNT = GuardedAccount(bytes(20), "aave", GuardSettings(10**6, 0, 10**6))
+
+
+def conditions(state: str, **facts):
+    protection = AccountProtection(ProtectionState(state), "it is so", **facts)
+    status = AccountStatus(ACCOUNT, protection, Mock(unspent_limit=10**9))
+    return AccountConditions().step(0, [status], "0x11", live=False)
+
+
+@pytest.mark.parametrize(
+    ("state", "facts", "reasons", "notes"),
+    [
+        ("protected", {}, 0, 0),
+        ("degraded", {"shortage": Shortage.GAS}, 0, 1),
+        ("rescuing", {"endangered": True}, 0, 1),
+        ("rescuing", {"endangered": True, "liquidatable": True}, 1, 0),
+        ("overdue", {}, 1, 0),
+        ("unknown", {}, 1, 0),
+        ("unprotected", {"shortage": Shortage.FUNDS}, 0, 1),
+        ("unprotected", {"shortage": Shortage.FUNDS, "endangered": True}, 1, 0),
+        ("unprotected", {"shortage": Shortage.GAS}, 1, 0),
+    ],
+)
+def test_an_account_that_is_not_protected_is_one_reason_or_one_note(state, facts, reasons, notes):
+    health = readiness(conditions(state, **facts))
+    assert [code for code, _ in health.reasons] == ["guard"] * reasons
+    assert [code for code, _ in health.notes] == ["guard"] * notes
+
+
+def test_an_account_that_cannot_be_read_ends_none_of_its_alerts():
+    states = {one.kind: one.state for one in conditions("unknown")}
+    assert states.pop("unread") is State.BAD
+    assert set(states.values()) == {State.UNKNOWN}
+    assert {one.state for one in conditions("protected")} == {State.OK}
