@@ -255,7 +255,13 @@ def _has_its_ranks(auction: AuctionRecord, wins: Counter[bytes]) -> bool:
 
 def _with_counted_bids(auction: AuctionRecord) -> AuctionRecord:
     """Mark the bids with which the ranks or the price would have been others."""
-    ranked = [bid for bid in auction.bids if bid.bidder in auction.ranks]
+    won = [bid for bid in auction.bids if bid.bidder == auction.winner]
+
+    def would_win(bid: AuctionBid) -> bool:  # a member that may not win can still get a later rank
+        outcome = auction.outcome((*won, bid)) if won and bid not in won else None
+        return outcome is not None and outcome.ranks[0] != auction.winner
+
+    ranked = [bid for bid in auction.bids if bid.bidder in auction.ranks and not would_win(bid)]
     agreed = auction.outcome(ranked)
 
     def is_counted(bid: AuctionBid) -> bool:
@@ -266,7 +272,8 @@ def _with_counted_bids(auction: AuctionRecord) -> AuctionRecord:
             bid.counted
             and agreed is not None
             and outcome is not None
-            and outcome.ranks == agreed.ranks
+            # A member can take the rank of the bid that has set the price.
+            and (outcome.ranks == agreed.ranks or agreed.price < outcome.price == bid.price)
             and outcome.price <= max(agreed.price, auction.price)
         )
 

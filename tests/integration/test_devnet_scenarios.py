@@ -190,7 +190,7 @@ def test_a_standby_keeper_saves_a_loan_without_holding_its_owners_funds(tmp_path
 def test_a_vault_upgrade_preserves_every_balance(tmp_path: Path) -> None:
     status, report = up(tmp_path / "net", "--scenario", "upgrade")
     assert (status, report["failed"]) == (0, [])
-    assert report["rule_sets"] == [2, 3]
+    assert report["rule_sets"] == [2, 3, 4]
     assert report["owned_otherwise"] == report["left_in_old_vaults"] == 0
     assert report["owned_alike"] > 24
     assert report["equities_while_moving"] == 1

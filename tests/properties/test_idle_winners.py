@@ -123,3 +123,23 @@ def test_a_halted_chain_keeps_no_bond_locked_once_its_winners_are_excused():
     assert all(at.lock for at in before)
     network.step(network.parameters.breakers.state_soft_age_s)
     assert [at.lock for at in network.competition.awards[: len(before)]] == [0] * len(before)
+
+
+def test_members_that_miss_rounds_still_back_each_others_awards():
+    network = SlowNetwork(FINAL_S, pool_usd=10**9)
+    for number, member in enumerate(network.addresses):
+
+        def strategy(tasks, number=number):
+            is_late = number and network.number % 7 == 2 * number
+            bids = [DesiredBid(at.target.subject, at.reserve, at.value, at.value) for at in tasks]
+            return [] if is_late else bids
+
+        network.add_keeper(member, 250_000, strategy)
+    network.open_longs(500, 500)
+    network.settle_in()
+    network.fall()
+    for _ in range(20):
+        network.step()
+    awards = network.competition.awards
+    assert len(awards) > 4 * network.parameters.competition.open_awards
+    assert all(at.is_backed for at in awards)

@@ -9,7 +9,7 @@ account has recovered. An award stays open until a final block shows its outcome
 be open. A view therefore computes once whatever the awards of a market have in common.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
 
@@ -70,8 +70,14 @@ class OpenAwards:
         self._late_queues = Queues(context, "Attestation", MAX_VOIDS_PER_VIEW // 2, reserved)
         """Voids of expired awards leave half of a view's places to the others."""
 
-    def follow(self, awards: Iterable[OpenAward]) -> list[OpenAward]:
-        """Return the awards that are still open according to their chains."""
+    def follow(self, awards: Sequence[OpenAward]) -> list[OpenAward]:
+        """Return the awards that are still open according to their chains, in the same order."""
+        if not self._rules.counts_awards_in_turn:
+            return self._still_open(awards)
+        # The newest get the places for voids, because most older ones are executed already.
+        return self._still_open(reversed(awards))[::-1]
+
+    def _still_open(self, awards: Iterable[OpenAward]) -> list[OpenAward]:
         remaining, market_of = [], cache(self._market)
         for award in awards:
             target = award.task.target

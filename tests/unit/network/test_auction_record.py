@@ -36,8 +36,8 @@ class RecordingDuties(RecordingEnv, StandbyEnv):
     """The same with standby orders."""
 
 
-def liquidatable(accounts: int = 1) -> tuple[RecordingEnv, list[bytes]]:
-    env = RecordingEnv(rule_set=3)
+def liquidatable(accounts: int = 1, rule_set: int = 3) -> tuple[RecordingEnv, list[bytes]]:
+    env = RecordingEnv(rule_set=rule_set)
     for keeper in KEEPERS:
         env.bond(keeper)
     traders = [trader(number + 1) for number in range(accounts)]
@@ -76,6 +76,19 @@ def test_bids_that_the_rules_set_aside_are_marked() -> None:
     (auction,) = env.recorded
     assert {bid.bidder for bid in auction.bids if not bid.counted} == {poor, greedy}
     assert_reproduces(auction)
+
+
+def test_a_member_that_only_backs_an_award_does_not_count_as_its_winner() -> None:
+    env, (task,) = liquidatable(rule_set=4)
+    poor, other = env.addresses[:2]
+    env.bond(poor, 12 * USD * env.parameters.competition.bond_per_unit)
+    env.bond(other)
+    bids = {KEEPERS[0]: 20 * USD, KEEPERS[1]: 18 * USD, poor: 30 * USD, other: 15 * USD}
+    env.auction({keeper: {task: price} for keeper, price in bids.items()})
+    (auction,) = env.recorded
+    assert auction.ranks == (*KEEPERS[:2], other, poor)
+    outcome = auction.outcome(auction.bids)
+    assert (outcome.ranks[0], outcome.price) == (KEEPERS[0], 18 * USD)
 
 
 def test_a_keeper_above_its_share_yields_within_one_view() -> None:
