@@ -2,15 +2,17 @@
 
 import math
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Generic, TypeVar
 
 import trio
 
-from keeper.common.clock import CLOCK, NEVER, Clock
+from keeper.common.clock import CLOCK, NEVER, Clock, Instant
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.schedule import ROUTINE, Backoff, Schedule
 
 T = TypeVar("T")
+_FAILURES = (RemoteFault, UnreachableError, trio.TooSlowError)
 
 
 class Observed(Generic[T]):
@@ -67,6 +69,11 @@ class Observed(Generic[T]):
         self._value, self._read_at = None, NEVER
         self.schedule.doubt()
 
+    def restore(self, value: T, age_s: float) -> None:
+        """Take a value that was read some time ago, for example by an earlier process."""
+        self._value, self._read_at = value, Instant(self._clock.now() - age_s)
+        self.schedule.start(age_s)
+
     async def refresh(self, every_s: float = 0) -> T | None:
         """Read the value if that is due, and return `value`. A failure is recorded, not raised.
 
@@ -76,19 +83,24 @@ class Observed(Generic[T]):
         every_s = min(every_s, self._valid_s)
         if self.schedule.is_due(every_s) or self._reading.locked():
             async with self._reading:
-                if self.schedule.start_if_due(every_s):
-                    await self._attempt()
+                if self.schedule.is_due(every_s):
+                    with suppress(*_FAILURES):
+                        await self.read()
         return self.value
 
-    async def _attempt(self) -> None:
+    async def read(self) -> T:
+        """Read the value now, for a caller that cannot do without it. A failure is also raised."""
         started = self._clock.now()
+        self.schedule.start()
         try:
             with trio.fail_after(self._timeout_s):
-                self._value, self._read_at = await self._read(), started
-        except (RemoteFault, UnreachableError, trio.TooSlowError) as fault:
+                value = await self._read()
+        except _FAILURES as fault:
             self.schedule.fail(str(fault) or "the service does not answer")
+            raise
         except BaseException:  # a read that was cancelled stays due
             self.schedule.doubt()
             raise
-        else:
-            self.schedule.succeed()
+        self._value, self._read_at = value, started
+        self.schedule.succeed()
+        return value

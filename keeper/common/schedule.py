@@ -7,7 +7,7 @@ from typing import NoReturn
 import structlog
 import trio
 
-from keeper.common.clock import CLOCK, NEVER, Clock
+from keeper.common.clock import CLOCK, NEVER, Clock, Instant
 from keeper.common.errors import FlowkeeperError
 
 log = structlog.get_logger(__name__)
@@ -93,9 +93,9 @@ class Schedule:
             self.start()
         return is_due
 
-    def start(self) -> None:
-        """Record the start of an attempt, from which the interval counts."""
-        self._started_at = self._clock.now()
+    def start(self, age_s: float = 0) -> None:
+        """Record the start of an attempt, from which the interval counts. It began `age_s` ago."""
+        self._started_at = Instant(self._clock.now() - age_s)
 
     def succeed(self) -> None:
         """Record a success."""

@@ -3,7 +3,6 @@
 The formats are those of the sample answers in ccxt 4.5.98.
 """
 
-import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from decimal import Decimal
@@ -12,6 +11,7 @@ from typing import Any
 import trio
 from eth_utils.address import to_checksum_address
 
+from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
@@ -30,7 +30,7 @@ _OK, _NO_ACCOUNT, _ISOLATED = 200, 21_100, 1
 class LighterReader:
     """Reads addresses. It keeps the markets' maintenance rates until it meets a new market."""
 
-    def __init__(self, venue: str, url: str = "", clock: Callable[[], float] = time.time) -> None:
+    def __init__(self, venue: str, url: str = "", clock: Callable[[], float] = CLOCK.unix) -> None:
         self._venue, self._api = venue, PublicApi(venue, url or MAINNET_URL, clock)
         self._rates: dict[int, Decimal] = {}
 

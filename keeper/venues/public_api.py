@@ -1,10 +1,10 @@
 """Read a venue's HTTP API that needs no key."""
 
-import time
 from collections.abc import Callable
 
 import trio
 
+from keeper.common.clock import CLOCK
 from keeper.venues.answer_dates import AnswerDates
 from keeper.web.remote import Remote, Service
 from keeper.web.transport import HttpResponse
@@ -15,7 +15,7 @@ SERVICE = Service(longest_pause_s=3_600)
 class PublicApi:
     """One venue's API. Keep it between readings. `clock` returns unix seconds."""
 
-    def __init__(self, venue: str, url: str, clock: Callable[[], float] = time.time) -> None:
+    def __init__(self, venue: str, url: str, clock: Callable[[], float] = CLOCK.unix) -> None:
         self._remote, self._dates = Remote(url, SERVICE), AnswerDates(venue, clock)
 
     async def get(self, path: str, *, may_be_cached: bool = False, **query: str) -> HttpResponse:

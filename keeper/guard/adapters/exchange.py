@@ -19,6 +19,7 @@ import trio
 
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
+from keeper.common.observed import Observed
 from keeper.common.reasons import Reason
 from keeper.common.units import PPM
 from keeper.guard.adapters.exchange_order_tests import Leg, LegVerdict, OrderTests
@@ -39,7 +40,7 @@ from keeper.settings.keys import read_api_key
 from keeper.venues.exchanges import open_exchange
 from keeper.venues.exchanges.base import (
     CROSS,
-    RETRY_S,
+    DOUBTED_S,
     SPOT,
     ExchangeOrder,
     KeyRights,
@@ -48,7 +49,6 @@ from keeper.venues.exchanges.base import (
 )
 from keeper.venues.exchanges.client import TIMEOUT_S, ExchangeRefusal
 from keeper.venues.margin_account import ONE, ZERO, MarginAccount, MarginHolding
-from keeper.venues.renewals import Renewal
 from keeper.venues.trading import TradingReader, TransferOutcome
 from keeper.venues.underlyings import traded_asset
 from keeper.web.transport import Transport
@@ -90,10 +90,7 @@ class ExchangeVenue(base.MarginVenue):
         self._rights_key = f"rights {key_id}"
         self._tests = OrderTests(context, self._exchange, key_id)
         self._accounts: dict[str, MarginAccount] = {}
-        self._wallet: Mapping[str, Decimal] = {}
-        self._rights: KeyRights | None = None
-        self._wallet_error, self._rights_error = "it has not been read yet", ""
-        self._asked_at: dict[str, float] = {}
+        self._wallet, self._rights = Observed(self._exchange.deposits), Observed(self._read_rights)
         self._answers = True
 
     async def run_in_background(self) -> None:
@@ -121,16 +118,16 @@ class ExchangeVenue(base.MarginVenue):
 
     async def check_keys(self, accounts: Sequence[GuardedAccount]) -> list[KeyCheck]:
         """Check that the key can trade and transfer, and withdraws only for `move_profit`."""
-        self._rights = await self._exchange.rights()
+        rights = await self._rights.read()
         checks = list(self._key_problems().values())
-        ability = "can" if self._rights.withdraw else "cannot"
+        ability = "can" if rights.withdraw else "cannot"
         return checks or [KeyCheck(f"the API key can trade and transfer, and {ability} withdraw")]
 
     def _key_problems(self) -> dict[str, KeyCheck]:
         """Return the key's faults, by the kind of action that each prevents."""
-        rights, grant = self._rights, "grant that permission"
+        rights, grant = self._rights.value, "grant that permission"
         if rights is None:
-            text = f"the API key cannot be checked: {self._rights_error}"
+            text = f"the API key cannot be checked: {self._rights.problem}"
             return {"all": KeyCheck(text, "keeper doctor", fatal=True)}
         problems = {}
         if rights.withdraw and not self.section.move_profit:
@@ -162,33 +159,17 @@ class ExchangeVenue(base.MarginVenue):
             accounts = await self._exchange.accounts()
         return [account.name for account in accounts if account.exposure]
 
-    async def _renew(self, name: str, interval_s: float, read: Renewal) -> None:
-        """Repeat a read that is due. Wait for it only after a start, a transfer or a refusal."""
-        asked_at = self._asked_at.get(name)
-
-        async def renew() -> None:
-            self._asked_at[name] = trio.current_time()
-            await read()
-
-        if asked_at is None or trio.current_time() - asked_at >= interval_s:
-            await self._exchange.renewals.renew(name, renew, needed=asked_at is None)
-
-    async def _read_rights(self) -> None:
+    async def _read_rights(self) -> KeyRights:
         store = self.context.store
         try:
-            self._rights = await self._exchange.rights()
-            store.cache_response(self._rights_key, self.clock(), astuple(self._rights))
-        except RemoteFault as fault:
-            self._rights_error = str(fault)
-            stored = None if self._rights else store.cached_response(self._rights_key)
-            if stored and abs(self.clock() - stored[0]) < STORED_RIGHTS_S:
-                self._rights = KeyRights(*stored[1])
-
-    async def _read_wallet(self) -> None:
-        try:
-            self._wallet, self._wallet_error = await self._exchange.deposits(), ""
-        except RemoteFault as fault:
-            self._wallet_error = f"it cannot be read: {fault}"
+            rights = await self._exchange.rights()
+        except RemoteFault:
+            stored, age_s = store.recall(self._rights_key, self.clock())
+            if self._rights.value is None and age_s < STORED_RIGHTS_S:
+                self._rights.restore(KeyRights(*stored), age_s)
+            raise
+        store.cache_response(self._rights_key, self.clock(), astuple(rights))
+        return rights
 
     async def read_accounts(
         self, accounts: Sequence[GuardedAccount], *, urgent: bool
@@ -211,10 +192,11 @@ class ExchangeVenue(base.MarginVenue):
         margins: list[MarginAccount] = []
         async with trio.open_nursery() as nursery:
             if answered:  # while the exchange fails, only the positions are requested
-                rights_s = RETRY_S if self._key_obstacle("trade", "transfer") else RIGHTS_S
-                wallet_s = RETRY_S if self._wallet_error else self._wallet_interval_s()
-                nursery.start_soon(self._renew, "rights", rights_s, self._read_rights)
-                nursery.start_soon(self._renew, "wallet", wallet_s, self._read_wallet)
+                # The reading waits for these only after a start, a transfer or a refusal.
+                refresh = self._exchange.renewals.refresh
+                rights_s = DOUBTED_S if self._key_obstacle("trade", "transfer") else RIGHTS_S
+                nursery.start_soon(refresh, self._rights, rights_s)
+                nursery.start_soon(refresh, self._wallet, self._wallet_interval_s())
                 nursery.start_soon(read_coins)
             try:
                 margins = await self._exchange.accounts()
@@ -244,7 +226,7 @@ class ExchangeVenue(base.MarginVenue):
     def _wallet_account(self) -> MarginAccount:
         """Return the coins of the deposit wallet, without prices. They count in the net delta."""
         coins = []
-        for coin, size in self._wallet.items():
+        for coin, size in (self._wallet.value or {}).items():
             underlying, multiple = traded_asset(coin)
             coins.append(MarginHolding(coin, underlying, size * multiple, ZERO, SPOT))
         return MarginAccount(self.name, self._exchange.deposit_wallet, tuple(coins), ZERO)
@@ -280,9 +262,10 @@ class ExchangeVenue(base.MarginVenue):
         else:
             operation = "transfer"
             source_name = f"{currency} in the {self._exchange.deposit_wallet} wallet"
-            available = micro(self._wallet.get(currency, ZERO))
+            available = micro((self._wallet.value or {}).get(currency, ZERO))
             obstacle = self._key_obstacle("transfer") or self._exchange.transfer_obstacle()
-            obstacle = obstacle or self._wallet_error
+            if cause := self._wallet.schedule.failure or self._wallet.problem:
+                obstacle = obstacle or f"it cannot be read: {cause}"
         reserve = f"{self.name}:{operation}:{currency}"
         reserves[reserve] = Reserve(f"{source_name} at {self.name}", available)
         source = base.margin_source(
@@ -293,7 +276,7 @@ class ExchangeVenue(base.MarginVenue):
             margin.unsupported or obstacle,
         )
         cannot_sell = self._key_obstacle() or self._exchange.sale_obstacle(margin)
-        if self._rights and not self._rights.trade_spot:
+        if (rights := self._rights.value) and not rights.trade_spot:
             cannot_sell = cannot_sell or "the API key cannot trade spot; grant that permission"
         reductions = state.reductions(self._key_obstacle("trade")) + state.sales(cannot_sell)
         if name == SPOT:
@@ -427,13 +410,14 @@ class ExchangeVenue(base.MarginVenue):
                 raise
             if isinstance(refusal, ExchangeRefusal) and refusal.code:
                 # The key's permissions or the market's rules may have changed.
-                self._asked_at.clear()
+                self._rights.doubt()
+                self._wallet.doubt()
                 self._tests.repeat()
                 self._exchange.doubt("market", "mode")
             return PartialRefusal(NOT_WITHDRAWN + refusal.detail) if moved else refusal.detail
         finally:
             if "client_id" not in action:
-                self._asked_at.pop("wallet", None)
+                self._wallet.doubt()
         return ""
 
     async def add_isolated_margin(self, account: GuardedAccount, amount: int) -> str:

@@ -4,24 +4,26 @@ Each test runs in a task of its own, and ends in one of three ways:
 
 | result     | the leg                     | the test is repeated after |
 | it passes  | can be reduced              | `PASSED_S`                 |
-| a refusal  | cannot, for `REFUSAL_S`     | `RETRY_S`                  |
-| no verdict | stays as it was             | `RETRY_S`                  |
+| a refusal  | cannot, for `REFUSAL_S`     | `DOUBTED_S`                |
+| no verdict | stays as it was             | `DOUBTED_S`                |
 
 A refusal therefore stops reductions only while the exchange keeps repeating it. A leg without a
 recent pass has a warning, which lowers its group's status. The other side is then reduced by one
 slice, and further only after this leg has followed.
 """
 
-import math
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 
 import structlog
 import trio
 
-from keeper.common.errors import RemoteFault
+from keeper.common.errors import RemoteFault, UnreachableError
+from keeper.common.observed import Observed
+from keeper.common.schedule import Backoff
 from keeper.guard.margin.venue import VenueContext
-from keeper.venues.exchanges.base import RETRY_S, Exchange, ExchangeOrder, OrderTest
+from keeper.venues.exchanges.base import DOUBTED_S, Exchange, ExchangeOrder, OrderTest
 
 log = structlog.get_logger(__name__)
 
@@ -43,28 +45,16 @@ class LegVerdict:
     warning: str = ""
 
 
-@dataclass(slots=True)
-class _TestState:
-    """The last verdict, and the `error` of a later test. The times are on the monotonic clock.
-
-    `verdict_at` is None until a live keeper has started the test.
-    """
-
-    refusal: str = ""
-    verdict_at: float | None = None
-    error: str = ""
-    due_at: float = -math.inf
-
-    def verdict(self, now: float) -> LegVerdict:
-        if self.verdict_at is None:
-            return LegVerdict()
-        age_s = now - self.verdict_at
-        if age_s < (REFUSAL_S if self.refusal else PASS_VALID_S):
-            return LegVerdict(self.refusal)
-        if self.refusal:
-            return LegVerdict(warning=f"no order test has passed since a refusal ({self.refusal})")
-        cause = f" ({self.error})" if self.error else ""
-        return LegVerdict(warning=f"no order test has passed recently{cause}")
+def _verdict(result: Observed[str]) -> LegVerdict:
+    """Return what follows from a test's last result, which is a refusal or an empty string."""
+    if (refusal := result.value) is None:  # no live keeper has started the test
+        return LegVerdict()
+    if result.age_s < (REFUSAL_S if refusal else PASS_VALID_S):
+        return LegVerdict(refusal)
+    if refusal:
+        return LegVerdict(warning=f"no order test has passed since a refusal ({refusal})")
+    cause = f" ({result.schedule.failure})" if result.schedule.failure else ""
+    return LegVerdict(warning=f"no order test has passed recently{cause}")
 
 
 class OrderTests:
@@ -72,7 +62,8 @@ class OrderTests:
 
     def __init__(self, context: VenueContext, exchange: Exchange, key_id: str) -> None:
         self._context, self._exchange, self._key_id = context, exchange, key_id
-        self._states: dict[str, _TestState] = {}
+        self._tests: dict[str, OrderTest] = {}
+        self._results: dict[str, Observed[str]] = {}
         self._nursery: trio.Nursery | None = None
 
     async def run(self) -> None:
@@ -85,54 +76,60 @@ class OrderTests:
 
     def repeat(self) -> None:
         """Have the next reading start all tests."""
-        for state in self._states.values():
-            state.due_at = min(state.due_at, trio.current_time())
+        for result in self._results.values():
+            result.doubt()
 
     async def verdicts(self, orders: Mapping[Leg, ExchangeOrder]) -> dict[Leg, LegVerdict]:
         """Start the tests that are due, and return the verdict of each leg that has tests."""
-        now, states, late = trio.current_time(), [], []
+        results, late = [], []
         for leg, order in orders.items():
             for name, test in self._exchange.order_tests(order).items():
                 key = f"test {self._key_id} {leg[0].hex()} {leg[1]} {name}"
-                states.append((leg, state := self._state(key)))
-                if self._context.live and state.verdict_at is None:
-                    state.verdict_at = -math.inf
-                    self._context.store.cache_response(key, 0, "")  # commands then warn too
-                if self._context.live and self._nursery is not None and state.due_at <= now:
+                self._tests[key] = test
+                results.append((leg, result := self._result(key)))
+                every_s = DOUBTED_S if result.value or result.schedule.failure else PASSED_S
+                if self._context.live and self._nursery and result.schedule.is_due(every_s):
                     ended = trio.Event()
-                    late += [ended] * (now - state.due_at > RETRY_S)
-                    state.due_at = now + PASSED_S
-                    self._nursery.start_soon(self._run_test, key, test, ended)
+                    late += [ended] * (result.schedule.idle_s > every_s + DOUBTED_S)
+                    self._nursery.start_soon(_refresh, result, every_s, ended)
         with trio.move_on_after(LATE_TEST_WAIT_S):
             for ended in late:
                 await ended.wait()
         verdicts: dict[Leg, LegVerdict] = {}
-        for leg, state in states:
-            old, new = verdicts.get(leg, LegVerdict()), state.verdict(now)
+        for leg, result in results:
+            old, new = verdicts.get(leg, LegVerdict()), _verdict(result)
             warning = "; ".join(dict.fromkeys(filter(None, (old.warning, new.warning))))
             verdicts[leg] = LegVerdict(new.refusal or old.refusal, warning)
         return verdicts
 
-    def _state(self, key: str) -> _TestState:
-        if key not in self._states:
-            state = self._states[key] = _TestState()
-            if stored := self._context.store.cached_response(key):
-                at, state.refusal = stored
-                state.verdict_at = trio.current_time() - abs(self._context.clock() - at)
-        return self._states[key]
+    def _result(self, key: str) -> Observed[str]:
+        if key not in self._results:
+            store, now_s = self._context.store, self._context.clock()
+            if self._context.live and store.cached_response(key) is None:
+                store.cache_response(key, 0, "")  # an old pass, so commands warn too
+            result = self._results[key] = Observed(
+                partial(self._run_test, key), retry=Backoff(DOUBTED_S, DOUBTED_S)
+            )
+            refusal, age_s = store.recall(key, now_s)
+            if refusal is not None or self._context.live:  # the disk may be full
+                result.restore(refusal or "", min(age_s, now_s))
+                result.doubt()
+        return self._results[key]
 
-    async def _run_test(self, key: str, test: OrderTest, ended: trio.Event) -> None:
-        state, passed = self._states[key], False
+    async def _run_test(self, key: str) -> str:
         try:
-            state.refusal = await test()
-            state.verdict_at, state.error, passed = trio.current_time(), "", not state.refusal
-            if state.refusal:  # the market's rules may have changed
-                self._exchange.doubt("market")
-            self._context.store.cache_response(key, self._context.clock(), state.refusal)
+            refusal = await self._tests[key]()
         except Exception as error:
             expected = isinstance(error, RemoteFault)
-            state.error = error.detail if isinstance(error, RemoteFault) else "internal error"
             log.debug("order_untested", error=str(error), exc_info=not expected)
-        if not passed:
-            state.due_at = trio.current_time() + RETRY_S
-        ended.set()
+            cause = error.detail if isinstance(error, RemoteFault) else "internal error"
+            raise UnreachableError(cause) from error
+        if refusal:  # the market's rules may have changed
+            self._exchange.doubt("market")
+        self._context.store.cache_response(key, self._context.clock(), refusal)
+        return refusal
+
+
+async def _refresh(result: Observed[str], every_s: float, ended: trio.Event) -> None:
+    await result.refresh(every_s)
+    ended.set()

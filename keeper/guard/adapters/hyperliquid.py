@@ -27,6 +27,8 @@ from keeper.bridges.known import CCTP_SERVICE
 from keeper.bridges.services import Fetch, fetch_json
 from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.common.hashing import keccak
+from keeper.common.observed import Observed
+from keeper.common.schedule import URGENT
 from keeper.common.units import ChainId
 from keeper.guard.adapters import hyperliquid_users as reads
 from keeper.guard.adapters.hyperliquid_agents import check_approval, derive_agent
@@ -124,12 +126,11 @@ class HyperliquidVenue(base.MarginVenue):
             if section.deposits is None
             else section.deposits
         )
-        self._deposits = HookDeposits(origins, section.cctp_service, context.evm, self.clock, fetch)
+        self._deposits = HookDeposits(origins, section.cctp_service, context.evm, fetch)
         self._keeper = context.evm.funding_address.lower()
         self._operator_key, self._nonce = b"", 0
         self._profit_key: signing.TransferSigner | str = "move_profit has no key_file"
-        self._balances: dict[str, int] = {}
-        self._balance_at, self._balance_error = float("-inf"), ""
+        self._balances = Observed(self._read_balances, retry=URGENT)
 
     async def run_in_background(self) -> None:
         """Renew the answers that rarely change."""
@@ -202,21 +203,13 @@ class HyperliquidVenue(base.MarginVenue):
         self._users.forget("extraAgents", master)
         return master
 
-    async def _read_balances(self, *, urgent: bool) -> None:
-        if self.clock() - self._balance_at < (URGENT_BALANCE_S if urgent else BALANCE_S):
-            return
-        try:
-            mode = await self._users.cached("userAbstraction", reads.MODE_S, self._keeper)
-            state = await read_user(self.client, self._keeper, mode, [""], spot=True)
-            with parsing():
-                perps = (
-                    decimal_of(state.dexes[""]["withdrawable"]) if mode in STANDARD_MODES else ZERO
-                )
-                # `micro` converts dollars to µUSD.
-                self._balances = {"": micro(perps), SPOT: micro(state.balance(USDC)[1])}
-            self._balance_at, self._balance_error = self.clock(), ""
-        except RemoteFault as fault:
-            self._balance_error = f"its balance cannot be read: {fault}"
+    async def _read_balances(self) -> dict[str, int]:
+        mode = await self._users.cached("userAbstraction", reads.MODE_S, self._keeper)
+        state = await read_user(self.client, self._keeper, mode, [""], spot=True)
+        with parsing():
+            perps = decimal_of(state.dexes[""]["withdrawable"]) if mode in STANDARD_MODES else ZERO
+            # `micro` converts dollars to µUSD.
+            return {"": micro(perps), SPOT: micro(state.balance(USDC)[1])}
 
     async def read(
         self, accounts: Sequence[GuardedAccount], rescues: Sequence[Rescue], *, urgent: bool
@@ -262,7 +255,7 @@ class HyperliquidVenue(base.MarginVenue):
             by_user[_user(account)].append(account)
         errors: dict[str, str] = {}
         if self._outcomes.take_settled():  # a transfer has ended, so the balances have changed
-            self._balance_at = float("-inf")
+            self._balances.doubt()
 
         async def read_one(user: str, mode: str, dexes: list[str]) -> None:
             try:
@@ -302,12 +295,12 @@ class HyperliquidVenue(base.MarginVenue):
         async with trio.open_nursery() as nursery:
             for job in planned_reads:
                 nursery.start_soon(read_one, *job)
-            nursery.start_soon(lambda: self._read_balances(urgent=urgent))
+            nursery.start_soon(self._balances.refresh, URGENT_BALANCE_S if urgent else BALANCE_S)
             nursery.start_soon(lambda: self._deposits.refresh(urgent=urgent))
         reserves = self._deposits.reserves()
         reserves |= {
             self._reserve_id(dex): Reserve(_balance_name(dex), balance)
-            for dex, balance in self._balances.items()
+            for dex, balance in (self._balances.value or {}).items()
         }
         readings: dict[bytes, AccountReading | str] = {}
         for user, user_accounts in by_user.items():
@@ -351,6 +344,7 @@ class HyperliquidVenue(base.MarginVenue):
         remote = (
             "" if self._keeper_key().address == self._keeper else "its key is in a remote signer"
         )
+        unread = self._balances.schedule.failure
         sources = [
             FundingSource(
                 method,
@@ -359,7 +353,7 @@ class HyperliquidVenue(base.MarginVenue):
                 capacity=NO_DEBT,  # unlimited
                 seconds=ACTION_S,
                 reserve=self._reserve_id(origin),
-                unusable=remote or self._balance_error,
+                unusable=remote or (unread and f"its balance cannot be read: {unread}"),
                 wording="" if margin.isolated else ADD_MARGIN,
             )
             for origin in ("", SPOT)

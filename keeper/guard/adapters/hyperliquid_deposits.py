@@ -10,7 +10,7 @@ in github.com/circlefin/hyperevm-circle-contracts.
 """
 
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from functools import partial
@@ -25,7 +25,9 @@ from keeper.bridges.port import BridgeCall, LaneTerms
 from keeper.bridges.services import Fetch, ServiceQuote
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata, word
+from keeper.common.errors import UnreachableError
 from keeper.common.hex_input import read_address
+from keeper.common.observed import Observed
 from keeper.common.units import ChainId, ppm_ceil, symbol
 from keeper.guard.formatting import USD
 from keeper.guard.loans.directory import LendingVenues
@@ -46,9 +48,10 @@ DEPOSIT_S = 40
 """An estimate: a fast transfer and its forwarding. Observed times replace it if they are longer."""
 FORWARDING_S = 20
 """An estimate of the forwarding alone, which follows a standard transfer too."""
-QUOTE_S, RETRY_S = 120, 15
-FIRST_TIMEOUT_S, RENEWAL_TIMEOUT_S = 2, 10
-"""A reading waits for the first request to Circle. Later ones run in the background."""
+QUOTE_S, URGENT_QUOTE_S = 120, 15
+"""The intervals between requests to Circle: usually, and in danger or while its fee is too high."""
+FIRST_WAIT_S, TIMEOUT_S = 2, 10
+"""A reading waits this long for the first request to Circle, which then continues beside it."""
 QUOTE_KEPT_S = 5 * QUOTE_S
 """A fee outlasts failed requests up to this age, because no deposit is possible without one."""
 ALLOWANCE_KEPT_S = 2 * QUOTE_S
@@ -94,10 +97,9 @@ def _may_use(account: GuardedAccount, chain: ChainId) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class _Quote:
-    at: float = -math.inf
     fee_ppm: int = 0
     forward_fee: int = 0
-    error: str = "Circle's fee has not been read yet"
+    error: str = ""
 
 
 class HookDeposits:
@@ -112,16 +114,16 @@ class HookDeposits:
         origins: Mapping[ChainId, DepositOrigin],
         service: str,
         evm: LendingVenues,
-        clock: Callable[[], float],
         fetch: Fetch,
     ) -> None:
         self._origins = {chain: origin for chain, origin in origins.items() if chain in evm.chains}
-        self._service, self._evm, self._clock, self._fetch = service.rstrip("/"), evm, clock, fetch
-        self._quotes = dict.fromkeys(self._origins, _Quote())
-        self._quote_asked_at = dict.fromkeys(self._origins, -math.inf)
+        self._service, self._evm, self._fetch = service.rstrip("/"), evm, fetch
+        self._fees = {
+            chain: Observed(partial(self._read_fee, chain), QUOTE_KEPT_S, timeout_s=TIMEOUT_S)
+            for chain in self._origins
+        }
+        self._allowance = Observed(self._read_allowance, ALLOWANCE_KEPT_S, timeout_s=TIMEOUT_S)
         self.renewals = Renewals()
-        self._allowance = FastAllowance(error="it has not been read yet")
-        self._allowance_asked_at = self._allowance_read_at = -math.inf
         self._tokens = {
             chain: read_address(origin.token) for chain, origin in self._origins.items()
         }
@@ -166,43 +168,30 @@ class HookDeposits:
         """Renew the allowance and the fees of chains with funds when due. It waits only briefly."""
         if urgent:
             self._evm.balances.poll_faster()
+        refresh = partial(self.renewals.refresh, first_wait_s=FIRST_WAIT_S)
+        funded = list(filter(self._has_funds, self._origins))
         async with trio.open_nursery() as nursery:
-            for chain, quote in self._quotes.items():
-                asked_at = self._quote_asked_at[chain]
-                is_due = quote.error or self._clock() - quote.at >= QUOTE_S
-                if is_due and self._clock() - asked_at >= RETRY_S and self._has_funds(chain):
-                    fetch = partial(self._fetch_quote, chain)
-                    nursery.start_soon(self._renew, f"fee {chain}", fetch, asked_at)
-            if (
-                self._clock() - self._allowance_asked_at >= RETRY_S
-                and (urgent or self._clock() - self._allowance_read_at >= QUOTE_S)
-                and any(map(self._has_funds, self._origins))
-            ):
-                asked_at = self._allowance_asked_at
-                nursery.start_soon(self._renew, "allowance", self._fetch_allowance, asked_at)
+            for chain in funded:
+                every_s = URGENT_QUOTE_S if self._quote(chain).error else QUOTE_S
+                nursery.start_soon(refresh, self._fees[chain], every_s)
+            if funded:
+                nursery.start_soon(refresh, self._allowance, URGENT_QUOTE_S if urgent else QUOTE_S)
 
-    async def _renew(
-        self, name: str, fetch: Callable[[float], Awaitable[None]], asked_at: float
-    ) -> None:
-        needed = self._clock() - asked_at >= QUOTE_KEPT_S
-        timeout_s = FIRST_TIMEOUT_S if needed else RENEWAL_TIMEOUT_S
-        await self.renewals.renew(name, partial(fetch, timeout_s), needed=needed)
+    async def _read_allowance(self) -> FastAllowance:
+        if (allowance := await read_allowance(self._service, self._fetch)).error:
+            raise UnreachableError(allowance.error)
+        return allowance
 
-    async def _fetch_allowance(self, timeout_s: float) -> None:
-        now = self._allowance_asked_at = self._clock()
-        allowance = FastAllowance(error="Circle's service does not answer")
-        with trio.move_on_after(timeout_s):
-            allowance = await read_allowance(self._service, self._fetch)
-        if not allowance.error:
-            self._allowance, self._allowance_read_at = allowance, now
-        elif now - self._allowance_read_at >= ALLOWANCE_KEPT_S:
-            self._allowance = allowance
+    def _quote(self, chain: ChainId) -> _Quote:
+        fee = self._fees[chain]
+        return fee.value or _Quote(error=f"Circle's fee is unknown: {fee.problem}")
 
     def _transfer_quote(self, chain: ChainId, units: int) -> ServiceQuote:
         """Return the capacity and the time of a deposit of `units`."""
         terms = LaneTerms(capacity=BURN_LIMIT // 2)  # half of CCTP's limit for one transfer
         standard_s = known.cctp_standard_s(chain) + FORWARDING_S
-        return self._allowance.quote(units, terms, fast_s=DEPOSIT_S, standard_s=standard_s)
+        allowance = self._allowance.value or FastAllowance(error=self._allowance.problem)
+        return allowance.quote(units, terms, fast_s=DEPOSIT_S, standard_s=standard_s)
 
     def _largest_funds(self, chain: ChainId) -> int:
         """Return the most USDC that the keeper or one bridge order has on a chain."""
@@ -212,28 +201,20 @@ class HookDeposits:
             funds += (funding.view(one).funds for one in orders)
         return max(funds)
 
-    async def _fetch_quote(self, chain: ChainId, timeout_s: float) -> None:
+    async def _read_fee(self, chain: ChainId) -> _Quote:
         route = f"{self._origins[chain].domain}/{HYPEREVM_DOMAIN}"
         url = f"{self._service}/v2/burn/USDC/fees/{route}?forward=true&hyperCoreDeposit=true"
-        now = self._quote_asked_at[chain] = self._clock()
-        error = "Circle's fee service does not answer"
-        with trio.move_on_after(timeout_s):
-            answer = await self._fetch("GET", url)
-            try:
-                (fast,) = (row for row in answer.body if row["finalityThreshold"] == FAST_THRESHOLD)
-                # Basis points to ppm, plus 20 %, so that it stays fast if the fee rises slightly.
-                fee_ppm = math.ceil(Decimal(str(fast["minimumFee"])) * 120)
-                quote = _Quote(self._clock(), fee_ppm, int(fast["forwardFee"]["high"]), "")
-                if not (0 <= fee_ppm <= MAX_FEE_PPM and 0 <= quote.forward_fee <= MAX_FORWARD_FEE):
-                    quote = _Quote(self._clock(), error="Circle's fee is above 0.2 % plus $5")
-            except (LookupError, TypeError, ValueError, ArithmeticError):
-                cause = answer.error or "it offers no fast transfer with forwarding"
-                error = f"Circle's fee service gave no quote: {cause}"
-            else:
-                self._quotes[chain] = quote
-                return
-        if now - self._quotes[chain].at >= QUOTE_KEPT_S:
-            self._quotes[chain] = _Quote(error=error)
+        answer = await self._fetch("GET", url)
+        try:
+            (fast,) = (row for row in answer.body if row["finalityThreshold"] == FAST_THRESHOLD)
+            # Basis points to ppm, plus 20 %, so that it stays fast if the fee rises slightly.
+            fee_ppm = math.ceil(Decimal(str(fast["minimumFee"])) * 120)
+            quote = _Quote(fee_ppm, int(fast["forwardFee"]["high"]))
+        except (LookupError, TypeError, ValueError, ArithmeticError):
+            cause = answer.error or "it offers no fast transfer with forwarding"
+            raise UnreachableError(cause) from None
+        is_fair = 0 <= fee_ppm <= MAX_FEE_PPM and 0 <= quote.forward_fee <= MAX_FORWARD_FEE
+        return quote if is_fair else _Quote(error="Circle's fee is above 0.2 % plus $5")
 
     def gas_needs(self, account: GuardedAccount) -> tuple[GasNeed, ...]:
         """Return what a deposit needs on each origin that has funds or an order for an account."""
@@ -268,7 +249,7 @@ class HookDeposits:
                 )
             )  # fmt: skip
 
-        fees = {chain: (route, self._quotes[chain].forward_fee) for chain, route in routes.items()}
+        fees = {chain: (route, self._quote(chain).forward_fee) for chain, route in routes.items()}
         return sources + ordered.sources(account, fees, is_deposit)
 
     def order_statuses(self, account: GuardedAccount) -> tuple[SignedOrderStatus, ...]:
@@ -278,8 +259,9 @@ class HookDeposits:
     def _routes(self, *, direct: bool) -> dict[ChainId, FundingSource]:
         """Return the route of the keeper's own USDC from each chain."""
         sources, balances = {}, self._evm.balances
-        for chain, quote in self._quotes.items():
+        for chain in self._origins:
             funds, chain_name = balances.funds[chain], known.chain_name(chain)
+            quote = self._quote(chain)
             gas = balances.gas.with_approval(chain, CallKind.BRIDGE_SEND)
             transfer = self._transfer_quote(chain, self._largest_funds(chain))
             source = FundingSource(
@@ -316,7 +298,7 @@ class HookDeposits:
         Gas may cost up to `at_stake`, the µUSD that a liquidation would cost the owner.
         """
         chain = ChainId(int(draft.source.split()[1]))
-        origin, token, quote = self._origins[chain], self._tokens[chain], self._quotes[chain]
+        origin, token, quote = self._origins[chain], self._tokens[chain], self._quote(chain)
         balances = self._evm.balances
         draft = draft.changed(
             deadline=self._evm.tracker.deadline(chain), fee_cap=balances.to_wei(chain, at_stake)

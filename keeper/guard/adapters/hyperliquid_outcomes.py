@@ -16,6 +16,7 @@ from dataclasses import replace
 from decimal import Decimal
 from typing import Any
 
+from keeper.common.schedule import Schedule
 from keeper.guard.adapters.hyperliquid_users import HyperliquidUsers
 from keeper.guard.formatting import USD
 from keeper.guard.margin.venue import ActionResponse, action_of, withdrawn
@@ -46,7 +47,7 @@ class HyperliquidOutcomes:
         self, client: HyperliquidClient, users: HyperliquidUsers, clock: Callable[[], float]
     ) -> None:
         self._client, self._users, self._clock = client, users, clock
-        self._ledger_read_at: dict[bytes, float] = {}
+        self._ledger_reads: dict[bytes, Schedule] = {}
         self._claimed: deque[tuple[str, bytes]] = deque(maxlen=256)
         """Ledger entries and the deposits that they were taken for. Few are open at a time."""
         self._held_up: deque[bytes] = deque(maxlen=256)
@@ -60,16 +61,13 @@ class HyperliquidOutcomes:
 
     async def _ledger(self, rescue: Rescue) -> list[Any] | None:
         """Return the account's entries since a rescue began; None if it is too soon to ask."""
-        now, action = self._clock(), action_of(rescue)
-        age = now - self._ledger_read_at.get(rescue.id, float("-inf"))
-        late = now - rescue.began_s > SLOW_AFTER_S
-        pause = SLOW_LEDGER_S if late else 0 if self._client.has_headroom(_LEDGER) else LEDGER_S
-        if 0 <= age < pause:  # a negative age means that the clock was set back
-            return None
-        self._ledger_read_at = {
-            key: at for key, at in self._ledger_read_at.items() if now - at < SLOW_LEDGER_S
+        action, late = action_of(rescue), self._clock() - rescue.began_s > SLOW_AFTER_S
+        every_s = SLOW_LEDGER_S if late else 0 if self._client.has_headroom(_LEDGER) else LEDGER_S
+        self._ledger_reads = {
+            key: reads for key, reads in self._ledger_reads.items() if reads.idle_s < SLOW_LEDGER_S
         }
-        self._ledger_read_at[rescue.id] = now
+        if not self._ledger_reads.setdefault(rescue.id, Schedule()).start_if_due(every_s):
+            return None
         entries = await self._client.info(
             _LEDGER, user=action["user"], startTime=action["since_ms"]
         )

@@ -23,7 +23,9 @@ from typing import Any
 import trio
 
 from keeper.chain.concurrent import gather
+from keeper.common.clock import CLOCK, NEVER, Instant
 from keeper.common.errors import RemoteFault
+from keeper.common.observed import Observed
 from keeper.common.reasons import Reason
 from keeper.guard.margin.store import MarginStore
 from keeper.venues.hyperliquid import accounts
@@ -76,7 +78,7 @@ class HyperliquidUsers:
     ) -> None:
         self._store, self._scope = store, scope
         self._client, self._venue, self._clock = client, venue, clock
-        self._cache: dict[tuple[str, str], tuple[float, Any]] = {}
+        self._answers: dict[tuple[str, str], Observed[Any]] = {}
         self.renewals = Renewals()
         self._metas: Any = None
         self.markets = PerpMarkets({}, {})
@@ -85,48 +87,45 @@ class HyperliquidUsers:
         """The addresses that had not approved their agent wallet at the last check."""
         self.time_ms = 0
         """The venue's time at the last reading."""
-        self._offset_ms = 0
-        self._advanced_at = 0.0
+        self._advanced_at = NEVER
+        """When the first answer with that time arrived."""
         self._holds_coins: set[str] = set()
         """The addresses whose spot balances are guarded or are collateral."""
         self._turns: dict[str, int] = {}
 
     def now_ms(self) -> int:
         """Estimate the venue's current time."""
-        return int(self._clock() * 1000) + self._offset_ms
+        if not self.time_ms:
+            return int(self._clock() * 1000)
+        return self.time_ms + int(CLOCK.age_s(self._advanced_at) * 1000)
 
     async def cached(
         self, kind: str, max_age_s: float, user: str = "", *, needed: bool = True
     ) -> Any:
         """Return an answer that rarely changes. It is renewed when the rate limit has headroom."""
-        if (kind, user) not in self._cache:
-            stored = self._store.cached_response(f"{self._scope} {kind} {user}")
-            if stored is not None and 0 <= self._clock() - stored[0] < max_age_s:
-                self._cache[kind, user] = stored
-        at, answer = self._cache.get((kind, user), (None, None))
-        due = at is None or self._clock() - at >= max_age_s
+        if (kind, user) not in self._answers:
+            self._answers[kind, user] = Observed(partial(self._ask, kind, user))
+        answer = self._answers[kind, user]
+        if answer.value is None:
+            stored, age_s = self._store.recall(f"{self._scope} {kind} {user}", self._clock())
+            if stored is not None and age_s < max_age_s:
+                answer.restore(stored, age_s)
+            elif needed:
+                return await answer.read()
+        if self._client.has_headroom(kind):
+            await self.renewals.refresh(answer, max_age_s)
+        return answer.value
 
-        async def renew() -> None:
-            nonlocal answer
-            try:
-                fetched = await self._client.info(kind, **({"user": user} if user else {}))
-                if not fetched and (kind != "extraAgents" or fetched is None):
-                    raise RemoteFault(self._venue, Reason.MALFORMED, f"{kind} has an empty answer")
-            except RemoteFault:
-                if at is None and needed:
-                    raise
-            else:
-                answer = fetched
-                self._cache[kind, user] = self._clock(), answer
-                self._store.cache_response(f"{self._scope} {kind} {user}", self._clock(), answer)
-
-        if due and ((at is None and needed) or self._client.has_headroom(kind)):
-            await self.renewals.renew(f"{kind} {user}", renew, needed=at is None)
+    async def _ask(self, kind: str, user: str) -> Any:
+        answer = await self._client.info(kind, **({"user": user} if user else {}))
+        if not answer and (kind != "extraAgents" or answer is None):
+            raise RemoteFault(self._venue, Reason.MALFORMED, f"{kind} has an empty answer")
+        self._store.cache_response(f"{self._scope} {kind} {user}", self._clock(), answer)
         return answer
 
     def forget(self, kind: str, user: str) -> None:
         """Let the next reading of any process ask again."""
-        self._cache.pop((kind, user), None)
+        self._answers.pop((kind, user), None)
         self._store.cache_response(f"{self._scope} {kind} {user}", 0, None)
 
     async def load_markets(self) -> None:
@@ -201,10 +200,10 @@ class HyperliquidUsers:
         coins = user in self._holds_coins
         spot = coins or mode not in STANDARD_MODES
 
-        async def read_state() -> tuple[UserState, int]:
+        async def read_state() -> tuple[UserState, Instant]:
             """A time later than the state's arrival would make every order expire earlier."""
             answer = await accounts.read_user(self._client, user, mode, dexes, spot=spot)
-            return answer, int(self._clock() * 1000)
+            return answer, CLOCK.now()
 
         known = self.users[user].state.dexes if user in self.users else {}
         idle = {dex: known[dex] for dex in self._sharing(dexes, mode) if dex not in dexes}
@@ -226,7 +225,7 @@ class HyperliquidUsers:
                 partial(self._client.info, "allMids"),
             )
         answers: list[Any] = await gather(reads)
-        state, arrived_ms = answers[0]
+        state, arrived_at = answers[0]
         with parsing():
             times = [_checked_time(dex_state) for dex_state in state.dexes.values()]
         state = replace(state, dexes={**state.dexes, **idle})
@@ -241,15 +240,12 @@ class HyperliquidUsers:
             margins += [accounts.spot_account(self._venue, state, self.markets)] if coins else []
             by_name = {account.name: account for account in margins}
         if times and max(times) > self.time_ms:
-            self._advanced_at = self._clock()
+            self.time_ms, self._advanced_at = max(times), arrived_at
         elif times and (
-            self._clock() - self._advanced_at > FROZEN_S or max(times) < self.time_ms - BEHIND_MS
+            CLOCK.age_s(self._advanced_at) > FROZEN_S or max(times) < self.time_ms - BEHIND_MS
         ):
             raise RemoteFault(self._venue, Reason.MALFORMED, "its answers are outdated")
         current = self.users[user] = HyperliquidUser(state, by_name)
-        if times and max(times) >= self.time_ms:
-            self.time_ms = max(times)
-            self._offset_ms = self.time_ms - arrived_ms
         return current
 
 

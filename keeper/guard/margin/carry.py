@@ -10,6 +10,8 @@ from functools import partial
 import structlog
 import trio
 
+from keeper.common.errors import UnreachableError
+from keeper.common.observed import Observed
 from keeper.guard.journal import Blocking
 from keeper.guard.margin.directory import lending_of
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
@@ -59,7 +61,7 @@ class GroupCarry:
 
 
 class CarryMonitor:
-    """Has the last sample of each group in `samples`, by its id."""
+    """Holds the last sample of each group."""
 
     def __init__(
         self,
@@ -71,29 +73,37 @@ class CarryMonitor:
     ) -> None:
         self._hedging, self._venues, self._status_of = hedging, venues, status_of
         self._clock, self._run_blocking = clock, run_blocking
-        self.samples: dict[bytes, GroupCarry] = {}
+        self._samples: dict[bytes, Observed[GroupCarry]] = {}
+
+    @property
+    def samples(self) -> dict[bytes, GroupCarry]:
+        """The last sample of each group by its id, however old."""
+        return {key: sample.value for key, sample in self._samples.items() if sample.value}
 
     async def run(self) -> None:
         """Sample until cancelled."""
         while True:
             await trio.sleep(CHECK_S)
-            groups = {status.group.id: status.group for status in self._hedging.statuses}
-            self.samples = {key: self.samples[key] for key in self.samples.keys() & groups.keys()}
-            for key, group in groups.items():
-                if (
-                    key not in self.samples
-                    or abs(self._clock() - self.samples[key].at_s) >= SAMPLE_S
-                ):
-                    try:
-                        with trio.move_on_after(TIMEOUT_S):
-                            self.samples[key] = await self._sample(group)
-                    except Exception as error:  # noqa: BLE001 a plug-in's venue may raise anything
-                        log.debug("carry_unknown", group=group.name, error=str(error))
+            self._samples = {
+                key: self._samples.get(key)
+                or Observed(partial(self._sample_of, key), timeout_s=TIMEOUT_S)
+                for key in (status.group.id for status in self._hedging.statuses)
+            }
+            for sample in self._samples.values():
+                await sample.refresh(SAMPLE_S)
 
     def current(self, group: HedgeGroup) -> GroupCarry | None:
         """Return a group's sample, unless it is too old."""
-        sample = self.samples.get(group.id)
-        return sample if sample and self._clock() - sample.at_s <= MAX_GAP_S else None
+        sample = self._samples.get(group.id)
+        return sample.value if sample and sample.age_s <= MAX_GAP_S else None
+
+    async def _sample_of(self, key: bytes) -> GroupCarry:
+        try:
+            (group,) = (group for group in self._hedging.groups if group.id == key)
+            return await self._sample(group)
+        except Exception as error:  # a plug-in's venue may raise anything
+            log.debug("carry_unknown", group=key.hex(), error=str(error))
+            raise UnreachableError(str(error)) from error
 
     async def _sample(self, group: HedgeGroup) -> GroupCarry:
         holdings = [

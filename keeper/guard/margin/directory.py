@@ -5,12 +5,12 @@ that takes a `VenueContext` and returns a `GuardedVenue`, usually a subclass of 
 A venue's name may end in `/ACCOUNT`, which selects one of the owner's accounts at an exchange.
 """
 
-import time
 from collections.abc import Callable, Mapping
 from functools import cache
 from importlib.metadata import EntryPoint, entry_points
 from typing import Any
 
+from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
 from keeper.guard.loans.directory import LendingVenues
 from keeper.guard.margin.store import MarginStore
@@ -69,7 +69,7 @@ class AllVenues:
         store: MarginStore,
         *,
         live: bool,
-        clock: Callable[[], float] = time.time,
+        clock: Callable[[], float] = CLOCK.unix,
     ) -> None:
         self._config, self._store, self._live, self._clock = config, store, live, clock
         self.lending, self.funding_address = lending, lending.funding_address

@@ -5,13 +5,14 @@ the forced fills are stored, so that a restarted keeper and a command know them 
 """
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from decimal import Decimal
 
 import msgspec
-import trio
 
+from keeper.common.clock import CLOCK, Instant
 from keeper.common.errors import RemoteFault
+from keeper.common.schedule import Schedule
 from keeper.guard.history import DAY_S
 from keeper.guard.margin.rule import RECENT_S
 from keeper.guard.margin.state import MarginState
@@ -20,8 +21,6 @@ from keeper.guard.port import ForcedFill, LiquidationEvent
 from keeper.venues.margin_account import TOLERANCE, ZERO, MarginHolding, price_text
 from keeper.venues.trading import Fill, FillCause, TradingReader
 
-RETRY_S, MAX_RETRY_S = 2, 15
-"""The pause before the list is requested again doubles between these."""
 STORED_S = 3_600
 """How often an unchanged record is stored, which shortens the list that a restart requests."""
 GIVE_UP_S = 3_600
@@ -58,14 +57,13 @@ class _Record(msgspec.Struct):
 
 @dataclass(slots=True)
 class _Loss:
-    """A holding as it was before a loss of size. `due_at` is on the monotonic clock."""
+    """A holding as it was before a loss of size. `since_s` is the unix time of that reading."""
 
     before: MarginHolding
     since_s: float
-    seen_s: float
-    was_endangered: bool
-    due_at: float = 0.0
-    pause_s: float = RETRY_S
+    seen: Instant
+    was_endangered: bool = False
+    look_ups: Schedule = field(default_factory=Schedule)
 
 
 def _name(holding: MarginHolding) -> str:
@@ -81,7 +79,8 @@ class AccountFills:
         stored = store.cached_response(self._name)
         self._record = msgspec.convert(stored[1], _Record) if stored else _Record()
         self._read_s, self._is_stored = stored[0] if stored else clock(), stored is not None
-        self._stored_s = self._read_s
+        self._saves = Schedule()
+        self._saves.start(abs(clock() - self._read_s))
         self._losses: dict[str, _Loss] = {}
         self._now: dict[str, MarginHolding] = dict(self._record.holdings)
         self._was_endangered = self._has_read = self.stores = False
@@ -133,10 +132,10 @@ class AccountFills:
             has_changed = not self._has_read and size != before.size
             if before.size and (has_changed or size / before.size < 1):
                 is_new |= not ordered
-                loss = self._losses.setdefault(name, _Loss(before, self._read_s, now_s, False))
-                loss.seen_s, loss.was_endangered = now_s, self._was_endangered and not ordered
+                loss = self._losses.setdefault(name, _Loss(before, self._read_s, CLOCK.now()))
+                loss.seen, loss.was_endangered = CLOCK.now(), self._was_endangered and not ordered
                 if not ordered:
-                    loss.due_at, loss.pause_s = 0.0, RETRY_S
+                    loss.look_ups = Schedule()
             if name not in held and (name in self._losses or is_leg(before)):
                 held[name] = replace(before, size=ZERO)
         self._now, self._read_s, self._has_read = held, now_s, True
@@ -150,24 +149,24 @@ class AccountFills:
         changed |= {n: one.size for n, one in held.items()} != {
             n: one.size for n, one in old.items()
         }
-        changed |= abs(self._clock() - self._stored_s) > STORED_S
+        changed |= self._saves.is_due(STORED_S)
         if changed and (self.stores or not self._is_stored):
-            self._record.holdings, self._is_stored, self._stored_s = held, True, self._clock()
+            self._record.holdings, self._is_stored = held, True
+            self._saves.start()
             since_s = min([self._read_s, *(loss.since_s for loss in self._losses.values())])
             self._store.cache_response(self._name, since_s, self._record)
 
     @property
     def is_due(self) -> bool:
         """Whether `look_up` has anything to ask for."""
-        return any(loss.due_at <= trio.current_time() for loss in self._losses.values())
+        return any(loss.look_ups.is_due() for loss in self._losses.values())
 
     async def look_up(self, reader: TradingReader | None) -> None:
         """Read the fills of the holdings that have shrunk."""
         for name, loss in list(self._losses.items()):
-            if loss.due_at > trio.current_time():
+            if not loss.look_ups.is_due():
                 continue
-            loss.due_at = trio.current_time() + loss.pause_s
-            loss.pause_s = min(2 * loss.pause_s, MAX_RETRY_S)
+            loss.look_ups.fail("the loss is not explained yet")
             since_ms = int((min(loss.since_s, self._clock()) - RECENT_S) * 1000)
             try:
                 fills = await reader.fills(loss.before, since_ms) if reader else None
@@ -177,12 +176,12 @@ class AccountFills:
             known = self.forced
             if fills is None:
                 self._presume(loss, lost)
-                is_done = reader is None or abs(self._clock() - loss.seen_s) > GIVE_UP_S
+                is_done = reader is None or CLOCK.age_s(loss.seen) > GIVE_UP_S
             else:
                 self._take(loss, fills)
                 new = (fill.size for fill in fills if fill.time_ms >= (loss.since_s - 1) * 1000)
                 is_done = (lost + sum(new, ZERO)) / loss.before.size <= 0
-                is_done |= abs(self._clock() - loss.seen_s) > RECENT_S
+                is_done |= CLOCK.age_s(loss.seen) > RECENT_S
             if is_done:
                 del self._losses[name]
             self._save(changed=self.forced != known)
@@ -192,7 +191,8 @@ class AccountFills:
         held = loss.before
         if loss.was_endangered and held.kind == "perp" and lost / held.size > 0:
             loss.was_endangered, name = False, f"{_PRESUMED}{held.symbol} {loss.since_s:.0f}"
-            self._add([ForcedFill(name, held.underlying, abs(lost), int(loss.seen_s))], name)
+            seen_s = int(self._clock() - CLOCK.age_s(loss.seen))
+            self._add([ForcedFill(name, held.underlying, abs(lost), seen_s)], name)
             detail = f"{abs(lost).normalize():f} {held.underlying} was closed near liquidation"
             self.events.append(LiquidationEvent(self._key, name, detail, certain=False))
 

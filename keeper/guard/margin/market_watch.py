@@ -5,6 +5,7 @@ needs now. An answer that comes later is used by the next reading. A request tha
 fact unknown: orders then keep their limit price, and are not sized by the book.
 """
 
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -16,6 +17,7 @@ import trio
 
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import utc_time
+from keeper.common.schedule import Schedule
 from keeper.common.units import PPM
 from keeper.guard.margin.fills import AccountFills, Expected
 from keeper.guard.margin.state import MarginState
@@ -60,7 +62,7 @@ class MarketWatch:
         self._legs: dict[Leg, tuple[TradingReader, MarginHolding]] = {}
         self._books: dict[Leg, tuple[float, MarketBook]] = {}
         self._risks: dict[Leg, dict[str, str]] = {}
-        self._risks_at: dict[Leg, float] = {}
+        self._risk_reads: defaultdict[Leg, Schedule] = defaultdict(Schedule)
 
     async def run(self) -> None:
         """Let the requests run in tasks of their own, until cancelled."""
@@ -127,11 +129,9 @@ class MarketWatch:
 
     async def _watch_risks(self, leg: Leg) -> None:
         if leg not in self._risks:
-            stored = self._store.cached_response(_risks_key(leg))
-            is_recent = stored and abs(self._clock() - stored[0]) < RISKS_KEPT_S
-            self._risks[leg] = stored[1] if stored and is_recent else {}
-        if self._nursery and trio.current_time() >= self._risks_at.get(leg, -RISKS_S) + RISKS_S:
-            self._risks_at[leg] = trio.current_time()
+            stored, age_s = self._store.recall(_risks_key(leg), self._clock())
+            self._risks[leg] = stored if age_s < RISKS_KEPT_S else {}
+        if self._nursery and self._risk_reads[leg].start_if_due(RISKS_S):
             await self._start("risks", leg, partial(self._read_risks, leg, *self._legs[leg]))
 
     async def extend(

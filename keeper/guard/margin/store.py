@@ -3,6 +3,7 @@
 An agent wallet's master is the address that approves it, and its key is derived from a stored salt.
 """
 
+import math
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
@@ -123,6 +124,14 @@ class MarginStore:
         """Return a venue's cached answer with its unix time."""
         rows = self._store.read("SELECT at, body FROM guard_answer WHERE key = ?", (key,))
         return (rows[0][0], msgspec.json.decode(rows[0][1])) if rows else None
+
+    def recall(self, key: str, now_s: float) -> tuple[Any, float]:
+        """Return a cached answer with its age, or None with an infinite age.
+
+        An answer from the future was cached under another clock, and is as old as it is ahead.
+        """
+        stored = self.cached_response(key)
+        return (stored[1], abs(now_s - stored[0])) if stored else (None, math.inf)
 
     def cache_response(self, key: str, at: float, answer: Any) -> None:
         """Cache an answer for other processes. They can ask again, so a failure is ignored."""

@@ -5,18 +5,20 @@ from contextlib import suppress
 import trio
 
 from keeper.common.errors import RemoteFault
+from keeper.common.schedule import Backoff, Schedule
 from keeper.guard.history import DAY_S
 from keeper.guard.journal import RescueJournal
 from keeper.guard.margin.venue import MarginVenue
 from keeper.guard.rescue import RescueMethod, RescueState
 
-CHECK_S, MAX_PAUSE_S, AGE_DIVISOR = 5, 600, 10
-"""A transfer is looked up again after a tenth of its age, within these bounds."""
+CHECK_S = 5
+LOOK_UPS = Backoff(CHECK_S, 600, share=0.1)
+"""A transfer is looked up again after a tenth of the time for which it has been unknown."""
 
 
 async def resolve_outcomes(venue: MarginVenue, journal: RescueJournal) -> None:
     """Store the outcome of each such transfer of the last day once it is known, until cancelled."""
-    due_at: dict[bytes, float] = {}
+    look_ups: dict[bytes, Schedule] = {}
     while True:
         await trio.sleep(CHECK_S)
         unknown = [
@@ -27,10 +29,9 @@ async def resolve_outcomes(venue: MarginVenue, journal: RescueJournal) -> None:
             and rescue.method is not RescueMethod.UNWIND
             and venue.clock() - rescue.began_s < DAY_S
         ]
-        due_at = {rescue.id: due_at.get(rescue.id, 0.0) for rescue in unknown}
-        for rescue in (one for one in unknown if due_at[one.id] <= trio.current_time()):
-            pause_s = min((venue.clock() - rescue.began_s) / AGE_DIVISOR, MAX_PAUSE_S)
-            due_at[rescue.id] = trio.current_time() + pause_s
+        look_ups = {one.id: look_ups.get(one.id) or Schedule(LOOK_UPS) for one in unknown}
+        for rescue in (one for one in unknown if look_ups[one.id].is_due()):
+            look_ups[rescue.id].fail("its outcome is unknown")
             with suppress(RemoteFault):
                 if resolved := await venue.resolve(rescue):
                     await journal.save([resolved], int(venue.clock()))

@@ -27,6 +27,7 @@ from typing import Any
 import trio
 
 from keeper.chain.concurrent import gather
+from keeper.common.clock import CLOCK, NEVER, Instant
 from keeper.common.errors import RemoteFault
 from keeper.common.hex_input import read_address
 from keeper.common.units import PPM
@@ -98,7 +99,10 @@ class VenueContext:
 
 @dataclass(frozen=True, slots=True)
 class ActionResponse:
-    """The venue's answer to an action. A refusal is `certain` only if it was the first attempt."""
+    """The venue's answer to an action. A refusal is `certain` only if it was the first attempt.
+
+    `at` is its unix time by the present clock, so a correction of the clock keeps its age.
+    """
 
     refusal: str
     certain: bool
@@ -118,18 +122,17 @@ class KeyCheck:
 class _Reduction:
     """An account before an order that this process sent.
 
-    `filled_at` is 0 until the order is done. `attempts` are left to add released margin back.
-    `returned` is the account just before that margin was added, and the µUSD that were asked for.
-    That happened at `returned_at`.
+    `attempts` are left to add released margin back. `returned` is the account just before that
+    margin was added, and the µUSD that were asked for. `changed_at` is when the order was done, or
+    later when that margin was added.
     """
 
     key: bytes
     source: str
     before: MarginState
-    filled_at: float = 0.0
+    changed_at: Instant = NEVER
     attempts: int = RETURN_ATTEMPTS
     returned: tuple[MarginAccount, int] | None = None
-    returned_at: float = 0.0
 
 
 class MarginVenue(ABC):
@@ -142,12 +145,12 @@ class MarginVenue(ABC):
         self.context, self.name, self.clock = context, context.name, context.clock
         self.latest: dict[bytes, tuple[GuardedAccount, AccountReading]] = {}
         self.market_watch = MarketWatch(context.store, context.clock, self.trading)
-        self._swings: dict[str, tuple[float, Swing]] = {}
+        self._swings: dict[str, tuple[Instant, Swing]] = {}
         """By market, the monotonic time of its last price, and its swing."""
         self._liquidated: dict[LiquidationEvent, None] = {}
         """The events that `read` has not returned yet. A venue reports each only once."""
         self._never_sent: set[bytes] = set()
-        self._responses: dict[bytes, ActionResponse] = {}
+        self._responses: dict[bytes, tuple[ActionResponse, Instant]] = {}
         self._orders: dict[bytes, _Reduction] = {}
         self._unseen: dict[tuple[bytes, str], _Reduction] = {}
         self._unreturned: dict[bytes, _Reduction] = {}
@@ -249,8 +252,8 @@ class MarginVenue(ABC):
         for rescue_id, order in list(self._orders.items()):
             if rescue_id not in progress:
                 del self._orders[rescue_id]
-            elif progress[rescue_id].phase is Phase.DONE and not order.filled_at:
-                order.filled_at, self._unseen[order.key, order.source] = self.clock(), order
+            elif progress[rescue_id].phase is Phase.DONE and order.changed_at == NEVER:
+                order.changed_at, self._unseen[order.key, order.source] = CLOCK.now(), order
         ordered = {rescue.account for rescue in orders} | {key for key, _ in self._unseen}
         await self.market_watch.begin_reading()
         reading = await self._read_current(accounts, urgent=urgent or bool(rescues))
@@ -261,7 +264,7 @@ class MarginVenue(ABC):
             order, state = self._unreturned[key], self.state_of(key)
             if order.returned is None:
                 state = replace(state, loses_margin=True)
-            elif self.clock() - order.returned_at < OUTDATED_S and _lacks(state, *order.returned):
+            elif CLOCK.age_s(order.changed_at) < OUTDATED_S and _lacks(state, *order.returned):
                 state = _marked_outdated(state, order.returned[0])
             else:
                 del self._unreturned[key]
@@ -285,7 +288,7 @@ class MarginVenue(ABC):
         for order in [order for order in self._unseen.values() if order.key in self.latest]:
             key = order.key
             held = order.before.reduced_by(order.source)
-            if self.clock() - order.filled_at < OUTDATED_S and any(
+            if CLOCK.age_s(order.changed_at) < OUTDATED_S and any(
                 (holding.symbol, holding.size) == (held.symbol, held.size)
                 for holding in self.state_of(key).account.holdings
             ):
@@ -311,7 +314,7 @@ class MarginVenue(ABC):
             if key not in self.latest or order.returned:
                 continue
             amount = released_margin(order.before.account, self.state_of(key).account)
-            if amount < PPM or self.clock() - order.filled_at > RETURN_S:
+            if amount < PPM or CLOCK.age_s(order.changed_at) > RETURN_S:
                 del self._unreturned[key]
             elif order.attempts:
                 attempts, order.attempts = order.attempts - 1, 0
@@ -325,13 +328,15 @@ class MarginVenue(ABC):
                     order.attempts = attempts
                 else:
                     order.returned, changed = (self.state_of(key).account, amount), True
-                    order.returned_at = self.clock()
+                    order.changed_at = CLOCK.now()
         return changed
 
     async def _progress(self, rescue: Rescue) -> RescueProgress:
-        response = self._responses.get(rescue.id)
-        if response is not None and response.refusal and response.certain:
-            return self.refused(rescue, response.refusal)
+        response, answered_at = self._responses.get(rescue.id, (None, NEVER))
+        if response is not None:
+            if response.refusal and response.certain:
+                return self.refused(rescue, response.refusal)
+            response = replace(response, at=self.clock() - CLOCK.age_s(answered_at))
         try:
             return await self.look_up(rescue, response)
         except RemoteFault as fault:
@@ -364,12 +369,12 @@ class MarginVenue(ABC):
         store, now, price = self.context.store, float(int(self.clock())), float(holding.price)
         stored = store.cached_response(price_key)
         age_s = abs(now - stored[0]) if stored else math.inf
-        seen_at, swing = self._swings.get(market, (-math.inf, None))
-        if swing is None or trio.current_time() - seen_at > MAX_OUTAGE_S:
+        seen_at, swing = self._swings.get(market, (NEVER, None))
+        if swing is None or CLOCK.age_s(seen_at) > MAX_OUTAGE_S:
             swing = Swing(store.cached_response(peak_key) or (0.0, 0.0))
             if stored and age_s <= PRICE_KEPT_S:
                 swing.add(*stored)
-        self._swings[market] = trio.current_time(), swing
+        self._swings[market] = CLOCK.now(), swing
         before, value = swing.peak, swing.add(now, price)
         if swing.peak != before:
             store.cache_response(peak_key, *swing.peak)
@@ -414,9 +419,8 @@ class MarginVenue(ABC):
             self._orders[rescue.id] = _Reduction(rescue.account, rescue.source, before)
         expired = 0 < rescue.deadline < self.clock()
         if self.context.live and (first or (self.rejects_duplicates and not expired)):
-            self._responses[rescue.id] = ActionResponse(
-                refusal=await self.send(action), certain=first, at=self.clock()
-            )
+            response = ActionResponse(await self.send(action), certain=first, at=self.clock())
+            self._responses[rescue.id] = response, CLOCK.now()
 
 
 def released_margin(before: MarginAccount, after: MarginAccount) -> int:

@@ -4,6 +4,7 @@ A wallet is read on each of the keeper's chains: its native coin, and the tokens
 had as collateral there. It is read rarely, unless a group has an open delta.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 
@@ -14,6 +15,7 @@ from keeper.chain.reads import read
 from keeper.common.abi import balance_of
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import CHAINS, chain_name, short
+from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId
 from keeper.guard.loans.liquidation_price import price_group
 from keeper.guard.margin.group_status import GroupStatus
@@ -39,14 +41,17 @@ class WalletWatch:
         self.coins: dict[str, tuple[MarginHolding, ...]] = {}
         self._wallets: dict[str, tuple[bytes, ChainId]] = {}
         self._tokens: dict[ChainId, Tokens] = {}
-        self._read_s: dict[str, float] = {}
-        self._asked_at: dict[str, float] = {}
-        self._changed_s, self._is_open = 0.0, False
+        self._reads: defaultdict[str, Schedule] = defaultdict(Schedule)
+        self._changes, self._is_open = frozenset[int](), False
+        """The times of the owners' last changes of the groups."""
+        self._read_after: dict[str, frozenset[int]] = {}
+        """By wallet, the changes that were known when its last successful read began."""
 
     @property
     def unread(self) -> list[str]:
         """The wallets that were not read since the owner's last change of a group."""
-        return [name for name in self._wallets if self._read_s.get(name, -1) < self._changed_s]
+        read = {name for name, changes in self._read_after.items() if changes >= self._changes}
+        return [name for name in self._wallets if name not in read]
 
     def watch(
         self,
@@ -57,7 +62,7 @@ class WalletWatch:
     ) -> None:
         """Choose the wallets for some groups. `owners` and `states` are by account key."""
         self._is_open = any(status.open_since_s is not None for status in statuses)
-        self._changed_s = min(max((group.changed_s for group in groups), default=0), self._clock())
+        self._changes = frozenset(group.changed_s for group in groups if group.changed_s)
         keys = {leg.account for group in groups for leg in group.legs} & owners.keys()
         assets = {price_group(group.underlying) for group in groups}
         for state in map(states.get, keys):
@@ -84,11 +89,11 @@ class WalletWatch:
             if part.token.hex() not in tokens and price_group(part.symbol) in assets:
                 tokens[part.token.hex()] = part.symbol, part.decimals
                 self._store.cache_response(f"wallet tokens {loan.chain}", self._clock(), tokens)
-                self._asked_at.clear()
-                self._read_s.clear()
+                self._reads.clear()
+                self._read_after.clear()
 
     async def _read(self, name: str, owner: bytes, chain: ChainId) -> None:
-        tokens, began_s = dict(self._tokens_on(chain)), self._clock()
+        tokens, changes = dict(self._tokens_on(chain)), self._changes
         calls = [Call(bytes.fromhex(token), balance_of(owner)) for token in tokens]
         try:
             with trio.fail_after(TIMEOUT_S):
@@ -107,16 +112,15 @@ class WalletWatch:
             for (symbol, decimals), amount in rows
         )
         if tokens.keys() == self._tokens_on(chain).keys():
-            self._read_s[name] = began_s
+            self._read_after[name] = changes
 
     async def refresh(self) -> None:
         """Read the wallets that are due."""
-        now, unread = trio.current_time(), self.unread
+        unread = self.unread
         async with trio.open_nursery() as nursery:
             for name, (owner, chain) in self._wallets.items():
                 interval_s = OPEN_S if self._is_open or name in unread else IDLE_S
-                if name not in self._asked_at or now - self._asked_at[name] >= interval_s:
-                    self._asked_at[name] = now
+                if self._reads[name].start_if_due(interval_s):
                     nursery.start_soon(self._read, name, owner, chain)
 
     async def run(self) -> None:

@@ -10,9 +10,9 @@ others. A *price band* is the range around the mark price outside which an order
 *hedge mode* a market can have a long and a short at once.
 """
 
-import time
 from collections.abc import Callable, Mapping
 
+from keeper.common.clock import CLOCK
 from keeper.venues.exchanges.base import Exchange
 from keeper.venues.exchanges.binance import Binance
 from keeper.venues.exchanges.bybit import Bybit
@@ -29,7 +29,7 @@ def open_exchange(
     key: Mapping[str, str],
     url: str = "",
     *,
-    clock: Callable[[], float] = time.time,
+    clock: Callable[[], float] = CLOCK.unix,
     transport: Transport | None = None,
 ) -> Exchange:
     """Return the accounts of one API key. The arguments are those of `ExchangeClient`.

@@ -6,12 +6,13 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence, Si
 from dataclasses import dataclass, replace
 from decimal import ROUND_CEILING, ROUND_FLOOR, Decimal
 from functools import partial
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar, TypeVar, cast
 
 import trio
 
 from keeper.chain.concurrent import gather
 from keeper.common.errors import RemoteFault
+from keeper.common.observed import Observed
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
 from keeper.venues.exchanges.client import (
@@ -30,15 +31,15 @@ from keeper.venues.margin_account import (
     Tiers,
     decimal_of,
 )
-from keeper.venues.renewals import Renewals
+from keeper.venues.renewals import WAIT_S, Renewals
 from keeper.venues.trading import TransferReader
 from keeper.venues.underlyings import balance_asset, traded_asset
 
 T = TypeVar("T")
 CROSS, SPOT = "cross", "spot"
-MODE_S, MARKETS_S, RETRY_S = 60, 900, 10
-"""How long an account's mode and a market's rules are kept, and how soon either is asked again
-after a failure, an unknown symbol or a refused order."""
+MODE_S, MARKETS_S, DOUBTED_S = 60, 900, 10
+"""How long an account's mode and a market's rules are kept, and how long a fact is kept that an
+unknown symbol or a refused order has put in doubt."""
 FUNDING_TIMEOUT_S = 5
 STAGGER_S = 0.25
 """How long independent requests wait for the first answer, which may be a rate limit error."""
@@ -280,7 +281,8 @@ class Exchange(ABC):
         self.ranks: dict[tuple[str, str], Decimal] = {}
         self._usdt_price = ONE
         """The price of USDT in the currency in which the last reading valued coins."""
-        self._kept: dict[str, tuple[float, Any]] = {}
+        self._facts: dict[str, Observed[Any]] = {}
+        self._doubted: set[str] = set()
         self.renewals = Renewals()
         self._failing = False
         """The last reading failed."""
@@ -448,28 +450,27 @@ class Exchange(ABC):
 
         The old value is used if renewing it fails, and without `wait` also while that is slow.
         """
-        now = trio.current_time()
+        if (fact := self._fact(name, read)).value is None:
+            return await fact.read()
+        return cast(T, await self._renewed(name, max_age_s, math.inf if wait else WAIT_S))
 
-        async def renew() -> None:
-            try:
-                with parsing(self.venue):
-                    self._kept[name] = now + max_age_s, await read()
-            except RemoteFault:
-                if name not in self._kept:
-                    raise
-                self._kept[name] = now + RETRY_S, self._kept[name][1]
+    def _fact(self, name: str, read: Callable[[], Awaitable[T]]) -> Observed[T]:
+        async def parsed() -> T:
+            self._doubted.discard(name)
+            with parsing(self.venue):
+                return await read()
 
-        if name not in self._kept or self._kept[name][0] <= now:
-            await self.renewals.renew(name, renew, needed=wait or name not in self._kept)
-        fact: T = self._kept[name][1]
-        return fact
+        if name not in self._facts:
+            self._facts[name] = Observed(parsed)
+        return self._facts[name]
+
+    async def _renewed(self, name: str, max_age_s: float, wait_s: float = WAIT_S) -> Any:
+        every_s = DOUBTED_S if name in self._doubted else max_age_s
+        return await self.renewals.refresh(self._facts[name], every_s, wait_s=wait_s)
 
     def doubt(self, *prefixes: str) -> None:
         """Have the facts whose names start with a prefix read again soon."""
-        soon = trio.current_time() + RETRY_S
-        for name, (due_at, value) in self._kept.items():
-            if name.startswith(prefixes):
-                self._kept[name] = min(due_at, soon), value
+        self._doubted.update(name for name in self._facts if name.startswith(prefixes))
 
     async def perp_market(self, symbol: str) -> ExchangeMarket:
         """Return the market of a position, also of one that was closed before the first reading."""
@@ -482,19 +483,10 @@ class Exchange(ABC):
 
     async def market(self, fallback: ExchangeMarket) -> ExchangeMarket:
         """Return a position's market. Without its rules, the position still counts."""
-
-        async def read_or_known() -> ExchangeMarket:
-            try:
-                with parsing(self.venue):
-                    return await self._read_market(fallback)
-            except RemoteFault:
-                if f"market {fallback.id}" in self._kept:
-                    raise
-                return fallback
-
-        market = await self.kept(f"market {fallback.id}", MARKETS_S, read_or_known)
+        self._fact(name := f"market {fallback.id}", partial(self._read_market, fallback))
+        market: ExchangeMarket = await self._renewed(name, MARKETS_S) or fallback
         if market.obstacle:
-            self.doubt(f"market {market.id}")
+            self.doubt(name)
         market = market if market.lot else fallback
         self.markets[market.symbol] = market
         return market

@@ -14,6 +14,7 @@ from keeper.guard.adapters.hyperliquid_users import HyperliquidUsers
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.margin.venue import with_action
 from keeper.guard.rescue import Rescue, RescueMethod
+from tests.support import guard_pairs
 from tests.support.guard_pairs import KEEPER, SHORT, PairEnv
 from tests.support.hyperliquid import EPOCH, Wire, now
 
@@ -27,9 +28,14 @@ def wire():
 
 
 @pytest.fixture
-def users(wire):
-    with closing(Store(":memory:")) as store:
-        yield HyperliquidUsers(wire.client(), "hyperliquid", now, MarginStore(store), "")
+def store():
+    with closing(Store(":memory:")) as database:
+        yield MarginStore(database)
+
+
+@pytest.fixture
+def users(wire, store):
+    return HyperliquidUsers(wire.client(), "hyperliquid", now, store, "")
 
 
 @pytest.mark.parametrize(
@@ -97,7 +103,7 @@ async def test_without_headroom_a_ledger_is_read_every_ten_seconds(
     [(True, False, [1, 1, 2]), (False, True, [1, 1, 1]), (False, False, [None] * 3)],
 )
 async def test_without_headroom_only_a_missing_and_needed_answer_is_requested(
-    autojump_clock, users, headroom, needed, expected
+    autojump_clock, store, headroom, needed, expected
 ):
     requests = []
 
@@ -105,7 +111,8 @@ async def test_without_headroom_only_a_missing_and_needed_answer_is_requested(
         requests.append(kind)
         return len(requests)
 
-    users._client = SimpleNamespace(info=info, has_headroom=lambda kind: headroom)
+    client = SimpleNamespace(info=info, has_headroom=lambda kind: headroom)
+    users = HyperliquidUsers(client, "hyperliquid", now, store, "")
     for answer in expected:
         assert await users.cached("meta", 60, needed=needed) == answer
         await trio.sleep(40)
@@ -123,3 +130,24 @@ async def test_accounts_are_still_read_when_the_keepers_own_balance_is_not(autoj
     causes = [source.unusable for source in sources if source.id.startswith("send")]
     assert len(causes) == 2
     assert all(cause.startswith("its balance cannot be read: ") for cause in causes)
+
+
+@pytest.mark.parametrize("step_s", [0, -600, 600])
+async def test_a_withdrawn_reserve_is_noticed_whatever_the_clock_does(
+    autojump_clock, monkeypatch, step_s
+):
+    error_s = -step_s
+    monkeypatch.setattr(guard_pairs, "now", lambda: now() + error_s)
+    env = PairEnv()
+    env.exchange.deposit(SHORT, 20_000)
+    env.exchange.open(SHORT, "ETH", -50)
+    env.exchange.deposit(KEEPER, 50_000)
+    key = env.guard(SHORT).key
+    with closing(env.store.database):
+        async with env.running() as guard:
+            await trio.sleep(30)
+            assert guard.status_of(key).protection.state == "protected"
+            error_s = 0
+            env.exchange.deposit(KEEPER, -50_000)
+            await trio.sleep(36)
+            assert guard.status_of(key).protection.state == "unprotected"

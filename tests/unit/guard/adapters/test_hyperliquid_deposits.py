@@ -39,6 +39,7 @@ from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod
 from tests.support.guard_pairs import SHORT, PairEnv
 from tests.support.hyperliquid import now
+from tests.support.manual_clock import ManualClock
 from tests.support.stub_lenders import ALICE, GWEI, KEEPER, ROUTER, USDC_TOKEN, WAD
 
 BASE, USER = 8453, "0x" + ALICE.hex()
@@ -57,12 +58,12 @@ class DepositEnv:
         self.fast = {"finalityThreshold": 1000, "minimumFee": 1, "forwardFee": {"high": 300_000}}
         self.balances = Balances({BASE: None}, KEEPER, lambda: self.now)
         tracker = SimpleNamespace(deadline=lambda chain: 77, reserve=lambda rescue: None)
-        evm = SimpleNamespace(
+        self.evm = SimpleNamespace(
             chains={BASE: None}, balances=self.balances, tracker=tracker, order_funding=lambda: None
         )
         origin = DepositOrigin(6, "0x" + ROUTER.hex(), "0x" + USDC_TOKEN.hex())
         origins = {BASE: origin, 1: origin}  # chain 1 has no endpoint
-        self.deposits = HookDeposits(origins, "circle/", evm, lambda: self.now, self._fetch)
+        self.deposits = HookDeposits(origins, "circle/", self.evm, self._fetch)
         self.balances.funds[BASE] = FUNDS
 
     async def _fetch(self, method, url):
@@ -97,7 +98,7 @@ async def test_a_deposit_costs_circles_fee_with_a_margin_plus_forwarding_and_gas
 
 
 @pytest.mark.parametrize(("chain", "count"), [(BASE, 1), (1, 0)])
-def test_an_account_is_funded_only_from_the_chains_that_it_allows(chain, count):
+async def test_an_account_is_funded_only_from_the_chains_that_it_allows(chain, count):
     account = GuardedAccount(ALICE, "hyperliquid", ACCOUNT.settings, ((chain, symbol("USDC")),))
     assert len(DepositEnv().deposits.sources(account, direct=True)) == count
 
@@ -128,12 +129,15 @@ async def test_the_fee_is_read_every_two_minutes_and_sooner_after_a_failure(auto
     stage = DepositEnv()
     await stage.source()
     stage.fast = None
-    for stage.now, requests in ((119, 1), (120, 2), (134, 2), (135, 3)):
+    # Each request fails after 10 s, and the next follows after 2 s, and then after 4 s.
+    for at, requests in ((119, 1), (120, 2), (131, 2), (132, 3), (145, 3), (146, 4)):
+        await trio.sleep_until(at)
         source = await stage.source()
         assert len(stage.urls) == requests
         assert (source.unusable, source.cost_ppm) == ("", 120)
-    stage.now = 600
-    assert (await stage.source()).unusable == "Circle's fee service does not answer"
+    await trio.sleep_until(600)
+    unusable = (await stage.source()).unusable
+    assert unusable == "Circle's fee is unknown: the service does not answer"
     with pytest.raises(ValueError, match="does not answer"):
         stage.deposits.prepare(DRAFT, ALICE, USD)
 
@@ -145,7 +149,7 @@ async def test_the_fee_is_read_every_two_minutes_and_sooner_after_a_failure(auto
         (4_999, 1_160, BURN_LIMIT // 2, ""),  # the balance may be slow, but this deposit fits
         (999, 1_160, BURN_LIMIT // 2, "only 999 USDC of the fast transfer allowance is left"),
         ("many", 1_160, BURN_LIMIT // 2, "allowance is unknown (no number)"),
-        (None, 1_160, BURN_LIMIT // 2, "allowance is unknown (Circle's service does not answer)"),
+        (None, 1_160, BURN_LIMIT // 2, "allowance is unknown (the service does not answer)"),
     ],
 )
 async def test_a_deposit_is_fast_only_within_circles_allowance(
@@ -164,7 +168,7 @@ async def test_the_allowance_is_read_more_often_in_danger_and_outlasts_a_failure
     stage = DepositEnv()
     await stage.source(tokens={})
     assert stage.allowance_reads == 0
-    for stage.now, stage.allowance, urgent, reads, seconds in (
+    for at, stage.allowance, urgent, reads, seconds in (
         (0, 10**7, False, 1, 40),
         (119, 0, False, 1, 40),
         (120, 0, False, 2, 1_160),
@@ -173,8 +177,9 @@ async def test_the_allowance_is_read_more_often_in_danger_and_outlasts_a_failure
         (255, None, False, 4, 40),
         (270, None, False, 5, 40),
         (375, None, False, 6, 1_160),
-        (390, 10**7, False, 7, 40),
+        (393, 10**7, False, 7, 40),
     ):
+        await trio.sleep_until(at)
         source = await stage.source(urgent)
         assert (stage.allowance_reads, source.seconds) == (reads, seconds)
 
@@ -209,12 +214,12 @@ def test_base_is_a_built_in_origin():
     assert built_in_origins()[BASE].domain == 6
 
 
-def outcomes_of(answer, now=50, venue_ms=0):
+def outcomes_of(answer, now=50, venue_ms=0, clock=None):
     async def info(kind, **_):
         return answer
 
     client = SimpleNamespace(info=info, has_headroom=lambda kind: True)
-    return HyperliquidOutcomes(client, SimpleNamespace(time_ms=venue_ms), lambda: now)
+    return HyperliquidOutcomes(client, SimpleNamespace(time_ms=venue_ms), clock or (lambda: now))
 
 
 def ledger(**delta):
@@ -253,11 +258,11 @@ async def test_a_deposit_has_arrived_when_the_ledger_shows_its_amount_as_margin(
 
 
 async def test_a_deposit_is_found_after_the_clock_was_set_back():
-    entries = []
-    outcomes = outcomes_of(entries)
+    entries, clock = [], ManualClock(start_s=50)
+    outcomes = outcomes_of(entries, clock=clock.unix)
     assert (await outcomes.deposit_progress(BURNED)).phase is Phase.IN_TRANSIT
     entries += ledger(**TRANSFER)
-    outcomes._clock = lambda: -3_600
+    clock.start_s -= 3_600
     assert (await outcomes.deposit_progress(BURNED)).phase is Phase.DONE
 
 
@@ -375,7 +380,7 @@ class OrderEnv(DepositEnv):
         funding = OrderFunding(self.balances, None, None, (), lambda: self.now)
         funding.replace_orders({ACCOUNT.key: [SignedProtectOrder(order, bytes(65))]})
         (self.watched,) = funding.bridge_orders(ACCOUNT)
-        self.deposits._evm.order_funding = lambda: funding
+        self.evm.order_funding = lambda: funding
 
     async def ordered(self, transfers=0, age_s=0, now_s=1_000):
         last = words(transfers, now_s - age_s, 900 * USD) + self.watched.digest
@@ -464,8 +469,9 @@ async def test_a_slow_fee_service_does_not_delay_a_reading(autojump_clock, nurse
     stage = DepositEnv()
     nursery.start_soon(stage.deposits.renewals.run)
     await stage.source()
-    stage.now, stage.fast, stage.allowance = 120, None, None
-    assert ((await stage.source()).unusable, trio.current_time()) == ("", 0.5)
+    stage.fast, stage.allowance = None, None
+    await trio.sleep_until(120)
+    assert ((await stage.source()).unusable, trio.current_time()) == ("", 120.5)
 
 
 async def test_a_bridge_order_for_more_than_the_allowance_has_the_standard_time():

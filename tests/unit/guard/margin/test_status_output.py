@@ -22,7 +22,7 @@ from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.guard import grade_account
 from keeper.transactions.request import Mode
 from keeper.venues.margin_account import MarginAccount, MarginHolding
-from tests.support.guard_memory_chains import AWAY, USDC, GuardEnv, now
+from tests.support.guard_memory_chains import AWAY, USDC, GuardEnv
 from tests.support.guard_pairs import LONG, PairEnv
 
 
@@ -118,7 +118,7 @@ async def test_a_deposit_route_has_a_fee_or_names_its_empty_reserve(autojump_clo
     origins = {AWAY: DepositOrigin(3, "0x" + "33" * 20, "0x" + USDC.hex())}
     async with env.run():
         await trio.sleep(10)
-        deposits = HookDeposits(origins, "http://127.0.0.1:1", env.guard.venues, now, fetch)
+        deposits = HookDeposits(origins, "http://127.0.0.1:1", env.guard.venues, fetch)
         await deposits.refresh(urgent=False)
         (source,) = deposits.sources(env.guard.accounts[0], direct=True)
     assert source.unusable == cause
