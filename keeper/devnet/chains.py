@@ -12,6 +12,10 @@ Anvil's own fees are unlike a real chain's: it suggests a tip of 1 gwei, and let
 to nothing. A chain with `AnvilSpec.like` is therefore mined from here, at the real chain's block
 time and base fee, with another sender's transactions that show the real tip.
 
+When anvil mines at intervals of up to 2 s, it keeps a copy of the whole state for each of 1,500
+blocks, whatever `--prune-history` says. That is about 1 GB on a small devnet. A chain with a
+shorter history than the default is therefore mined from here too.
+
 A fork deadlocks when several requests read past blocks at once: one holds the lock of the old
 states while it waits for the original chain, and the others block the threads that would fetch the
 answer. A fork's `Anvil.rpc` therefore sends one request at a time, and all clients must share it.
@@ -74,6 +78,7 @@ _STOP_S = 3.0
 _STATE_S = 600.0
 """The timeout for saving or loading a chain, which takes longer as the chain grows."""
 _NEVER_S = 10**9
+_DEFAULT_HISTORY = 256
 _OTHER_SENDER = "0x" + "07" * 20
 _OTHER_SENDER_BLOCKS = 3
 """That account sends in every third block, so that each fee history of five blocks has its tip."""
@@ -172,13 +177,21 @@ class AnvilSpec:
     extra: tuple[str, ...] = ()
     manual_clock: bool = False
     like: ChainTraits | None = None
-    history: int = 256
+    history: int = _DEFAULT_HISTORY
     fork_of: str | None = None
     state: Path | None = None
 
     def __post_init__(self) -> None:
         if self.like is None and self.block_time_s and not (self.no_mining or self.manual_clock):
             object.__setattr__(self, "like", FACTS.get(self.chain))
+
+    @property
+    def own_block_s(self) -> float:
+        """The interval at which this process mines the blocks, or 0 if it does not."""
+        if self.like is not None:
+            return self.like.block_s
+        is_regular = not (self.no_mining or self.manual_clock)
+        return (self.block_time_s or 0) if is_regular and self.history < _DEFAULT_HISTORY else 0
 
 
 @dataclass(slots=True)
@@ -192,7 +205,7 @@ class Anvil:
     base_fee: int = 0
     """With `AnvilSpec.like`, the base fee of the next blocks; set it for a crash."""
     is_paused: bool = False
-    """With `AnvilSpec.like`, whether the regular blocks are suspended."""
+    """With `AnvilSpec.own_block_s`, whether the regular blocks are suspended."""
     _keys: list[bytes] = field(default_factory=list)
 
     @property
@@ -262,7 +275,7 @@ def _command(binary: Path, spec: AnvilSpec, port: int) -> list[str]:
     ]  # fmt: skip
     if spec.like is not None:
         command += ["--no-mining", "--base-fee", str(spec.like.calm_fee)]
-    elif spec.no_mining:
+    elif spec.no_mining or spec.own_block_s:
         command.append("--no-mining")
     elif spec.block_time_s is not None:
         command += ["--block-time", str(spec.block_time_s)]
@@ -310,11 +323,11 @@ async def run_anvil(
         if spec.timestamp is not None:
             await anvil.rpc.call("evm_setNextBlockTimestamp", [hex(spec.timestamp + 1)])
         await anvil.mine()
-        if spec.like is None:
-            yield anvil
-        else:
-            async with _mined_like(anvil, spec.like):
+        if spec.own_block_s:
+            async with _mined_here(anvil):
                 yield anvil
+        else:
+            yield anvil
     finally:
         with trio.CancelScope(shield=True):
             if spec.state is not None:  # a block that is mined during the save would be lost
@@ -325,25 +338,28 @@ async def run_anvil(
 
 
 @asynccontextmanager
-async def _mined_like(anvil: Anvil, like: ChainTraits) -> AsyncIterator[None]:
-    """Mine at a real chain's block time and fees inside the context."""
-    anvil.base_fee, call = like.calm_fee, anvil.rpc.call
-    await call("anvil_setBalance", [_OTHER_SENDER, hex(10**24)])
-    await call("anvil_impersonateAccount", [_OTHER_SENDER])
+async def _mined_here(anvil: Anvil) -> AsyncIterator[None]:
+    """Mine at intervals inside the context, and at the fees of the real chain that it is like."""
+    like, call = anvil.spec.like, anvil.rpc.call
+    if like is not None:
+        anvil.base_fee = like.calm_fee
+        await call("anvil_setBalance", [_OTHER_SENDER, hex(10**24)])
+        await call("anvil_impersonateAccount", [_OTHER_SENDER])
     transfer = {"from": _OTHER_SENDER, "to": _OTHER_SENDER, "gas": hex(21_000)}
     transfer |= {name: hex(wei) for name, wei in anvil.market_fees().items()}
 
     async def mine() -> None:
         due = trio.current_time()
         for block in count():
-            due = max(due + like.block_s, trio.current_time())
+            due = max(due + anvil.spec.own_block_s, trio.current_time())
             await trio.sleep_until(due)
             if anvil.is_paused:
                 continue
             with suppress(RemoteFault):  # a test may have stopped the chain
-                await call("anvil_setNextBlockBaseFeePerGas", [hex(anvil.base_fee)])
-                if block % _OTHER_SENDER_BLOCKS == 0:
-                    await call("eth_sendTransaction", [transfer])
+                if like is not None:
+                    await call("anvil_setNextBlockBaseFeePerGas", [hex(anvil.base_fee)])
+                    if block % _OTHER_SENDER_BLOCKS == 0:
+                        await call("eth_sendTransaction", [transfer])
                 await anvil.mine()
 
     try:

@@ -169,7 +169,7 @@ async def automining(anvil: Anvil) -> AsyncIterator[None]:
         yield
     finally:
         with trio.CancelScope(shield=True, deadline=trio.current_time() + RECEIPT_TIMEOUT_S):
-            if anvil.spec.like is not None:
+            if anvil.spec.own_block_s:
                 await anvil.rpc.call("evm_setAutomine", [False])
             elif anvil.spec.block_time_s is not None:
                 await anvil.rpc.call("evm_setAutomine", [False])

@@ -6,6 +6,7 @@ import trio
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.reads import read
 from keeper.common.chain_facts import BASE
+from keeper.common.errors import RemoteFault
 from keeper.devnet.flaky_rpc.lagging_node import LaggingNode
 from tests.support.anvil import anvil_binary, chain_of  # noqa: F401
 
@@ -32,3 +33,13 @@ async def test_a_chain_like_base_has_its_fees_and_can_be_read_with_a_lag(anvil_b
         lagging.lag_blocks = 7
         reading = await read(EvmChain(8453, [lagging], attempt_s=30), [])
         assert reading.number <= (await chain.head()).ref.number - 7
+
+
+async def test_a_chain_with_a_short_history_keeps_no_older_states(anvil_binary):  # noqa: F811
+    async with chain_of(anvil_binary, block_time_s=1, history=4) as anvil:
+        await anvil.mine(20)
+        mined = int(await anvil.rpc.call("eth_blockNumber"), 16)
+        while int(await anvil.rpc.call("eth_blockNumber"), 16) == mined:  # noqa: ASYNC110
+            await trio.sleep(0.05)
+        with pytest.raises(RemoteFault):
+            await anvil.rpc.call("eth_getBalance", ["0x" + "01" * 20, hex(5)])
