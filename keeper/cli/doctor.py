@@ -19,7 +19,6 @@ from keeper.cli.common.output import JsonFlag, console, print_json
 from keeper.cli.common.reload import is_running
 from keeper.common import formatting
 from keeper.common.units import ChainId
-from keeper.margin.batch import available_engines
 from keeper.node.doctor import chains, guard, home, light_clients, liquidator, machine, signer
 from keeper.node.doctor.chains import ChainFindings
 from keeper.node.doctor.finding import Finding, Grade, can_start, failure, ok, warning
@@ -89,7 +88,7 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
     """Yield each finding as soon as its check completes."""
     settings, finding = home.settings_of(folder)
     standalone = settings is not None and settings.standalone
-    yield from machine.examine(folder, available_engines(), standalone=standalone)
+    yield from machine.examine(folder)
     yield finding
     if settings is None:
         return

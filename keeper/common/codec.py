@@ -12,8 +12,8 @@
 A decoded value is no larger than its encoding. Mark a field that is added to an existing format as
 `OmitDefault`: it is omitted while it has its default, so older data still decodes and encodes to
 the same bytes. Adjacent fields marked `Grouped` with the same name share a nested list. Mark a
-large value that is usually the same object as `CacheEncoding`, so that it is encoded only once,
-and a long tuple whose items are mostly the same objects from view to view as `CacheItems`.
+long tuple whose items are mostly the same objects from view to view as `CacheItems`. A field of the
+type `msgspec.Raw` holds a value that its owner has encoded.
 
 Every view encodes the whole state. For speed, a codec is therefore compiled to a Python expression,
 as `dataclasses` does for its methods. The expression contains only names of types and fields, so
@@ -40,8 +40,6 @@ from typing import (
 
 import msgspec
 
-from keeper.common.memoize import memoize_by_identity
-
 T = TypeVar("T")
 
 
@@ -49,7 +47,7 @@ _Function = Callable[[Any], Any]
 
 
 class _Marker(Enum):
-    TEXT, WORD, INLINE, SELF_KEYED, OMIT_DEFAULT, CACHE_ENCODING, CACHE_ITEMS = range(7)
+    TEXT, WORD, INLINE, SELF_KEYED, OMIT_DEFAULT, CACHE_ITEMS = range(6)
 
 
 class Grouped(NamedTuple):
@@ -63,10 +61,18 @@ Word = Annotated[int, _Marker.WORD]
 Inline = Annotated[T, _Marker.INLINE]
 SelfKeyed = Annotated[T, _Marker.SELF_KEYED]
 OmitDefault = Annotated[T, _Marker.OMIT_DEFAULT]
-CacheEncoding = Annotated[T, _Marker.CACHE_ENCODING]
 CacheItems = Annotated[T, _Marker.CACHE_ITEMS]
 _MIN_CACHED_ITEMS = 32
 """A shorter tuple is encoded afresh, and leaves the cache of the long ones as it is."""
+
+
+def list_header(length: int) -> bytes:
+    """Return the bytes that precede the items of a msgpack list."""
+    if length < 16:
+        return bytes([0x90 + length])
+    if length < 2**16:
+        return b"\xdc" + length.to_bytes(2, "big")
+    return b"\xdd" + length.to_bytes(4, "big")
 
 
 class Codec(Generic[T]):
@@ -223,11 +229,6 @@ class _Compiler:
 
     def _form(self, kind: Any) -> _WireForm:
         kind, markers = _split_markers(kind)
-        if _Marker.CACHE_ENCODING in markers:
-            form = self._form(kind)
-            # Cache the values of the parent view, this view and competing proposals.
-            name = self._name(memoize_by_identity(_raw(self._function(form.pack("v"))), maxsize=4))
-            return form._replace(pack=(name + "({})").format)
         if _Marker.CACHE_ITEMS in markers:
             item = self._form(get_args(kind)[0])
             name = self._name(_item_cache(self._function(item.pack("v"))))

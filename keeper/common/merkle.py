@@ -7,8 +7,8 @@ back. Leaves are already hashed (twice, see `keeper.common.hashing.leaf_hash`), 
 never pass as a leaf. An empty list has the zero root.
 """
 
-from collections.abc import Collection, Mapping, Sequence
-from heapq import heapify, heappop, heappush
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from heapq import heappop, heappush
 
 from keeper.common.hashing import keccak
 
@@ -20,68 +20,68 @@ def hash_pair(a: bytes, b: bytes) -> bytes:
     return keccak(a + b if a < b else b + a)
 
 
-def _tree(leaves: Sequence[bytes]) -> list[bytes]:
-    size = 2 * len(leaves) - 1
-    nodes = [b""] * size
-    for index, leaf in enumerate(leaves):
-        nodes[size - 1 - index] = leaf
-    for index in range(size - 1 - len(leaves), -1, -1):
-        nodes[index] = hash_pair(nodes[2 * index + 1], nodes[2 * index + 2])
-    return nodes
+class MerkleTree:
+    """A tree that is hashed once, for its root, its proofs and copies with other leaves.
 
+    The nodes are in the reverse of OpenZeppelin's order: the n leaves come first, and node n + k is
+    the parent of the nodes 2k and 2k + 1.
+    """
 
-class IncrementalTree:
-    """A Merkle tree that supports updates by rehashing only the paths of changed leaves."""
-
-    def __init__(self, leaves: Sequence[bytes]) -> None:
-        self._nodes = _tree(leaves) if leaves else [EMPTY_ROOT]
+    def __init__(self, leaves: Iterable[bytes]) -> None:
+        self._nodes = nodes = list(leaves)
+        self._count, queue = len(nodes), iter(nodes)
+        for a, b in zip(queue, queue, strict=False):  # the queue also yields the appended nodes
+            nodes.append(keccak(a + b if a < b else b + a))
 
     @property
     def root(self) -> bytes:
-        """The root, equal to `merkle_root` of the leaves."""
-        return self._nodes[0]
+        """The root; 32 zero bytes without leaves."""
+        return self._nodes[-1] if self._nodes else EMPTY_ROOT
 
-    def with_leaves(self, leaves: Mapping[int, bytes]) -> "IncrementalTree":
-        """Return a copy of the tree with the leaves at the given indices replaced."""
-        tree = IncrementalTree(())
-        tree._nodes = nodes = list(self._nodes)
-        # Negated, so that the min-heap returns the deepest node first.
-        dirty = [index + 1 - len(nodes) for index in leaves]
+    @property
+    def leaves(self) -> list[bytes]:
+        """A copy of the leaves."""
+        return self._nodes[: self._count]
+
+    def proof(self, index: int) -> tuple[bytes, ...]:
+        """Return the siblings from leaf `index` up to the root."""
+        proof = []
+        while index < len(self._nodes) - 1:
+            proof.append(self._nodes[index ^ 1])
+            index = self._count + index // 2
+        return tuple(proof)
+
+    def with_leaves(self, leaves: Mapping[int, bytes]) -> "MerkleTree":
+        """Return a copy with the leaves at some indices replaced. Only their paths are hashed."""
+        tree, count = MerkleTree(()), self._count
+        tree._count, tree._nodes = count, list(self._nodes)
+        nodes, dirty, last = tree._nodes, sorted(leaves), -1  # `dirty` is a heap
         for index, leaf in leaves.items():
-            nodes[len(nodes) - 1 - index] = leaf
-        heapify(dirty)
-        while dirty and dirty[0] < 0:
-            at = (-heappop(dirty) - 1) // 2
-            if nodes[at] != (node := hash_pair(nodes[2 * at + 1], nodes[2 * at + 2])):
-                nodes[at] = node
-                heappush(dirty, -at)
+            nodes[index] = leaf
+        while dirty and dirty[0] < len(nodes) - 1:
+            if (pair := heappop(dirty) // 2) != last:
+                nodes[count + pair], last = hash_pair(nodes[2 * pair], nodes[2 * pair + 1]), pair
+                heappush(dirty, count + pair)
         return tree
+
+    def multiproof(self, indices: Collection[int]) -> tuple[bytes, ...]:
+        """Return the nodes needed to verify several leaves, without duplicates."""
+        known, needed = set(indices), []
+        for at in range(0, len(self._nodes) - 1, 2):
+            if at in known or at + 1 in known:
+                needed += [self._nodes[node] for node in (at, at + 1) if node not in known]
+                known.add(self._count + at // 2)
+        return tuple(needed)
 
 
 def merkle_root(leaves: Sequence[bytes]) -> bytes:
     """Return the root of the leaves in their order; 32 zero bytes for none."""
-    return _tree(leaves)[0] if leaves else EMPTY_ROOT
+    return MerkleTree(leaves).root
 
 
 def merkle_proof(leaves: Sequence[bytes], index: int) -> tuple[bytes, ...]:
     """Return the siblings from leaf `index` up to the root."""
-    return Proofs(leaves).of(index)
-
-
-class Proofs:
-    """Proofs of many leaves of one tree, which is hashed once."""
-
-    def __init__(self, leaves: Sequence[bytes]) -> None:
-        self._nodes = _tree(leaves)
-
-    def of(self, index: int) -> tuple[bytes, ...]:
-        """Return the siblings from leaf `index` up to the root."""
-        at = len(self._nodes) - 1 - index
-        proof = []
-        while at > 0:
-            proof.append(self._nodes[at + 1 if at % 2 else at - 1])
-            at = (at - 1) // 2
-        return tuple(proof)
+    return MerkleTree(leaves).proof(index)
 
 
 def verify_proof(root: bytes, leaf: bytes, proof: Sequence[bytes]) -> bool:
@@ -94,16 +94,7 @@ def verify_proof(root: bytes, leaf: bytes, proof: Sequence[bytes]) -> bool:
 
 def multiproof(leaves: Sequence[bytes], indices: Collection[int]) -> tuple[bytes, ...]:
     """Return a multiproof: the nodes needed to verify several leaves, without duplicates."""
-    nodes, needed = _tree(leaves), []
-    known = {len(nodes) - 1 - index for index in indices}
-    for at in range(len(nodes) - 1, 0, -1):
-        if at in known:
-            if _sibling(at) in known:
-                known.remove(_sibling(at))
-            else:
-                needed.append(nodes[_sibling(at)])
-            known.add((at - 1) // 2)
-    return tuple(needed)
+    return MerkleTree(leaves).multiproof(indices)
 
 
 def multiproof_root(count: int, leaves: Mapping[int, bytes], proof: Sequence[bytes]) -> bytes:

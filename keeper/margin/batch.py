@@ -1,38 +1,38 @@
-"""Compute the margin of all accounts, with a choice of engines that give identical results.
+"""Compute the margin of all accounts, with either of two engines that give identical results.
 
+    numpy    vectorised over columns; accounts that could overflow 64 bits go to the reference
     python   the reference, account by account
-    numpy    vectorized over columns          ┐ accounts that could overflow 64 bits
-    numba    one compiled loop                ┘ fall back to the reference
 
-The book holds the legs of all accounts. A rate holds the constants that value one kind of leg
-(marks.py): size · price / divisor is µUSD, and `weight` is the ppm of that value that counts
-towards equity. A perp's `quote` is the µUSD exchanged for its size, and its `funding` is the
-market's funding index at its last settlement.
+A rate holds the constants that value one kind of leg (marks.py).
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable, Sequence
 
 import numpy as np
 
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM
 from keeper.margin import numpy_engine
-from keeper.margin.columns import Margins, book_columns
-from keeper.margin.engine import Engine, Row
-from keeper.margin.marks import Marks
+from keeper.margin.columns import LEG_FIELDS, Margins
+from keeper.margin.engine import FUNDING_UNIT, HEALTH_LIMIT, Engine, Row
+from keeper.margin.marks import Marks, Rate, RateKey, Unpriced
 from keeper.margin.positions import Positions
 from keeper.settings.parameters import RiskGroup
 
-NUMBA, NUMPY, PYTHON = "numba", "numpy", "python"
+NUMPY, PYTHON = "numpy", "python"
+ENGINES = {NUMPY: NUMPY, PYTHON: PYTHON, "numba": NUMPY}
+"""The names that `keeper audit risk --engine` accepts, and the engine that each selects."""
+_PERP, _DEBT, _STABLE = int(LegKind.PERP), int(LegKind.DEBT), int(RiskGroup.STABLE)
 
 
-def available_engines() -> list[str]:
-    """Return the installed engines, fastest first."""
-    try:
-        import numba
-    except ImportError:
-        return [NUMPY, PYTHON]
-    return [NUMBA, NUMPY, PYTHON] if numba.__version__ else [NUMPY, PYTHON]
+def leg_values(row: Row) -> tuple[int, int, int, int]:
+    """Return a leg's entries in `Margins.legs`."""
+    rate, size, quote, funding = row
+    value = (-size if rate.kind == _DEBT else size) * rate.price // rate.divisor
+    if rate.kind != _PERP:
+        return value, value * rate.weight // PPM, 0, 0
+    equity = value + quote + -size * (rate.funding - funding) // FUNDING_UNIT
+    return value, equity, -(-abs(size) * rate.price // rate.divisor), abs(size)
 
 
 def exposures(legs: Iterable[Row]) -> tuple[int, int]:
@@ -42,46 +42,61 @@ def exposures(legs: Iterable[Row]) -> tuple[int, int]:
     except those of stablecoins fell to zero.
     """
     gross = direction = 0
-    for rate, size, _, _ in legs:
-        signed = -size if rate.kind == LegKind.DEBT else size
-        value = signed * rate.price // rate.divisor
-        if rate.kind != LegKind.COLLATERAL:
-            gross -= -abs(size) * rate.price // rate.divisor
-        if rate.group != RiskGroup.STABLE:
-            direction += value if rate.kind == LegKind.PERP else value * rate.weight // PPM
+    for row in legs:
+        rate, (value, equity, notional, _) = row[0], leg_values(row)
+        gross += -value if rate.kind == _DEBT else notional
+        if rate.group != _STABLE:
+            direction += value if rate.kind == _PERP else equity
     return gross, direction
 
 
-def evaluate_book(book: Positions, marks: Marks, engine: str = NUMPY) -> Margins:
-    """Return the margin of every account.
+def rates_of(keys: Iterable[RateKey], marks: Marks) -> list[Rate | None]:
+    """Return the rate of each key, or None if it has no price or no parameters."""
+    rates: list[Rate | None] = []
+    for key in keys:
+        try:
+            rates.append(marks.rate_of(key))
+        except Unpriced:
+            rates.append(None)
+    return rates
 
-    Args:
-        book: the accounts.
-        marks: prices, funding and ages of the tick.
-        engine: one of `available_engines()`.
+
+def evaluate_book(book: Positions, marks: Marks, engine: str = NUMPY) -> Margins:
+    """Return the margin of every account whose legs all have a price, and the value of each leg.
 
     Raises:
-        Unpriced: a key has no price or parameters.
-        ValueError: there is no such engine, or a holding has a negative size.
+        ValueError: `engine` is not in `ENGINES`, or a holding has a negative size.
     """
-    if engine == PYTHON:
-        return _with_reference(book, marks, Margins.empty(len(book)), range(len(book)))
-    if engine != NUMPY and engine not in available_engines():  # the call imports numba: slow
-        raise ValueError(f"engine {engine!r} is not one of {', '.join(available_engines())}")
-    run: Callable[..., tuple[Margins, np.ndarray]] = numpy_engine.margins
-    if engine == NUMBA:
-        from keeper.margin import numba_engine
-
-        run = numba_engine.margins
-    # `outside_guards` marks the accounts that could overflow 64 bits.
-    margins, outside_guards = run(book, book_columns(book, marks))
-    return _with_reference(book, marks, margins, [int(i) for i in np.flatnonzero(outside_guards)])
-
-
-def _with_reference(book: Positions, marks: Marks, out: Margins, indices: Iterable[int]) -> Margins:
-    engine = Engine(marks)
-    rates = [marks.rate_of(key) for key in book.keys]
-    for index in indices:
-        legs = [(rates[k], size, quote, funding) for k, size, quote, funding in book.entries(index)]
-        out.put(index, engine.margin(legs), *exposures(legs))
+    if engine not in ENGINES:
+        raise ValueError(f"engine {engine!r} is not one of {', '.join(ENGINES)}")
+    rates = rates_of(book.keys, marks)
+    if ENGINES[engine] == PYTHON:
+        out, outside = Margins.empty(len(book), len(book.key)), np.ones(len(book), np.bool_)
+    else:
+        out, outside = numpy_engine.margins(book, marks, rates)
+    if None in rates:
+        unpriced = book.owner[np.array([rate is None for rate in rates])[book.key]]
+        out.values[:, unpriced] = Margins.empty(1).values
+        out.local[unpriced], out.priced[unpriced] = True, False
+    if outside.any():
+        _with_reference(book, Engine(marks), rates, out, outside.nonzero()[0].tolist())
     return out
+
+
+def _with_reference(
+    book: Positions, engine: Engine, rates: Sequence[Rate | None], out: Margins, indices: list[int]
+) -> None:
+    for index in indices:
+        legs, values = [], []
+        for key, size, quote, funding in book.entries(index):
+            if (rate := rates[key]) is None:
+                values.append((0,) * LEG_FIELDS)
+            else:
+                legs.append((rate, size, quote, funding))
+                values.append(leg_values(legs[-1]))
+        if out.priced[index]:
+            out.put(index, engine.margin(legs), *exposures(legs))
+        if sum(abs(value) for leg in values for value in leg) >= HEALTH_LIMIT:
+            out.legs = out.legs.astype(object, copy=False)
+        for at, leg in enumerate(values, int(book.starts[index])):
+            out.legs[:, at] = leg

@@ -16,16 +16,11 @@ block. By the Cauchy-Schwarz inequality, opening positions cannot raise the comb
 sum of the depths. All arithmetic is in integers, rounded so that the depth is never overstated.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping
 
-import numpy as np
-
-from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ceil_div
 from keeper.margin import stress
-from keeper.margin.columns import Margins
-from keeper.margin.engine import HEALTH_LIMIT, AccountMargin
-from keeper.margin.exposure import sum_by_key
+from keeper.margin.columns import LEG_SIZE, Margins, sum_by
 from keeper.margin.marks import Marks, RateKey
 from keeper.margin.positions import Positions
 from keeper.margin.readings import CascadeReading
@@ -36,24 +31,10 @@ SCALE = 10**18
 """Extra precision below 1 µUSD of impact, so that the depth is accurate for small positions."""
 
 
-def sizes(legs: Iterable[Leg]) -> dict[RateKey, int]:
-    """Return Σ |size| of perps per key."""
-    totals: dict[RateKey, int] = {}
-    perp = int(LegKind.PERP)
-    for leg in legs:
-        if leg.kind == perp and leg.size:
-            key = (perp, leg.chain, leg.venue, leg.market)
-            totals[key] = totals.get(key, 0) + abs(leg.size)
-    return totals
-
-
-def book_sizes(book: Positions) -> dict[RateKey, int]:
-    """Return Σ |size| of perps per key of a book."""
-    totals = sum_by_key(book, np.abs(np.frombuffer(book.size, np.int64)))
-    for leg, (size, _, _) in book.wide.items():  # legs that do not fit the 64-bit columns
-        totals[book.key[leg]] += abs(size)
-    pairs = zip(book.keys, totals, strict=True)
-    return {key: total for key, total in pairs if key[0] == LegKind.PERP and total}
+def book_sizes(book: Positions, margins: Margins) -> dict[RateKey, int]:
+    """Return Σ |size| of perps per key of an evaluated book."""
+    totals = sum_by(book.key, margins.legs[LEG_SIZE], len(book.keys))
+    return {key: total for key, total in zip(book.keys, totals, strict=True) if total}
 
 
 def market_depth(open_sizes: Mapping[RateKey, int], marks: Marks) -> int:
@@ -83,27 +64,6 @@ def market_depth(open_sizes: Mapping[RateKey, int], marks: Marks) -> int:
 def sum_of_depths(parameters: MarginParameters) -> int:
     """Return the upper bound of the market depth, in µUSD."""
     return max(1, sum(u.depth for u in parameters.underlyings))
-
-
-def margins_of(accounts: Sequence[tuple[AccountMargin, int, int]]) -> Margins:
-    """Convert margins, each with its gross notional and net price exposure, to arrays."""
-    count = len(accounts)
-    # `imr` and `mmr` are the initial and maintenance margin, summed over venues.
-    # `initial_requirement` and `requirement` are the same after offsets between venues and price
-    # scenarios. `initial_equity` counts only a part of unrealised profit.
-    cells: list[int] = []
-    for m, gross, direction in accounts:
-        cells += m.equity, m.initial_equity, m.imr, m.mmr, m.requirement, m.initial_requirement
-        cells += m.health_ppm, gross, direction
-    if max(map(abs, cells), default=0) <= HEALTH_LIMIT:  # fits int64
-        values = np.array(cells, np.int64).reshape(count, 9).T
-        # `healthy_local`: each venue holds the share of its own margin that must be held there.
-        local = np.array([margin.healthy_local for margin, _, _ in accounts], np.bool_)
-        return Margins.of(np.ascontiguousarray(values), local)
-    out = Margins.empty(count)
-    for index, account in enumerate(accounts):
-        out.put(index, *account)
-    return out
 
 
 def curves(margins: Margins) -> tuple[Curve, Curve]:

@@ -213,46 +213,6 @@ class Engine:
         maintenance, initial = self._netted_requirements(hedges, deltas, debt_haircut)
         return self._account(venues, initial_equity, maintenance + costs, initial + costs)
 
-    def after_funding(
-        self, margin: AccountMargin, legs: Iterable[Leg], before: Marks
-    ) -> AccountMargin:
-        """Return the margin of `legs`, from their `margin` at marks that differ only in funding.
-
-        Every trade moves a funding index, which changes no requirement.
-        """
-        weight, initial_equity = self.parameters.positive_pnl_ppm, margin.initial_equity
-        equity, parts, healthy_local = margin.equity, list(margin.venues), True
-        for leg in legs:
-            if leg.kind != _PERP or not leg.size:
-                continue
-            key = leg.kind, leg.chain, leg.venue, leg.market
-            rate = self.marks.rate_of(key)
-            value = leg.size * rate.price // rate.divisor + leg.quote
-            old = value + -leg.size * (before.rates[key].funding - leg.funding) // FUNDING_UNIT
-            new = value + -leg.size * (rate.funding - leg.funding) // FUNDING_UNIT
-            equity += new - old
-            initial_equity += new * weight // PPM if new > 0 else new
-            initial_equity -= old * weight // PPM if old > 0 else old
-            for at, part in enumerate(parts):
-                if part.chain == leg.chain and part.venue == leg.venue:
-                    parts[at] = self._venue(
-                        _place(part), part.equity + new - old, part.imr, part.mmr
-                    )
-        for part in parts:
-            healthy_local &= part.healthy
-        return AccountMargin(
-            equity,
-            initial_equity,
-            margin.imr,
-            margin.mmr,
-            margin.requirement,
-            margin.initial_requirement,
-            equity >= margin.requirement,
-            healthy_local,
-            health_ppm(equity, margin.requirement),
-            tuple(parts),
-        )
-
     def _venue(self, place: tuple[ChainId, bytes], equity: int, imr: int, mmr: int) -> VenueMargin:
         local = self.parameters.local_of.get(place, self.parameters.local_ppm)
         return VenueMargin(*place, equity, imr, mmr, local == 0 or equity * PPM >= mmr * local)

@@ -1,196 +1,219 @@
-"""Hold the positions of all accounts (the book) as columns, and store them for fast loading.
+"""Hold the legs of all accounts as columns, replace some accounts' legs, and store the columns.
 
     keys    (kind, chain, venue, market)…          the distinct ones, once
     starts  0 ─ 6 ─ 11 ─ …                         legs of account i: starts[i] … starts[i+1]
     key, size, quote, funding                      one entry per leg, 8 bytes each
-    accounts, hashes (32 bytes each), seqs, flags  one entry per account
 
 For a perpetual position, `quote` is its cash balance in µUSD and `funding` the funding index at its
-last settlement. `seqs` counts the changes of each account's legs, and `hashes` holds the hash of
-those legs. `flags` holds the bit set of the account's leaf in the snapshot's Merkle tree, and is
-only stored here.
-
-A leg of a token with many decimals does not fit 64 bits: its key gets the scale 10**9, `size` holds
-the high part and `quote`, which only perps need, the low digits. A leg that still overflows is
-kept as Python integers in `wide`, and its account is left to the reference engine (engine.py),
-which computes margin in Python integers.
+last settlement. A balance or debt of a token with 18 decimals does not fit 64 bits, so the amount
+of every balance and debt is `size` · `SCALE` + `quote`. A leg that still overflows is kept as
+Python integers in `wide`, and the reference engine (engine.py) evaluates its account.
 """
 
-import sys
-from array import array
-from collections.abc import Iterable, Iterator, Sequence
+from bisect import bisect_left
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TypeAlias
+from functools import cached_property
+from itertools import pairwise
 
-import msgpack
 import msgspec
 import numpy as np
+import numpy.typing as npt
 
-from keeper.common.legs import Leg, LegKind, legs_hash
+from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
 from keeper.margin.marks import RateKey
 
-VERSION = 1
-Column: TypeAlias = "array[int]"
+Ints = npt.NDArray[np.int64]
+Bools = npt.NDArray[np.bool_]
+Legs = Mapping[bytes, tuple[Leg, ...]]
+"""Account → its legs, sorted by key."""
+
+VERSION = 2
 MAGIC = "flowkeeper-book"
 SCALE = 10**9
 INT_BOUND = 2**62
 """Columns are signed 64 bit; one bit is left for sums of two."""
+PACKED_BYTES = 109
+_PERP = LegKind.PERP
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, eq=False)
 class Positions:
-    """The columns described in the module docstring.
+    """The columns described in the module docstring. No array is modified after construction.
 
-    Invariants: `starts` has one entry more than there are accounts and never decreases; legs of an
-    account are in key order; `wide` names only legs that do not fit.
+    Args:
+        rows: the four columns key, size, quote and funding.
+        wide: index of a leg → its size, quote and funding. In `rows`, its funding is `INT_BOUND`,
+            and a position's size and quote are clamped to that bound.
+
+    Invariants: `starts` has one entry more than there are accounts and never decreases. The order
+    of `keys` depends on the history of changes, so no result may depend on it.
     """
 
-    keys: list[RateKey] = field(default_factory=list)
-    scales: list[int] = field(default_factory=list)
-    accounts: bytearray = field(default_factory=bytearray)
-    hashes: bytearray = field(default_factory=bytearray)
-    seqs: Column = field(default_factory=lambda: array("q"))
-    flags: Column = field(default_factory=lambda: array("q"))
-    starts: Column = field(default_factory=lambda: array("q", [0]))
-    key: Column = field(default_factory=lambda: array("q"))
-    size: Column = field(default_factory=lambda: array("q"))
-    quote: Column = field(default_factory=lambda: array("q"))
-    funding: Column = field(default_factory=lambda: array("q"))
-    wide: dict[int, tuple[int, int, int]] = field(default_factory=dict)
+    keys: tuple[RateKey, ...] = ()
+    accounts: Sequence[bytes] = ()
+    starts: Ints = field(default_factory=lambda: np.zeros(1, np.int64))
+    rows: Ints = field(default_factory=lambda: np.zeros((4, 0), np.int64))
+    wide: Mapping[int, tuple[int, int, int]] = field(default_factory=dict)
 
     def __len__(self) -> int:
-        return len(self.seqs)
+        return len(self.accounts)
 
-    def account(self, index: int) -> bytes:
-        """Return an account's id."""
-        return bytes(self.accounts[32 * index : 32 * index + 32])
+    @property
+    def key(self) -> Ints:
+        """Each leg's index in `keys`."""
+        column: Ints = self.rows[0]
+        return column
 
-    def legs_hash(self, index: int) -> bytes:
-        """Return the hash of an account's legs."""
-        return bytes(self.hashes[32 * index : 32 * index + 32])
+    @cached_property
+    def owner(self) -> Ints:
+        """Each leg's index in `accounts`."""
+        return np.repeat(np.arange(len(self)), self.starts[1:] - self.starts[:-1])
 
     def entries(self, index: int) -> Iterator[tuple[int, int, int, int]]:
-        """Return (key index, size, quote, funding) of an account's legs."""
-        for at in range(self.starts[index], self.starts[index + 1]):
-            yield (self.key[at], *self._values(at))
+        """Yield (key index, size, quote, funding) of an account's legs."""
+        first, end = self.starts[index : index + 2].tolist()
+        for at, (key, size, quote, funding) in enumerate(self.rows[:, first:end].T.tolist(), first):
+            if at in self.wide:
+                yield key, *self.wide[at]
+            elif self.keys[key][0] == _PERP:
+                yield key, size, quote, funding
+            else:
+                yield key, size * SCALE + quote, 0, 0
 
     def legs(self, index: int) -> list[Leg]:
-        """Return an account's legs, in key order."""
+        """Return an account's legs."""
         legs = []
         for key, size, quote, funding in self.entries(index):
             kind, chain, venue, market = self.keys[key]
             legs.append(Leg(chain, venue, market, LegKind(kind), size, quote, funding))
         return legs
 
-    def _values(self, at: int) -> tuple[int, int, int]:
-        if at in self.wide:
-            return self.wide[at]
-        size, quote, funding = self.size[at], self.quote[at], self.funding[at]
-        scale = self.scales[self.key[at]]
-        return (size, quote, funding) if scale == 1 else (size * scale + quote, 0, 0)
+    def packed(self, indices: Ints) -> list[bytes]:
+        """Return the joined `Leg.pack()` of each of some accounts."""
+        source, starts = _gather(self.starts, indices)
+        key, size, quote, funding = self.rows.take(source, axis=1)
+        heads = [
+            Leg(chain, venue, market, LegKind(kind), 0).pack()
+            for kind, chain, venue, market in self.keys
+        ]
+        packed = np.frombuffer(b"".join(heads), np.uint8).reshape(-1, PACKED_BYTES)[key]
+        is_perp = np.array([key[0] == _PERP for key in self.keys], np.bool_)[key]
+        words = np.zeros((len(key), 3, 2), ">i8")  # three numbers of 128 bits
+        words[:, :, 1] = (np.array([size, quote, funding]) * is_perp).T
+        words[:, :, 0] = words[:, :, 1] >> 63
+        high, low = size[~is_perp], quote[~is_perp]
+        upper = (high >> 32) * SCALE + ((high & 0xFFFF_FFFF) * SCALE + low >> 32)
+        words[~is_perp, 0] = np.array([upper >> 32, high * SCALE + low]).T
+        packed[:, -48:] = words.view(np.uint8).reshape(-1, 48)
+        raw, bounds = packed.tobytes(), (starts * PACKED_BYTES).tolist()
+        out = [raw[first:end] for first, end in pairwise(bounds)]
+        for at in (starts.searchsorted((funding == INT_BOUND).nonzero()[0], "right") - 1).tolist():
+            out[at] = b"".join(leg.pack() for leg in self.legs(int(indices[at])))
+        return out
 
+    def updated(self, legs: Legs, changed: Collection[bytes]) -> "Positions":
+        """Return the columns of `legs`, in which only the accounts `changed` may differ.
 
-def build(rows: Iterable[tuple[bytes, int, int, Sequence[Leg]]]) -> Positions:
-    """Return the book of (account, seq, flags, legs) rows, in that order.
-
-    Raises:
-        ValueError: an account has two legs with one key.
-    """
-    sorted_rows = [
-        (account, seq, flags, sorted(legs, key=_key)) for account, seq, flags, legs in rows
-    ]
-    large: set[RateKey] = set()
-    small: set[RateKey] = set()
-    for _, _, _, legs in sorted_rows:
-        for leg in legs:
-            fits = leg.kind == LegKind.PERP or abs(leg.size) < INT_BOUND
-            (small if fits else large).add(_rate_key(leg))
-    book = Positions(keys=sorted(small | large))
-    book.scales = [SCALE if key in large else 1 for key in book.keys]
-    position = {key: i for i, key in enumerate(book.keys)}
-    for account, seq, flags, legs in sorted_rows:
-        if len({_key(leg) for leg in legs}) != len(legs):
-            raise ValueError(f"account {account.hex()} has two legs with one key")
-        book.accounts += account
-        book.hashes += legs_hash(legs)
-        book.seqs.append(seq)
-        book.flags.append(flags)
-        for leg in legs:
-            _append(book, position[_rate_key(leg)], leg)
-        book.starts.append(len(book.key))
-    return book
-
-
-def _key(leg: Leg) -> tuple[int, bytes, bytes, int]:
-    return leg.key
-
-
-def _rate_key(leg: Leg) -> RateKey:
-    return (int(leg.kind), leg.chain, leg.venue, leg.market)
-
-
-def _append(book: Positions, key: int, leg: Leg) -> None:
-    scale = book.scales[key]
-    values = (leg.size, leg.quote, leg.funding)
-    if scale != 1:
-        values = (*divmod(leg.size, scale), 0)
-    if any(abs(value) >= INT_BOUND for value in values):
-        book.wide[len(book.key)] = (leg.size, leg.quote, leg.funding)
-        values = (0, 0, 0)
-    book.key.append(key)
-    for column, value in zip((book.size, book.quote, book.funding), values, strict=True):
-        column.append(value)
-
-
-def dump(book: Positions) -> bytes:
-    """Return the book's file."""
-    columns = (book.seqs, book.flags, book.starts, book.key, book.size, book.quote, book.funding)
-    wide = [[at, [str(v) for v in values]] for at, values in sorted(book.wide.items())]
-    keys = [list(key) for key in book.keys]
-    body = [keys, book.scales, bytes(book.accounts), bytes(book.hashes)]
-    packed: bytes = msgpack.packb([MAGIC, VERSION, *body, [_bytes(c) for c in columns], wide])
-    return packed
-
-
-def load(raw: bytes) -> Positions:
-    """Return the book of a file.
-
-    Raises:
-        ValueError: it is not a book, of another version, or its columns do not fit each other.
-    """
-    try:
-        file = msgspec.msgpack.decode(raw, type=_File)
-        if file.magic != MAGIC or file.version != VERSION:
-            raise ValueError(f"version {file.version!r} of {file.magic!r}")
-        seqs, flags, starts, key, size, quote, funding = map(_column, file.columns)
-        book = Positions(
-            keys=[
-                (kind, ChainId(chain), venue, market) for kind, chain, venue, market in file.keys
-            ],
-            scales=file.scales,
-            accounts=bytearray(file.accounts),
-            hashes=bytearray(file.hashes),
-            seqs=seqs,
-            flags=flags,
-            starts=starts,
-            key=key,
-            size=size,
-            quote=quote,
-            funding=funding,
-            wide={at: (int(s), int(q), int(f)) for at, (s, q, f) in file.wide},
+        The accounts of both are sorted. Only the legs of the changed accounts are read.
+        """
+        old, count = self.accounts, len(self.accounts)
+        replaced, places, added = [], [], {}
+        for account in sorted(changed):
+            at = bisect_left(old, account)
+            if at < count and old[at] == account:
+                replaced.append(at)
+            if account in legs:
+                places.append(at)
+                added[account] = legs[account]
+        new = build(added, self.keys)
+        # `order` and `source` index the old accounts and legs, followed by the new ones.
+        order = np.insert(np.arange(count), places, np.arange(count, count + len(new)))
+        is_kept = np.ones(count + len(new), np.bool_)
+        is_kept[replaced] = False
+        order = order[is_kept[order]]
+        firsts = np.concatenate([self.starts[:-1], new.starts + self.starts[-1]])
+        source, starts = _gather(firsts, order)
+        rows = np.concatenate([self.rows, new.rows], axis=1).take(source, axis=1)
+        wide = {**self.wide, **{at + len(self.key): values for at, values in new.wide.items()}}
+        if wide:
+            moved = np.flatnonzero(rows[3] == INT_BOUND).tolist()
+            wide = {at: wide[int(source[at])] for at in moved}
+        is_same = replaced == places and all(
+            old[at] == account for at, account in zip(places, added, strict=True)
         )
-    except ValueError as error:
-        raise ValueError(f"not a book of accounts: {error}") from error
-    _check(book)
-    return book
+        return Positions(new.keys, old if is_same else tuple(legs), starts, rows, wide)
 
 
-class _File(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """The file's fields in order."""
+def _placeholder(kind: int, size: int, quote: int) -> tuple[int, int, int]:
+    """Return the entries in `rows` of a leg that is in `wide`."""
+    if kind != _PERP:
+        return 0, 0, INT_BOUND
+    return max(-INT_BOUND, min(INT_BOUND, size)), max(-INT_BOUND, min(INT_BOUND, quote)), INT_BOUND
+
+
+def _gather(starts: Ints, accounts: Ints) -> tuple[Ints, Ints]:
+    """Return the indices of some accounts' legs, and where each account starts among them."""
+    lengths, gathered = (
+        starts[accounts + 1] - starts[accounts],
+        np.zeros(len(accounts) + 1, np.int64),
+    )
+    lengths.cumsum(out=gathered[1:])
+    return np.repeat(starts[accounts] - gathered[:-1], lengths) + np.arange(gathered[-1]), gathered
+
+
+def locate(accounts: Sequence[bytes], among: Sequence[bytes]) -> tuple[Ints, Bools]:
+    """Return each account's index among other sorted accounts, and whether it is there."""
+    if not among:
+        return np.zeros(len(accounts), np.int64), np.zeros(len(accounts), np.bool_)
+    wanted, known = (np.frombuffer(b"".join(ids), "S32") for ids in (accounts, among))
+    index = np.minimum(known.searchsorted(wanted), len(known) - 1)
+    return index, known[index] == wanted
+
+
+def build(legs: Mapping[bytes, Sequence[Leg]], keys: Sequence[RateKey] = ()) -> Positions:
+    """Return the columns of some accounts in their order. `keys` keep their indices."""
+    index = {key: at for at, key in enumerate(keys)}
+    starts, wide = [0], {}
+    cells: list[int] = []
+    for held in legs.values():
+        for leg in held:
+            key = index.setdefault((leg.kind, leg.chain, leg.venue, leg.market), len(index))
+            size, quote, funding = leg.size, leg.quote, leg.funding
+            if leg.kind != _PERP:
+                (size, quote), funding = divmod(size, SCALE), 0
+            if abs(size) | abs(quote) | abs(funding) >= INT_BOUND:
+                wide[len(cells) // 4] = leg.size, leg.quote, leg.funding
+                size, quote, funding = _placeholder(leg.kind, size, quote)
+            cells += key, size, quote, funding
+        starts.append(len(cells) // 4)
+    rows = np.array(cells, np.int64).reshape(-1, 4).T.copy()
+    return Positions(tuple(index), tuple(legs), np.array(starts, np.int64), rows, wide)
+
+
+class _Version(msgspec.Struct, array_like=True):
+    """The first fields of every version of the file."""
 
     magic: str
     version: int
+
+
+class _File(_Version, forbid_unknown_fields=True):
+    """The file's fields in order. The columns are `starts` and the four rows, little endian."""
+
+    keys: list[tuple[int, int, bytes, bytes]]
+    accounts: bytes
+    columns: tuple[bytes, bytes, bytes, bytes, bytes]
+    wide: list[tuple[int, tuple[str, str, str]]]
+
+
+class _FirstFile(_Version, forbid_unknown_fields=True):
+    """Version 1 also has the fields of the state leaves, and splits only the amounts of some keys.
+
+    A key's scale is `SCALE` if its amounts are split, and otherwise 1.
+    """
+
     keys: list[tuple[int, int, bytes, bytes]]
     scales: list[int]
     accounts: bytes
@@ -199,42 +222,67 @@ class _File(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     wide: list[tuple[int, tuple[str, str, str]]]
 
 
-def _check(book: Positions) -> None:
-    count, legs = len(book.seqs), len(book.key)
-    fits = (
-        len(book.accounts) == len(book.hashes) == 32 * count
-        and len(book.flags) == count == len(book.starts) - 1
-        and len(book.size) == len(book.quote) == len(book.funding) == legs
-        and len(book.scales) == len(book.keys)
-        and book.starts[0] == 0
-        and book.starts[-1] == legs
+def dump(book: Positions) -> bytes:
+    """Return the file of the columns."""
+    starts, key, size, quote, funding = (
+        column.astype("<i8", copy=False).tobytes() for column in (book.starts, *book.rows)
     )
-    starts, key = np.frombuffer(book.starts, np.int64), np.frombuffer(book.key, np.int64)
-    if not fits or bool((starts[1:] < starts[:-1]).any()):
-        raise ValueError("not a book of accounts: columns do not fit each other")
-    if any(kind not in set(LegKind) for kind, *_ in book.keys):
-        raise ValueError("not a book of accounts: there is no such kind of leg")
-    if set(book.scales) - {1, SCALE} or not all(0 <= at < legs for at in book.wide):
-        raise ValueError("not a book of accounts: a scale or a wide leg is impossible")
-    for column in (book.size, book.quote, book.funding):
-        values = np.frombuffer(column, np.int64)
-        if legs and not -INT_BOUND < int(values.min()) <= int(values.max()) < INT_BOUND:
-            raise ValueError("not a book of accounts: a number is beyond 62 bits")
-    if legs and not 0 <= int(key.min()) <= int(key.max()) < len(book.keys):
-        raise ValueError("not a book of accounts: a leg names an unknown key")
+    keys = [(int(kind), int(chain), venue, market) for kind, chain, venue, market in book.keys]
+    wide = [(at, (str(s), str(q), str(f))) for at, (s, q, f) in sorted(book.wide.items())]
+    columns = starts, key, size, quote, funding
+    return msgspec.msgpack.encode(
+        _File(MAGIC, VERSION, keys, b"".join(book.accounts), columns, wide)
+    )
 
 
-def _bytes(column: Column) -> bytes:
-    """Return a column's blob, little endian."""
-    if sys.byteorder == "big":
-        column = column[:]
-        column.byteswap()
-    return column.tobytes()
+def load(raw: bytes) -> Positions:
+    """Return the columns of a file.
+
+    Raises:
+        ValueError: it is not a book, of an unknown version, or its columns do not fit each other.
+    """
+    try:
+        head = msgspec.msgpack.decode(raw, type=_Version)
+        if head.magic != MAGIC or head.version not in (1, VERSION):
+            raise ValueError(f"version {head.version!r} of {head.magic!r}")
+        if head.version == 1:
+            return _read(msgspec.msgpack.decode(raw, type=_FirstFile))
+        return _read(msgspec.msgpack.decode(raw, type=_File))
+    except (ValueError, RecursionError) as error:
+        raise ValueError(f"not a book of accounts: {error}") from error
 
 
-def _column(blob: bytes) -> Column:
-    column = array("q")
-    column.frombytes(blob)
-    if sys.byteorder == "big":
-        column.byteswap()
-    return column
+def _read(file: _File | _FirstFile) -> Positions:
+    starts, *columns = (np.frombuffer(blob, "<i8").astype(np.int64) for blob in file.columns[-5:])
+    legs = len(columns[0])
+    if (
+        len(file.accounts) != 32 * (len(starts) - 1)
+        or any(len(column) != legs for column in columns)
+        or (starts[0], starts[-1]) != (0, legs)
+        or (starts[1:] < starts[:-1]).any()
+    ):
+        raise ValueError("columns do not fit each other")
+    rows = np.array(columns, np.int64)
+    if any(kind not in set(LegKind) for kind, *_ in file.keys):
+        raise ValueError("there is no such kind of leg")
+    if legs and not 0 <= rows[0].min() <= rows[0].max() < len(file.keys):
+        raise ValueError("a leg names an unknown key")
+    wide = {at: (int(s), int(q), int(f)) for at, (s, q, f) in file.wide}
+    if not all(0 <= at < legs for at in wide):
+        raise ValueError("a wide leg is impossible")
+    rows[1:, list(wide)] = 0
+    if legs and not -INT_BOUND < rows.min() <= rows.max() < INT_BOUND:
+        raise ValueError("a number is beyond 62 bits")
+    is_amount = np.array([kind != _PERP for kind, *_ in file.keys], np.bool_)
+    if isinstance(file, _FirstFile):
+        if len(file.scales) != len(file.keys) or set(file.scales) - {1, SCALE}:
+            raise ValueError("a scale is impossible")
+        whole = (is_amount & (np.array(file.scales) == 1))[rows[0]]
+        rows[1:3, whole] = np.divmod(rows[1, whole], SCALE)
+    if (rows[2, is_amount[rows[0]]] // SCALE).any():
+        raise ValueError("the low digits of an amount are impossible")
+    for at, (size, quote, _) in wide.items():
+        rows[1:, at] = _placeholder(file.keys[rows[0, at]][0], size, quote)
+    keys = tuple((kind, ChainId(chain), venue, market) for kind, chain, venue, market in file.keys)
+    accounts = tuple(file.accounts[at : at + 32] for at in range(0, len(file.accounts), 32))
+    return Positions(keys, accounts, starts, rows, wide)

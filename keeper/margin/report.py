@@ -16,7 +16,7 @@ import numpy as np
 from keeper.common.metrics import Metrics
 from keeper.common.units import PPM, ChainId
 from keeper.margin import cascade, stress
-from keeper.margin.batch import available_engines, evaluate_book
+from keeper.margin.batch import NUMPY, evaluate_book
 from keeper.margin.exposure import exposure
 from keeper.margin.marks import Marks
 from keeper.margin.positions import Positions
@@ -123,7 +123,7 @@ def report(
         limits: the breakers' parameters, which give the price falls to simulate.
         depth: µUSD that moves the price by a factor e; 0: that of the parameters (cascade.py).
         returns: price moves to take VaR and ES over (−0.1 is a fall of a tenth).
-        engine: one of `batch.available_engines()`, or the best.
+        engine: one of `batch.ENGINES`; by default the vectorised one.
 
     Raises:
         Unpriced: a leg has no price or parameters.
@@ -131,13 +131,12 @@ def report(
     """
     if depth < 0:
         raise ValueError(f"a market depth of {depth} µUSD is negative")
-    depth = depth or cascade.market_depth(cascade.book_sizes(book), marks)
-    chosen = engine or available_engines()[0]
+    chosen = engine or NUMPY
     margins = evaluate_book(book, marks, chosen)
+    for key in np.unique(book.key[~margins.priced[book.owner]]):
+        marks.rate_of(book.keys[key])  # the error names the market
+    depth = depth or cascade.market_depth(cascade.book_sizes(book, margins), marks)
     falling, rising = cascade.curves(margins)
-    # `requirement` is an account's maintenance margin after hedges are netted.
-    # `local` is false if an account holds too little at a venue that requires its own margin.
-    liquidatable = (margins.equity < margins.requirement) | ~margins.local
     reading = cascade.reading((falling, rising), depth, limits, insurance=0)
     var, shortfall = _tail(falling, rising, returns)
     equity, imr, mmr = margins.totals()
@@ -151,7 +150,7 @@ def report(
         imr=imr,
         mmr=mmr,
         gross=int(margins.gross.astype(object).sum()) if len(book) else 0,
-        unhealthy=int(liquidatable.sum()),
+        unhealthy=int(margins.unhealthy.sum()),
         watched=int((margins.health < marks.parameters.near_ppm).sum()),
         histogram=tuple(int(n) for n in bins),
         points=_points(falling, depth),
@@ -185,8 +184,7 @@ def _points(curve: Curve, depth: int) -> tuple[LiquidationCurvePoint, ...]:
 def _stressed(book: Positions, marks: Marks, name: str, engine: str) -> StressResult:
     margins = evaluate_book(book, stress.shocked(marks, STRESSES[name]), engine)
     below = -np.minimum(margins.equity, 0)
-    unhealthy = int(((margins.equity < margins.requirement) | ~margins.local).sum())
-    return StressResult(name, unhealthy, int(below.astype(np.float64).sum()))
+    return StressResult(name, int(margins.unhealthy.sum()), int(below.astype(np.float64).sum()))
 
 
 def _tail(falling: Curve, rising: Curve, returns: Sequence[float]) -> tuple[float, float]:

@@ -22,10 +22,11 @@ import numpy as np
 import numpy.typing as npt
 
 from keeper.common.units import PPM
-from keeper.margin.columns import Ints, Margins
+from keeper.margin.columns import Margins
 from keeper.margin.engine import HEALTH_LIMIT
 from keeper.margin.marks import Marks
 from keeper.margin.numpy_engine import health as ratio_ppm
+from keeper.margin.positions import Ints
 
 Floats = npt.NDArray[np.float64]
 MAX_CASCADE_STEPS = 64

@@ -12,7 +12,7 @@ state leaf carries its index. Decisions and watch leaves are in trees of any siz
 inner node can pass as one. There are no proofs of absence.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.merkle import hash_pair
@@ -75,51 +75,16 @@ def zero_roots(depth: int) -> list[bytes]:
     return roots
 
 
-def check_changes(
-    changes: Mapping[int, bytes],
-    indices: Sequence[int],
-    count: int,
-    known: set[bytes],
-    leaf: Callable[[int], bytes],
-) -> set[bytes]:
-    """Validate changes, and return the leaves that they replace.
-
-    Args:
-        changes: the new leaves by index.
-        indices: the sorted keys of `changes`.
-        count: the current number of leaves.
-        known: all non-zero leaves of the tree.
-        leaf: returns the current leaf at an index.
-
-    Raises:
-        ValueError: an index leaves a gap, or a leaf is a duplicate.
-    """
-    new = [index for index in indices if index >= count]
-    if indices[0] < 0 or new != list(range(count, count + len(new))):
-        raise ValueError(f"a leaf would leave a gap after {count}")
-    removed = {leaf(index) for index in indices if index < count}
-    added = [change for change in changes.values() if change != ZERO]
-    if len(set(added)) != len(added):
-        raise ValueError("a leaf occurs twice")
-    if any(new_leaf in known and new_leaf not in removed for new_leaf in added):
-        raise ValueError("a leaf is already there")
-    return removed
-
-
 class Tree:
     """A tree of capacity 2^depth over leaf hashes, kept up to date.
 
     Invariants: level 0 holds the leaves without padding; level k + 1 holds the parents of level k;
-    a node whose leaves are all missing is not stored; no leaf that is not zero occurs twice.
+    a node whose leaves are all missing is not stored.
     """
 
     def __init__(self, leaves: Iterable[bytes] = (), depth: int = 0) -> None:
         first = list(leaves)
-        distinct = set(first)
-        if len(distinct) - (ZERO in distinct) != len(first) - first.count(ZERO):
-            raise ValueError("a leaf occurs twice")
         self.depth = max(depth, (len(first) - 1).bit_length() if first else 0)
-        self._leaves = distinct - {ZERO}
         self._zeros = zero_roots(self.depth + 1)
         self._levels = [first]
         for height in range(self.depth):
@@ -142,13 +107,19 @@ class Tree:
         """Return an independent copy, without rehashing."""
         clone = Tree()
         clone.depth, clone._zeros = self.depth, self._zeros
-        clone._leaves, clone._levels = set(self._leaves), [list(level) for level in self._levels]
+        clone._levels = [list(level) for level in self._levels]
         return clone
 
-    def append(self, leaves: Iterable[bytes]) -> None:
-        """Append leaves, doubling the capacity as often as needed."""
-        start = len(self)
-        self.update({start + i: leaf for i, leaf in enumerate(leaves)})
+    def truncate(self, count: int) -> None:
+        """Keep the first `count` leaves, in a tree of the least capacity that holds them."""
+        if count >= len(self):
+            return
+        self.depth = max(0, count - 1).bit_length()
+        del self._levels[self.depth + 1 :]
+        for height, level in enumerate(self._levels):
+            del level[-(-count >> height) :]
+        if count:
+            self.update({count - 1: self.leaf(count - 1)})
 
     def update(self, changes: Mapping[int, bytes]) -> bytes:
         """Set leaves by index and return the new root; only their paths are hashed again.
@@ -157,13 +128,15 @@ class Tree:
             changes: an index may be at most the next free one once those before it are set.
 
         Raises:
-            ValueError: an index leaves a gap, or a leaf is already there.
+            ValueError: an index leaves a gap.
         """
         if not changes:
             return self.root
         indices = sorted(changes)
         base = self._levels[0]
-        self._leaves -= check_changes(changes, indices, len(base), self._leaves, base.__getitem__)
+        new = [index for index in indices if index >= len(base)]
+        if indices[0] < 0 or new != list(range(len(base), len(base) + len(new))):
+            raise ValueError(f"a leaf would leave a gap after {len(base)}")
         while indices[-1] >> self.depth:
             self._grow()
         for index in indices:
@@ -171,7 +144,6 @@ class Tree:
                 base.append(changes[index])
             else:
                 base[index] = changes[index]
-        self._leaves.update(leaf for leaf in changes.values() if leaf != ZERO)
         for height in range(self.depth):
             indices = self._rehash_parents(height, indices)
         return self.root

@@ -203,7 +203,7 @@ class SnapshotApplication:
             return None
         root = merkle_root(decision_leaves(self.setting.network.id, block.header, block.decisions))
         state = decode_state(raw)
-        return Snapshot(block.header, state, block.decisions, legs={}, margins={}, root=root)
+        return Snapshot(block.header, state, block.decisions, root=root)
 
     def adopt(self, digest: bytes, candidate: Candidate) -> None:
         """Remember the state after a block under its digest."""

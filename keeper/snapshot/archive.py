@@ -154,8 +154,6 @@ class Archive:
                         HEADER_CODEC.decode(header),
                         decode_state(read_chunks(rows, chunk)),
                         DECISIONS_CODEC.decode(decisions),
-                        legs={},
-                        margins={},
                         root=root,
                     ),
                 )
@@ -260,9 +258,7 @@ class Archive:
             return None
         if stored[1].hash() != newest.header.book_hash:
             return None
-        snapshot = Snapshot(
-            newest.header, stored[1], newest.decisions, legs={}, margins={}, root=newest.root
-        )
+        snapshot = Snapshot(newest.header, stored[1], newest.decisions, root=newest.root)
         return newest.digest, snapshot
 
     def counts(self) -> tuple[int, int]:

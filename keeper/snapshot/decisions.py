@@ -21,9 +21,9 @@ from keeper.common.legs import Leg
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import LeafKind
 from keeper.contracts.records.vault import vaults
+from keeper.margin.book import Book
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.margin.engine import AccountMargin, Engine
-from keeper.margin.incremental import IncrementalMargins
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import Rules, rules_of
@@ -114,7 +114,7 @@ class Context:
         prices: agreed price per market.
         legs: the balances, positions and debts of every account that has any, sorted inside.
         engine: values any legs at this view's prices, for what-if calculations.
-        incremental: the margins, and cached values derived from them.
+        book: the legs and margins of all accounts as columns, for questions about all of them.
         observed: the attached observations, by member.
         attachments: the bodies, such as revealed bids, that observations name by hash.
         outstanding: decisions sealed but not yet seen or expired, rules before this one included.
@@ -143,7 +143,7 @@ class Context:
     prices: Mapping[bytes, AgreedPrice]
     legs: Mapping[bytes, tuple[Leg, ...]]
     engine: Engine
-    incremental: IncrementalMargins
+    book: Book
     observed: tuple[AttachedObservation, ...]
     attachments: Mapping[bytes, bytes]
     outstanding: tuple[Decision, ...]
@@ -163,13 +163,8 @@ class Context:
 
     @property
     def margins(self) -> Mapping[bytes, AccountMargin]:
-        """The evaluated margin of every account with legs."""
-        return self.incremental.margins
-
-    @property
-    def exposed_margins(self) -> Mapping[bytes, AccountMargin]:
-        """The margins of accounts with positions or debts. No other account needs margin."""
-        return self.incremental.exposed_margins
+        """The margin of each priced account, for looking up single accounts."""
+        return self.book.margins
 
     @property
     def clocks(self) -> dict[ChainId, int]:

@@ -12,25 +12,24 @@ initial and the maintenance margin requirement, and a header's `book_hash` is th
 snapshot's state.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 from itertools import chain as concatenate
 from typing import Protocol
 
 from keeper.chain.index.table import Table
 from keeper.common.legs import Leg
-from keeper.common.merkle import IncrementalTree, merkle_root
+from keeper.common.merkle import merkle_root
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import header_leaf
 from keeper.contracts.records.committee import last_valid_time
 from keeper.contracts.records.positions import LEDGER_STATE
+from keeper.margin.book import Book
 from keeper.margin.engine import AccountMargin, Engine
-from keeper.margin.incremental import IncrementalMargins
-from keeper.margin.tree import Tree, price_leaf, watch_leaf
+from keeper.margin.marks import Marks
+from keeper.margin.tree import price_leaf
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.parameters.margin import SEAL_ALL
 from keeper.settings.rules import rules_of
 from keeper.snapshot import block_rate, dust, forgery, governance
 from keeper.snapshot.clearing.outstanding import bitcoin_releases
@@ -49,8 +48,9 @@ from keeper.snapshot.holdings import LegSources, legs_at
 from keeper.snapshot.marks import FIXED_LATENCY_KEY, marks_of
 from keeper.snapshot.outstanding import decisions_to_repeat, is_expired, is_used, still_outstanding
 from keeper.snapshot.prices import agree_prices, max_ages_by_market
-from keeper.snapshot.registry import register, state_tree, without_empty
+from keeper.snapshot.registry import Registry, StateTree, register
 from keeper.snapshot.state import EMPTY_STATE, RULE_SET_KEY, SnapshotState
+from keeper.snapshot.watch_tree import WatchTree, watch_tree
 
 MAX_DECISIONS = 512
 """Maximum decisions per view, so that a proposal stays far below the largest network frame."""
@@ -95,10 +95,33 @@ class EpochSetting:
 
 @dataclass(frozen=True, slots=True)
 class DerivationCache:
-    """A view's margins and the inputs of its legs, so that the next view is incremental."""
+    """What the next view updates instead of computing it again. Proofs use the trees too.
 
-    margins: IncrementalMargins
+    Args:
+        sources: the inputs of the view's legs.
+        small: the result of `dust.small_accounts`.
+        accounts, watched: the trees under the header's `state_root` and `watch_root`.
+    """
+
     sources: LegSources
+    small: frozenset[bytes] | None
+    accounts: StateTree
+    watched: WatchTree
+
+
+@dataclass(frozen=True, slots=True)
+class _Prepared:
+    """The rules' inputs, the states that belong to no rule, and how the legs were read."""
+
+    context: Context
+    states: Mapping[str, bytes]
+    sources: LegSources
+    changed: Collection[bytes] | None
+    small: frozenset[bytes] | None
+
+
+NO_BOOK = Book(Marks({}, {}, Parameters.devnet(()).margin, {}), {})
+"""The book of a snapshot that was stored or fetched from a peer, and not derived here."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,22 +132,29 @@ class Snapshot:
         header: the agreed header.
         state: the agreed state, which the next snapshot builds on.
         decisions: this view's decisions in order.
-        legs, margins: every account that holds something.
         root: the Merkle root of the header and the decisions, which the committee seals.
-        tree: the Merkle tree of all accounts; empty if the state was fetched from a peer.
-        cache: inputs for incremental derivation; None if the state was fetched from a peer.
+        book: the legs and margins of every account that holds something, or `NO_BOOK`.
+        cache: inputs for incremental derivation; None with `NO_BOOK`.
         failures: one message for each rule that raised in this view and therefore decided nothing.
     """
 
     header: SnapshotHeader
     state: SnapshotState
     decisions: tuple[Decision, ...]
-    legs: Mapping[bytes, tuple[Leg, ...]]
-    margins: Mapping[bytes, AccountMargin]
     root: bytes
-    tree: Tree = field(default_factory=Tree, compare=False, repr=False)
+    book: Book = field(default=NO_BOOK, compare=False, repr=False)
     cache: DerivationCache | None = field(default=None, compare=False, repr=False)
     failures: tuple[str, ...] = field(default=(), compare=False, repr=False)
+
+    @property
+    def legs(self) -> Mapping[bytes, tuple[Leg, ...]]:
+        """The legs of every account, sorted by account."""
+        return self.book.legs
+
+    @property
+    def margins(self) -> Mapping[bytes, AccountMargin]:
+        """The margin of each priced account, for looking up single accounts."""
+        return self.book.margins
 
     def parameters(self, setting: EpochSetting) -> Parameters:
         """Return the governed parameters that were in force in this view."""
@@ -169,7 +199,7 @@ def genesis(setting: EpochSetting) -> Snapshot:
         book_hash=state.hash(),
         totals=Totals(equity=0, imr=0, mmr=0, accounts=0),
     )
-    return Snapshot(header, state, decisions=(), legs={}, margins={}, root=zero)
+    return Snapshot(header, state, decisions=(), root=zero)
 
 
 def decision_leaves(
@@ -202,10 +232,24 @@ def derive(
     """
     if parent.header.epoch == setting.epoch and setting.is_last(parent.state):
         return _empty_successor(setting, parent, view, tick), {}
-    prepared = _context(setting, tables, parent, view, tick, observed)
+    prepared = _prepare(setting, tables, parent, view, tick, observed)
     if isinstance(prepared, MissingInputs):
         return prepared
-    context, sources, states = prepared
+    book = prepared.context.book
+    book.check(view)
+    result = _decide(setting, parent, prepared, bodies)
+    if book.mismatch and not book.by_reference:
+        # The columns are wrong, so nothing that follows from them may be proposed or signed.
+        context = replace(prepared.context, book=Book(book.marks, book.legs, book, ()))
+        return _decide(setting, parent, replace(prepared, context=context), bodies)
+    return result
+
+
+def _decide(
+    setting: EpochSetting, parent: Snapshot, prepared: _Prepared, bodies: Mapping[bytes, bytes]
+) -> tuple[Snapshot, dict[bytes, bytes]] | MissingInputs:
+    """Run the rules in order, and return the result of `derive`."""
+    context, states = prepared.context, dict(prepared.states)
     parent_states = parent.state.rules
     before = {rule.name: rule.initial() for rule in setting.rules if rule.name not in parent_states}
     before |= parent_states
@@ -225,9 +269,8 @@ def derive(
             new_decisions += decisions
             context = replace(context, outstanding=context.outstanding + decisions)
     new_decisions += repeats[: max(0, MAX_DECISIONS - len(new_decisions))]
-    snapshot = _assemble(setting, parent, context, states, new_decisions)
-    cache = DerivationCache(context.incremental, sources)
-    return replace(snapshot, cache=cache, failures=tuple(failures)), attachments
+    snapshot = _assemble(setting, parent, replace(prepared, context=context), states, new_decisions)
+    return replace(snapshot, failures=tuple(failures)), attachments
 
 
 def _run(
@@ -279,15 +322,15 @@ def _in_flight_after(
     )
 
 
-def _context(
+def _prepare(
     setting: EpochSetting,
     tables: Tables,
     parent: Snapshot,
     view: int,
     tick: int,
     observed: Sequence[AttachedObservation],
-) -> tuple[Context, LegSources, dict[str, bytes]] | MissingInputs:
-    """Return the rules' inputs, the inputs of the legs, and the states that belong to no rule."""
+) -> _Prepared | MissingInputs:
+    """Agree on the cut and the prices, and read and evaluate the accounts at them."""
     network, rules = setting.network, rules_of(setting.rule_set)
     cut = choose_cut(
         [chain.id for chain in network.chains],
@@ -346,8 +389,10 @@ def _context(
         unused = (decision for decision in in_flight if not is_used(decision, at_cut))
         sources = replace(sources, releases=bitcoin_releases(network, unused))
     cache = parent.cache
-    parent_margins = cache.margins if cache else None
-    legs = legs_at(network, sources, (cache.sources, cache.margins.legs) if cache else None)
+    legs, changed = legs_at(network, sources, (cache.sources, parent.legs) if cache else None)
+    small_accounts = dust.small_accounts(
+        sources.dust, setting.rule_set, legs, changed, cache.small if cache else None
+    )
     fixed = rules.fixed_latency
     engine = Engine(marks_of(network, parameters.margin, prices, at_cut, cut, now_ms, fixed))
     context = Context(
@@ -367,7 +412,7 @@ def _context(
         prices=prices,
         legs=legs,
         engine=engine,
-        incremental=IncrementalMargins(engine, legs, parent_margins),
+        book=Book(engine.marks, legs, parent.book if cache else None, changed),
         observed=tuple(observed),
         attachments={},
         outstanding=(),
@@ -392,9 +437,7 @@ def _context(
         RULE_SET_KEY: setting.rule_set.to_bytes(4) if rules.names_rule_set else b"",
     }
     if sources.dust:
-        optional[dust.STATE_KEY] = dust.next_state(
-            sources.dust, context.incremental, setting.rule_set
-        )
+        optional[dust.STATE_KEY] = dust.next_state(sources.dust, small_accounts)
     states = {governance.STATE_KEY: state, block_rate.STATE_KEY: context.block_rates}
     states |= {name: encoded for name, encoded in optional.items() if encoded}
     outstanding = still_outstanding(in_flight, at_cut, clocks)
@@ -404,30 +447,32 @@ def _context(
         for decision in in_flight
         if decision.leaf not in still_open and is_used(decision, at_cut)
     )
-    return replace(context, outstanding=outstanding, executed=executed), sources, states
+    context = replace(context, outstanding=outstanding, executed=executed)
+    return _Prepared(context, states, sources, changed, small_accounts)
 
 
 def _assemble(
     setting: EpochSetting,
     parent: Snapshot,
-    context: Context,
+    prepared: _Prepared,
     states: Mapping[str, bytes],
     new_decisions: Sequence[Decision],
 ) -> Snapshot:
+    context, book, cache = prepared.context, prepared.context.book, parent.cache
     decisions = tuple(sorted(new_decisions, key=lambda decision: decision.order))
     outstanding = context.outstanding
     if len(decisions) > MAX_DECISIONS or len(outstanding) > context.rules.max_outstanding:
         raise AssertionError("rules made more decisions than their bounds allow")
-    before = parent.state.registry  # each account's index and leaf in the tree of all accounts
-    registry = register(before, parent.legs, context.legs)
-    if context.rules.omits_dust:
-        registry = without_empty(registry, context.legs)
-    tree = state_tree(parent.tree, before, registry)
-    state = SnapshotState(context.prices, registry, dict(states), outstanding)
-    incremental = context.incremental
-    equity, imr, mmr = incremental.total(
-        "totals", inputs=(), width=3, values=partial(_sums, context.margins)
+    registry, accounts = register(
+        Registry.of(parent.state.registry),
+        cache.accounts if cache else None,
+        book.legs,
+        prepared.changed,
+        drops_empty=context.rules.omits_dust,
     )
+    watched = watch_tree(book, context.epoch, cache.watched if cache else None)
+    state = SnapshotState(context.prices, registry, dict(states), outstanding)
+    equity, imr, mmr = book.cached("totals", (), book.columns.totals)
     header = SnapshotHeader(
         VERSION,
         context.epoch,
@@ -437,87 +482,19 @@ def _assemble(
         governance.digest_of(setting.digest, context.governance_state),
         tuple(context.cut[chain] for chain in sorted(context.cut)),
         merkle_root(price_leaves(context.prices)),
-        tree.root,
-        watch_root(context),
+        accounts.tree.root,
+        watched.tree.root,
         state.hash(),
         Totals(equity, imr, mmr, len(context.legs)),
     )
     root = merkle_root(decision_leaves(setting.network.id, header, decisions))
-    return Snapshot(header, state, decisions, incremental.legs, incremental.margins, root, tree)
-
-
-def _sums(margins: Mapping[bytes, AccountMargin], account: bytes) -> tuple[int, ...]:
-    margin = margins[account]
-    return margin.equity, margin.imr, margin.mmr
+    cache = DerivationCache(prepared.sources, prepared.small, accounts, watched)
+    return Snapshot(header, state, decisions, root, book, cache)
 
 
 def price_leaves(prices: Mapping[bytes, AgreedPrice]) -> list[bytes]:
     """Return the leaves under the price root, by market."""
     return [price_leaf(market, prices[market].price_e8) for market in sorted(prices)]
-
-
-def near_limit(parameters: Parameters, margins: Mapping[bytes, AccountMargin]) -> list[bytes]:
-    """Return the accounts near liquidation, sorted by id."""
-    limit = parameters.margin.near_ppm
-    return [
-        account
-        for account, margin in sorted(margins.items())
-        if margin.requirement > 0 and margin.health_ppm < limit
-    ]
-
-
-def watched(parameters: Parameters, margins: Mapping[bytes, AccountMargin]) -> list[bytes]:
-    """Return the accounts whose margins get a leaf under the header's watch root, sorted by id.
-
-    These are the accounts near liquidation, or all if governance set the threshold to `SEAL_ALL`.
-    """
-    if parameters.margin.watch_health_ppm >= SEAL_ALL:
-        return sorted(margins)
-    return near_limit(parameters, margins)
-
-
-def watch_leaves(
-    parameters: Parameters, epoch: int, margins: Mapping[bytes, AccountMargin]
-) -> list[bytes]:
-    """Return the leaves under the watch root."""
-    return [
-        _watch_leaf(epoch, account, margins[account]) for account in watched(parameters, margins)
-    ]
-
-
-def _watch_leaf(epoch: int, account: bytes, margin: AccountMargin) -> bytes:
-    return watch_leaf(account, margin.equity, margin.imr, margin.mmr, margin.health_ppm, epoch)
-
-
-MarginTree = tuple[Mapping[bytes, int], IncrementalTree]
-"""Each account's index among the leaves, and their Merkle tree."""
-
-
-def watch_root(context: Context) -> bytes:
-    """Return the Merkle root of the margins that third parties can prove (see `watched`)."""
-    margins, epoch, parameters = context.margins, context.epoch, context.parameters
-
-    def make() -> MarginTree:
-        leaves = watch_leaves(parameters, epoch, margins)
-        return {account: at for at, account in enumerate(sorted(margins))}, IncrementalTree(leaves)
-
-    def renew(cache: MarginTree, changed: frozenset[bytes]) -> MarginTree:
-        indices, tree = cache
-        if (
-            len(margins) != len(indices)
-            or 2 * len(changed) > len(margins)  # a new tree is then faster than the changed paths
-            or not margins.keys() >= changed
-            or not indices.keys() >= changed
-        ):
-            return make()
-        return indices, tree.with_leaves(
-            {indices[account]: _watch_leaf(epoch, account, margins[account]) for account in changed}
-        )
-
-    if parameters.margin.watch_health_ppm < SEAL_ALL:
-        # Only the accounts with positions or debts (the exposed ones) can be near liquidation.
-        return merkle_root(watch_leaves(parameters, epoch, context.exposed_margins))
-    return context.incremental.cached(f"watch root {epoch}", (parameters,), make, renew)[1].root
 
 
 def payload_bytes(snapshot: Snapshot, attachments: Mapping[bytes, bytes]) -> bytes:

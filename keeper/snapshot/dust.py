@@ -13,14 +13,14 @@ them. They can still withdraw (clearing/release.py). A position, a credit or a p
 left out, so it needs `MIN_CAPITAL_UUSD`.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
 from keeper.common.codec import BigInt, Codec, OmitDefault
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ceil_div
-from keeper.margin.incremental import IncrementalMargins
+from keeper.margin.positions import Legs
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULES_3, rules_of
 from keeper.snapshot.decisions import AgreedPrice
@@ -113,13 +113,26 @@ def advance(
     return DustFilter(tokens, result, profit, decode(state).omits_small)
 
 
-def next_state(used: DustFilter, accounts: IncrementalMargins, rule_set: int) -> bytes:
-    """Return the encoded filter for the next view, given the accounts that passed this view's."""
-    state, legs = used.encode(), accounts.legs
-    if not rules_of(rule_set).omits_small_accounts or used.omits_small or len(legs) <= MAX_SMALL:
-        return state
-    # `decode` returns the same object for the same bytes, which the cache compares by identity.
-    (small,) = accounts.total(
-        "small", (decode(state),), 1, lambda at: (used.is_small(legs[at]),), uses_funding=False
+def small_accounts(
+    used: DustFilter | None,
+    rule_set: int,
+    legs: Legs,
+    changed: Collection[bytes] | None,
+    before: frozenset[bytes] | None,
+) -> frozenset[bytes] | None:
+    """Return the small accounts that passed a view's filter, or None if they are not counted.
+
+    `before` is the parent's result, and `changed` is that of `holdings.legs_at`.
+    """
+    if used is None or used.omits_small or not rules_of(rule_set).omits_small_accounts:
+        return None
+    if before is None or changed is None:
+        before, changed = frozenset(), legs
+    return before.difference(changed).union(
+        account for account in changed if account in legs and used.is_small(legs[account])
     )
-    return replace(used, omits_small=True).encode() if small > MAX_SMALL else state
+
+
+def next_state(used: DustFilter, small: Collection[bytes] | None) -> bytes:
+    """Return the encoded filter for the next view, given this view's `small_accounts`."""
+    return (replace(used, omits_small=True) if small and len(small) > MAX_SMALL else used).encode()

@@ -20,12 +20,12 @@ from keeper.common.units import ChainId
 from keeper.contracts.records import perps, vault
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE, accounts
+from keeper.margin.positions import Legs
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing.outstanding import deduct_releases
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.dust import DustFilter
 
-Legs = Mapping[bytes, tuple[Leg, ...]]
 LEG_EVENTS = frozenset({vault.BALANCE_TOPIC, perps.POSITION_TOPIC, perps.REALISED_TOPIC})
 """Events that legs are made of; their first argument is the account."""
 MAX_LEG = 2**127 - 1
@@ -78,8 +78,10 @@ class LegSources:
 
 def legs_at(
     network: NetworkSpec, current: LegSources, before: tuple[LegSources, Legs] | None
-) -> Legs:
-    """Return account → legs sorted by key, sorted by account.
+) -> tuple[Legs, Collection[bytes] | None]:
+    """Return the legs sorted by account, and the accounts whose legs differ from the parent's.
+
+    The second is None if all accounts were read again.
 
     Args:
         network: the contents of network.json.
@@ -95,18 +97,26 @@ def legs_at(
             owner: account_legs
             for owner in all_accounts
             if (account_legs := _adjusted(network, current, owner, from_records.get(owner, ())))
-        }
+        }, None
     old_legs = before[1]
     if not changed:
-        return old_legs
+        return old_legs, ()
     filtered = {chain: FilteredRecords(table, changed) for chain, table in tables.items()}
-    from_records, legs = accounts(network, filtered, rules, tables, only=changed), dict(old_legs)
-    for account in changed:
-        if account_legs := _adjusted(network, current, account, from_records.get(account, ())):
-            legs[account] = account_legs
-        else:
-            legs.pop(account, None)
-    return legs if legs.keys() <= old_legs.keys() else dict(sorted(legs.items()))
+    from_records = accounts(network, filtered, rules, tables, only=changed)
+    differing = {
+        account: account_legs
+        for account in changed
+        if (account_legs := _adjusted(network, current, account, from_records.get(account, ())))
+        != old_legs.get(account, ())
+    }
+    if not differing:
+        return old_legs, ()
+    legs = {**old_legs, **differing}
+    has_new = len(legs) > len(old_legs)
+    for account, account_legs in differing.items():
+        if not account_legs:
+            del legs[account]
+    return ({at: legs[at] for at in sorted(legs)} if has_new else legs), differing.keys()
 
 
 def _adjusted(

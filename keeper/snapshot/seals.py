@@ -8,7 +8,7 @@ Snapshots contract stored on such votes, and `seal` then only identifies that ro
 from collections import OrderedDict
 from dataclasses import dataclass
 
-from keeper.common.merkle import Proofs
+from keeper.common.merkle import MerkleTree
 from keeper.contracts.leaves import seal_message
 from keeper.margin.proof import SealedFact
 from keeper.snapshot.archive import Archive, ArchivedView
@@ -64,11 +64,11 @@ class SealedView:
         unsigned_seal = (header.epoch, header.view, archived.root, 0, 0, 0)
         self.seal = seal_tuple(archived) if votes is None else unsigned_seal
         self._leaves = decision_leaves(network, archived.header, archived.decisions)
-        self._proofs = Proofs(self._leaves)
+        self._proofs = MerkleTree(self._leaves)
 
     def header_proof(self) -> tuple[bytes, ...]:
         """Return the proof of the header, the first leaf."""
-        return self._proofs.of(0)
+        return self._proofs.proof(0)
 
     def prove(self, leaf: bytes) -> ProvenDecision:
         """Return a decision with its proof.
@@ -77,7 +77,9 @@ class SealedView:
             ValueError: the view did not decide this.
         """
         index = self._leaves.index(leaf)
-        return ProvenDecision(self.archived.decisions[index - 1], self.seal, self._proofs.of(index))
+        return ProvenDecision(
+            self.archived.decisions[index - 1], self.seal, self._proofs.proof(index)
+        )
 
 
 class SealedViews:

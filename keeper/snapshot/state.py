@@ -7,44 +7,37 @@
 
 It omits the accounts' legs (balances, positions and debts) and margins, which follow from the cut
 and the prices. The snapshot's header contains its hash, so a lagging keeper can fetch it from any
-peer and verify it. `SelfKeyed`, `CacheEncoding` and `Inline` affect only the encoding.
+peer and verify it. `SelfKeyed` affects only the encoding.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+import msgspec
 from nacl.encoding import RawEncoder
 from nacl.hash import blake2b
 
 from keeper.common.chunks import Chunked, Splitter
-from keeper.common.codec import CacheEncoding, CacheItems, Codec, Inline, SelfKeyed
+from keeper.common.codec import CacheItems, Codec, SelfKeyed
 from keeper.common.hashing import keccak
 from keeper.common.memoize import memoize_by_identity
 from keeper.settings.rules import rules_of
 from keeper.snapshot.decisions import AgreedPrice, Decision
 from keeper.snapshot.marks import FIXED_LATENCY_KEY
+from keeper.snapshot.registry import RegisteredAccount, Registry
 
 RULE_SET_KEY = "rule set"
 """From rule set 4 on, the key of its number among the rules' states."""
 
 
 @dataclass(frozen=True, slots=True)
-class RegisteredAccount:
-    """An account's index in the state tree, the number of changes to its legs, and their hash."""
-
-    index: int
-    sequence: int
-    legs_hash: bytes
-
-
-@dataclass(frozen=True, slots=True)
 class SnapshotState:
     """The agreed state. Its mappings are iterated in sorted order wherever order matters."""
 
-    prices: Mapping[bytes, SelfKeyed[AgreedPrice]]
-    registry: CacheEncoding[Mapping[bytes, Inline[RegisteredAccount]]]
+    prices: Mapping[bytes, AgreedPrice]
+    registry: Mapping[bytes, RegisteredAccount]
     rules: Mapping[str, bytes]
-    outstanding: CacheItems[tuple[Decision, ...]]
+    outstanding: tuple[Decision, ...]
 
     @property
     def rule_set(self) -> int:
@@ -84,11 +77,43 @@ def has_hash(raw: bytes, state_hash: bytes) -> bool:
     )
 
 
-EMPTY_STATE = SnapshotState({}, {}, {}, ())
+EMPTY_STATE = SnapshotState({}, Registry(), {}, ())
 
 
-_CODEC = Codec[SnapshotState](SnapshotState)
-_encoded = memoize_by_identity(_CODEC.encode, maxsize=4)  # a view hashes its state, then stores it
+@dataclass(frozen=True, slots=True)
+class _EncodedState:
+    """The fields of `SnapshotState`, with the registry already encoded."""
+
+    prices: Mapping[bytes, SelfKeyed[AgreedPrice]]
+    registry: msgspec.Raw
+    rules: Mapping[str, bytes]
+    outstanding: CacheItems[tuple[Decision, ...]]
+
+
+_CODEC = Codec[_EncodedState](_EncodedState)
+_encoded_registry = memoize_by_identity(Registry.encode, maxsize=1)
+
+
+def _encode(state: SnapshotState) -> bytes:
+    registry = msgspec.Raw(_encoded_registry(Registry.of(state.registry)))
+    return _CODEC.encode(_EncodedState(state.prices, registry, state.rules, state.outstanding))
+
+
+_encoded = memoize_by_identity(_encode, maxsize=4)  # a view hashes its state, then stores it
 _chunked = memoize_by_identity(Splitter().split, maxsize=2)
-decode_state = _CODEC.decode
-"""Decode an agreed state. The caller compares its `hash()` with a sealed header."""
+
+
+def decode_state(raw: bytes) -> SnapshotState:
+    """Decode an agreed state. The caller compares its `hash()` with a sealed header.
+
+    Raises:
+        ValueError: the bytes are not the canonical encoding of a state.
+    """
+    try:
+        parts = _CODEC.decode(raw)
+        registry = Registry.decode(memoryview(parts.registry))
+    except ValueError as error:
+        raise ValueError(f"malformed SnapshotState: {error.__cause__ or error}") from error
+    if _encoded_registry(registry) != bytes(parts.registry):
+        raise ValueError("malformed SnapshotState: the registry's bytes are not canonical")
+    return SnapshotState(parts.prices, registry, parts.rules, parts.outstanding)

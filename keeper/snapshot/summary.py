@@ -9,6 +9,7 @@ to its margin. `imr` and `mmr` are the initial and maintenance margin requiremen
 maps each account to the fields of its state leaf.
 """
 
+from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any
 
@@ -26,12 +27,11 @@ from keeper.snapshot.derive import (
     EpochSetting,
     Snapshot,
     decision_leaves,
-    watch_leaves,
-    watched,
 )
 from keeper.snapshot.header import HEADER_TYPE, header_values
 from keeper.snapshot.objects import AccountLeg, MarginFigures, SealedAccount
 from keeper.snapshot.registry import build_tree
+from keeper.snapshot.watch_tree import watch_tree
 
 
 def summary(archived: ArchivedView) -> dict[str, Any]:
@@ -82,9 +82,9 @@ def account_of(snapshot: Snapshot, account: bytes) -> dict[str, Any] | None:
             for leg in snapshot.legs.get(account, ())
         ],
     ).json()
-    if margin is None or snapshot.cache is None:
+    if margin is None:
         return value
-    engine = Engine(snapshot.cache.margins.marks)
+    engine = Engine(snapshot.book.marks)
     return value | margin_facts(
         engine, snapshot.legs[account], margin, rules=rules_of(snapshot.state.rule_set)
     )
@@ -128,12 +128,13 @@ def prove_account(
     entry = snapshot.state.registry.get(account)
     if archived.seal is None or entry is None:
         raise ValueError("the view is not sealed here, or does not know the account")
-    registry = snapshot.state.registry
-    tree = snapshot.tree if len(snapshot.tree) == len(registry) else build_tree(registry)
+    cache = snapshot.cache
+    tree = (cache.accounts if cache else build_tree(snapshot.state.registry)).tree
     flags = 0
     fact = Struct(STATE_TYPE, (entry.index, account, entry.sequence, entry.legs_hash, flags))
     facts = [_fact(setting, archived, group_key, "state", fact, tuple(tree.proof(entry.index)))]
-    if account in watched(snapshot.parameters(setting), snapshot.margins):
+    watched = watch_tree(snapshot.book, setting.epoch).accounts
+    if account in watched[(at := bisect_left(watched, account)) : at + 1]:
         facts.append(prove_margin(setting, snapshot, archived, group_key, account))
     return facts
 
@@ -146,10 +147,9 @@ def prove_margin(
     account: bytes,
 ) -> SealedFact:
     """Return the proof of a margin that the view seals; arguments as for `prove_account`."""
-    parameters, margin = snapshot.parameters(setting), snapshot.margins[account]
+    watched, margin = watch_tree(snapshot.book, setting.epoch), snapshot.margins[account]
     amounts = (margin.equity, margin.imr, margin.mmr, max(0, margin.health_ppm))
-    leaves = watch_leaves(parameters, setting.epoch, snapshot.margins)
-    proof = merkle_proof(leaves, watched(parameters, snapshot.margins).index(account))
+    proof = watched.tree.proof(bisect_left(watched.accounts, account))
     fact = Struct(WATCH_TYPE, (account, *amounts, setting.epoch))
     return _fact(setting, archived, group_key, "watch", fact, proof)
 

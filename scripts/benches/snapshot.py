@@ -1,10 +1,9 @@
-"""Trees: a million leaves kept up to date, and ten thousand against the peers, in the same run.
+"""The state tree against its peers in the same run, and the cost of dust accounts to a view.
 
 Peers: npm @openzeppelin/merkle-tree 1.0.8, murky-tree 1.2.0, multiproof 0.1.10 (in an environment
 of its own, since it needs an older eth-abi). All hash the same rows and must find the same root.
 """
 
-import gc
 import json
 import shutil
 import subprocess
@@ -21,13 +20,10 @@ from keeper.common.hashing import BACKEND, keccak, type_hash
 from keeper.common.merkle import merkle_root, verify_proof
 from keeper.contracts.records.perps import CREDIT_REQUESTED_TOPIC
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
-from keeper.margin.positions import Positions
-from keeper.margin.tree import STATE_TYPE, Tree
+from keeper.margin.tree import STATE_TYPE, Tree, state_leaf
 from keeper.network.epoch.member import rules
-from scripts.benches import _account_books
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.clearing_model import ETH, USD, USDC, A, B, ClearingEnv, address, trader
-from tests.support.margin_books import state_leaves
 
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = ROOT / ".cache"
@@ -83,15 +79,17 @@ def best_cpu(run: object, times: int = 5) -> float:
     return best
 
 
-def rows_of(book: Positions) -> list[list[str]]:
+def state_leaves(entries: list[tuple[bytes, bytes]]) -> list[bytes]:
+    """Return the state leaves of accounts with the hashes of their legs."""
+    return [state_leaf(at, account, 1, digest) for at, (account, digest) in enumerate(entries)]
+
+
+def rows_of(entries: list[tuple[bytes, bytes]]) -> list[list[str]]:
     """Return the fields of every state leaf as text."""
     tag = "0x" + type_hash(STATE_TYPE).hex()
     return [
-        [
-            *(tag, str(i), "0x" + book.account(i).hex()),
-            *(str(book.seqs[i]), "0x" + book.legs_hash(i).hex(), str(book.flags[i])),
-        ]
-        for i in range(len(book))
+        [tag, str(at), "0x" + account.hex(), "1", "0x" + digest.hex(), "0"]
+        for at, (account, digest) in enumerate(entries)
     ]
 
 
@@ -140,8 +138,8 @@ def run_peer(command: list[str], data: dict[str, object]) -> dict[str, object]:
 
 
 def peers() -> None:
-    """Ten thousand leaves, hashing and tree, ours in Python without numba."""
-    book = _account_books.book(LEAVES)
+    """Ten thousand leaves, hashing and tree."""
+    book = [(trader(number), keccak(trader(number))) for number in range(LEAVES)]
     rows = rows_of(book)
     leaves = state_leaves(book)
     roots = {"0x" + merkle_root(ordering).hex() for ordering in (leaves, sorted(leaves))}
@@ -169,26 +167,6 @@ def peers() -> None:
     leaf = tree.leaf(5)
     checked = best_cpu(lambda: verify_proof(tree.root, leaf, tree.proof(5)))
     figure("snapshot.verify", checked * 1e6, "us")
-
-
-def incremental() -> None:
-    """A thousand of a million leaves changed, spread over the tree."""
-    book = _account_books.book(1_000_000)
-    start = time.process_time()
-    tree = Tree(state_leaves(book))
-    figure("snapshot.tree.1M", time.process_time() - start, "s")
-    best = float("inf")
-    gc.collect()
-    gc.freeze()
-    gc.disable()
-    for turn in range(40):
-        changes = {i * 997 + turn: keccak(f"{turn}/{i}".encode()) for i in range(1_000)}
-        start = time.process_time()
-        tree.update(changes)
-        best = min(best, time.process_time() - start)
-    at_most("snapshot.update.1000_of_1M", best * 1_000, "ms", 10.0)
-    single_update_s = best_cpu(lambda: tree.update({5: keccak(str(time.process_time()).encode())}))
-    figure("snapshot.update.1_of_1M", single_update_s * 1e6, "us")
 
 
 def balance_log(net: ClearingEnv, number: int, amount: int) -> IndexedLog:
@@ -226,11 +204,6 @@ def open_requests(net: ClearingEnv, numbers: range) -> None:
     net.chains[B].table = net.chains[B].table.apply(
         IndexedLog(venue, (CREDIT_REQUESTED_TOPIC, trader(i)), credit) for i in numbers
     )
-
-
-def agreed_view(count: int = 4_000) -> None:
-    """A whole agreed derivation with every decision rule: accounts of two legs on two chains."""
-    figure("snapshot.agreed_view", count / best_cpu(crowd(count).view, 4), "accounts/s")
 
 
 def dust(count: int = 20_000) -> None:
@@ -278,6 +251,4 @@ def dust(count: int = 20_000) -> None:
 if __name__ == "__main__":
     sys.stderr.write(f"keccak: {BACKEND}\n")
     peers()
-    agreed_view()
     dust()
-    incremental()

@@ -121,7 +121,7 @@ def clearing_context(net: Net) -> Any:
     clocks = {ChainId(env.chain): env.now for env in net.envs}
     live = SimpleNamespace(cached=lambda name, given, make: make())
     tables = net.records()
-    return SimpleNamespace(network=net.spec, tables=tables, clocks=clocks, cut={}, incremental=live)
+    return SimpleNamespace(network=net.spec, tables=tables, clocks=clocks, cut={}, book=live)
 
 
 def double_price(net: Net) -> None:

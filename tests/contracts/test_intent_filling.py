@@ -16,7 +16,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId, symbol
 from keeper.contracts.port import Call
-from keeper.margin.engine import Engine
+from keeper.margin.book import Book
 from keeper.margin.marks import Marks
 from keeper.network.runners.auction.bidder import Bidder
 from keeper.network.runners.filling.orders import needed_ms, orders_of
@@ -136,13 +136,12 @@ def delivery_deadline_ms(net: Net, dollars: int, delivered: int, **order: Any) -
         Leg(chains[1], b"\x08" * 20, ETH, LegKind.PERP, 10**8, -2_000 * USD),
     )
     prices = {USDC: 10**8, ETH: 2_000 * 10**8}
-    engine = Engine(Marks(prices, {}, parameters.margin, dict.fromkeys(chains, 0)))
-    margins = {account: engine.margin(engine.rows(legs))}
+    book = Book(Marks(prices, {}, parameters.margin, dict.fromkeys(chains, 0)), {account: legs})
     open_order(net, order_terms(net, output_amount=delivered * USD))
     (deliverable,) = deliverables(net)
     terms = {"recipient": account, "vault": word(vault), **order}
     deliverable = replace(deliverable, order=replace(deliverable.order, **terms))
-    snapshot = replace(net.snapshot, margins=margins, legs={account: legs})
+    snapshot = replace(net.snapshot, book=book)
     return needed_ms(parameters, snapshot, prices, deliverable, 1_000_000)
 
 

@@ -7,8 +7,8 @@ import pytest
 from eth_abi.abi import decode, encode
 
 from keeper.margin import positions
-from keeper.margin.batch import available_engines, evaluate_book
-from keeper.margin.engine import Row
+from keeper.margin.batch import evaluate_book
+from keeper.margin.engine import Engine, Row
 from keeper.margin.marks import Marks
 from tests.support import margin_books as support
 from tests.support.anvil import anvil_binary, chain_of
@@ -58,11 +58,18 @@ def cases(accounts: int) -> Iterator[tuple[str, bytes, set[tuple[int, ...]]]]:
     for seed, extreme in ((21, 0.0), (22, 0.03), (23, 0.25)):
         book = positions.build(support.accounts(accounts, seed, extreme))
         marks = support.marks(seed)
-        margins = [evaluate_book(book, marks, name) for name in available_engines()]
+        columns = evaluate_book(book, marks)
         fixed = encode((TERMS,), (terms(marks),))[32:]
         for index in range(accounts):
             legs = [encoded(row, marks) for row in rows(book, marks, index)]
-            expected: set[tuple[int, ...]] = {engine.row(index)[:7] for engine in margins}
+            m = Engine(marks).margin(rows(book, marks, index))
+            expected: set[tuple[int, ...]] = {
+                (equity, m.initial_equity, imr, mmr, requirement, m.initial_requirement, health)
+                for equity, imr, mmr, requirement, health in (
+                    columns.amounts(index),
+                    (m.equity, m.imr, m.mmr, m.requirement, m.health_ppm),
+                )
+            }
             name = f"seed {seed}, account {index}"
             yield name, calldata(selector, legs, fixed), expected
 

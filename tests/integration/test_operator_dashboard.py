@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from keeper.common.formatting import short
+from keeper.margin.book import Book
 from keeper.node.dashboard.event_log import EarningKind
 from keeper.node.monitoring.alerts import Urgency
 from tests.support.browser import Browser, chromium
@@ -118,7 +119,8 @@ async def test_the_dashboard_answers_a_new_operators_questions(
 def list_only(shop: DashboardFixture, accounts: Sequence[bytes]) -> None:
     """Let the newest view contain only these accounts, as after liquidations or deposits."""
     full = shop.env.snapshot
-    shop.snapshots.newest = replace(full, margins={key: full.margins[key] for key in accounts})
+    book = Book(full.book.marks, {key: full.legs[key] for key in sorted(accounts)})
+    shop.snapshots.newest = replace(full, book=book)
     shop.poll()
 
 

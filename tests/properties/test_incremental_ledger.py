@@ -80,7 +80,7 @@ def test_the_encoding_is_msgpack_at_each_size_of_a_list_header(entries, monkeypa
 
 def restarted(snapshot):
     state = decode_state(snapshot.state.encode())
-    return Snapshot(snapshot.header, state, snapshot.decisions, {}, {}, snapshot.root)
+    return Snapshot(snapshot.header, state, snapshot.decisions, snapshot.root)
 
 
 @pytest.mark.parametrize("rule_set", [1, 2, 3])

@@ -21,7 +21,6 @@ from keeper.margin.liquidation import (
 from keeper.settings.parameters import Parameters
 from tests.support import margin_books as support
 from tests.support.margin_books import evaluate
-from tests.support.margin_ranking import compare_risk
 
 LIQUIDATION = Parameters.devnet().liquidation
 seeds = st.integers(0, 2**32)
@@ -96,7 +95,7 @@ def test_more_collateral_never_lowers_health(seed: int, more: int) -> None:
     assert after.health_ppm >= before.health_ppm
     assert after.free_collateral >= before.free_collateral
     assert after.requirement == before.requirement
-    assert compare_risk(after, before) >= 0
+    assert after.equity >= before.equity
     assert after.healthy_local or not before.healthy_local
 
 

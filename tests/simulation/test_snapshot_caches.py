@@ -5,8 +5,7 @@ from typing import Any
 
 import pytest
 
-from keeper.margin.tree import Tree
-from keeper.snapshot.derive import MissingInputs, derive
+from keeper.snapshot.derive import NO_BOOK, MissingInputs, derive
 from tests.properties import test_clearing_conservation
 from tests.support import campaign, clearing_model
 
@@ -14,12 +13,13 @@ from tests.support import campaign, clearing_model
 def both_ways(setting: Any, tables: Any, parent: Any, *more: Any) -> Any:
     """Derive with the parent's caches and without them, as after state transfer, and compare."""
     cached = derive(setting, tables, parent, *more)
-    bare = replace(parent, legs={}, margins={}, tree=Tree(), cache=None)
+    bare = replace(parent, book=NO_BOOK, cache=None)
     anew = derive(setting, tables, bare, *more)
     assert not isinstance(cached, MissingInputs)
     assert not isinstance(anew, MissingInputs)
-    assert cached[0].legs == anew[0].legs
+    assert list(cached[0].legs.items()) == list(anew[0].legs.items())
     assert list(cached[0].margins.items()) == list(anew[0].margins.items())
+    assert not cached[0].book.mismatch  # the line above has compared every account
     assert cached[0] == anew[0]
     return cached
 

@@ -232,8 +232,7 @@ class DashboardFixture:
 
     def report(self) -> None:
         """Make the risk report of the newest view."""
-        tables = {chain: model.table for chain, model in self.env.chains.items()}
-        tick = tick_of(self.parts, self.env.snapshot, tables)
+        tick = tick_of(self.parts.parameters, self.env.snapshot)
         risk_report = report.report(tick.book, tick.marks, tick.parameters.breakers, engine="numpy")
         self.work.risk = SimpleNamespace(tick=tick, report=risk_report, imbalances=())
 

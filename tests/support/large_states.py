@@ -15,7 +15,8 @@ from keeper.network.epoch.final_state import FinalState
 from keeper.snapshot.application import DerivationWorker, SnapshotApplication
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.derive import Snapshot, genesis, payload_bytes
-from keeper.snapshot.state import RegisteredAccount, SnapshotState
+from keeper.snapshot.registry import RegisteredAccount
+from keeper.snapshot.state import SnapshotState
 from p2p.consensus.effects import Finalized
 from p2p.identity import peer_id_of
 from p2p.port import Network

@@ -10,7 +10,6 @@ from keeper.common.units import ChainId, symbol
 from keeper.margin.engine import AccountMargin, Engine, Row
 from keeper.margin.marks import Marks
 from keeper.margin.positions import Positions
-from keeper.margin.tree import Tree, state_leaf
 from keeper.settings.parameters import (
     BridgeClass,
     ChainParameters,
@@ -88,28 +87,12 @@ def account_legs(draw: random.Random, most: int = 12, extreme: float = 0.05) -> 
     return sorted(by_key.values(), key=lambda drawn: drawn.key)
 
 
-def accounts(
-    count: int, seed: int = 1, extreme: float = 0.05
-) -> list[tuple[bytes, int, int, list[Leg]]]:
-    """Return rows for `book.build`."""
+def accounts(count: int, seed: int = 1, extreme: float = 0.05) -> dict[bytes, list[Leg]]:
+    """Return the legs of random accounts."""
     draw = random.Random(seed)
-    return [
-        (keccak(f"{seed}/{i}".encode()), i % 7, 0, account_legs(draw, extreme=extreme))
-        for i in range(count)
-    ]
-
-
-def state_leaves(book: Positions) -> list[bytes]:
-    """Return the leaf hashes of a book, one by one as the protocol defines them."""
-    return [
-        state_leaf(i, book.account(i), book.seqs[i], book.legs_hash(i), book.flags[i])
-        for i in range(len(book))
-    ]
-
-
-def state_root(book: Positions) -> bytes:
-    """Return the state root of a book."""
-    return Tree(state_leaves(book)).root
+    return {
+        keccak(f"{seed}/{i}".encode()): account_legs(draw, extreme=extreme) for i in range(count)
+    }
 
 
 def evaluate(

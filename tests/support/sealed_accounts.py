@@ -5,7 +5,7 @@ import random
 from coincurve import PrivateKey
 
 from keeper.common.hashing import keccak
-from keeper.common.merkle import Proofs, merkle_proof, merkle_root
+from keeper.common.merkle import MerkleTree, merkle_proof, merkle_root
 from keeper.contracts.leaves import HEADER_LEAF_TYPE, seal_message
 from keeper.flows.standing.margin_table import (
     AccountOwner,
@@ -57,7 +57,7 @@ def _sealed(row: MarginRow, leaves: tuple[bytes, ...]) -> SealedFact:
     return SealedFact(
         tree="watch",
         fact=Struct(WATCH_TYPE, fact),
-        proof=Proofs(leaves).of(0),
+        proof=MerkleTree(leaves).proof(0),
         header=header,
         header_leaf=top,
         header_proof=merkle_proof(decided, 0),

@@ -28,9 +28,10 @@ from keeper.snapshot.header import (
     SnapshotHeader,
     Totals,
 )
+from keeper.snapshot.registry import RegisteredAccount
 from keeper.snapshot.rotation import Rotation
 from keeper.snapshot.settlement.flow import FlowRow, FlowState
-from keeper.snapshot.state import RegisteredAccount, SnapshotState, decode_state
+from keeper.snapshot.state import SnapshotState, decode_state
 from p2p.types import Member
 from tests.support.shared_data import FORMAT_1
 

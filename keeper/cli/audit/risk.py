@@ -17,7 +17,7 @@ from keeper.common.bridge_class import BridgeClass
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM
 from keeper.margin import dump
-from keeper.margin.batch import available_engines
+from keeper.margin.batch import ENGINES
 from keeper.margin.plot import compact_dollars, percent, svg
 from keeper.margin.report import HEALTH_EDGES, Report, report
 
@@ -44,7 +44,7 @@ def risk(
     home: Home = Path(),
     depth: Depth = None,
     engine: Annotated[
-        str, typer.Option(help="Margin engine: python, numpy or numba; the fastest by default.")
+        str, typer.Option(help="Margin engine: numpy, the default, or python. numba selects numpy.")
     ] = "",
     plot: Annotated[
         Path | None,
@@ -58,8 +58,8 @@ def risk(
     the price. HHI is the Herfindahl index of the accounts' notional, 10,000 for a single account.
     A bridge class is a bridge's trust model. State age is the age of a chain's agreed block.
     """
-    if engine and engine not in available_engines():
-        raise typer.BadParameter(f"{engine} is not one of {', '.join(available_engines())}")
+    if engine and engine not in ENGINES:
+        raise typer.BadParameter(f"{engine} is not one of {', '.join(ENGINES)}")
     risk_report = report_of_tick(dump.read(tick or home / "tick"), depth, engine)
     if plot is not None:
         plot.write_text(svg(risk_report))

@@ -32,7 +32,7 @@ from keeper.contracts.records.pool import Lender, PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE, accounts, pool_account
 from keeper.flows.certified_state import account_id, load_state
 from keeper.flows.client.connection import Connection, ContractCall
-from keeper.margin.incremental import IncrementalMargins
+from keeper.margin.book import Book
 from keeper.snapshot.clearing.pool_value import PoolValue, pool_holdings, pool_value
 from keeper.snapshot.dust import MIN_CAPITAL_UUSD
 
@@ -69,8 +69,7 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
     holdings_by_chain = pool_holdings(
         state.spec,
         state.parameters,
-        IncrementalMargins(engine, legs),
-        engine,
+        Book(engine.marks, legs),
         rules=state.rules,
     )
     account = account_id(state.spec, name, index) if name else b""

@@ -110,10 +110,15 @@ def credit_limits(spec: ChainSpec, records: Records, now: int = 0) -> dict[bytes
     return dict(sorted(active.items()))
 
 
-def credit_nonces(spec: ChainSpec, records: Records) -> AccountRecords[int]:
-    """Return account → the nonce of its last credit, which may have expired."""
+def unanswered_credit_requests(spec: ChainSpec, records: Records) -> Mapping[bytes, CreditRequest]:
+    """Return account → its last request, if the account's last credit has a lower nonce."""
     venue = spec.contract("Perps") or b""
-    return _nonces_at(spec.id, venue)(records.pieces(venue, CREDIT_SET_TOPIC))
+    nonces = _nonces_at(spec.id, venue)(records.pieces(venue, CREDIT_SET_TOPIC))
+    return credit_request_index(spec, records).unanswered(nonces, _nonce_of)
+
+
+def _nonce_of(request: CreditRequest) -> int:
+    return request.nonce
 
 
 # Many rules read these records in each view, so each piece is decoded only once.

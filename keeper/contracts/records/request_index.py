@@ -40,7 +40,7 @@ def cached_index(
     decode: Callable[[Piece], Mapping[bytes, Request]],
 ) -> Callable[[Iterable[Piece]], "AccountRecords[Request]"]:
     """Return a cached function that turns the pieces of one event into account → request."""
-    decoded = per_piece(decode)
+    decoded = per_piece(lambda piece: Part(decode(piece)))
 
     def index(pieces: Iterable[Piece]) -> AccountRecords[Request]:
         return AccountRecords(decoded(pieces))
@@ -48,17 +48,47 @@ def cached_index(
     return memoize_by_identity(index, CACHED_VERSIONS)
 
 
+class Part(dict[bytes, Request]):
+    """The requests of one piece, sorted by account.
+
+    `waiting` caches its unanswered requests, with the parts of the nonces that they follow from.
+    """
+
+    waiting: "tuple[list[Part[int]], Part[Request]] | None" = None
+
+
 class AccountRecords(Mapping[bytes, Request]):
     """The requests of sorted pieces. Merging them would copy every request for each version."""
 
-    def __init__(self, parts: list[Mapping[bytes, Request]]) -> None:
+    def __init__(self, parts: list[Part[Request]]) -> None:
         self._parts, self._length = parts, sum(map(len, parts))
         self._firsts = list(map(next, map(iter, parts)))
+        self._unanswered: tuple[AccountRecords[int], AccountRecords[Request]] | None = None
 
-    def of(self, accounts: Iterable[bytes]) -> list[Request | None]:
-        """Return the request of each account, or None. This is faster than one lookup each."""
-        parts, firsts = self._parts or [{}], self._firsts
-        return [parts[bisect_right(firsts, account) - 1].get(account) for account in accounts]
+    def unanswered(
+        self, nonces: "AccountRecords[int]", nonce_of: Callable[[Request], int]
+    ) -> "AccountRecords[Request]":
+        """Return the requests whose nonce is above the account's entry in `nonces`.
+
+        Answered requests stay in the records for good, so only changed pieces are compared again.
+        """
+        known = self._unanswered
+        if known is None or known[0] is not nonces:
+            parts = (nonces._unanswered_in(part, nonce_of) for part in self._parts)
+            known = self._unanswered = nonces, AccountRecords([part for part in parts if part])
+        return known[1]
+
+    def _unanswered_in(
+        self: "AccountRecords[int]", part: Part[Result], nonce_of: Callable[[Result], int]
+    ) -> Part[Result]:
+        first = max(0, bisect_right(self._firsts, next(iter(part))) - 1)
+        answers = self._parts[first : bisect_right(self._firsts, next(reversed(part)))]
+        known = part.waiting
+        if known is None or known[0] != answers:  # lists compare their items by identity first
+            nonces = {account: nonce for answer in answers for account, nonce in answer.items()}
+            waiting = {at: one for at, one in part.items() if nonce_of(one) > nonces.get(at, 0)}
+            known = part.waiting = answers, Part(waiting)
+        return known[1]
 
     def __contains__(self, account: object) -> bool:
         at = bisect_right(self._firsts, account) if isinstance(account, bytes) else 0

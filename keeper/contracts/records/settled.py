@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from keeper.common.codec import list_header
 from keeper.common.rows import Rows, Topics
 from keeper.common.units import ChainId
 from keeper.contracts.records.events import Piece
@@ -62,7 +63,7 @@ class SettledAmounts(Mapping[Key, int]):
 
     def encoded_parts(self) -> list[bytes]:
         """Return parts that join to the codec's bytes for `Mapping[Inline[Key], BigInt]`."""
-        return [_list_header(len(self)), *_encoded_pieces(self.rows.pieces)]
+        return [list_header(len(self)), *_encoded_pieces(self.rows.pieces)]
 
 
 def _topics(key: Key) -> Topics:
@@ -73,18 +74,9 @@ def _key(topics: Topics) -> Key:
     return ChainId(int.from_bytes(topics[0], "big")), topics[1], topics[2]
 
 
-def _list_header(length: int) -> bytes:
-    """Return the bytes that precede the items of a msgpack list."""
-    if length < 16:
-        return bytes([0x90 + length])
-    if length < 2**16:
-        return b"\xdc" + length.to_bytes(2, "big")
-    return b"\xdd" + length.to_bytes(4, "big")
-
-
 def _encode_piece(piece: Piece) -> bytes:
     rows = [(*_key(topics), digits.decode()) for topics, digits in piece]
-    return msgspec.msgpack.encode(rows)[len(_list_header(len(rows))) :]
+    return msgspec.msgpack.encode(rows)[len(list_header(len(rows))) :]
 
 
 _encoded_pieces = per_piece(_encode_piece)

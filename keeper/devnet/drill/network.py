@@ -363,7 +363,7 @@ def newest_snapshot(store_file: Path) -> Snapshot | None:
             where=str(store_file),
             remedy="run the keeper until it has finalized another view",
         )
-    return Snapshot(archived.header, state, archived.decisions, {}, {}, archived.root)
+    return Snapshot(archived.header, state, archived.decisions, archived.root)
 
 
 def _starting_snapshot(setting: EpochSetting, parent: Snapshot | None) -> Snapshot:

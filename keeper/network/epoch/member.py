@@ -18,6 +18,7 @@ from keeper.common.json_object import Json
 from keeper.common.legs import LegKind
 from keeper.common.memoize import memoize_by_identity
 from keeper.contracts.records.positions import system_accounts
+from keeper.margin.positions import Bools
 from keeper.network.components import NodeComponents
 from keeper.network.duties.activation import Activator
 from keeper.network.duties.authorization import Authorizations
@@ -322,31 +323,26 @@ class MemberWork:
     def _on_awards(self, state: AwardState) -> None:
         self.award_runner.on_state(state)
 
-    def _unsettled(self, snapshot: Snapshot) -> int:
+    def _unsettled(self, snapshot: Snapshot, traders: Bools) -> int:
         """Count the closed positions whose unsettled PnL is large enough to be transferred."""
         minimum = snapshot.parameters(self.session.setting).clearing.transfer_minimum
         # The `quote` of a closed position is its unsettled PnL in µUSD.
-        return sum(
-            leg.kind is LegKind.PERP and leg.size == 0 and abs(leg.quote) >= minimum
-            for account, legs in snapshot.legs.items()
-            if account not in self._system_accounts
-            for leg in legs
-        )
+        book = snapshot.book
+        perps = book.legs_where(lambda key: key[0] == LegKind.PERP, traders)
+        _, size, quote, _ = book.positions.rows.take(perps, axis=1)
+        return int(((size == 0) & (abs(quote) >= minimum)).sum())
 
     def _describe(self, snapshot: Snapshot) -> Json[FinalViewStatus]:
-        """Return the figures of a final view. This visits every account."""
+        """Return the figures of a final view."""
+        traders = snapshot.book.without(self._system_accounts)
         state = decode_state(snapshot.state.rules["award"])
         return FinalViewStatus(
             accounts=snapshot.header.totals.accounts,
             equity_uusd=snapshot.header.totals.equity,
-            unhealthy=sum(
-                not margin.healthy
-                for account, margin in snapshot.margins.items()
-                if account not in self._system_accounts
-            ),
+            unhealthy=int((snapshot.book.columns.unhealthy & traders).sum()),
             outstanding=len(snapshot.state.outstanding),
             rule_failures=list(snapshot.failures),
-            unsettled=self._unsettled(snapshot),
+            unsettled=self._unsettled(snapshot, traders),
             tasks=len(state.tasks),
             awards=len(state.awards),
             cut={str(ref.chain): ref.number for ref in snapshot.header.cut},

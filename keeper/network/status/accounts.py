@@ -3,16 +3,19 @@
     latest finalized snapshot ─ each poll ─▶ one array of all health factors ─▶ sparklines
     marks of the latest risk report ───────▶ health after a price fall, for the requested rows
 
-Each poll makes one pass over all margins. Everything else is computed only for the displayed rows.
+Each poll copies one column of the book. Everything else is computed only when a visitor asks.
 
 In a row, `state` is the severity ("act" is critical), `standing` its label, `line` the sparkline's
 points, and `uusd` millionths of a dollar.
 """
 
-from array import array
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+
+import numpy as np
+import numpy.typing as npt
 
 from keeper.common.formatting import (
     MAX_HEALTH,
@@ -26,8 +29,10 @@ from keeper.common.json_object import Json
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, symbol_text
 from keeper.contracts.records.positions import system_accounts
+from keeper.margin.book import Book
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks, Unpriced
+from keeper.margin.positions import Bools, locate
 from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.objects import LegRow, PositionRow, PriceFallRow
@@ -36,7 +41,6 @@ from keeper.node.monitoring.alerts import Urgency
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters, RiskGroup
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.registry import Registry
 
 PRICE_FALLS_PPM = (100_000, 200_000, 300_000)
 NO_SAMPLE = -1
@@ -75,50 +79,36 @@ class NetworkAccounts:
         self._names = {
             (spec.id, address): name for spec in network.chains for name, address in spec.contracts
         }
-        self._samples: deque[tuple[float, array[int]]] = deque(maxlen=SPARKLINE_POINTS)
-        self._order: list[str] = []
-        self._unhealthy = 0
+        self._samples: deque[tuple[float, npt.NDArray[np.int32]]] = deque(maxlen=SPARKLINE_POINTS)
+        """The time of each poll, and the health factors in the order of the newest book."""
+        self._order: list[str] | None = None
         self._snapshot: Snapshot | None = None
 
     def poll(self, now: float) -> None:
         """Sample every account's health factor."""
         snapshots = self._snapshots()
         newest = None if snapshots is None else snapshots.newest
-        if newest is None or newest is self._snapshot:
-            return
-        registry = newest.state.registry
-        if self._snapshot is not None:
-            self._reindex_samples(self._snapshot.state.registry, registry)
-        self._snapshot, self._unhealthy = newest, 0
-        healths = array("i", [NO_SAMPLE]) * len(registry)
-        ranked = []
-        for account, margin in newest.margins.items():
-            entry = registry.get(account)
-            if entry is not None and account not in self._system_accounts:
-                healths[entry.index] = max(0, min(MAX_HEALTH, margin.health_ppm))
-                ranked.append((margin.health_ppm, account))
-                self._unhealthy += not margin.healthy
-        ranked.sort()
-        self._order = ["0x" + account.hex() for _, account in ranked]
-        self._samples.append((now, healths))
+        if newest is None or newest is self._snapshot or newest.cache is None:
+            return  # a snapshot that was fetched from a peer has no book
+        book = newest.book
+        if self._snapshot is not None and book.accounts is not self._snapshot.book.accounts:
+            index, is_known = locate(book.accounts, self._snapshot.book.accounts)
+            index[~is_known] = -1
+            for at, (time, healths) in enumerate(list(self._samples)):
+                self._samples[at] = time, np.append(healths, np.int32(NO_SAMPLE))[index]
+        self._snapshot, self._order = newest, None
+        healths = np.where(self._traders(book), book.columns.health.clip(0, MAX_HEALTH), NO_SAMPLE)
+        self._samples.append((now, healths.astype(np.int32)))
 
-    def _reindex_samples(self, before: Registry, after: Registry) -> None:
-        """Keep each history with its account, because the account registry reuses indices."""
-        if after is before:
-            return
-        moves = {}
-        for account, entry in after.items():
-            old = before.get(account)
-            if old is None or old.index != entry.index:
-                moves[entry.index] = NO_SAMPLE if old is None else old.index
-        for _, healths in self._samples:
-            moved = {
-                new: healths[old] if 0 <= old < len(healths) else NO_SAMPLE
-                for new, old in moves.items()
-                if new < len(healths)
-            }
-            for index, health in moved.items():
-                healths[index] = health
+    def _traders(self, book: Book) -> Bools:
+        return book.columns.priced & book.without(self._system_accounts)
+
+    def _ranked(self) -> list[str]:
+        """Return the ids of the traders, the lowest health factor first."""
+        if self._order is None and self._snapshot is not None:
+            book = self._snapshot.book
+            self._order = ["0x" + at.hex() for at in book.lowest_health(self._traders(book))]
+        return self._order or []
 
     def summary(self) -> str:
         """Return the number of accounts and how many are unhealthy.
@@ -126,26 +116,25 @@ class NetworkAccounts:
         The equity, like the count in `keeper status`, includes the system accounts.
         """
         newest = self._snapshot
-        if newest is None or not self._order:
+        if newest is None or not (traders := self._traders(newest.book)).any():
             return "None yet. Accounts appear here after their first deposit."
         equity = truncated_dollars(newest.header.totals.equity)
-        risky = f" {count(self._unhealthy, 'is', 'are')} unhealthy." if self._unhealthy else ""
-        accounts = count(len(self._order), "account")
-        if system := len(newest.margins) - len(self._order):
+        listed, unhealthy = int(traders.sum()), int((traders & newest.book.columns.unhealthy).sum())
+        risky = f" {count(unhealthy, 'is', 'are')} unhealthy." if unhealthy else ""
+        accounts = count(listed, "account")
+        if system := len(newest.margins) - listed:
             accounts += f" and {count(system, 'unlisted system account')}"
         return f"{accounts}, with {equity} of equity.{risky} The lowest health factor is first."
 
     def find(self, text: str) -> Sequence[str]:
         """Return the ids that contain this text, or all ids if it is empty."""
-        query = text.strip().lower()
+        query, order = text.strip().lower(), self._ranked()
         if "…" in query:
             first, _, last = query.partition("…")
             return [
-                account
-                for account in self._order
-                if account.startswith(first) and account.endswith(last)
+                account for account in order if account.startswith(first) and account.endswith(last)
             ]
-        return [account for account in self._order if query in account] if query else self._order
+        return [account for account in order if query in account] if query else order
 
     def lowest_health(self, account: bytes) -> int | None:
         """Return an account's lowest sampled health factor."""
@@ -153,15 +142,10 @@ class NetworkAccounts:
         return min(healths) if healths else None
 
     def _health_history(self, account: bytes) -> list[int]:
-        entry = None if self._snapshot is None else self._snapshot.state.registry.get(account)
-        if entry is None:
+        if self._snapshot is None or account not in self._snapshot.legs:
             return []
-        index = entry.index
-        return [
-            healths[index]
-            for _, healths in self._samples
-            if index < len(healths) and healths[index] != NO_SAMPLE
-        ]
+        index = bisect_left(self._snapshot.book.accounts, account)
+        return [int(healths[index]) for _, healths in self._samples if healths[index] != NO_SAMPLE]
 
     def row(self, account: str) -> Json[PositionRow] | None:
         """Return one account."""

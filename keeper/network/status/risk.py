@@ -8,7 +8,7 @@ The tick file holds one snapshot's positions, marks (prices, funding indices and
 tripped circuit breakers. The clearing sums check that every token is conserved.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 
 import structlog
@@ -18,26 +18,26 @@ from keeper.chain.index.table import Table
 from keeper.common.aligned_sleep import BACKGROUND_SHARE, aligned_sleep
 from keeper.common.units import ChainId
 from keeper.margin import dump, positions
+from keeper.margin.batch import NUMPY, PYTHON
 from keeper.margin.dump import TickFile
 from keeper.margin.marks import Unpriced
 from keeper.margin.report import Report, export, report
 from keeper.network.components import NodeComponents
 from keeper.network.status.invariants import ConservationMonitor
+from keeper.settings.parameters import Parameters
 from keeper.snapshot import governance
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.marks import FIXED_LATENCY_KEY, marks_of
 
 log = structlog.get_logger(__name__)
 
 REPORT_INTERVAL_S, MAX_INTERVAL_S = 10.0, 60.0
-"""The range of the pause between reports. A report reads every account, so a slow one waits longer.
-"""
+"""The range of the pause between reports. A slow report, or one of many accounts, waits longer."""
 AGE_TOLERANCE_S = 10
 """An otherwise unchanged snapshot is reported again once a chain's state age differs by this much.
 """
-ENGINE = "numpy"
-"""The margin engine. Numba's compilation would cost seconds and tens of megabytes at startup."""
+ACCOUNTS_PER_S = 300
+"""The pause grows with the accounts, so that the tick file causes 50 kB of writes a second."""
 
 
 class RiskReporter:
@@ -63,7 +63,9 @@ class RiskReporter:
             snapshot, began = self._newest(), trio.current_time()
             if snapshot is not None and snapshot.header.view != self._seen:
                 await self._examine(snapshot)
-            pause_s = min(MAX_INTERVAL_S, (trio.current_time() - began) / BACKGROUND_SHARE)
+            for_writes_s = 0 if snapshot is None else len(snapshot.legs) / ACCOUNTS_PER_S
+            for_work_s = (trio.current_time() - began) / BACKGROUND_SHARE
+            pause_s = min(MAX_INTERVAL_S, max(for_work_s, for_writes_s))
 
     async def _examine(self, snapshot: Snapshot) -> None:
         self._log_parameters(snapshot)
@@ -76,7 +78,7 @@ class RiskReporter:
             return
         self._seen, self._skipping = snapshot.header.view, False
         if snapshot.legs:  # a snapshot that was fetched from a peer has none
-            await trio.to_thread.run_sync(self._report, snapshot, tables)
+            await trio.to_thread.run_sync(self._report, snapshot)
         self.imbalances = await self._conservation.check(snapshot, tables)
 
     def _log_parameters(self, snapshot: Snapshot) -> None:
@@ -102,11 +104,12 @@ class RiskReporter:
             tables[chain] = table
         return tables
 
-    def _report(self, snapshot: Snapshot, tables: Mapping[ChainId, Table]) -> None:
-        tick = tick_of(self._parts, snapshot, tables)
+    def _report(self, snapshot: Snapshot) -> None:
+        tick = tick_of(self._parts.parameters, snapshot)
         if self.tick is None or not gives_same_report(tick, self.tick):
             try:
-                risk_report = report(tick.book, tick.marks, tick.parameters.breakers, engine=ENGINE)
+                engine = PYTHON if snapshot.book.mismatch else NUMPY
+                risk_report = report(tick.book, tick.marks, tick.parameters.breakers, engine=engine)
             except Unpriced:
                 return  # a market has no price yet; the next report retries
             export(risk_report, self._parts.metrics)
@@ -117,25 +120,11 @@ class RiskReporter:
             log.warning("tick_not_written", error=str(error))
 
 
-def tick_of(parts: NodeComponents, snapshot: Snapshot, tables: Mapping[ChainId, Table]) -> TickFile:
-    """Return a snapshot as a tick file."""
-    network = parts.network
-    state = snapshot.state.rules.get(governance.STATE_KEY, b"")
-    parameters = governance.in_force(parts.parameters, state)
-    # `header.tick` counts the fixed time steps of consensus since the network began.
-    now_ms = network.genesis_time_ms + snapshot.header.tick * network.tick_ms
-    fixed = FIXED_LATENCY_KEY in snapshot.state.rules
-    marks = marks_of(
-        network, parameters.margin, snapshot.state.prices, tables, snapshot.cut, now_ms, fixed
-    )
-    rows = [  # (account, sequence number, flags, legs)
-        (account, entry.sequence, 0, snapshot.legs.get(account, ()))
-        for account, entry in sorted(
-            snapshot.state.registry.items(), key=lambda item: item[1].index
-        )
-    ]
+def tick_of(initial: Parameters, snapshot: Snapshot) -> TickFile:
+    """Return a derived snapshot as a tick file. `initial` are the network's first parameters."""
+    parameters = governance.in_force(initial, snapshot.state.rules.get(governance.STATE_KEY, b""))
     board = breakers.decode(snapshot.state.rules["breakers"]).board
-    return TickFile(parameters, marks, positions.build(rows), board)
+    return TickFile(parameters, snapshot.book.marks, snapshot.book.positions, board)
 
 
 def gives_same_report(tick: TickFile, other: TickFile) -> bool:

@@ -11,12 +11,13 @@ from msgspec import UNSET, UnsetType
 from keeper.common.json_object import Json
 from keeper.common.units import symbol, symbol_text
 from keeper.flows.standing.margin_table import AccountOwner, MarginRow, MarginTable
+from keeper.margin.columns import EQUITY, IMR, MMR
 from keeper.margin.proof import dumps
 from keeper.network.runners.standby.orders import KnownOrders
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.competition.duty_state import Roster
-from keeper.snapshot.derive import EpochSetting, Snapshot, watched
+from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.objects import (
     DutyLiability,
     DutyResultRow,
@@ -27,6 +28,7 @@ from keeper.snapshot.objects import (
     SealedStandby,
 )
 from keeper.snapshot.summary import account_of, prove_account, prove_decisions, prove_margin
+from keeper.snapshot.watch_tree import watched
 
 MAX_UNSEALED = 8
 """Finalized snapshots kept until they are sealed, which takes a view or two."""
@@ -167,15 +169,14 @@ class SnapshotRoutes:
         archived = None if sealed is None else self._archive.get(sealed.header.view)
         if sealed is None or archived is None or archived.seal is None:
             return None
-        setting, margins = self._setting, sealed.margins
-        accounts = watched(sealed.parameters(setting), margins)  # those that the seal covers
+        setting, book = self._setting, sealed.book
+        covered = watched(book)
+        accounts = book.select(covered)
         if not accounts:
             return None
-        rows = tuple(  # imr and mmr are the initial and the maintenance margin requirement
-            MarginRow(account, m.equity, m.imr, m.mmr, max(0, m.health_ppm))
-            for account in accounts
-            for m in (margins[account],)
-        )
+        columns = (book.exact(row)[covered].tolist() for row in (EQUITY, IMR, MMR))
+        healths = book.columns.health[covered].clip(min=0).tolist()
+        rows = tuple(map(MarginRow, accounts, *columns, healths))
         known = {row.account: owners[row.account] for row in rows if row.account in owners}
         first_row_proof = prove_margin(setting, sealed, archived, self._group_key, accounts[0])
         # The rows' Merkle leaves are left out, because the receiver can compute them.

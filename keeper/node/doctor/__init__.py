@@ -1,6 +1,6 @@
 """`keeper doctor`: preflight checks for problems that would stop a node.
 
-    machine.py  keccak, engines, disk, clock ─┐
+    machine.py  keccak, disk, clock ──────────┐
     home.py     configuration, keys, ports   ─┼─▶ Finding(check, grade, message, remedy) ─▶ CLI
     chains.py   endpoints, contracts, gas    ─┘
 

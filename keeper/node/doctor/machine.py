@@ -1,4 +1,4 @@
-"""`keeper doctor`: check the machine's hash backend, margin engines, disk and clock.
+"""`keeper doctor`: check the machine's hash backend, disk and clock.
 
 A margin engine is one implementation of the batch margin computation.
 """
@@ -32,18 +32,6 @@ def keccak(backend: str = hashing.BACKEND) -> Finding:
         "keccak",
         f"{backend} is several times slower than tiny-keccak",
         "pip install tiny-keccak",
-    )
-
-
-def engines(names: Sequence[str], *, standalone: bool = False) -> Finding:
-    """Check which margin engines are available. A standalone keeper derives no snapshots."""
-    text = ", ".join(names)
-    if "numba" in names or standalone:
-        return ok("engines", text)
-    return warning(
-        "engines",
-        f"{text}; snapshots with many thousand accounts are slower than with numba",
-        "install the extra `fast`, or: pip install numba",
     )
 
 
@@ -117,9 +105,9 @@ def clock(now: float, heads: Sequence[int]) -> Finding:
     return ok("clock", f"the newest block of all chains is {max(0, -ahead):.0f} s old")
 
 
-def examine(home: Path, margin_engines: Sequence[str], *, standalone: bool) -> list[Finding]:
+def examine(home: Path) -> list[Finding]:
     """Run all checks of the machine."""
-    findings = [keccak(), engines(margin_engines, standalone=standalone)]
+    findings = [keccak()]
     if not home.is_dir():
         return findings  # the configuration check reports this
     try:

@@ -17,7 +17,7 @@ and `outstanding` are the decisions in flight. `credit_blocks` is a credit's lif
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from functools import cache, partial
 from operator import attrgetter
@@ -92,11 +92,10 @@ class CreditRule(DecisionRule):
             revoked = {
                 (decision.chain, decision.fields[0]) for decision in decisions
             } | forged.keys()
-            funded = _funded(context)
             requests = [
                 request
                 for request in requests
-                if (request.account in funded or not request.limit)
+                if (not request.limit or _is_funded(context, request.account))
                 and (request.chain, request.account) not in revoked
             ]
         paying = payments_of(context.outstanding if requests else ())
@@ -142,20 +141,10 @@ class CreditRule(DecisionRule):
         )
 
 
-def _funded(context: Context) -> Collection[bytes]:
-    """Return the accounts that hold enough for the smallest credit."""
+def _is_funded(context: Context, account: bytes) -> bool:
+    """Return whether an account holds enough for the smallest credit."""
     least = context.rules.min_capital_uusd
-    if not least:
-        return context.legs
-    margins = context.margins
-
-    def among(accounts: Iterable[bytes]) -> set[bytes]:
-        return {at for at in accounts if at in margins and margins[at].equity >= least}
-
-    funded: set[bytes] = context.incremental.cached(
-        "funded", (), lambda: among(margins), lambda old, changed: (old - changed) | among(changed)
-    )
-    return funded
+    return (context.book.equity(account) or 0) >= least if least else account in context.legs
 
 
 def _is_counted(context: Context, leg: Leg, is_stopped: bool) -> bool:
@@ -225,8 +214,8 @@ def latest_expiry(context: Context, chain: ChainId, lifetime: int) -> int:
 
 def _insolvent(context: Context, account: bytes) -> bool:
     """Return whether only its credit keeps an account's debt from being written off."""
-    margin = context.margins.get(account)
-    if margin is None or margin.equity > -context.parameters.clearing.transfer_minimum:
+    equity = context.book.equity(account)
+    if equity is None or equity > -context.parameters.clearing.transfer_minimum:
         return False
     return not has_positions(context, account)
 
@@ -253,24 +242,19 @@ def _open_requests(context: Context, spec: ChainSpec, records: Records) -> list[
         if decision.kind == "Credit" and decision.chain == spec.id
     }
     in_flight_count = Counter(account for account, _ in in_flight)
-    requests, index = [], perps.credit_request_index(spec, records)
-    accounts: Collection[bytes] = index
+    requests, unanswered = [], perps.unanswered_credit_requests(spec, records)
+    if not unanswered:
+        return []
+    accounts: Collection[bytes] = unanswered
     now = clock.at_cut(context, spec.id) if context.rules.ignores_expired_credits else 0
     granted = perps.credit_limits(spec, records, now)  # these are decoded already
-    if (
-        context.rules.ignores_unfunded_requests
-    ):  # an account without funds can only give a credit back
-        groups = (_funded(context), granted, in_flight_count)
-        accounts = set[bytes]().union(
-            *(
-                group if len(group) < len(index) else indexed_accounts(index, group)
-                for group in groups
-            )
+    if context.rules.ignores_unfunded_requests:  # without funds, it can only give a credit back
+        with_legs = indexed_accounts(unanswered, context.legs)
+        accounts = {account for account in with_legs if _is_funded(context, account)}.union(
+            indexed_accounts(unanswered, granted), indexed_accounts(unanswered, in_flight_count)
         )
-    pairs = zip(index.of(accounts), perps.credit_nonces(spec, records).of(accounts), strict=True)
-    unanswered = [request for request, nonce in pairs if request and request.nonce > (nonce or 0)]
-    for request in sorted(unanswered, key=lambda request: request.account):
-        account = request.account
+    for account in sorted(accounts):
+        request = unanswered[account]
         if (account, request.nonce) in in_flight or in_flight_count[account] >= MAX_PER_ACCOUNT:
             continue
         credit = granted.get(account) or perps.credit_limit(spec, records, account)

@@ -154,7 +154,7 @@ def active_limits(
     """
     cache_key = context.tables, context.cut
     limits = dict(
-        context.incremental.cached(
+        context.book.cached(
             f"limits {with_reserved}", cache_key, lambda: _limits_in_force(context, with_reserved)
         )
     )

@@ -7,23 +7,22 @@ Settlement assets, in which profits and losses are paid, count at par (one dolla
 transfers take them at par. `PoolHoldings` also records the exposure to each market, in case its
 price is stale.
 
-A perp leg's `quote` is the µUSD paid in so far, negative for a long. `engine.marks` holds the
-current prices, and a leg's `rate` is its price, unit divisor and funding index. `exposed_accounts`
-are those that hold more than collateral.
+A perp leg's `quote` is the µUSD paid in so far, negative for a long. The book holds all accounts'
+legs with their values, and its `marks` are the current prices.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import ChainId, ceil_div
+from keeper.common.units import ChainId
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.pool import PoolShares
 from keeper.contracts.records.positions import pool_account, system_accounts
-from keeper.margin.engine import FUNDING_UNIT, AccountMargin, Engine
-from keeper.margin.incremental import IncrementalMargins
-from keeper.margin.marks import Unpriced
+from keeper.margin.book import Book
+from keeper.margin.columns import EQUITY, LEG_EQUITY, LEG_NOTIONAL
+from keeper.margin.marks import Marks
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import Rules
@@ -81,8 +80,7 @@ class PoolHoldings:
 def pool_holdings(
     network: NetworkSpec,
     parameters: Parameters,
-    incremental: IncrementalMargins,
-    engine: Engine,
+    book: Book,
     *,
     rules: Rules,
 ) -> Mapping[ChainId, PoolHoldings]:
@@ -97,56 +95,77 @@ def pool_holdings(
         for spec in network.chains
         if spec.contract("Perps") is not None
     }
+    positions = book.open_positions(book.without(system_accounts(network)))
+    notionals = book.sum_by_key(LEG_NOTIONAL, positions)
+    # Realised PnL is already in the pool's own legs.
+    for key, gain in book.sum_by_key(LEG_EQUITY, positions).items():
+        _, chain, _, market = key
+        if chain in by_chain and book.is_priced(key):
+            by_chain[chain].unrealised_gain += gain
+            by_chain[chain].held_back[market] += STALE_HOLDBACK_MULTIPLE * notionals[key]
+        elif chain in by_chain:
+            by_chain[chain].has_unpriced = True
+    debts = deficits(network, parameters, book, rules)
     for chain, holdings in by_chain.items():
-        for leg in incremental.legs.get(pool_account(network, chain), ()):
-            _add_own_leg(holdings, parameters, engine, leg)
-    system = system_accounts(network)
-    for account in incremental.exposed_accounts:
-        perp_legs = [
-            leg for leg in incremental.legs[account] if leg.chain in by_chain and _is_perp(leg)
-        ]
-        if account in system:
-            continue
-        for leg in perp_legs:
-            _add_position(by_chain[leg.chain], engine, leg)
-        margin = incremental.margins.get(account)
-        if margin is not None and margin.equity < 0:
-            for chain in {leg.chain for leg in perp_legs}:
-                debt = -margin.equity
-                if rules.counts_unpayable_debt:
-                    rows = engine.rows([leg for leg in perp_legs if leg.chain == chain])
-                    debt = unpayable_debt(parameters, engine, incremental.legs[account], margin)
-                    debt = min(debt, max(0, -engine.margin(rows).equity))
-                by_chain[chain].bad_debt += debt
+        for leg in book.legs.get(pool_account(network, chain), ()):
+            _add_own_leg(holdings, parameters, book.marks, leg)
+        if debts:
+            holdings.bad_debt = _bad_debt(book, chain, debts, rules)
     return by_chain
 
 
-def unpayable_debt(
-    parameters: Parameters, engine: Engine, legs: Iterable[Leg], margin: AccountMargin
-) -> int:
-    """Return an account's negative equity with its settlement assets at par, µUSD (rule set 3).
-
-    Transfers take those assets without a haircut, so a lender of its whole balance can pay.
-    """
-    if margin.equity >= 0:
-        return 0
-    assets = parameters.clearing.settlement_assets
-    rows = engine.rows(
-        leg for leg in legs if leg.kind is LegKind.COLLATERAL and leg.market in assets
+def _bad_debt(book: Book, chain: ChainId, debts: Mapping[bytes, int], rules: Rules) -> int:
+    """Return the part of the traders' `deficits` that counts against one chain's pool."""
+    legs = book.legs_where(
+        lambda key: key[0] == LegKind.PERP and key[1] == chain, book.columns.equity < 0
     )
-    at_par: int = sum(size * PAR_E8 // rate.divisor for rate, size, _, _ in rows)
-    return max(0, engine.margin(rows).equity - at_par - margin.equity)
+    owners = book.owners(legs)
+    gains: list[int] = book.sum_by_account(LEG_EQUITY, legs)[owners].tolist()
+    owed = [debts.get(account, 0) for account in book.select(owners)]
+    if not rules.counts_unpayable_debt:
+        return sum(owed)
+    return sum(min(debt, max(0, -gain)) for debt, gain in zip(owed, gains, strict=True))
+
+
+def deficits(
+    network: NetworkSpec, parameters: Parameters, book: Book, rules: Rules
+) -> Mapping[bytes, int]:
+    """Return trader → the µUSD that it cannot pay, for the traders with negative equity.
+
+    From rule set 3 on, settlement assets count at par. Transfers take them without a haircut, so a
+    lender of its whole balance can pay.
+    """
+    assets = parameters.clearing.settlement_assets if rules.counts_unpayable_debt else ()
+
+    def make() -> Mapping[bytes, int]:
+        insolvent = (book.columns.equity < 0) & book.without(system_accounts(network))
+        if not insolvent.any():
+            return {}
+        cash = book.legs_where(
+            lambda key: key[0] == LegKind.COLLATERAL and key[3] in assets, insolvent
+        )
+        others = (book.exact(EQUITY) - book.sum_by_account(LEG_EQUITY, cash))[insolvent].tolist()
+        rate = book.marks.rate
+        debts = {}
+        for account, equity in zip(book.select(insolvent), others, strict=True):
+            at_par = sum(
+                leg.size * PAR_E8 // rate(leg).divisor
+                for leg in book.legs[account]
+                if leg.market in assets and leg.kind is LegKind.COLLATERAL
+            )
+            debts[account] = max(0, -equity - at_par)
+        return debts
+
+    return book.cached(f"deficits {rules.counts_unpayable_debt}", (parameters,), make)
 
 
 def holdings_at(context: Context) -> Mapping[ChainId, PoolHoldings]:
     """Return the pools' holdings in a view. They are computed on first use."""
-    network, parameters, incremental = context.network, context.parameters, context.incremental
-    return incremental.cached(
+    network, parameters, book = context.network, context.parameters, context.book
+    return book.cached(
         f"houses {context.rule_set}",
         (parameters,),
-        lambda: pool_holdings(
-            network, parameters, incremental, context.engine, rules=context.rules
-        ),
+        lambda: pool_holdings(network, parameters, book, rules=context.rules),
     )
 
 
@@ -156,38 +175,18 @@ def is_insolvent(context: Context, chain: ChainId) -> bool:
     return pool is not None and pool.assets - pool.bad_debt < pool.unrealised_gain
 
 
-def _is_perp(leg: Leg) -> bool:
-    return leg.kind is LegKind.PERP
-
-
-def _add_own_leg(holdings: PoolHoldings, parameters: Parameters, engine: Engine, leg: Leg) -> None:
+def _add_own_leg(holdings: PoolHoldings, parameters: Parameters, marks: Marks, leg: Leg) -> None:
     """Add one of the pool's own legs."""
-    if _is_perp(leg):
+    if leg.kind is LegKind.PERP:
         holdings.assets += leg.quote  # its unsettled PnL
         return
     at_par = leg.market in parameters.clearing.settlement_assets
-    price = PAR_E8 if at_par else engine.marks.prices.get(leg.market, 0)
+    price = PAR_E8 if at_par else marks.prices.get(leg.market, 0)
     asset = parameters.margin.asset_of.get(leg.market)
     value = leg.size * price // 10 ** (asset.decimals + 2) if asset is not None else 0
     holdings.assets += value
     if value and not at_par:
         holdings.asset_values[leg.market] += value
-
-
-def _add_position(holdings: PoolHoldings, engine: Engine, leg: Leg) -> None:
-    """Add a trader's position. Realised PnL is already in the pool's own legs."""
-    if not leg.size:
-        return
-    try:
-        rate = engine.marks.rate(leg)
-    except Unpriced:
-        holdings.has_unpriced = True
-        return
-    funding_pnl = -leg.size * (rate.funding - leg.funding) // FUNDING_UNIT
-    holdings.unrealised_gain += leg.size * rate.price // rate.divisor + leg.quote + funding_pnl
-    holdings.held_back[leg.market] += STALE_HOLDBACK_MULTIPLE * ceil_div(
-        abs(leg.size) * rate.price, rate.divisor
-    )
 
 
 def pool_value(holdings: PoolHoldings, ledger: LossLedger, pool: bytes) -> PoolValue:

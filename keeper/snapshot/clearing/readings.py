@@ -11,10 +11,9 @@ A curse is the stop after a chain broke finality.
 Tables hold the contracts' events, and observations are the members' reports of blocks and prices.
 At most f members are Byzantine.
 
-In the context, `exposed_margins` are the margins of accounts with positions or debts, `outstanding`
-are the decisions that are neither executed nor expired, `engine.marks` are the prices that value
-legs, and `incremental` caches results between views. System accounts, such as the insurance fund,
-belong to no trader.
+In the context, `book` holds all accounts' legs and margins, and `outstanding` are the decisions
+that are neither executed nor expired. System accounts, such as the insurance fund, belong to no
+trader.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -25,7 +24,6 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.events import rows, unsigned
 from keeper.contracts.records.positions import SystemAccount, system_account, system_accounts
 from keeper.margin import cascade
-from keeper.margin.batch import exposures
 from keeper.margin.breaker import (
     GLOBAL_SCOPE,
     Board,
@@ -34,6 +32,7 @@ from keeper.margin.breaker import (
     TripRule,
     chain_scope,
 )
+from keeper.margin.columns import LEG_SIZE, LEG_VALUE
 from keeper.margin.readings import (
     AgeReading,
     CascadeReading,
@@ -50,7 +49,7 @@ from keeper.margin.readings import (
 from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import age_s
 from keeper.snapshot.breaker_levels import PAUSE_CHANGED_TOPIC
-from keeper.snapshot.clearing.pool_value import unpayable_debt
+from keeper.snapshot.clearing.pool_value import deficits
 from keeper.snapshot.decisions import AgreedPrice, Context
 from keeper.snapshot.prices import fresh_answers, max_ages_by_market
 
@@ -216,93 +215,47 @@ def readings_of(context: Context, samples: Samples) -> list[Reading]:
         readings.append(
             _oracle_reading(price, samples[market], market_answers, context.faults, now)
         )
-    system, fund = system_accounts(context.network), _insurance_equity(context)
-    minimum = MIN_DEFICIT if context.rules.ignores_small_deficits else 0
-    deficits = (
-        _deficit(context, account)
-        for account, margin in context.exposed_margins.items()
-        if margin.equity < 0 and account not in system
-    )
-    owed = sum(deficit for deficit in deficits if deficit >= minimum)
+    minimum, fund = MIN_DEFICIT if context.rules.ignores_small_deficits else 0, _insurance(context)
+    debts = deficits(context.network, context.parameters, context.book, context.rules)
+    owed = sum(deficit for deficit in debts.values() if deficit >= minimum)
     readings += [
         Shortfall(chain, chain_time, owed, fund)
         for chain, chain_time in sorted(context.clocks.items())
     ]
-    incremental, cache_key = context.incremental, (context.parameters,)
+    cached, inputs = context.book.cached, (context.parameters,)
     readings += [
-        ExposureReading(_collateral_by_bridge_class(context)),
-        incremental.cached(f"cascade {context.rule_set}", cache_key, lambda: cascade_of(context)),
+        ExposureReading(cached("exposure", inputs, lambda: _collateral_by_bridge_class(context))),
+        cached(f"cascade {context.rule_set}", inputs, lambda: cascade_of(context)),
     ]
     return readings
 
 
-def _deficit(context: Context, account: bytes) -> int:
-    """Return the debt that an account with negative equity cannot pay, µUSD."""
-    margin = context.margins[account]
-    if not context.rules.counts_unpayable_debt:
-        return -margin.equity
-    return unpayable_debt(context.parameters, context.engine, context.legs[account], margin)
-
-
 def cascade_of(context: Context) -> CascadeReading:
     """Return whether liquidations would cascade, and whether insurance covers the shortfall."""
-    engine, system = context.engine, system_accounts(context.network)
-    traders = [
-        account
-        for account, margin in context.exposed_margins.items()
-        if account not in system
-        and (margin.requirement or margin.equity >= 0 or _deficit(context, account))
-    ]
-    exposed = _price_exposures(context)
-    by_account = context.margins
-    margins = cascade.margins_of([(by_account[trader], *exposed[trader]) for trader in traders])
-    sizes = cascade.sizes(leg for account in traders for leg in context.legs[account])
+    book, columns = context.book, context.book.columns
+    debts = deficits(context.network, context.parameters, book, context.rules)
+    closed = book.select((columns.requirement == 0) & (columns.equity < 0))
+    can_pay = (account for account in closed if not debts.get(account))
+    traders = columns.priced & book.without([*system_accounts(context.network), *can_pay])
+    sizes = book.sum_by_key(LEG_SIZE, book.open_positions(traders))
     return cascade.reading(
-        cascade.curves(margins),
-        cascade.market_depth(sizes, engine.marks),
+        cascade.curves(columns.of(traders)),
+        cascade.market_depth(sizes, book.marks),
         context.parameters.breakers,
-        _insurance_equity(context),
+        _insurance(context),
     )
 
 
-def _price_exposures(context: Context) -> Mapping[bytes, tuple[int, int]]:
-    """Return the accounts' price exposures. Only accounts that changed are evaluated again."""
-
-    def renew(
-        previous: Mapping[bytes, tuple[int, int]], changed: frozenset[bytes]
-    ) -> Mapping[bytes, tuple[int, int]]:
-        return {
-            account: previous[account]
-            if account in previous and account not in changed
-            else exposures(context.engine.rows(context.legs[account]))
-            for account in context.exposed_margins
-        }
-
-    return context.incremental.cached(
-        "exposures", (), lambda: renew({}, frozenset()), renew, uses_funding=False
-    )
-
-
-def _insurance_equity(context: Context) -> int:
+def _insurance(context: Context) -> int:
     """Return the value of the insurance account, µUSD."""
-    fund = context.margins.get(system_account(context.network, SystemAccount.INSURANCE))
-    return 0 if fund is None else max(0, fund.equity)
+    equity = context.book.equity(system_account(context.network, SystemAccount.INSURANCE))
+    return max(0, equity or 0)
 
 
 def _collateral_by_bridge_class(context: Context) -> tuple[int, ...]:
-    """Return collateral before haircuts by bridge class."""
-    marks, table = context.engine.marks, context.parameters.margin
-    width = len(context.parameters.breakers.class_cap_ppm)
-
-    def collateral_by_class(account: bytes) -> tuple[int, ...]:
-        classes = [0] * width
-        for leg in context.legs[account]:
-            if leg.kind is LegKind.COLLATERAL:
-                rate = marks.rate(leg)  # the account has a margin, so there is one
-                value = leg.size * rate.price // rate.divisor
-                classes[table.chain_of[leg.chain].bridge_class] += value
-        return tuple(classes)
-
-    return context.incremental.total(
-        "exposure", (context.parameters,), width, collateral_by_class, uses_funding=False
-    )
+    """Return the priced accounts' collateral before haircuts by bridge class."""
+    book, classes = context.book, [0] * len(context.parameters.breakers.class_cap_ppm)
+    collateral = book.legs_where(lambda key: key[0] == LegKind.COLLATERAL, book.columns.priced)
+    for (_, chain, _, _), value in book.sum_by_key(LEG_VALUE, collateral).items():
+        classes[context.parameters.margin.chain_of[chain].bridge_class] += value
+    return tuple(classes)

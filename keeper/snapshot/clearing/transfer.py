@@ -38,8 +38,7 @@ from keeper.contracts.records.positions import (
     unsettled,
 )
 from keeper.margin.adl import pro_rata
-from keeper.margin.engine import Engine
-from keeper.margin.marks import Unpriced
+from keeper.margin.columns import LEG_EQUITY
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot import clock
@@ -373,19 +372,13 @@ class VenueClearing:
     @cached_property
     def _unrealised(self) -> Mapping[bytes, int | None]:
         """Account → µUSD that its positions at this venue have won; None without a price."""
-        engine: Engine = self.context.engine
-        place = self.spec.id, self.spec.contract("Perps")
-        gains: dict[bytes, int | None] = {}
-        for account, legs in self.context.legs.items():
-            positions = [
-                leg for leg in legs if leg.kind is LegKind.PERP and (leg.chain, leg.venue) == place
-            ]
-            if positions:
-                try:
-                    gains[account] = engine.margin(engine.rows(positions)).equity
-                except Unpriced:
-                    gains[account] = None
-        return gains
+        book, place = self.context.book, (LegKind.PERP, self.spec.id, self.spec.contract("Perps"))
+        positions = book.legs_where(lambda key: key[:3] == place)
+        owners = book.owners(positions)
+        sums = book.sum_by_account(LEG_EQUITY, positions)[owners].tolist()
+        unpriced = book.legs_where(lambda key: key[:3] == place and not book.is_priced(key))
+        gains: dict[bytes, int | None] = dict(zip(book.select(owners), sums, strict=True))
+        return gains | dict.fromkeys(book.select(book.owners(unpriced)))
 
     def _payouts(self, venue: bytes, due: Mapping[bytes, int]) -> dict[bytes, int]:
         """Return the winners' payouts, pro rata if the pool holds too little for all."""

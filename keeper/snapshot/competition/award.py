@@ -244,10 +244,6 @@ class CompetitionStep:
 
     def _any_near_liquidation(self) -> bool:
         """Return whether some account is close enough for standing bids."""
-        system = system_accounts(self.context.network)
-        return any(
-            margin.requirement > 0  # its maintenance margin
-            and margin.health_ppm < self.rules.standing_health_ppm
-            and account not in system
-            for account, margin in self.context.exposed_margins.items()
-        )
+        book = self.context.book
+        near = book.columns.near(self.rules.standing_health_ppm)
+        return bool((near & book.without(system_accounts(self.context.network))).any())

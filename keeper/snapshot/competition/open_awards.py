@@ -194,8 +194,7 @@ class OpenAwards:
         self.penalties.charge_turn(Charge(award.task.id, award.ranks[0], award.lock, substitute))
 
     def _healthy(self, award: OpenAward) -> bool:
-        margin = self.context.margins.get(award.task.target.account)
-        return margin is None or margin.healthy
+        return not self.context.book.is_unhealthy(award.task.target.account)
 
     def _recovery_excuses(self, award: OpenAward) -> bool:
         """Return whether a recovery that this view shows can be why the winner missed its turn.

@@ -17,6 +17,7 @@ from collections.abc import Iterator, Mapping
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div
 from keeper.contracts.records.positions import system_accounts
+from keeper.margin.book import Book
 from keeper.margin.engine import AccountMargin
 from keeper.margin.liquidation import size_position
 from keeper.settings.network import NetworkSpec
@@ -32,8 +33,7 @@ def standing_tasks(
     network: NetworkSpec,
     parameters: Parameters,
     prices: Mapping[bytes, AgreedPrice],
-    legs: Mapping[bytes, tuple[Leg, ...]],
-    margins: Mapping[bytes, AccountMargin],
+    book: Book,
 ) -> list[LiquidationTask]:
     """Return the tasks that the positions nearest to liquidation would be, nearest first.
 
@@ -41,21 +41,14 @@ def standing_tasks(
         network: the contents of network.json.
         parameters: the governed parameters in force.
         prices: the agreed prices.
-        legs: the balances, positions and debts by account.
-        margins: the margins by account.
+        book: the legs and margins of all accounts.
     """
-    system, limit = system_accounts(network), parameters.competition.standing_health_ppm
-    near = sorted(
-        (margin.health_ppm, account)
-        for account, margin in margins.items()
-        if margin.healthy and margin.requirement > 0 and margin.health_ppm < limit
-    )
+    near = book.columns.near(parameters.competition.standing_health_ppm) & ~book.columns.unhealthy
     tasks: list[LiquidationTask] = []
-    for _, account in near:
-        if account not in system:
-            held = legs.get(account, ())
-            for leg in held:
-                tasks += _task(network, parameters, prices, account, leg, held, margins[account])
+    for account in book.lowest_health(near & book.without(system_accounts(network))):
+        held, margin = book.legs[account], book.margins[account]
+        for leg in held:
+            tasks += _task(network, parameters, prices, account, leg, held, margin)
         if len(tasks) >= MAX_STANDING:
             break
     return tasks[:MAX_STANDING]

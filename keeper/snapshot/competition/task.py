@@ -10,9 +10,8 @@ A subject has at most one open task. Its id is fixed until it is executed or can
 account recovers. Its size is recomputed in every snapshot until it is awarded.
 
 `mmr` is an account's maintenance margin without offsets between venues. "The target" above is the
-health factor that a liquidation restores. A task's price is the winner's bid. `exposed_margins` are
-the margins of accounts with positions or debts. With a leg's `rate`, its value in µUSD is size ·
-price / divisor.
+health factor that a liquidation restores. A task's price is the winner's bid. With a leg's `rate`,
+its value in µUSD is size · price / divisor.
 """
 
 from bisect import bisect_right
@@ -166,24 +165,21 @@ def required_closes(
         rates: the caps on the bonuses of hedged accounts.
         briefly_stale: the markets whose stale price still counts as fresh.
     """
-    system = system_accounts(context.network)
-    liquidatable = {
-        account: margin
-        for account, margin in context.exposed_margins.items()
-        if not margin.healthy and account not in system
-    }
-    if not liquidatable:  # the usual case, which needs no breaker lookups
+    book = context.book
+    liquidatable = book.columns.unhealthy & book.without(system_accounts(context.network))
+    if not liquidatable.any():  # the usual case, which needs no breaker lookups
         return []
     markets = _liquidatable_markets(context, briefly_stale)
     with_capacity = {place for place in markets if windows.get((place[0], place[2]), 1) > 0}
-    closable = [
-        (-margin.mmr, account)
-        for account, margin in liquidatable.items()
+    in_markets = book.open_positions(liquidatable, lambda key: key[1:] in with_capacity)
+    closable = (
+        account
+        for account in book.largest(book.owners(in_markets))
         if any(
             _is_closable(leg, with_capacity) and _target(account, leg) not in awarded
             for leg in context.legs[account]
         )
-    ]
+    )
     with_award = {target.account for target in awarded if context.rules.tasks_for_largest_accounts}
 
     def needs_task(account: bytes) -> bool:
@@ -193,13 +189,13 @@ def required_closes(
         inputs = (context, engine, account, markets, dict(windows), awarded, max_value)
         return any(_account_closes(*inputs, gas_doublings.get(account, 0), rates))
 
-    largest = list(islice((at for _, at in sorted(closable) if needs_task(at)), MAX_TASKS))
+    largest = list(islice(filter(needs_task, closable), MAX_TASKS))
     if context.rules.tasks_for_largest_accounts:
         # Small accounts with several positions each could otherwise fill the list first.
         counts = (sum(_is_closable(leg, markets) for leg in context.legs[at]) for at in largest)
         totals = list(accumulate(min(count, MAX_LEGS) for count in counts))
         del largest[bisect_right(totals, MAX_TASKS) :]
-    largest.sort(key=lambda account: (context.exposed_margins[account].health_ppm, account))
+    largest.sort(key=lambda account: (context.margins[account].health_ppm, account))
     capacity_left = dict(windows)
     closes: list[RequiredClose] = []
     for account in largest:
@@ -250,7 +246,7 @@ def _account_closes(
     rates: AwardedRates,
 ) -> Iterator[RequiredClose]:
     """Yield the closes that make one account healthy, and deduct them from `capacity_left`."""
-    legs, margin = context.legs[account], context.exposed_margins[account]
+    legs, margin = context.legs[account], context.margins[account]
     targets = {at: _target(account, leg) for at, leg in enumerate(legs) if leg.kind is LegKind.PERP}
     pending = {at: awarded[target] for at, target in targets.items() if target in awarded}
     markets_by_symbol = context.parameters.margin.market_of

@@ -100,7 +100,7 @@ class TaskSizer:
         context = self.context
         if not context.rules.plans_closes or not context.network.contracts.award_names_bonus:
             return {}
-        rates, margins = dict(self.before.rates), context.exposed_margins
+        rates, margins = dict(self.before.rates), context.margins
         for award in awards:
             target = award.task.target
             if len(self._sides(target.account)) > 1:

@@ -170,7 +170,7 @@ def replay(run: Plain) -> Iterator[Derivation]:
     """Derive a run's views, starting as a member does that has fetched the state from a peer."""
     setting = _setting(run)
     header, state = HEADER_CODEC.decode(run["header"]), decode_state(run["state"])
-    parent = Snapshot(header, state, decisions=(), legs={}, margins={}, root=bytes(32))
+    parent = Snapshot(header, state, decisions=(), root=bytes(32))
     for view in run["views"]:
         tables = {chain: _table(table) for chain, table in view["tables"]}
         observed = [_observation(*one) for one in view["observed"]]

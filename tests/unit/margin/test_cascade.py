@@ -1,6 +1,7 @@
 """The cascade breaker's input: market depth, and identical readings from every engine."""
 
 import random
+from collections import Counter
 from dataclasses import replace
 
 import numpy as np
@@ -9,9 +10,8 @@ import pytest
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.margin import cascade, positions, stress
-from keeper.margin.batch import available_engines, exposures
+from keeper.margin.batch import NUMPY, PYTHON, evaluate_book
 from keeper.margin.columns import Margins
-from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks, RateKey
 from keeper.margin.report import report
 from keeper.settings.parameters import Parameters
@@ -69,17 +69,17 @@ def test_a_market_without_depth_cannot_be_set() -> None:
         Parameters.decode(wrong.encode())
 
 
-@pytest.mark.parametrize("engine", available_engines())
+@pytest.mark.parametrize("engine", [NUMPY, PYTHON])
 @pytest.mark.parametrize("extreme", [0.0, 0.2])
 def test_legs_and_books_give_the_same_reading(engine: str, extreme: float) -> None:
     rows = support.accounts(300, 17, extreme)
     book, marks = positions.build(rows), support.marks(17, local=False)
-    model = Engine(marks)
-    accounts = [(model.margin(r), *exposures(r)) for *_, legs in rows for r in (model.rows(legs),)]
-    sizes = cascade.sizes(leg for _, _, _, legs in rows for leg in legs)
-    assert cascade.book_sizes(book) == sizes
-    deep = cascade.market_depth(sizes, marks)
-    both = cascade.curves(cascade.margins_of(accounts))
+    margins, sizes = evaluate_book(book, marks, PYTHON), Counter[RateKey]()
+    for leg in (leg for legs in rows.values() for leg in legs):
+        if leg.kind is LegKind.PERP and leg.size:
+            sizes[leg.kind, leg.chain, leg.venue, leg.market] += abs(leg.size)
+    assert cascade.book_sizes(book, evaluate_book(book, marks, engine)) == sizes
+    deep, both = cascade.market_depth(sizes, marks), cascade.curves(margins)
     reading = cascade.reading(both, deep, PARAMETERS.breakers, 5)
     shown = report(book, marks, PARAMETERS.breakers, engine=engine)
     assert (shown.depth, shown.multiplier_ppm) == (deep, reading.multiplier_ppm)
@@ -100,7 +100,8 @@ def test_sums_beyond_64_bits_stay_exact() -> None:
 
 def test_a_book_of_stable_debts_has_no_traded_market() -> None:
     legs = [Leg(A, VENUE, symbol("USDC"), LegKind.DEBT, 10**6)]
-    assert cascade.sizes(legs) == {}
+    book = positions.build({bytes(32): legs})
+    assert cascade.book_sizes(book, evaluate_book(book, MARKS)) == {}
 
 
 @pytest.mark.parametrize(("falling", "liquidated"), [(True, 0), (False, 1_000)])

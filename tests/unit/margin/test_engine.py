@@ -8,7 +8,6 @@ from keeper.margin.engine import HEALTH_LIMIT, AccountMargin
 from keeper.margin.marks import Unpriced
 from keeper.settings.parameters import Parameters
 from tests.support.margin_books import evaluate
-from tests.support.margin_ranking import compare_risk
 
 A, B = ChainId(31337), ChainId(31338)
 VAULT, PERPS = b"\x01" * 20, b"\x02" * 20
@@ -75,19 +74,6 @@ def test_health_without_a_requirement_is_the_limit_value() -> None:
     lost = margin(perp(0, -5))
     assert (lost.equity, lost.requirement, lost.health_ppm) == (-5, 0, -HEALTH_LIMIT)
     assert not lost.healthy
-
-
-def test_riskier_compares_without_division() -> None:
-    weak = margin(usdc(100_000_000), perp(10**8, -2_000_000_000))
-    strong = margin(usdc(200_000_000), perp(10**8, -2_000_000_000))
-    assert compare_risk(weak, strong) == -1
-    assert compare_risk(strong, weak) == 1
-    assert compare_risk(weak, weak) == 0
-    nothing, debtor = margin(usdc(5)), margin(perp(0, -5))
-    assert compare_risk(weak, nothing) == -1
-    assert compare_risk(debtor, weak) == -1
-    assert compare_risk(nothing, debtor) == 1
-    assert compare_risk(debtor, margin(perp(0, -6))) == 1
 
 
 def test_unpriced_and_negative_legs_are_rejected() -> None:

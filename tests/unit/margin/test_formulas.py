@@ -1,18 +1,18 @@
 """Exact values and edge cases of the margin model's small formulas."""
 
 from dataclasses import replace
-from itertools import combinations, product
+from itertools import product
 from types import SimpleNamespace
 from xml.etree import ElementTree
 
 import numpy as np
 import pytest
 
-from keeper.common.legs import Leg, LegKind
+from keeper.common.legs import LegKind
 from keeper.common.units import PPM, symbol
 from keeper.margin import plot, positions
 from keeper.margin.adl import pro_rata
-from keeper.margin.cascade import market_depth, sizes
+from keeper.margin.cascade import market_depth
 from keeper.margin.latency import time_to_act
 from keeper.margin.liquidation import close_to_target
 from keeper.margin.marks import Marks
@@ -21,14 +21,6 @@ from keeper.margin.stress import concentration
 from keeper.margin.tree import Tree
 from keeper.settings.parameters import BridgeClass, ChainParameters
 from tests.support import margin_books
-from tests.support.margin_ranking import MarginScreen, compare_risk
-
-
-def test_accounts_without_a_requirement_rank_by_the_sign_of_their_equity():
-    rows = [(-2, 0), (-1, 0), (-5, 10), (0, 10), (10**9, 10), (0, 0), (1, 0)]
-    ranked = [SimpleNamespace(equity=equity, requirement=need, mmr=0) for equity, need in rows]
-    for riskier, safer in combinations(ranked, 2):
-        assert (compare_risk(riskier, safer), compare_risk(safer, riskier)) == (-1, 1)
 
 
 def test_the_time_to_act_is_the_sum_of_all_delays():
@@ -71,10 +63,6 @@ def test_the_plot_puts_each_power_of_ten_on_its_grid_line():
     assert [float(pair.split(",")[1]) for pair in curve] == [150, 205, 260, 370]
 
 
-def position(size):
-    return Leg(1, margin_books.VENUES[0], symbol("ETH-USD"), LegKind.PERP, size)
-
-
 @pytest.mark.parametrize("size", [1, 10**12])
 def test_open_interest_in_one_market_has_exactly_that_markets_depth(size):
     base = margin_books.parameters()
@@ -82,25 +70,8 @@ def test_open_interest_in_one_market_has_exactly_that_markets_depth(size):
     marks = Marks(
         margin_books.PRICES, {}, replace(base, underlyings=underlyings), margin_books.AGES
     )
-    assert market_depth(sizes([position(size)]), marks) == 10**14
-
-
-def test_screening_charges_concentration_from_the_first_unit_if_the_floor_is_the_ratio():
-    rate = margin_books.marks().rate(position(1))
-    tight = rate._replace(maintenance_floor=rate.maintenance, initial_floor=rate.initial)
-    parameters = margin_books.parameters()
-    legs = [(0, 10**8, 0, rate.funding)]
-    usual, raised = (
-        MarginScreen([variant], [1], parameters).sums(legs) for variant in (rate, tight)
-    )
-    assert raised[1] > usual[1]
-    assert raised[2] > usual[2]
-
-
-def test_a_book_returns_each_accounts_id():
-    rows = margin_books.accounts(3)
-    book = positions.build(rows)
-    assert [book.account(at) for at in range(3)] == [row[0] for row in rows]
+    key = LegKind.PERP, 1, margin_books.VENUES[0], symbol("ETH-USD")
+    assert market_depth({key: size}, marks) == 10**14
 
 
 @pytest.mark.parametrize("deltas", list(product((-7 * PPM, 0, 3 * PPM + 1), repeat=3)))
@@ -118,9 +89,8 @@ def test_the_plots_horizontal_axis_is_labelled_symmetrically():
     assert ticks == ["-40 %", "-20 %", "0 %", "20 %", "40 %"]
 
 
-@pytest.mark.parametrize("column", ["hashes", "flags", "quote", "scales"])
-def test_a_saved_book_with_a_short_column_is_refused(column):
+def test_a_saved_book_with_a_short_column_is_refused():
     book = positions.build(margin_books.accounts(3, 4, 0.2))
-    getattr(book, column).pop()
-    with pytest.raises(ValueError, match="columns do not fit"):
-        positions.load(positions.dump(book))
+    for broken in (replace(book, accounts=book.accounts[1:]), replace(book, rows=book.rows[:, 1:])):
+        with pytest.raises(ValueError, match="columns do not fit"):
+            positions.load(positions.dump(broken))

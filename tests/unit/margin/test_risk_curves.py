@@ -37,14 +37,14 @@ runner = CliRunner()
 
 def tick(count: int = 200, age: int = 5) -> dump.TickFile:
     """Return longs and shorts of one ETH each, with more and more collateral."""
-    rows = []
+    rows = {}
     for i in range(count):
         size, cash = (10**8, -2_000 * PPM) if i % 3 else (-(10**8), 2_000 * PPM)
         legs = [
             Leg(A, b"\x01" * 20, USDC, LegKind.COLLATERAL, (100 + 5 * i) * PPM),
             Leg(A, b"\x02" * 20, ETH, LegKind.PERP, size, cash),
         ]
-        rows.append((i.to_bytes(32, "big"), 0, 0, legs))
+        rows[i.to_bytes(32, "big")] = legs
     marks = Marks({ETH: 2_000 * 10**8, USDC: 10**8}, {}, PARAMETERS.margin, {A: age})
     return dump.TickFile(PARAMETERS, marks, positions.build(rows))
 
@@ -250,12 +250,12 @@ def test_a_corrupted_tick_file_raises_only_local_errors() -> None:
 
 def test_a_saved_book_with_numbers_out_of_range_is_refused() -> None:
     sample = tick(3)
-    sample.book.size[1] = 2**62
+    sample.book.rows[1, 1] = 2**62
     with pytest.raises(ValueError, match="62 bits"):
         positions.load(positions.dump(sample.book))
     sample = tick(3)
-    sample.book.scales[0] = 7
-    with pytest.raises(ValueError, match="scale"):
+    sample.book.rows[2, 0] = -1
+    with pytest.raises(ValueError, match="low digits"):
         positions.load(positions.dump(sample.book))
 
 

@@ -1,4 +1,4 @@
-"""Trees: incremental equals rebuilt, every proof verifies, tampering and duplicates are refused."""
+"""Trees: incremental equals rebuilt, every proof verifies, tampering and gaps are refused."""
 
 import random
 
@@ -70,18 +70,12 @@ def test_depth_is_kept_and_an_empty_tree_has_the_root_of_zeros() -> None:
     assert Tree(depth=2).root == node(node(ZERO, ZERO), node(ZERO, ZERO))
 
 
-def test_duplicates_and_gaps_are_refused_and_change_nothing() -> None:
+def test_gaps_are_refused_and_change_nothing() -> None:
     hashes = leaves(4)
-    with pytest.raises(ValueError, match="twice"):
-        Tree([hashes[0], hashes[0]])
     tree = Tree(hashes)
     root = tree.root
-    with pytest.raises(ValueError, match="already there"):
-        tree.update({0: hashes[1]})
     with pytest.raises(ValueError, match="gap"):
         tree.update({5: keccak(b"far")})
-    with pytest.raises(ValueError, match="twice"):
-        tree.update({0: keccak(b"n"), 1: keccak(b"n")})
     with pytest.raises(IndexError):
         tree.proof(4)
     assert tree.root == root

@@ -21,15 +21,17 @@ from keeper.chain.port import Call, Chain
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
-from keeper.common.legs import Leg, LegKind
+from keeper.common.legs import LegKind
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.events import WORD_BYTES, unsigned
+from keeper.margin.book import Book
+from keeper.margin.columns import EQUITY, HEALTH, IMR, MMR, REQUIREMENT
 from keeper.network.runners.auction.bidder import DesiredBid
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.task import LiquidationTask
-from keeper.snapshot.derive import EpochSetting, Snapshot, near_limit
+from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.venues.port import urgent_price
 from policies import api
 
@@ -194,20 +196,12 @@ def market_view(
     decimals |= {asset.symbol: asset.decimals for asset in margin.assets}
     underlyings = {market.symbol: market.underlying for market in margin.markets}
     underlyings |= {asset.symbol: asset.underlying for asset in margin.assets}
-    accounts = {margin_account, *watched, *(task.target.account for task in tasks)}
-    near = [at for at in near_limit(parameters, snapshot.margins) if at not in accounts]
-    near.sort(key=lambda account: snapshot.margins[account].health_ppm)
-    # No policy receives a view with more accounts, so the keeper would not bid at all.
-    accounts.update(near[: max(0, api.MAX_ACCOUNTS - len(accounts))])
+    named = {margin_account, *watched, *(task.target.account for task in tasks)}
     return api.MarketView(
         view=snapshot.header.view,
         now_ms=setting.network.genesis_time_ms + snapshot.header.tick * setting.network.tick_ms,
         seed=int.from_bytes(keccak(snapshot.root)[:8], "big"),
-        accounts=tuple(
-            _account(snapshot, account)
-            for account in sorted(accounts)
-            if account in snapshot.margins
-        ),
+        accounts=_accounts(snapshot.book, named, margin.near_ppm),
         prices=tuple(
             api.Price(market, price.price_e8, decimals[market], age_ms=0, coin=underlyings[market])
             for market, price in sorted(snapshot.state.prices.items())
@@ -282,15 +276,16 @@ def _task(
     )
 
 
-def _account(snapshot: Snapshot, account: bytes) -> api.Account:
-    margin = snapshot.margins[account]
-    legs: tuple[Leg, ...] = snapshot.legs.get(account, ())
-    return api.Account(
-        account,
-        margin.equity,
-        margin.imr,  # initial margin requirement
-        margin.mmr,  # maintenance margin requirement
-        margin.requirement,  # maintenance margin after positions offset each other across venues
-        margin.health_ppm,
-        b"".join(leg.pack() for leg in legs),
-    )
+def _accounts(book: Book, named: Collection[bytes], near_ppm: int) -> tuple[api.Account, ...]:
+    """Return the named accounts that have a margin and those nearest to liquidation, sorted."""
+    others = book.without(named)
+    near = (others & book.columns.near(near_ppm)).nonzero()[0]
+    # No policy receives a view with more accounts, so the keeper would not bid at all.
+    room = max(0, api.MAX_ACCOUNTS - len(named))
+    if len(near) > room:
+        near = near[book.columns.health[near].argsort(kind="stable")[:room]]
+    chosen = ~others & book.columns.priced
+    chosen[near] = True
+    rows = (book.exact(row)[chosen].tolist() for row in (EQUITY, IMR, MMR, REQUIREMENT, HEALTH))
+    legs = book.positions.packed(chosen.nonzero()[0])
+    return tuple(map(api.Account, book.select(chosen), *rows, legs))

@@ -250,8 +250,7 @@ class AuctionRunner:
             self._node.network,
             self._parameters,
             snapshot.state.prices,
-            snapshot.legs,
-            snapshot.margins,
+            snapshot.book,
         )
         return [*state.tasks, *(task for task in near if task.target not in existing_targets)]
 

@@ -4,51 +4,71 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 from keeper.common.units import PPM
-from keeper.contracts.records.positions import system_accounts
 from keeper.network.status.accounts import NetworkAccounts
-from tests.support.clearing_model import NETWORK, trader
+from tests.support.clearing_model import ETH, INSURANCE, USD, A, B, ClearingEnv, trader
+
+COIN = 10**8
 
 
-def polled(*views):
-    """Return the table after some views, each of them {account: health} in index order."""
-    routes = Mock()
-    table = NetworkAccounts(NETWORK, Mock(), lambda: routes, lambda: None, Mock())
-    for now, healths in enumerate(views):
-        routes.newest = Mock(**{"header.totals.equity": 0})
-        routes.newest.state.registry = {
-            account: SimpleNamespace(index=index) for index, account in enumerate(healths)
-        }
-        routes.newest.margins = {
-            account: SimpleNamespace(health_ppm=health, healthy=health >= PPM)
-            for account, health in healths.items()
-        }
-        table.poll(now)
-    return table
+class Table:
+    """A model network and the table of its accounts."""
+
+    def __init__(self):
+        self.env, self.routes = ClearingEnv(rules=()), SimpleNamespace(newest=None, sealed=None)
+        self.accounts = NetworkAccounts(
+            self.env.network,
+            self.env.parameters,
+            lambda: self.routes,
+            lambda: self.env.snapshot.book.marks,
+            Mock(**{"last_for.return_value": None}),
+        )
+
+    def hold(self, account, dollars, coins=1):
+        self.env.chains[A].set_balance(account, self.env.token(A), dollars * USD)
+        self.env.chains[B].set_position(account, ETH, coins * COIN, -2_000 * coins * USD)
+
+    def poll(self):
+        self.routes.newest = self.env.view()
+        self.accounts.poll(self.env.number)
+        return self.routes.newest.margins
 
 
 def test_every_unhealthy_account_is_counted():
-    assert "300 are unhealthy" in polled({trader(n): PPM // 2 for n in range(300)}).summary()
+    table = Table()
+    for number in range(300):
+        table.hold(trader(number), 20)
+    table.poll()
+    assert "300 are unhealthy" in table.accounts.summary()
 
 
-def test_the_summary_counts_the_system_accounts_that_are_not_listed():
-    table = polled({trader(1): PPM, trader(2): PPM, min(system_accounts(NETWORK)): PPM})
-    assert table.summary().startswith("2 accounts and 1 unlisted system account, with $0.00")
-    assert len(table.find("")) == 2
+def test_the_traders_are_listed_by_health_and_the_system_accounts_only_counted():
+    table = Table()
+    for account, dollars in ((trader(1), 900), (trader(2), 300), (INSURANCE, 100)):
+        table.hold(account, dollars)
+    table.poll()
+    assert table.accounts.summary().startswith("2 accounts and 1 unlisted system account, with $")
+    assert table.accounts.find("") == ["0x" + trader(number).hex() for number in (2, 1)]
 
 
-def test_a_history_stays_with_its_account_when_an_index_is_reused():
-    closed, moved, new = map(trader, range(3))
-    table = polled({closed: 100, moved: 200}, {moved: 300}, {moved: 400, new: 500})
-    assert (table.lowest_health(moved), table.lowest_health(new)) == (200, 500)
-
-
-def test_a_simulated_price_fall_keeps_its_released_outcome_codes(monkeypatch):
-    engine = Mock()
-    engine.margin.side_effect = [
-        SimpleNamespace(health_ppm=health, healthy=health >= PPM) for health in (PPM, PPM - 1, 0)
+def test_a_history_stays_with_its_account_while_others_come_and_leave():
+    table, (closed, stays, new) = Table(), sorted(map(trader, range(3)))
+    table.hold(closed, 100), table.hold(stays, 200)
+    lowest = table.poll()[stays].health_ppm
+    table.hold(closed, 0, coins=0), table.hold(stays, 300)
+    table.poll()
+    table.hold(new, 400)
+    newest = table.poll()[new].health_ppm
+    assert PPM < lowest < newest
+    assert [table.accounts.lowest_health(at) for at in (closed, stays, new)] == [
+        None,
+        lowest,
+        newest,
     ]
-    monkeypatch.setattr("keeper.network.status.accounts.Engine", lambda marks: engine)
-    monkeypatch.setattr("keeper.network.status.accounts.marks_after_fall", Mock())
-    table = NetworkAccounts(NETWORK, Mock(), Mock(), Mock(), Mock())
-    outcomes = [row["then"] for row in table._after_price_falls([Mock()])]
-    assert outcomes == ["fine", "liquidated", "liquidated"]
+
+
+def test_a_simulated_price_fall_keeps_its_released_outcome_codes():
+    table = Table()
+    table.hold(trader(1), 400)
+    table.poll()
+    falls = table.accounts.row("0x" + trader(1).hex())["falls"]
+    assert [row["then"] for row in falls] == ["fine", "liquidated", "liquidated"]

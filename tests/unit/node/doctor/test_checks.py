@@ -56,9 +56,6 @@ def gas(balance: int, live: bool = True) -> Finding:
 JUDGED: list[tuple[str, Grade, Callable[[], Finding]]] = [
     ("keccak", FINE, lambda: machine.keccak("tiny-keccak")),
     ("keccak", ODD, lambda: machine.keccak("pycryptodome")),
-    ("engines", FINE, lambda: machine.engines(["numba", "numpy", "python"])),
-    ("engines", FINE, lambda: machine.engines(["numpy", "python"], standalone=True)),
-    ("engines", ODD, lambda: machine.engines(["numpy", "python"])),
     ("disk_sync", FINE, lambda: machine.disk_sync([0.001, 0.02, 0.5])),
     ("disk_sync", ODD, lambda: machine.disk_sync([0.021] * 3)),
     ("disk_sync", BAD, lambda: machine.disk_sync([0.21] * 3)),

@@ -61,7 +61,7 @@ def test_dust_and_emptied_accounts_leave_the_agreed_state(rule_set: int, registe
         env.deposit(trader(number), A, -USD)
     registry = env.view().state.registry
     assert sorted(entry.index for entry in registry.values()) == list(range(registered))
-    assert env.snapshot.header.state_root == build_tree(registry).root
+    assert env.snapshot.header.state_root == build_tree(registry).tree.root
 
 
 def test_the_switch_to_rule_set_2_removes_dust_and_a_deposit_brings_an_account_back() -> None:

@@ -6,12 +6,12 @@ import pytest
 
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE
-from keeper.margin.engine import Engine
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import rules_of
 from keeper.snapshot.clearing import backoff
 from keeper.snapshot.clearing.pool_value import pool_holdings
 from keeper.snapshot.clearing.release import SMALL_SAMPLE, SMALL_SLOTS
+from keeper.snapshot.derive import NO_BOOK
 from keeper.snapshot.dust import MAX_SMALL
 from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, fields, trader
 
@@ -86,7 +86,7 @@ def test_many_small_accounts_are_omitted_until_they_hold_more(rule_set, extra, o
     env.deposit(small[0], B, USD)
     legs = env.view().legs
     assert len(legs[small[0]]) == 2
-    env.snapshot = replace(env.snapshot, cache=None, legs={})  # as if fetched from a peer
+    env.snapshot = replace(env.snapshot, cache=None, book=NO_BOOK)  # as if fetched from a peer
     assert env.view().legs == legs
 
 
@@ -134,10 +134,5 @@ def test_a_deficit_counts_against_a_pool_up_to_the_loss_there(rule_set, loss, de
     env = ClearingEnv()
     for chain, dollars in ((A, loss), (B, 500)):
         env.chains[chain].set_position(ALICE, ETH, UNIT, -(2_000 + dollars) * USD)
-    cache = env.view().cache
-    assert cache is not None
-    engine = Engine(cache.margins.marks)
-    pools = pool_holdings(
-        env.network, env.parameters, cache.margins, engine, rules=rules_of(rule_set)
-    )
+    pools = pool_holdings(env.network, env.parameters, env.view().book, rules=rules_of(rule_set))
     assert (pools[A].bad_debt / USD, pools[B].bad_debt / USD) == debts

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from keeper.margin.book import Book
 from keeper.margin.breaker import GLOBAL_SCOPE, chain_scope
-from keeper.margin.incremental import IncrementalMargins
 from keeper.margin.readings import FinalityBroken, ScopePaused, ScopeUnpaused
 from keeper.snapshot.clearing.readings import cascade_of, finality_breaks, pauses
 from keeper.snapshot.decisions import DecisionRule
@@ -19,7 +19,7 @@ class Probe(DecisionRule):
     seen: list = field(default_factory=list)
 
     def derive(self, context, state):
-        anew = replace(context, incremental=IncrementalMargins(context.engine, context.legs))
+        anew = replace(context, book=Book(context.engine.marks, context.legs))
         self.seen.append((cascade_of(context), cascade_of(anew)))
         return b"", ()
 

@@ -274,7 +274,7 @@ def test_a_standing_bid_for_a_hedge_assumes_no_more_than_the_real_bonus():
     near = network_with([1_000, -600], 1.01).snapshot
     env = network_with([1_000, -600], 0.999)
     (real,) = env.competition.tasks
-    tasks = standing_tasks(env.network, PARAMETERS, near.state.prices, near.legs, near.margins)
+    tasks = standing_tasks(env.network, PARAMETERS, near.state.prices, near.book)
     assert next(task for task in tasks if task.target == real.target).bonus <= real.bonus
 
 

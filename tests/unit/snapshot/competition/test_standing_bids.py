@@ -37,9 +37,7 @@ def near_env(traders: int = 1) -> ClearingEnv:
 
 def standing(env: ClearingEnv) -> list[LiquidationTask]:
     snapshot = env.snapshot
-    return standing_tasks(
-        env.setting.network, env.parameters, snapshot.state.prices, snapshot.legs, snapshot.margins
-    )
+    return standing_tasks(env.setting.network, env.parameters, snapshot.state.prices, snapshot.book)
 
 
 class Bidders:

@@ -1,0 +1,249 @@
+"""Keep the book of one view: the legs and margins of all accounts, as columns sorted by account.
+
+    parent's book ─▶ replace the changed accounts ─▶ vectorised engine ─▶ masks, sums, rankings
+                                                     reference engine ──▶ margins[account]
+
+A question about all accounts reads the columns. A question about one account goes to the reference
+engine, and the book compares each such answer with the columns. `check` asks for a sample. After a
+difference, `mismatch` describes it, and the reference engine evaluates all later books.
+
+A book whose legs and rates equal its parent's shares the parent's columns and cached values.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+import numpy as np
+
+from keeper.common.hashing import keccak
+from keeper.common.legs import LegKind
+from keeper.margin import columns as col
+from keeper.margin.batch import NUMPY, PYTHON, evaluate_book, exposures, leg_values, rates_of
+from keeper.margin.columns import Exact, Margins, sum_by
+from keeper.margin.engine import AccountMargin, Engine
+from keeper.margin.marks import Marks, RateKey
+from keeper.margin.positions import Bools, Ints, Legs, Positions, build
+
+T = TypeVar("T")
+
+SAMPLE_ROUND = 512
+"""`check` compares one account in this many, and at least two. That adds 2 % to a view's work."""
+
+
+@dataclass(slots=True)
+class _Audit:
+    """The first difference between the engines, which a book shares with all its descendants."""
+
+    mismatch: str = ""
+
+
+@dataclass(slots=True, eq=False)
+class _Margins(Mapping[bytes, AccountMargin]):
+    """The margin of each priced account, which the reference engine computes at first use."""
+
+    engine: Engine
+    legs: Legs
+    positions: Positions
+    columns: Margins
+    audit: _Audit
+    known: dict[bytes, AccountMargin] = field(default_factory=dict)
+
+    def index(self, account: object) -> int | None:
+        if not isinstance(account, bytes) or account not in self.legs:
+            return None
+        at = bisect_left(self.positions.accounts, account)
+        return at if self.columns.priced[at] else None
+
+    def __contains__(self, account: object) -> bool:
+        return self.index(account) is not None
+
+    def __getitem__(self, account: bytes) -> AccountMargin:
+        margin = self.known.get(account)
+        if margin is None:
+            if (at := self.index(account)) is None:
+                raise KeyError(account)
+            margin = self.known[account] = self._compared(account, at)
+        return margin
+
+    def _compared(self, account: bytes, at: int) -> AccountMargin:
+        rows, columns = self.engine.rows(self.legs[account]), self.columns
+        margin, first = self.engine.margin(rows), self.positions.starts[at]
+        expected = (
+            col.clamp(col.account_values(margin, *exposures(rows))),
+            margin.healthy_local,
+            [list(leg_values(row)) for row in rows],
+        )
+        legs = columns.legs[:, first : first + len(rows)].T.tolist()
+        found = columns.values[:, at].tolist(), bool(columns.local[at]), legs
+        if found != expected and not self.audit.mismatch:
+            self.audit.mismatch = (
+                f"the vectorised engine (numpy {np.__version__}) computed {found} for account "
+                f"0x{account.hex()}, and the reference engine {expected}"
+            )
+        return margin
+
+    def __iter__(self) -> Iterator[bytes]:
+        return map(self.positions.accounts.__getitem__, self.columns.priced.nonzero()[0].tolist())
+
+    def __len__(self) -> int:
+        return int(self.columns.priced.sum())
+
+
+class Book:
+    """The legs and margins of all accounts at one view's marks.
+
+    Args:
+        marks: the view's prices, funding indices and state ages.
+        legs: the legs of every account, sorted by account.
+        parent: the book of the previous view, if it is known. This book does not refer to it.
+        changed: the accounts whose legs may differ from the parent's; None if any may.
+
+    A mask has one entry per account, in the order of `accounts`.
+    """
+
+    def __init__(
+        self,
+        marks: Marks,
+        legs: Legs,
+        parent: "Book | None" = None,
+        changed: Collection[bytes] | None = None,
+    ) -> None:
+        self.marks, self.legs = marks, legs
+        if parent is None or changed is None:
+            positions = build(legs)
+        else:
+            positions = parent.positions.updated(legs, changed) if changed else parent.positions
+        self.positions: Positions = positions
+        self.accounts = positions.accounts
+        self._rates = rates_of(positions.keys, marks)
+        self._prices = [marks.prices.get(key[3]) for key in positions.keys]
+        self._cache: dict[str, tuple[tuple[object, ...], Any]] = {}
+        audit = _Audit() if parent is None else parent._margins.audit
+        self.by_reference = bool(audit.mismatch)
+        """Whether the reference engine computed the columns."""
+        if parent is not None and self._equals(parent):
+            self._margins: _Margins = parent._margins
+            self._cache = parent._cache
+        else:
+            columns = evaluate_book(positions, marks, PYTHON if self.by_reference else NUMPY)
+            self._margins = _Margins(Engine(marks), legs, positions, columns, audit)
+        self.columns: Margins = self._margins.columns
+
+    def _equals(self, parent: "Book") -> bool:
+        return (
+            self.positions is parent.positions
+            and self.marks.parameters is parent.marks.parameters
+            and self._rates == parent._rates
+            and self._prices == parent._prices
+            and self.by_reference == parent.by_reference
+        )
+
+    @property
+    def margins(self) -> Mapping[bytes, AccountMargin]:
+        """The margin of each account whose legs all have a price. Only tests iterate over it."""
+        return self._margins
+
+    @property
+    def mismatch(self) -> str:
+        """The first difference between the engines in this book or a related one, or no text."""
+        return self._margins.audit.mismatch
+
+    def check(self, view: int) -> None:
+        """Compare a sample of new columns with the reference engine. Each view has its own."""
+        self.cached("sample", (), lambda: self._sample(view))
+
+    def _sample(self, view: int) -> None:
+        step = max(1, min(SAMPLE_ROUND, len(self.accounts) // 2))
+        first = int.from_bytes(keccak(view.to_bytes(8, "big"))) % step
+        for account in self.accounts[first::step]:
+            self._margins.get(account)
+
+    def cached(self, name: str, inputs: tuple[object, ...], make: Callable[[], T]) -> T:
+        """Return a value that depends on the columns and on `inputs`, compared by identity."""
+        entry = self._cache.get(name)
+        if entry is None or any(a is not b for a, b in zip(entry[0], inputs, strict=True)):
+            entry = self._cache[name] = inputs, make()
+        value: T = entry[1]
+        return value
+
+    def equity(self, account: bytes) -> int | None:
+        """Return an account's equity in µUSD, or None if it has no margin."""
+        at = self._margins.index(account)
+        return None if at is None else self.columns.amounts(at)[0]
+
+    def is_unhealthy(self, account: bytes) -> bool:
+        """Return whether an account has a margin that allows its liquidation."""
+        unhealthy = self.cached("unhealthy", (), lambda: set(self.select(self.columns.unhealthy)))
+        return account in unhealthy
+
+    def without(self, accounts: Iterable[bytes]) -> Bools:
+        """Return the mask of all accounts except some."""
+        mask = np.ones(len(self.accounts), np.bool_)
+        mask[[bisect_left(self.accounts, at) for at in accounts if at in self.legs]] = False
+        return mask
+
+    def select(self, mask: Bools) -> list[bytes]:
+        """Return the accounts of a mask, sorted."""
+        return list(self._named(mask.nonzero()[0]))
+
+    def lowest_health(self, mask: Bools) -> Iterator[bytes]:
+        """Yield the accounts of a mask by ascending health factor, then by account."""
+        chosen = mask.nonzero()[0]
+        return self._named(chosen[self.columns.health[chosen].argsort(kind="stable")])
+
+    def largest(self, mask: Bools) -> Iterator[bytes]:
+        """Yield the accounts of a mask by descending MMR, then by account."""
+        chosen = mask.nonzero()[0]
+        mmr = self.exact(col.MMR)[chosen]
+        return self._named(chosen[(-mmr).argsort(kind="stable")])
+
+    def _named(self, indices: Ints) -> Iterator[bytes]:
+        return map(self.accounts.__getitem__, indices.tolist())
+
+    def exact(self, row: int) -> Exact:
+        """Return a row of `Margins.values` up to `HEALTH`, without clamping."""
+        column: Exact = self.columns.values[row]
+        if self.columns.exact:
+            column = column.astype(object)
+            for index in self.columns.exact:
+                column[index] = self.columns.amounts(index)[row]
+        return column
+
+    def legs_where(self, test: Callable[[RateKey], bool], owners: Bools | None = None) -> Ints:
+        """Return the indices of the legs whose key passes a test, of the accounts of a mask."""
+        positions = self.positions
+        chosen = np.array([test(key) for key in positions.keys], np.bool_)[positions.key]
+        return (chosen if owners is None else chosen & owners[positions.owner]).nonzero()[0]
+
+    def open_positions(
+        self, owners: Bools, test: Callable[[RateKey], bool] = lambda key: True
+    ) -> Ints:
+        """Return those of `legs_where` that are perps and have a size."""
+        legs = self.legs_where(lambda key: key[0] == LegKind.PERP and test(key), owners)
+        chosen: Ints = legs[self.positions.rows[1][legs] != 0]
+        return chosen
+
+    def sum_by_key(self, row: int, legs: Ints) -> dict[RateKey, int]:
+        """Return the exact sum of a row of `Margins.legs` for each key of some legs, sorted."""
+        keys, key = self.positions.keys, self.positions.key[legs]
+        sums = sum_by(key, self.columns.legs[row][legs], len(keys))
+        present = np.bincount(key, minlength=len(keys)).nonzero()[0].tolist()
+        return dict(sorted((keys[at], sums[at]) for at in present))
+
+    def sum_by_account(self, row: int, legs: Ints) -> Exact:
+        """Return each account's exact sum of a row of `Margins.legs` over some legs."""
+        sums = np.zeros(len(self.accounts), self.columns.legs.dtype)
+        np.add.at(sums, self.positions.owner[legs], self.columns.legs[row][legs])
+        return sums
+
+    def owners(self, legs: Ints) -> Bools:
+        """Return the mask of the accounts that have one of some legs."""
+        mask = np.zeros(len(self.accounts), np.bool_)
+        mask[self.positions.owner[legs]] = True
+        return mask
+
+    def is_priced(self, key: RateKey) -> bool:
+        """Return whether one of the book's keys has a price and parameters."""
+        return key in self.marks.rates
