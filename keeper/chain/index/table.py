@@ -10,7 +10,7 @@ Contracts emit absolute values, so the table at a block depends only on the logs
     root = keccak(b₀ ‖ … ‖ b₂₅₅)      bᵢ = keccak of bucket i's leaves in the order of keys, or 0
     leaf = keccak(len ‖ key ‖ value)  kept beside its value, so an unchanged record is hashed once
 
-A table is immutable: `apply` returns a new one that shares every untouched bucket. It also holds
+A table is immutable: `apply` returns a new one that shares all untouched records. It also holds
 the records sorted by event (`Rows`), so reading one event does not scan the others.
 
 Finished records, such as posted snapshot headers, executed decisions and closed orders and flows,
@@ -31,6 +31,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from heapq import merge
 
+from keeper.chain.index.bucket import Bucket, record_leaf
 from keeper.common.hashing import keccak
 from keeper.common.rows import Row, Rows, Topics
 from keeper.contracts.records import compaction
@@ -44,9 +45,6 @@ from keeper.contracts.records.terminal_events import (
 BUCKETS = 256
 """One byte of a key's hash: a block with few changes stays cheap, and an empty table is small."""
 
-Bucket = Mapping[bytes, tuple[bytes, bytes]]
-"""key → (value, leaf), in the order of keys."""
-_EMPTY_BUCKET = bytes(32)
 _NO_ROWS = Rows()
 _ADDRESS_BYTES = 20
 
@@ -74,26 +72,6 @@ class IndexedLog:
         return self.address + b"".join(self.topics)
 
 
-def _leaf(key: bytes, value: bytes) -> bytes:
-    return keccak(len(key).to_bytes(2, "big") + key + value)
-
-
-def _changed(bucket: Bucket, changes: Mapping[bytes, bytes | None]) -> Bucket:
-    """Return the bucket with these values, or without those that are None, in the order of keys."""
-    rows = dict(bucket)
-    for key, value in changes.items():
-        if value is None:
-            rows.pop(key, None)
-        else:
-            rows[key] = value, _leaf(key, value)
-    has_new_key = any(key not in bucket for key in changes)
-    return dict(sorted(rows.items())) if has_new_key else rows
-
-
-def _bucket_hash(bucket: Bucket) -> bytes:
-    return keccak(b"".join([leaf for _, leaf in bucket.values()])) if bucket else _EMPTY_BUCKET
-
-
 FinishedRecords = Mapping[bytes, Mapping[Topics, tuple[int, bytes]]]
 """Event → arguments → (block in which the record finished, data)."""
 _Changes = dict[bytes, dict[Topics, bytes | None]]
@@ -113,7 +91,7 @@ class Table:
         marked: the records that were finished at the last compaction, and not logged since.
     """
 
-    buckets: tuple[Bucket, ...]
+    buckets: tuple[Bucket, ...] = field(compare=False)  # equal hashes mean equal buckets
     hashes: tuple[bytes, ...]
     events: Mapping[bytes, Rows] = field(default_factory=dict)
     folded: bytes = b""
@@ -166,7 +144,7 @@ class Table:
                 if may_end and topics and topic[0] in _ENDABLE_TOPICS:
                     begun.setdefault(log.event + topics[0], []).append(topics)
                 continue
-            folded = keccak(folded + _leaf(log.key, log.data))
+            folded = keccak(folded + record_leaf(log.key, log.data))
             if topic[0] not in HEADER_TOPICS:  # no rule reads the events of posted headers
                 finished.setdefault(log.event, {})[topics] = log.block, log.data
             for ended_topic in ENDED_TOPICS.get(topic[0], ()) if topics else ():
@@ -226,8 +204,8 @@ class Table:
                 touched.setdefault(keccak(key)[0], {})[key] = data
         buckets, hashes = list(self.buckets), list(self.hashes)
         for index, new in touched.items():
-            buckets[index] = _changed(buckets[index], new)
-            hashes[index] = _bucket_hash(buckets[index])
+            buckets[index] = buckets[index].changed(new)
+            hashes[index] = buckets[index].root()
         events = {name: self.events.get(name, _NO_ROWS).updated(c) for name, c in changes.items()}
         events = {**self.events, **events}
         marked = {
@@ -242,9 +220,9 @@ class Table:
         """Return the data of the last event with exactly these topics, or None."""
         if not self.folded or topics[0] not in TERMINAL_EVENTS:
             key = address + b"".join(topics)
-            entry = self.buckets[keccak(key)[0]].get(key)
-            if entry is not None:
-                return entry[0]
+            value = self.buckets[keccak(key)[0]].get(key)
+            if value is not None:
+                return value
         finished = (
             self.finished.get(address + topics[0], {}).get(topics[1:]) if self.finished else None
         )
@@ -275,7 +253,7 @@ class Table:
 
 
 _ENDABLE_TOPICS = frozenset().union(*ENDED_TOPICS.values())
-EMPTY_TABLE = Table(tuple({} for _ in range(BUCKETS)), (_EMPTY_BUCKET,) * BUCKETS)
+EMPTY_TABLE = Table((Bucket(),) * BUCKETS, (Bucket().root(),) * BUCKETS)
 FOLDING = replace(EMPTY_TABLE, folded=bytes(32))
 
 
