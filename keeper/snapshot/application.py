@@ -217,9 +217,11 @@ class SnapshotApplication:
         elif digest not in self.missing:
             self._record_missing(digest, candidate)
 
-    def retry_missing(self) -> None:
-        """Try again to adopt the missing blocks whose parent is known."""
+    def retry_missing(self, after_view: int) -> None:
+        """Try again to adopt the missing blocks after a view whose parent is known."""
         for digest, block in list(self.missing.items()):
+            if block.header.view <= after_view:
+                continue
             if block.candidate is not None and block.candidate.parent in self.states:
                 self.adopt(digest, block.candidate)
 

@@ -173,3 +173,15 @@ async def test_an_overloaded_peer_gets_one_request_at_a_time_with_growing_timeou
         await taker.state.run()
     assert [round(end - began) for began, end in requests[:5]] == [2, 4, 8, 16, 16]
     assert all(request[1] <= following[0] for request, following in pairwise(requests))
+
+
+def test_a_block_that_is_not_final_is_adopted_once_its_chain_block_is_indexed() -> None:
+    leader, member = isolated_machine(), isolated_machine()
+    leader.boot(blocks(1, 2))
+    member.application.adopt(
+        digest(1), proposed(leader.application, after(CONFIG, 1, leader.tables, 2))
+    )
+    assert list(member.application.missing) == [digest(1)]
+    member.tables.add(2, [])
+    member.state.retry()
+    assert (member.application.missing, digest(1) in member.application.states) == ({}, True)

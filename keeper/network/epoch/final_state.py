@@ -171,7 +171,7 @@ class FinalState:
                 (block.parent, block.digest)
             ):
                 self.on_finalized(block)
-        self.application.retry_missing()
+        self.application.retry_missing(after_view=max(self._pending, default=0))
 
     def on_seal(self, view: int, signature: SealSignature) -> None:
         """Store a verified seal of a view that this node has finalized or soon will."""
