@@ -4,24 +4,26 @@
                               one batch per check ─▶ state proof under that block's root
                                                                  └▶ descriptions of mismatches
 
-The index's table holds records: the latest contract event per address and topics. `rows` yields
-the indexed arguments and the data of one event's records.
+The index's table holds records: the latest contract event per address and topics. A `Row` holds
+the indexed arguments and the data of one record.
 
 Endpoints can agree on false logs, but cannot forge a proof. A fabricated record, or an account
 whose last event was withheld, is detected when its batch is checked. An account that is withheld
 entirely is not; verifying receipts covers that case.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import chain as concatenate
+from itertools import islice, repeat
 from typing import NamedTuple
 
 from keeper.chain.index.table import Table
 from keeper.chain.port import Chain, Header
 from keeper.chain.storage import MAX_SLOTS, audit, vyper_slot
+from keeper.common.rows import Row
 from keeper.contracts.port import Records
-from keeper.contracts.records.events import address, rows, signed, unsigned
+from keeper.contracts.records.events import WORD_BYTES, address, signed, unsigned
 from keeper.contracts.records.perps import POSITION_TOPIC, REALISED_TOPIC
 from keeper.contracts.records.vault import BALANCE_TOPIC, vaults
 from keeper.settings.network import ChainSpec
@@ -30,6 +32,10 @@ VAULT_BALANCES = 2
 PERPS_MARKET_INDEX, PERPS_HOLDINGS, PERPS_REALISED = 19, 23, 28
 """The storage slots that the compiler assigns to these mappings of Vault.vy and Perps.vy."""
 _WORD_MODULUS = 1 << 256
+_SHAPES = {BALANCE_TOPIC: (2, 1), REALISED_TOPIC: (1, 1), POSITION_TOPIC: (2, 3)}
+"""The indexed arguments and the least data words of each audited event."""
+_Record = tuple[tuple[bytes, bytes], Row]
+"""A contract and a topic, and one of their rows."""
 
 
 class AuditEntry(NamedTuple):
@@ -76,8 +82,10 @@ class Auditor:
         Raises:
             RemoteFault: no endpoint returns a valid proof.
         """
-        await self._load_market_indices(records, at)
-        batch = list(islice(self._entries(records), self._cursor, self._cursor + MAX_SLOTS))
+        rows = list(islice(self._records(records), self._cursor, self._cursor + MAX_SLOTS))
+        well_formed = list(filter(_is_well_formed, rows))
+        await self._load_market_indices(well_formed, at)
+        batch = list(self._entries(well_formed))
         if self._cursor == 0:
             self._pass_records = records.events
         mismatches: list[str] = []
@@ -91,42 +99,48 @@ class Auditor:
                     f" {mismatch.expected:#x} by logs"
                 )
         # Advance only now, so that a batch whose proof failed is retried.
-        self._cursor = self._cursor + len(batch) if len(batch) == MAX_SLOTS else 0
+        self._cursor = self._cursor + len(rows) if len(rows) == MAX_SLOTS else 0
         if self._cursor == 0 and self._pass_records is records.events:
             self._proven_records = records.events
         return tuple(mismatches)
 
-    async def _load_market_indices(self, records: Records, at: Header) -> None:
+    async def _load_market_indices(self, records: Sequence[_Record], at: Header) -> None:
         """Fetch and verify each market's storage index in the venue, which never changes."""
         venue = self.spec.contract("Perps")
-        markets = {
-            market for (_, market), _ in rows(records, venue, POSITION_TOPIC, topics=2, words=3)
-        }
-        unknown = sorted(markets - self._market_indices.keys())[:MAX_SLOTS]
+        markets = {indexed[1] for (_, topic), (indexed, _) in records if topic == POSITION_TOPIC}
+        unknown = sorted(markets - self._market_indices.keys())
         if venue is not None and unknown:
             slots = [vyper_slot(PERPS_MARKET_INDEX, market) for market in unknown]
             proof = await self.chain.proof(venue, slots, at)
             for market, (_, market_index) in zip(unknown, proof.slots, strict=True):
                 self._market_indices[market] = market_index
 
-    def _entries(self, records: Records) -> Iterator[AuditEntry]:
-        venue = self.spec.contract("Perps")
-        for vault in vaults(self.spec, records):
-            for (account, token), data in rows(
-                records, vault.vault, BALANCE_TOPIC, topics=2, words=1
-            ):
-                keys, amount = (address(token),), unsigned(data, 0)
-                yield AuditEntry("balance", vault.vault, VAULT_BALANCES, account, keys, amount)
-        for (account,), data in rows(records, venue, REALISED_TOPIC, topics=1, words=1):
-            assert venue is not None
-            yield AuditEntry("realised PnL", venue, PERPS_REALISED, account, (), unsigned(data, 0))
-        for (account, market), data in rows(records, venue, POSITION_TOPIC, topics=2, words=3):
-            assert venue is not None
-            if market in self._market_indices:  # the venue stores index + 1, or 0 if unknown
-                index = (self._market_indices[market] - 1) % _WORD_MODULUS
+    def _records(self, records: Records) -> Iterator[_Record]:
+        """Return all audited records. Nothing is decoded, so skipping to a batch costs little."""
+        events = [(vault.vault, BALANCE_TOPIC) for vault in vaults(self.spec, records)]
+        if (venue := self.spec.contract("Perps")) is not None:
+            events += [(venue, REALISED_TOPIC), (venue, POSITION_TOPIC)]
+        return concatenate(*(zip(repeat(event), records.records(*event)) for event in events))
+
+    def _entries(self, records: Sequence[_Record]) -> Iterator[AuditEntry]:
+        for (contract, topic), ((account, *more), data) in records:
+            amount = unsigned(data, 0)
+            if topic == BALANCE_TOPIC:
+                token = address(more[0])
+                yield AuditEntry("balance", contract, VAULT_BALANCES, account, (token,), amount)
+            elif topic == REALISED_TOPIC:
+                yield AuditEntry("realised PnL", contract, PERPS_REALISED, account, (), amount)
+            else:  # the venue stores a market's index + 1, or 0 if it does not know the market
+                index = (self._market_indices[more[0]] - 1) % _WORD_MODULUS
                 yield AuditEntry(
-                    "position", venue, PERPS_HOLDINGS, account, (index,), _packed(data)
+                    "position", contract, PERPS_HOLDINGS, account, (index,), _packed(data)
                 )
+
+
+def _is_well_formed(record: _Record) -> bool:
+    (_, topic), (indexed, data) = record
+    arguments, words = _SHAPES[topic]
+    return len(indexed) == arguments and len(data) >= words * WORD_BYTES
 
 
 def _packed(data: bytes) -> int:
