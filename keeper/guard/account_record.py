@@ -73,7 +73,7 @@ class AccountRecord:
             seconds = max(source.seconds, routes.seconds.get(source.id, 0))
             same = (reason, seconds) == (source.unusable, source.seconds)
             sources.append(source if same else replace(source, unusable=reason, seconds=seconds))
-        return PlannedAccount(self.account.settings, state, sources, usage)
+        return PlannedAccount(self.account.settings, state, sources, usage, self.reading.warnings)
 
     def status(
         self, progress: Mapping[bytes, RescueProgress], clock: Clock, *, live: bool

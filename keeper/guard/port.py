@@ -244,6 +244,7 @@ class AccountReading:
         books: by the id of a reduction, its market's order book, if that is current.
         forced: the recent fills that the venue has forced.
         notices: by the id of a reduction, a risk to that holding, such as a delisting.
+        warnings: the clauses that degrade it, and that concern no single source.
     """
 
     state: AccountState
@@ -256,6 +257,7 @@ class AccountReading:
     books: Mapping[str, MarketBook] = field(default_factory=dict)
     forced: tuple[ForcedFill, ...] = ()
     notices: Mapping[str, str] = field(default_factory=dict)
+    warnings: tuple[str, ...] = ()
 
 
 class Phase(StrEnum):

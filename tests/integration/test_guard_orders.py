@@ -17,6 +17,7 @@ from keeper.bridges.across.lane import Across, AcrossDeployment
 from keeper.bridges.port import LaneTiming
 from keeper.chain.evm.client import EvmChain
 from keeper.common.errors import LocalError, RemoteFault
+from keeper.common.schedule import Schedule
 from keeper.common.store import Store
 from keeper.common.units import PPM, symbol
 from keeper.devnet.aave_vault import save
@@ -29,7 +30,6 @@ from keeper.guard.loans.balances import Balances
 from keeper.guard.orders import calls
 from keeper.guard.orders.funding import transfers
 from keeper.guard.orders.funding.published import MAX_PER_OWNER, PublishedOrderService
-from keeper.guard.orders.funding.service import RETRIED
 from keeper.guard.orders.funding.watched import WatchedOrder
 from keeper.guard.orders.model import (
     ANY_HEALTH,
@@ -46,6 +46,8 @@ from keeper.guard.orders.model import (
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.protection import ProtectionState
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, RescueState
+from keeper.guard.sources.port import GuardedLoan, LendingReading
+from keeper.guard.sources.signed_order import RETRIED
 from keeper.guard.store import GuardStore
 from keeper.settings.sections import GuardSection
 from keeper.transactions.executor import Executor
@@ -57,6 +59,7 @@ from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of
 from tests.support.guard_chains import KEEPER, closed, guard_of, undone
 from tests.support.lending import CACHE, E8, ETHER, USD, lending
+from tests.support.manual_clock import ManualClock
 from tests.support.morpho import deploy_morpho
 from tests.support.order_terms import raw, repayment, terms_of
 from tests.support.orders import deploy_protect, deploy_stata, deploy_usdc, sign
@@ -101,11 +104,12 @@ class Loaned:
         return sign(order, self.harness.anvil.key(OWNER))
 
     @asynccontextmanager
-    async def guard(self, *orders, venue="aave", others=None, bridges=(), market=None):
+    async def guard(self, *orders, venue="aave", others=None, bridges=(), market=None, ended=()):
         book = GuardStore(store := Store(":memory:"))
         account = GuardedAccount(raw(self.owner), venue, GuardSettings(0, AUTO, 10**12))
         book.save_account(account)
         book.save_signed(account, *orders)
+        book.end_signed(ended, 1)
         guard, _, chains = guard_of(self.env, others or {}, bridges, book, store, market=market)
         try:
             yield guard
@@ -220,15 +224,15 @@ async def test_an_order_that_cannot_rescue_says_why_and_is_not_green(anvil_binar
 
         async with it.guard(signed) as guard:
             await read(guard)
-            (current,) = guard.venues.order_funding()._latest.values()
-            current.watched.failing_since = current.watched.rehearsed_at - 601
+            (current,) = guard.venues.order_funding().loan_orders.values()
+            current.watched.rehearsals.failing_s = 601
             assert "no endpoint has answered a simulation" in (await read(guard)).protection.reason
 
-        async with it.guard(signed) as guard:
-            guard._store.end_signed([replace(order, terms=replace(terms, salt=77))], 1)
+        async with it.guard(signed, ended=[replace(order, terms=replace(terms, salt=77))]) as guard:
             protection = (await read(guard)).protection
             assert protection.state is ProtectionState.DEGRADED
             assert protection.reason.count("cancelled order valid again") == 1
+            assert [one.state for one in guard.venues.conditions()] == ["bad"]
 
         async def expect(text, *orders):
             protection = (await it.status(*orders)).protection
@@ -308,7 +312,7 @@ async def test_a_vault_that_reports_no_liquidity_counts_as_far_as_it_pays_out(an
             USD, 19, forwarder=FORWARDER, hook=hook_data(raw(it.owner)),
         )  # fmt: skip
         watched = WatchedOrder(await it.approved(bridge), raw(it.keeper))
-        balances = Balances({it.chain: chain}, raw(it.keeper), trio.current_time)
+        balances = Balances({it.chain: chain}, raw(it.keeper))
         balances.watch(it.chain, watched.calls)
         reading, _ = await balances.read(it.chain)
         for liquidity, usable in ((0, 3_000), (5_000, 9_000)):
@@ -451,12 +455,13 @@ async def test_two_keepers_bridge_once_to_the_owner_over_across(anvil_binary):
                 winner.id: RescueProgress(winner, Phase.IN_TRANSIT),
                 loser.id: RescueProgress(loser, Phase.REVERTED),
             }
-            positions = {status.account.key: (None, status.planned.state)}
-            first.venues.order_funding().follow(progress, positions)
+            loans = {status.account.key: GuardedLoan(status.account, None, status.planned.state)}
+            (source,) = (one for one in first.venues.sources() if one.owns(winner))
+            source.follow(progress, LendingReading(it.chain, loans=loans))
             assert progress.keys() == {winner.id, loser.id}, "its own transfer counts once"
             expired = loser.changed(began_s=winner.began_s - 60)
             progress[loser.id] = RescueProgress(expired, Phase.REVERTED, detail="too late")
-            first.venues.order_funding().follow(progress, positions)
+            source.follow(progress, LendingReading(it.chain, loans=loans))
             assert progress[loser.id].detail == f"too late; {RETRIED}"
         await fill(there, origin, target, env.usdc, it.harness.accounts[5])
         _, status = await it.rescue(*orders, **options)
@@ -518,11 +523,12 @@ async def test_published_orders_are_served_by_real_debt_and_only_for_a_fee(anvil
             assert "its fee does not cover the gas" in unpaid.why
 
             # A loan near its trigger and an order that fails do not cause more simulations.
-            funding, balances = guard.venues.order_funding(), guard.venues.balances
-            current = next(one for one in funding._latest.values() if not one.unusable)
-            began = current.watched.failing_since = current.watched.rehearsed_at
-            for age_s, is_due in ((599, False), (601, True)):
-                balances.now = lambda age_s=age_s: began + age_s
-                balances.poll_faster()
-                assert funding._is_due(current) is is_due
+            orders, clock = guard.venues.order_funding().loan_orders.values(), ManualClock()
+            watched = next(one.watched for one in orders if not one.unusable)
+            watched.rehearsals = Schedule(clock=clock)
+            watched.rehearsals.fail("no answer")
+            for clock.elapsed_s, idle_s in ((599, 599), (601, 0)):
+                guard.venues.balances.poll_faster()
+                await guard.venues.refresh()
+                assert watched.rehearsals.idle_s == idle_s
         await closed(chains)

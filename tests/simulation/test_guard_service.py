@@ -10,6 +10,7 @@ import trio
 from keeper.bridges.port import LaneTiming
 from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.head_age import HeadClock
+from keeper.chain.port import Level
 from keeper.common.chain_facts import FACTS
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -761,10 +762,11 @@ async def test_finality_is_read_soon_after_a_late_transfer_has_arrived(autojump_
     async with GuardEnv(0, 20_000).run() as env:
         env.service_status, env.price = 503, FALL
         await until(lambda: state(env) == "overdue")
-        env.service_status, transfer = 200, env.rescues()[0].id
+        env.service_status, transfer, head, levels = 200, env.rescues()[0].id, env.home.head, []
+        env.home.head = lambda level=Level.UNSAFE: levels.append(level) or head(level)
         await until(lambda: env.guard.journal.rescues[transfer].delivered)
         await trio.sleep(FIRST_FINALITY_POLL_S + 0.5)
-        assert HOME in env.guard.venues.tracker._final_blocks
+        assert Level.FINAL in levels
 
 
 async def test_the_last_route_is_tried_again_after_a_refund_if_the_loan_is_in_danger(

@@ -507,7 +507,7 @@ class GuardEnv:
                 executor,
                 KEEPER,
                 self.store,
-                clock=self.clock.unix,
+                clock=self.clock,
                 fetch=self._fetch,
             )
             self.guard = Guard(

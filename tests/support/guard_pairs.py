@@ -115,7 +115,7 @@ class PairEnv:
 
     def context(self, *, live: bool = True, name: str = "hyperliquid") -> VenueContext:
         executor = cast(Any, SimpleNamespace(gas=GasEstimates(), reservations=Reservations()))
-        evm = LendingVenues({}, cast(Any, None), (), executor, FUNDS, self.store, clock=now)
+        evm = LendingVenues({}, cast(Any, None), (), executor, FUNDS, self.store, clock=TrioClock())
         return VenueContext(
             name, self.section, self.home, live, self.margin, evm, lambda: OPERATOR, lambda: "", now
         )

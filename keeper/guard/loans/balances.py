@@ -5,9 +5,9 @@ chain that only holds funds is read every `IDLE_S`, which is 576 calls a day.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 import trio
 
@@ -17,8 +17,10 @@ from keeper.chain.port import Call, Chain, Fees, Simulation
 from keeper.chain.reads import read
 from keeper.common.abi import balance_of
 from keeper.common.chain_facts import crash_fee
+from keeper.common.clock import CLOCK, NEVER, Clock, Instant
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import CHAINS
+from keeper.common.observed import Observed
 from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
 from keeper.guard.loans.gas_reserve import GasNeed
 from keeper.transactions.reservations import Reservation, Reservations, TokenUse
@@ -39,7 +41,6 @@ ASSUMED_DOLLARS = {
 """The assumed price of each native token while no market reports one, as on a chain with funds
 only. A price that is far too high makes a rescue seem to cost more than a liquidation."""
 DEFAULT_NATIVE_PRICE = ASSUMED_DOLLARS["ETH"] * 10**8
-NEVER = float("-inf")
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +51,7 @@ class ChainFunds:
         number, timestamp, base_fee: of that block.
         native: its balance for gas, in wei.
         tokens: its balances by token.
-        read_at: the monotonic time of the last attempt to read.
+        read_at: the instant of the last attempt to read.
         error: why that attempt failed; the other fields are then older.
         age: of that block when it was read.
         unread: the tokens whose balance could not be read, and is therefore older.
@@ -62,7 +63,7 @@ class ChainFunds:
     base_fee: int = 0
     native: int = 0
     tokens: Mapping[bytes, int] = field(default_factory=dict)
-    read_at: float = NEVER
+    read_at: Instant = NEVER
     error: str = "it has not been read yet"
     age: HeadAge = field(default_factory=HeadAge)
     views: Mapping[Call, Simulation] = field(default_factory=dict)
@@ -79,7 +80,7 @@ class Balances:
     Args:
         chains: those that have endpoints.
         account: the address that holds the guard's funds on each of them.
-        clock: returns monotonic seconds, so that a step of the system clock changes no age.
+        clock: measures the ages.
         gas: the keeper's gas estimates.
         reservations: the account's.
     """
@@ -88,29 +89,32 @@ class Balances:
         self,
         chains: Mapping[ChainId, Chain],
         account: bytes,
-        clock: Callable[[], float],
+        clock: Clock = CLOCK,
         gas: GasEstimates | None = None,
         reservations: Reservations | None = None,
     ) -> None:
-        self.chains, self.account, self.now = chains, account, clock
+        self.chains, self.account, self.clock = chains, account, clock
         self.funds = {chain: ChainFunds() for chain in chains}
         self.native_prices: dict[ChainId, int] = {}
         self._tracked: dict[ChainId, dict[bytes, Call]] = {}
         self._watched: dict[ChainId, tuple[Call, ...]] = {}
-        self._fees: dict[ChainId, tuple[Fees, float]] = {}
-        self._fees_retry_at: dict[ChainId, float] = {}
-        self._urgent_until = NEVER
+        # Without new fees, the last tip and the base fee of the balances' block still give a price.
+        self._fees = {
+            chain: Observed(partial(self._read_fees, chain), timeout_s=TIMEOUT_S, clock=clock)
+            for chain in chains
+        }
+        self._urgent_until: float = NEVER
         self.gas, self.reservations = gas or GasEstimates(), reservations or Reservations()
         self._kept: dict[bytes, tuple[int, Sequence[tuple[ChainId, bytes]], float]] = {}
         self.reservations.register(TokenUse.GUARDED, self._kept_rows)
 
     def keep(self, subject: bytes, units: int, places: Sequence[tuple[ChainId, bytes]]) -> None:
         """Reserve what a guarded account may need, from some chains' tokens in this order."""
-        self._kept[subject] = units, places, self.now() + KEPT_S
+        self._kept[subject] = units, places, self.clock.now() + KEPT_S
 
     def _kept_rows(self, chain: ChainId) -> Iterator[Reservation]:
         """Spread each need over its places' balances. The first place takes what they lack."""
-        now, taken = self.now(), Counter[tuple[ChainId, bytes]]()
+        now, taken = self.clock.now(), Counter[tuple[ChainId, bytes]]()
         self._kept = {subject: row for subject, row in self._kept.items() if now < row[2]}
         for subject, (units, places, _) in self._kept.items():
             parts = Counter[tuple[ChainId, bytes]]()
@@ -154,11 +158,11 @@ class Balances:
     @property
     def urgent(self) -> bool:
         """Whether an account was recently close to needing help, or a transfer was leaving."""
-        return self.now() < self._urgent_until
+        return self.clock.now() < self._urgent_until
 
     def poll_faster(self) -> None:
         """Refresh balances, fees and quotes more often for a while."""
-        self._urgent_until = self.now() + 2 * URGENT_S
+        self._urgent_until = self.clock.now() + 2 * URGENT_S
 
     async def read(
         self, chain: ChainId, calls: Sequence[Call] = ()
@@ -188,14 +192,14 @@ class Balances:
         end = len(tokens) + len(calls)
         funds = self.funds[chain] = ChainFunds(
             reading.number, reading.timestamp, reading.base_fee, reading.balances[0],
-            token_balances, self.now() if complete else NEVER, "", reading.age,
+            token_balances, self.clock.now() if complete else NEVER, "", reading.age,
             dict(zip(watched, reading.results[end:], strict=True)),
             frozenset(token for token, output in zip(tokens, outputs, strict=False) if not output),
         )  # fmt: skip
         return funds, outputs[len(tokens) : end]
 
     def _record_failure(self, chain: ChainId, error: str) -> None:
-        self.funds[chain] = replace(self.funds[chain], read_at=self.now(), error=error)
+        self.funds[chain] = replace(self.funds[chain], read_at=self.clock.now(), error=error)
 
     def _interval_s(self, chain: ChainId) -> float:
         funds = self.funds[chain]
@@ -203,30 +207,28 @@ class Balances:
             return URGENT_S
         if funds.error or funds.age.stale:
             return RETRY_S
-        was_urgent = self.now() < self._urgent_until + AFTER_DANGER_PERIOD_S
+        was_urgent = self.clock.now() < self._urgent_until + AFTER_DANGER_PERIOD_S
         return AFTER_DANGER_S if was_urgent and self._watched.get(chain) else IDLE_S
 
     async def refresh(self, chain: ChainId) -> None:
         """Read a chain's balances and fees if they are due. A failed read is kept in `funds`."""
         if chain not in self._tracked:
             return
-        funds, now, urgent = self.funds[chain], self.now(), self.urgent
-        fees_at = self._fees[chain][1] if chain in self._fees else NEVER
+        funds = self.funds[chain]
         try:
             with trio.fail_after(TIMEOUT_S):
-                if now - funds.read_at >= self._interval_s(chain):
+                if self.clock.age_s(funds.read_at) >= self._interval_s(chain):
                     funds, _ = await self.read(chain)
         except (RemoteFault, trio.TooSlowError) as fault:
             self._record_failure(chain, str(fault) or f"no answer within {TIMEOUT_S} s")
             return
-        is_due = now - fees_at >= (FEES_URGENT_S if urgent else FEES_IDLE_S)
-        if funds.error or not is_due or now < self._fees_retry_at.get(chain, NEVER):
-            return
-        # Without new fees, the last tip and the base fee of the balances' block still give a price.
-        self._fees_retry_at[chain] = now + RETRY_S
-        with trio.move_on_after(TIMEOUT_S), suppress(RemoteFault):
-            self._fees[chain] = await self.chains[chain].fees(), now
-            self.gas.observe(chain, self._fees[chain][0].amsterdam)
+        if not funds.error:
+            await self._fees[chain].refresh(FEES_URGENT_S if self.urgent else FEES_IDLE_S)
+
+    async def _read_fees(self, chain: ChainId) -> Fees:
+        fees = await self.chains[chain].fees()
+        self.gas.observe(chain, fees.amsterdam)
+        return fees
 
     def gas_need(self, chain: ChainId, units: int, value: int = 0) -> GasNeed:
         """Compare the account's balance on a chain with the cost of some gas and some wei."""
@@ -234,8 +236,8 @@ class Balances:
 
     def gas_price(self, chain: ChainId) -> int:
         """Return the current price of gas in wei."""
-        cached_fees, base = self._fees.get(chain), self.funds[chain].base_fee
-        return base if cached_fees is None else (base or cached_fees[0].base) + cached_fees[0].tip
+        fees, base = self._fees[chain].value, self.funds[chain].base_fee
+        return base if fees is None else (base or fees.base) + fees.tip
 
     def gas_cost(self, chain: ChainId, gas: int, wei: int = 0) -> int:
         """Return the µUSD that some gas and some wei are worth, rounded up."""

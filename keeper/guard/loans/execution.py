@@ -15,7 +15,7 @@ them or of a later delivery.
 """
 
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -29,10 +29,12 @@ from keeper.bridges.tracking import StepResult, TrackedTransfer, stage_of
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call, Level
 from keeper.common.chain_facts import FACTS
+from keeper.common.clock import NEVER, Instant
 from keeper.common.errors import RemoteFault
+from keeper.common.observed import Observed
 from keeper.common.units import ChainId, Wei
 from keeper.guard.history import MIN_LATE_S, due_s
-from keeper.guard.loans.balances import NEVER, Balances, ChainFunds
+from keeper.guard.loans.balances import Balances, ChainFunds
 from keeper.guard.loans.quotes import RouteQuotes, route_id
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueMethod
@@ -84,8 +86,7 @@ class _TransferState:
         arrived: set by the reading that first shows the arrival.
         arrival_was_polled: the last reading could have shown an arrival.
         attempt: the index of its delivery transaction; earlier ones failed.
-        unattested_at: the monotonic time of the last answer without an attestation.
-        due_at: the monotonic time after which it is overdue.
+        unattested_at: the instant of the last answer without an attestation.
     """
 
     sent_by_this_process: bool = False
@@ -98,8 +99,7 @@ class _TransferState:
     arrived: trio.Event = field(default_factory=trio.Event)
     arrival_was_polled: bool = False
     attempt: int = 0
-    unattested_at: float = NEVER
-    due_at: float = NEVER
+    unattested_at: Instant = NEVER
 
 
 class RescueTracker:
@@ -110,19 +110,22 @@ class RescueTracker:
         executor: Executor,
         balances: Balances,
         routes: RouteQuotes,
-        clock: Callable[[], float],
         fetch: Fetch,
         role: SenderRole = SenderRole.SETTLEMENT,
     ) -> None:
         self._executor, self._balances, self._routes = executor, balances, routes
-        self._clock, self._fetch, self._role = clock, fetch, role
+        self._clock, self._fetch, self._role = balances.clock, fetch, role
         self._transfer_states: dict[bytes, _TransferState] = {}
         self._refusals: dict[bytes, str] = {}
         self._send_errors: dict[bytes, str] = {}
-        self._reverted_at: dict[bytes, float] = {}
+        self._began: dict[bytes, Instant] = {}
+        self._reverted_at: dict[bytes, Instant] = {}
         self._approvals: dict[tuple[str, bytes], bytes] = {}
         """By reserve and spender, the `Rescue.approval` that is in force."""
-        self._final_blocks: dict[ChainId, tuple[int, float]] = {}
+        self._final_blocks = {
+            chain: Observed(partial(self._read_final_block, chain), clock=self._clock)
+            for chain in balances.chains
+        }
         self._reserved: dict[bytes, tuple[ChainId, Reservation, float]] = {}
         """The rescues that no reading shows as paid, each with the end of its reservation."""
         balances.reservations.register(TokenUse.RESCUE, self._reservations)
@@ -132,12 +135,12 @@ class RescueTracker:
         is_own = rescue.token and rescue.sends and not rescue.order
         if is_own and self._executor.mode is Mode.LIVE:
             row = Reservation(rescue.id, rescue.token, rescue.units or rescue.amount + rescue.fee)
-            now = self._balances.now()
+            now = self._clock.now()
             self._reserved = {key: one for key, one in self._reserved.items() if now < one[2]}
             self._reserved[rescue.id] = rescue.sends[-1].chain, row, now + seconds
 
     def _reservations(self, chain: ChainId) -> list[Reservation]:
-        rows, now = self._reserved.values(), self._balances.now()
+        rows, now = self._reserved.values(), self._clock.now()
         return [row for at, row, until in rows if at == chain and now < until]
 
     def _update_reservation(self, progress: RescueProgress, entry: LedgerTask | None) -> None:
@@ -169,7 +172,7 @@ class RescueTracker:
         state = self._transfer_state(rescue) if rescue.crossing is not None else None
         if is_new and self._executor.mode is Mode.LIVE:
             if state is not None:
-                state.sent_by_this_process = self._clock() - rescue.began_s < SLOW_POLL_S
+                state.sent_by_this_process = self._age_s(rescue) < SLOW_POLL_S
             try:
                 await self._send(rescue)
             except RemoteFault as fault:
@@ -182,7 +185,7 @@ class RescueTracker:
                 state.tracked.delay = str(fault)
             # READY: attested, but not delivered yet.
             waiting = state.stage in (None, Stage.SENT, Stage.READY)
-            is_on_time = self._balances.now() <= state.due_at
+            is_on_time = self._age_s(rescue) <= due_s(rescue) - rescue.began_s
             with trio.move_on_after(POLL_S if waiting and is_on_time else SLOW_POLL_S):
                 await state.arrived.wait()
                 state.arrived = trio.Event()
@@ -211,10 +214,12 @@ class RescueTracker:
             await self._balances.read(chain)
 
     def _transfer_state(self, rescue: Rescue) -> _TransferState:
-        due_at = self._balances.now() + due_s(rescue) - max(self._clock(), rescue.began_s)
-        return self._transfer_states.setdefault(
-            rescue.id, _TransferState(attempt=len(rescue.sends), due_at=due_at)
-        )
+        new = _TransferState(attempt=len(rescue.sends))
+        return self._transfer_states.setdefault(rescue.id, new)
+
+    def _age_s(self, rescue: Rescue) -> float:
+        began = self._began.setdefault(rescue.id, self._clock.instant_of(rescue.began_s))
+        return self._clock.age_s(began)
 
     def _bridge(self, rescue: Rescue) -> Bridge | None:
         assert rescue.crossing is not None
@@ -229,12 +234,10 @@ class RescueTracker:
             state.tracked.delay = "its bridge or one of its chains is no longer in keeper.toml"
             return
         if state.stage in (Stage.ARRIVED, Stage.RETURNED):  # RETURNED: expired, to be refunded
-            await self._read_finality(rescue.crossing.destination)
+            await self._final_blocks[rescue.crossing.destination].refresh(FINALITY_POLL_S)
             return
         await self._find_transfer(rescue, bridge, state)
-        is_left = (
-            state.stage is Stage.READY and self._balances.now() - state.unattested_at >= STANDBY_S
-        )
+        is_left = state.stage is Stage.READY and self._clock.age_s(state.unattested_at) >= STANDBY_S
         # After a restart, the delivery waits one step, so that a reading can show an earlier one.
         ready = (
             self._executor.mode is Mode.LIVE
@@ -245,7 +248,7 @@ class RescueTracker:
         send = partial(self._deliver, rescue, state.attempt)
         result = await state.tracked.advance(bridge, send, ready=ready, fetch=self._fetch)
         if state.tracked.sent is not None and state.tracked.attested is None:
-            state.unattested_at = self._balances.now()
+            state.unattested_at = self._clock.now()
         if result is StepResult.RENEWING:  # the delivery failed; a new attestation was requested
             log.warning("guard_proof_ran_out", rescue=rescue.id.hex())
 
@@ -283,17 +286,13 @@ class RescueTracker:
         log.info("guard_delivery", rescue=rescue.id.hex(), status=outcome.status.value)
         return None if outcome.succeeded else outcome.detail
 
-    async def _read_finality(self, chain: ChainId) -> None:
-        number, read_at = self._final_blocks.get(chain, (0, NEVER))
-        if self._balances.now() - read_at >= FINALITY_POLL_S:
-            self._final_blocks[chain] = number, self._balances.now()
-            final = await self._balances.chains[chain].head(Level.FINAL)
-            self._final_blocks[chain] = final.ref.number, self._balances.now()
+    async def _read_final_block(self, chain: ChainId) -> int:
+        return (await self._balances.chains[chain].head(Level.FINAL)).ref.number
 
     def deadline(self, chain: ChainId) -> int:
         """Return the deadline of a new transaction, by the chain's own clock."""
         funds = self._balances.funds[chain]
-        age = self._balances.now() - funds.read_at if funds.read_at > NEVER else 0
+        age = self._clock.age_s(funds.read_at) if funds.read_at > NEVER else 0
         return funds.timestamp + int(age) + LIFETIME_S
 
     def arrival_reads(self, rescue: Rescue) -> list[Call]:
@@ -387,13 +386,15 @@ class RescueTracker:
 
     def forget(self, rescue: Rescue) -> None:
         """Drop what is known about a rescue that has ended."""
-        for known in (self._transfer_states, self._refusals, self._send_errors, self._reverted_at):
+        for known in (
+            self._transfer_states, self._refusals, self._send_errors, self._began,
+            self._reverted_at, self._reserved,
+        ):  # fmt: skip
             known.pop(rescue.id, None)
-        self._reserved.pop(rescue.id, None)
 
     def _has_settled(self, rescue: Rescue) -> bool:
         """Note that a rescue is REVERTED, and return whether it has been so for long enough."""
-        now, crossing = self._balances.now(), rescue.crossing
+        now, crossing = self._clock.now(), rescue.crossing
         chains = (crossing.origin, crossing.destination) if crossing else (rescue.sends[-1].chain,)
         block_s = max((FACTS[chain].block_s for chain in chains if chain in FACTS), default=0)
         since = self._reverted_at.setdefault(rescue.id, now)
@@ -403,7 +404,7 @@ class RescueTracker:
         """Return whether a rescue's transactions should have been mined by now."""
         facts = FACTS.get(rescue.sends[-1].chain)
         allowed_s = max(MIN_LATE_S, STUCK_BLOCKS * facts.block_s if facts else 0)
-        return self._clock() - rescue.began_s > allowed_s
+        return self._age_s(rescue) > allowed_s
 
     def _obstacle(self, rescue: Rescue, indexes: Iterable[int]) -> str:
         """Return why one of a rescue's transactions is not on its way into a block, if so."""
@@ -435,14 +436,12 @@ class RescueTracker:
             expected = state.arrival_was_polled and not (rescue.repays_on_arrival or rescue.order)
             rescue = rescue.changed(
                 delivered=True,
-                arrived_s=int(self._clock()) if state.sent_by_this_process else 0,
+                arrived_s=self._clock.unix_s() if state.sent_by_this_process else 0,
                 missing=expected and balance < transfer.amount,
             )
         state.arrival_was_polled = True
         # The stage has held since a block that is final now, so no archive state is needed.
-        final = (
-            self._final_blocks.get(crossing.destination, (0, NEVER))[0] >= state.stage_since_block
-        )
+        final = (self._final_blocks[crossing.destination].value or 0) >= state.stage_since_block
         if stage is Stage.ARRIVED:
             phase = Phase.DONE if final and rescue.departure else Phase.APPLIED
             return RescueProgress(rescue, phase, debited, "0x" + rescue.departure.hex())

@@ -6,22 +6,23 @@ previous reading may be one of an earlier run. If the logs cannot settle it, bec
 long or the endpoint no longer has them, the owner is told that the loan may have been liquidated.
 """
 
-import math
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
 import msgspec
 
 from keeper.chain.port import Chain
+from keeper.common.clock import Clock
 from keeper.common.errors import RemoteFault, StoreBlockedError
+from keeper.common.schedule import Schedule
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber
 from keeper.guard.formatting import approx_dollars
 from keeper.guard.market import LendingMarket
 from keeper.guard.port import LiquidationEvent
-from keeper.guard.position import Position
+from keeper.guard.sources.port import GuardedLoan
 from keeper.guard.store import encode
 
 SEARCH_PAGE_BLOCKS = 200
@@ -71,7 +72,7 @@ class _Search:
 class LiquidationWatch:
     """Watches the guarded loans of one chain. Only `search` and `save` make requests or write."""
 
-    def __init__(self, chain: Chain, database: Store, clock: Callable[[], float]) -> None:
+    def __init__(self, chain: Chain, database: Store, clock: Clock) -> None:
         self._chain, self._database, self._clock = chain, database, clock
         database.table("guard_seen", 1, _TABLE, added=True)
         decode = msgspec.msgpack.Decoder(_SeenLoan, strict=False).decode
@@ -79,17 +80,18 @@ class LiquidationWatch:
         self._seen: dict[bytes, _SeenLoan] = {key: decode(body) for key, body in rows}
         self._searches: dict[bytes, _Search] = {}
         self._events: list[LiquidationEvent] = []
-        self._save_at, self._changed = -math.inf, False
+        self._saves, self._changed = Schedule(clock=clock), False
 
     def observe(
         self,
         block: int,
         guarded: Collection[bytes],
-        positions: Mapping[bytes, tuple[LendingMarket, Position]],
+        loans: Mapping[bytes, GuardedLoan],
     ) -> list[LiquidationEvent]:
         """Take a reading of those `guarded` loans that could be read; return new liquidations."""
         self._seen = {key: seen for key, seen in self._seen.items() if key in guarded}
-        for key, (market, position) in positions.items():
+        for key, loan in loans.items():
+            market, position = loan.market, loan.position
             if position.is_reloading and key in self._seen:  # a search must begin before the change
                 continue
             now = _SeenLoan(
@@ -100,7 +102,7 @@ class LiquidationWatch:
             )  # fmt: skip
             before, self._seen[key], self._changed = self._seen.get(key), now, True
             if before is None:
-                self._save_at = -math.inf
+                self._saves.doubt()
             elif _shrank(before.debts, now.debts) and _shrank(before.collaterals, now.collaterals):
                 self._suspect(key, _Search(market, position.owner, before, now, before.block))
         events, self._events = self._events, []
@@ -120,7 +122,7 @@ class LiquidationWatch:
         Raises:
             RemoteFault: the chain cannot be read; the next call tries again.
         """
-        now = self._clock()
+        now = self._clock.now()
         due = {key: one for key, one in self._searches.items() if now >= (one.begins_at or now)}
         if not due:
             return
@@ -182,9 +184,9 @@ class LiquidationWatch:
 
     def save(self) -> None:
         """Store the holdings once a minute. A loan under search keeps its earlier ones."""
-        if not self._changed or self._events or self._clock() < self._save_at:
+        if not self._changed or self._events or not self._saves.start_if_due(SAVE_S):
             return
-        self._save_at, self._changed = self._clock() + SAVE_S, False
+        self._changed = False
         holdings = self._seen | {key: search.before for key, search in self._searches.items()}
         rows = [(key, self._chain.id, encode(seen)) for key, seen in holdings.items()]
         with suppress(StoreBlockedError), self._database.cached() as connection:

@@ -64,7 +64,7 @@ class PlugInMarket:
     def __init__(
         self, kind: str, protocol: LendingProtocol, spec: Any, chain: Chain, market_id: bytes
     ) -> None:
-        self.chain, self.native_price, self._kind, self._read_error = chain, 0, kind, ""
+        self.chain, self.native_price, self._kind = chain, 0, kind
         with _isolated(kind):
             self._market = market = protocol.open(spec, chain, market_id)
             self.contract, self.liquidation_topic = market.contract, market.liquidation_topic
@@ -78,19 +78,17 @@ class PlugInMarket:
         """Return the reads. If that fails, there are none, and `positions` gives the cause."""
         try:
             with _isolated(self._kind):
-                self._read_error = ""
                 return list(self._market.reads(owners))
-        except ValueError as error:
-            self._read_error = str(error)
+        except ValueError:
             return []
 
     def positions(
         self, owners: Sequence[bytes], outputs: Sequence[bytes], block_time_s: int
     ) -> list[Position | str]:
         """Decode the outputs of `reads`."""
-        if self._read_error:
-            raise ValueError(self._read_error)
         with _isolated(self._kind):
+            if not outputs:
+                self._market.reads(owners)  # raises the cause again
             positions = list(self._market.positions(owners, outputs, block_time_s))
             self.native_price = self._market.native_price
         if len(positions) != len(owners) or not all(

@@ -39,7 +39,8 @@ def finish(draft: PlanInProgress, reserves: Mapping[str, int]) -> AccountPlan:
     usable = [source for source in account.sources if not source.unusable]
     limitations = [source.limitation for source in usable if available < draft.full_rescue]
     obstacles += [(Shortage.FUNDS, text) for text in limitations if text]
-    warnings = *limitations, *(source.warning for source in usable), *draft.warnings
+    warnings = *limitations, *(source.warning for source in usable)
+    warnings += *account.warnings, *draft.warnings
     sales = sale_cover(state, usable, tolerated(state, state.rule.unwind_below_ppm))
     if available < draft.full_rescue:
         warnings += (sales.warning,)

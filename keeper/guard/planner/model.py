@@ -37,6 +37,7 @@ class PlannedAccount:
     state: AccountState
     sources: Sequence[FundingSource]
     usage: Usage = field(default_factory=Usage)
+    warnings: Sequence[str] = ()
 
     @property
     def budget(self) -> DailyBudget:

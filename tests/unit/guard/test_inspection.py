@@ -47,7 +47,7 @@ async def test_a_transfer_of_a_stopped_keeper_is_subtracted_once(autojump_clock,
         market, executor = MemoryMarket(env), ReadOnlyExecutor(ledger, env.chains)
         venues = LendingVenues(
             env.chains, lambda _: market, [MemoryBridge()], executor, KEEPER, env.store,
-            clock=now,
+            clock=env.clock,
         )  # fmt: skip
         guard = Guard(env.store, venues, Mode.LIVE, Metrics(), clock=env.clock)
         await guard.inspect()

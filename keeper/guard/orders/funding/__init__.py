@@ -1,8 +1,8 @@
-"""Turn protection orders and bridge orders into funding sources of the guard's planner.
+"""Read, value and simulate protection orders and bridge orders, for their funding sources.
 
-    guard.db ─▶ watched.py ─┬▶ rescues.py ───┬▶ service.py ─▶ lending.py
-                            │   └ swaps.py   │
-                            └▶ transfers.py ─┘
+    guard.db ─▶ service.py ─▶ watched.py ─┬▶ loan_order.py ─▶ sources/protection_order.py
+                                          └▶ transfers.py ─┬▶ sources/bridge_order.py
+                                                           └▶ deposits.py (to an exchange)
 
 `keeper.guard.orders` defines the orders and their terms. A keeper without orders does not import
 this package. `published.py` finds the orders of other people, for a keeper that serves them.

@@ -3,13 +3,14 @@
 Their reads are part of the call that reads their chain anyway.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 import structlog
 
 from keeper.chain.port import Call
 from keeper.common.chain_facts import FACTS
-from keeper.common.formatting import chain_name
+from keeper.common.condition import Condition, check
+from keeper.common.formatting import chain_name, short
 from keeper.common.units import ChainId
 from keeper.guard.loans.balances import ChainFunds
 from keeper.guard.orders.ended import EndedOrder
@@ -64,6 +65,11 @@ class CancellationWatch:
         self._final |= final
         self._watched = [one for one in self._watched if one not in final]
         return bool(final)
+
+    def conditions(self) -> Iterator[Condition]:
+        """Yield for each owner of an ended order whether one of them is valid again."""
+        for owner in dict.fromkeys(one.owner for one in (*self._watched, *self._final)):
+            yield check("cancellation", short(owner), self.warning(owner))
 
     def warning(self, owner: bytes) -> str:
         """Return that one of an owner's ended orders is valid again, or an empty string."""

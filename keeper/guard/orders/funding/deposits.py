@@ -13,7 +13,8 @@ from keeper.guard.formatting import USD, approx_dollars
 from keeper.guard.history import DAY_S
 from keeper.guard.orders.errors import OrderProblem, problem_of
 from keeper.guard.orders.funding import transfers
-from keeper.guard.orders.funding.service import SEARCH_S, SUPERSEDED, OrderFunding
+from keeper.guard.orders.funding.foreign import SEARCH_S
+from keeper.guard.orders.funding.service import SUPERSEDED, OrderFunding
 from keeper.guard.orders.funding.transfers import RouteOrder
 from keeper.guard.orders.model import BridgeOrder
 from keeper.guard.orders.reads import LastTransfer

@@ -9,10 +9,9 @@ which costs capital, so dust cannot displace an honest order.
 """
 
 import math
-import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 import msgspec
@@ -21,23 +20,26 @@ import trio
 from keeper.chain.port import Chain
 from keeper.chain.rate_limit import Priority, priority
 from keeper.common.chain_facts import FACTS
+from keeper.common.clock import CLOCK, Instant
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
+from keeper.common.schedule import Backoff, Schedule
 from keeper.common.store import Store
 from keeper.common.units import ChainId
+from keeper.guard.background import RECHECK, repeat
 from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.history import DAY_S, phase_of
-from keeper.guard.loans.balances import NEVER, Balances
-from keeper.guard.loans.directory import LendingVenues, repeat
-from keeper.guard.loans.quotes import retry_s
+from keeper.guard.loans.balances import Balances
+from keeper.guard.loans.directory import LendingVenues
 from keeper.guard.orders import reads
-from keeper.guard.orders.funding import rescues
+from keeper.guard.orders.funding.loan_order import loan_order
 from keeper.guard.orders.funding.watched import OrderRehearsal, WatchedOrder
 from keeper.guard.orders.model import ProtectionOrder, SignedProtectOrder, Source
 from keeper.guard.orders.typed_data import contract_address, digest, dumps, loads
 from keeper.guard.port import Phase
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings
 from keeper.guard.service import Guard
+from keeper.guard.sources.protection_order import source_of
 from keeper.guard.store import GuardStore
 from keeper.guard.wiring import Markets
 from keeper.settings.config import Config
@@ -45,6 +47,9 @@ from keeper.transactions.executor import Executor
 
 SCAN_S, RANK_S = 300, 3_600
 """The time between two scans of a chain's logs, and the age at which a candidate is read again."""
+_SCANS, _SEARCHES = replace(RECHECK, max_s=SCAN_S), replace(RECHECK, max_s=DAY_S)
+_RANKINGS = Backoff(SCAN_S / 2, SCAN_S / 2)
+"""A candidate that cannot be read keeps its rank, and the next scan reads it again."""
 LOOKBACK_S = 30 * DAY_S
 """The period of the first scan. Later ones continue from the stored block. An endpoint can
 answer with too few logs, so that search is repeated: soon after a start, and later once a day."""
@@ -77,7 +82,7 @@ class PublishedOrder:
         debt: the µUSD that its loan owed when it was last read; 0 if the order had ended.
         value: the part of that debt that it could repay then.
         pays: it was usable then, and its fee covered the gas.
-        ranked_at: the monotonic time of that reading.
+        rankings: the attempts at that reading.
     """
 
     signed: SignedProtectOrder[ProtectionOrder]
@@ -85,7 +90,7 @@ class PublishedOrder:
     debt: int = 0
     value: int = 0
     pays: bool = False
-    ranked_at: float = NEVER
+    rankings: Schedule = field(default_factory=lambda: Schedule(_RANKINGS))
 
     @property
     def account(self) -> GuardedAccount:
@@ -137,10 +142,9 @@ class PublishedOrderService:
         self.guard = Guard(store, lending, executor.mode, Metrics(), background=True)
         self._scans: dict[ChainId, _Scan] = {}
         self._candidates: dict[ChainId, dict[bytes, PublishedOrder]] = defaultdict(dict)
-        self._scan_at: dict[ChainId, float] = {}
-        self._failing_since: dict[ChainId, float] = {}
-        self._repeat_at: dict[ChainId, float] = {}
-        self._started_at = trio.current_time()
+        self._schedules: dict[ChainId, Schedule] = defaultdict(lambda: Schedule(_SCANS))
+        self._repeat_at: dict[ChainId, Instant] = {}
+        self._started_at = CLOCK.now()
         self._served: set[PublishedOrder] | None = None
         for chain, body in store.database.read("SELECT chain, body FROM published_scan"):
             self._scans[chain] = msgspec.json.decode(body, type=_Scan)
@@ -158,7 +162,7 @@ class PublishedOrderService:
             nursery.start_soon(self.guard.run)
             with priority(Priority.HISTORY):
                 for chain in {chain for chain, _, _ in self._venues}:
-                    nursery.start_soon(repeat, partial(self.update, chain))
+                    nursery.start_soon(repeat, "published orders", partial(self.update, chain))
 
     async def update(self, chain: ChainId) -> None:
         """Scan a chain if that is due, and hand the best orders to the guard.
@@ -166,25 +170,24 @@ class PublishedOrderService:
         Raises:
             RemoteFault: the chain cannot be read; the next scan is soon, and continues.
         """
-        if trio.current_time() >= self._repeat_at.get(chain, math.inf):
-            scan, self._scan_at[chain] = self._scans[chain], NEVER
+        scans = self._schedules[chain]
+        if CLOCK.now() >= self._repeat_at.get(chain, math.inf):
+            scan = self._scans[chain]
             scan.old_next, scan.old_end = _lookback(chain, scan.next), scan.next
             del self._repeat_at[chain]
-        if trio.current_time() >= self._scan_at.get(chain, NEVER):
-            self._scan_at[chain] = trio.current_time() + SCAN_S
+            scans.doubt()
+        if scans.start_if_due(SCAN_S):
             try:
                 await self._rank(chain)
                 await self._scan(chain)
-            except RemoteFault:
-                now = trio.current_time()
-                since = self._failing_since.setdefault(chain, now)
-                self._scan_at[chain] = now + retry_s(since, now, SCAN_S)
+            except RemoteFault as fault:
+                scans.fail(str(fault))
                 self._serve()
                 raise
-            self._failing_since.pop(chain, None)
+            scans.succeed()
             if self._scans[chain].old_next >= self._scans[chain].old_end:
-                now = trio.current_time()
-                self._repeat_at.setdefault(chain, now + retry_s(self._started_at, now, DAY_S))
+                pause_s = _SEARCHES.pause_s(1, CLOCK.age_s(self._started_at))
+                self._repeat_at.setdefault(chain, Instant(CLOCK.now() + pause_s))
         self._serve()
 
     def _consider(self, signed: SignedProtectOrder[ProtectionOrder]) -> None:
@@ -225,7 +228,7 @@ class PublishedOrderService:
         """Read the candidates that are due, keep the best, and return how many were read."""
         candidates, by_venue = self._candidates[chain], defaultdict(list)
         for one in candidates.values():
-            if trio.current_time() - one.ranked_at >= RANK_S:
+            if one.rankings.is_due(RANK_S):
                 by_venue[one.venue].append(one)
         try:
             for due in by_venue.values():
@@ -233,7 +236,7 @@ class PublishedOrderService:
                     await self._read(chain, due[start : start + ORDERS_PER_CALL])
         finally:
             places = CANDIDATES_PER_PLACE * self._config.guard.max_published
-            now_s = time.time()
+            now_s = CLOCK.unix()
             live = (one for one in candidates.values() if one.signed.order.terms.until > now_s)
             self._candidates[chain] = {digest(one.signed.order): one for one in best(live, places)}
         return sum(map(len, by_venue.values()))
@@ -241,22 +244,20 @@ class PublishedOrderService:
     async def _read(self, chain: ChainId, candidates: Sequence[PublishedOrder]) -> None:
         """Value some orders of one market. It is opened anew, so that it caches nothing of them."""
         market = Markets(self._config, self._chains).get(candidates[0].venue)
-        balances = Balances(self._chains, self._sender, trio.current_time, self._executor.gas)
+        balances = Balances(self._chains, self._sender, CLOCK, self._executor.gas)
         orders = [WatchedOrder(one.signed, self._sender, OrderRehearsal()) for one in candidates]
         owners = [one.order.terms.owner for one in orders]
         balances.watch(chain, list(dict.fromkeys(call for one in orders for call in one.calls)))
-        await market.refresh(owners, int(time.time()))
+        await market.refresh(owners, CLOCK.unix_s())
         funds, outputs = await balances.read(chain, market.reads(owners))
         positions = market.positions(owners, outputs, funds.timestamp)
         balances.native_prices[chain] = market.native_price
         for one, watched, position in zip(candidates, orders, positions, strict=True):
-            one.ranked_at = trio.current_time()
-            if isinstance(position, str):  # it keeps its rank, and the next scan reads it again
-                one.ranked_at -= RANK_S - SCAN_S / 2
-            else:
+            one.rankings.finish(position if isinstance(position, str) else "")
+            if not isinstance(position, str):
                 view = watched.view(funds)
-                loan = rescues.loan_order(watched, view, one.account, market, position)
-                source = rescues.source_of(loan, balances, 0, for_fee=True)
+                loan = loan_order(watched, view, one.account, market, position)
+                source = source_of(loan, balances, 0, for_fee=True)
                 usable = 0 if loan.unusable else loan.value_for(view.usable)
                 one.debt = position.debt if view.total_left else 0
                 one.value, one.pays = min(usable, one.debt), not source.unusable
@@ -266,10 +267,10 @@ class PublishedOrderService:
 
         Unusable orders get the places that are left, so that the guard sees when they are usable.
         """
-        guard, since_s = self.guard, time.time() - DAY_S
+        guard, since_s = self.guard, CLOCK.unix() - DAY_S
         misses = Counter(
             (rescue.account, rescue.refused)
-            for rescue in guard.journal.rescues.values()
+            for rescue in guard.journal.timeline()
             if rescue.sends
             and rescue.began_s > since_s
             and phase_of(rescue, guard.progress) in (Phase.REVERTED, Phase.FAILED)

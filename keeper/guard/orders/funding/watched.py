@@ -6,11 +6,12 @@ from typing import Generic, TypeVar
 from keeper.bridges.known import chain_name, tokens
 from keeper.chain.port import Call
 from keeper.common.abi import calldata
+from keeper.common.schedule import Schedule
 from keeper.common.text import printable
+from keeper.guard.background import RECHECK
 from keeper.guard.formatting import approx_dollars, duration
-from keeper.guard.loans.balances import NEVER, ChainFunds
+from keeper.guard.loans.balances import ChainFunds
 from keeper.guard.loans.funding import EXPIRY_WARNING_S
-from keeper.guard.loans.quotes import ORDER_FAULTY_S
 from keeper.guard.orders import reads
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.orders.funding.swaps import SwapQuote
@@ -27,6 +28,7 @@ from keeper.guard.orders.typed_data import digest
 from keeper.guard.port import FundingSource, SignedOrderStatus
 from keeper.guard.position import TokenPosition
 from keeper.guard.rescue import reserve_id
+from keeper.guard.sources.port import ORDER_FAULTY_S
 from keeper.venues.tokens import decode_symbol, symbol_read
 
 OrderT = TypeVar("OrderT", bound=Order)
@@ -123,8 +125,7 @@ class WatchedOrder(Generic[OrderT]):
     Args:
         signed: the order.
         keeper: the account that sends it.
-        rehearsed_at, rehearsed_view: the monotonic time of that rehearsal, and the order then.
-        failing_since: when the rehearsals began to fail.
+        rehearsals, rehearsed_view: the attempts at a rehearsal, and the order at the last one.
         attempts: the swaps that were prepared since the order was last used.
     """
 
@@ -134,9 +135,8 @@ class WatchedOrder(Generic[OrderT]):
     digest: bytes = field(init=False)
     calls: tuple[Call, ...] = field(init=False)
     _blocklist: Call | None = field(init=False)
-    rehearsed_at: float = NEVER
+    rehearsals: Schedule = field(default_factory=lambda: Schedule(RECHECK))
     rehearsed_view: OrderView = OrderView("")
-    failing_since: float | None = None
     attempts: int = 0
 
     def __post_init__(self) -> None:
@@ -258,7 +258,7 @@ class WatchedOrder(Generic[OrderT]):
             return source
         if self.rehearsal is None:
             return replace(source, warning=f"the order for {view.name} was not simulated yet")
-        if self.failing_since is None or self.rehearsed_at - self.failing_since < ORDER_FAULTY_S:
+        if self.rehearsals.failing_s < ORDER_FAULTY_S:
             return source
         text = f"no endpoint has answered a simulation of the order for {view.name}"
         return replace(source, warning=f"{text} for over {duration(ORDER_FAULTY_S)}")

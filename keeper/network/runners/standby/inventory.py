@@ -53,7 +53,7 @@ class Inventory:
     ) -> None:
         self._chain, self._contract, self._executor = chain, contract, executor
         self.tokens = {token.address: token for token in tokens}
-        self.balances = Balances({chain.id: chain}, account, trio.current_time, executor.gas)
+        self.balances = Balances({chain.id: chain}, account, gas=executor.gas)
         allowance = calldata("allowance(address,address)", account, contract)
         self._allowances = {token: Call(token, allowance) for token in self.tokens}
         for token in self.tokens:

@@ -56,7 +56,7 @@ class DepositEnv:
     def __init__(self):
         self.now, self.urls, self.allowance, self.allowance_reads = 0, [], 10**7, 0
         self.fast = {"finalityThreshold": 1000, "minimumFee": 1, "forwardFee": {"high": 300_000}}
-        self.balances = Balances({BASE: None}, KEEPER, lambda: self.now)
+        self.balances = Balances({BASE: None}, KEEPER, ManualClock())
         tracker = SimpleNamespace(deadline=lambda chain: 77, reserve=lambda rescue: None)
         self.evm = SimpleNamespace(
             chains={BASE: None}, balances=self.balances, tracker=tracker, order_funding=lambda: None
@@ -377,7 +377,7 @@ class OrderEnv(DepositEnv):
             terms, BridgeKind.CCTP, ROUTER, 999, minimum, 19, forwarder=FORWARDER,
             hook=hook_data(recipient),
         )  # fmt: skip
-        funding = OrderFunding(self.balances, None, None, (), lambda: self.now)
+        funding = OrderFunding(self.balances, ())
         funding.replace_orders({ACCOUNT.key: [SignedProtectOrder(order, bytes(65))]})
         (self.watched,) = funding.bridge_orders(ACCOUNT)
         self.evm.order_funding = lambda: funding

@@ -12,12 +12,13 @@ from keeper.common.formatting import CHAINS
 from keeper.guard.loans import balances as module
 from keeper.guard.loans.balances import Balances
 from keeper.guard.loans.gas_reserve import transfer_gas
+from tests.support.manual_clock import ManualClock
 from tests.support.stub_lenders import CHAIN, DOLLAR, KEEPER, USDC_TOKEN, WAD, StubChain
 
 
 def tracking(monkeypatch, read):
     monkeypatch.setattr(module, "read", read)
-    balances = Balances({CHAIN: StubChain()}, KEEPER, trio.current_time)
+    balances = Balances({CHAIN: StubChain()}, KEEPER)
     assert [balances.track(CHAIN, USDC_TOKEN) for _ in range(2)] == [True, False]
     return balances
 
@@ -58,7 +59,7 @@ async def test_balances_are_read_rarely_unless_a_rescue_is_or_was_near(
 
 
 def test_an_unknown_native_token_counts_at_the_highest_known_price():
-    balances = Balances({CHAIN: None}, KEEPER, float)
+    balances = Balances({CHAIN: None}, KEEPER, ManualClock())
     assert balances.gas_cost(CHAIN, 0, WAD) == 3_000 * 10**6
     balances.native_prices |= {1: 500 * DOLLAR, 2: 2_000 * DOLLAR}
     assert [balances.to_wei(chain, 1_000 * 10**6) for chain in (1, CHAIN)] == [2 * WAD, WAD // 2]
@@ -67,7 +68,7 @@ def test_an_unknown_native_token_counts_at_the_highest_known_price():
 
 def test_a_native_token_is_never_valued_at_the_price_of_another_one():
     base, polygon, ethereum = 8453, 137, 1
-    balances = Balances({polygon: None}, KEEPER, float)
+    balances = Balances({polygon: None}, KEEPER, ManualClock())
     balances.native_prices = {base: 2_000 * DOLLAR}
     assert balances.native_price(ethereum) == 2_000 * DOLLAR
     crash_wei = transfer_gas(balances.gas, polygon) * crash_fee(polygon, 0)

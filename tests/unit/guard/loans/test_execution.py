@@ -3,21 +3,32 @@
 from types import SimpleNamespace
 
 import pytest
+import trio
 
-from keeper.bridges.port import BridgeCall, Transfer
+from keeper.bridges.port import BridgeCall, Stage
 from keeper.bridges.services import ServiceAnswer
-from keeper.bridges.tracking import TrackedTransfer
 from keeper.chain.gas_estimates import CallKind
+from keeper.chain.port import BlockRef, Log, Receipt
 from keeper.common.hashing import keccak
 from keeper.guard.adapters.hyperliquid_deposits import HookDeposits
 from keeper.guard.history import MIN_LATE_S
 from keeper.guard.loans.balances import Balances, ChainFunds
-from keeper.guard.loans.execution import LIFETIME_S, RescueTracker, _TransferState
+from keeper.guard.loans.execution import LIFETIME_S, POLL_S, RescueTracker
+from keeper.guard.loans.quotes import RouteQuotes
 from keeper.guard.port import Phase
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.transactions.ledger import LedgerTask
 from keeper.transactions.request import Mode, Status, TaskOutcome, TaskState
-from tests.support.guard_memory_chains import CROSSING, HOME, KEEPER, MemoryBridge
+from tests.support.guard_memory_chains import (
+    AWAY,
+    BRIDGE,
+    CROSSING,
+    HOME,
+    KEEPER,
+    MemoryBridge,
+    word,
+)
+from tests.support.manual_clock import ManualClock
 
 CHAIN, DEADLINE, BLOCK = 1, 1_800_000_000, 50
 REPAY = Rescue(
@@ -46,30 +57,55 @@ class Executor:
         return [TaskOutcome(intent.key, Status.REFUSED, detail="no funds") for intent in intents]
 
 
-def balances_of(*chains):
-    return Balances(dict.fromkeys(chains), bytes(20), float)
+def balances_of(*chains, now_s=0):
+    return Balances(dict.fromkeys(chains), bytes(20), ManualClock(now_s))
 
 
-def tracker_of(executor, chains=(CHAIN,)):
-    return RescueTracker(executor, balances_of(*chains), None, float, None)
+def tracker_of(executor, chains=(CHAIN,), now_s=0):
+    return RescueTracker(executor, balances_of(*chains, now_s=now_s), None, None)
+
+
+class Burned:
+    """A transfer that has left its origin and whose attestation is available."""
+
+    def __init__(self, executor, *, sent_here=True, bridges=None):
+        async def fetch(*_):
+            return ServiceAnswer({})
+
+        async def receipt(transaction):
+            log = Log(BlockRef(AWAY, 1, b""), 0, transaction, BRIDGE, (), word(99))
+            return Receipt(transaction, log.block, True, 0, 0, (log,))
+
+        async def send(requests, **_):
+            executor.tasks[requests[0].key], executor.submit_together = self.entry, submit
+            return [self.entry.outcome]
+
+        chains = {HOME: None, AWAY: SimpleNamespace(receipt=receipt)}
+        balances = Balances(chains, KEEPER, ManualClock(0))
+        routes = RouteQuotes([MemoryBridge()] if bridges is None else bridges, balances, fetch)
+        self.tracker, submit = (
+            RescueTracker(executor, balances, routes, fetch),
+            executor.submit_together,
+        )
+        self.rescue = REPAY.changed(
+            method=RescueMethod.TRANSFER, crossing=CROSSING, bridge=BRIDGE,
+            sends=(BridgeCall(AWAY, BRIDGE, b""),),
+        )  # fmt: skip
+        outcome = TaskOutcome(b"", Status.SUCCEEDED, transaction=b"burn")
+        self.entry = LedgerTask(None, TaskState.MINED, KEEPER, 0, (), outcome)
+        if sent_here and executor.mode is Mode.LIVE:
+            executor.submit_together = send
+        else:
+            executor.tasks[self.rescue.key(0)] = self.entry
+
+    async def advance(self, steps=1):
+        with trio.move_on_after((steps - 0.5) * POLL_S):
+            await self.tracker.execute(self.rescue)
 
 
 async def delivery_keys(executor, *, sent_here=True, steps=1):
-    """Take steps of a transfer whose attestation is available, and return the submitted keys."""
-
-    async def fetch(*_):
-        return ServiceAnswer({})
-
-    tracker = RescueTracker(executor, balances_of(HOME), None, float, fetch)
-    tracker._bridge = lambda _: MemoryBridge()
-    rescue = REPAY.changed(method=RescueMethod.TRANSFER, crossing=CROSSING)
-    state = tracker._transfer_state(rescue)
-    state.sent_by_this_process, state.tracked.sent = (
-        sent_here,
-        Transfer(b"id", CROSSING, KEEPER, 99),
-    )
-    for _ in range(steps):
-        await tracker._advance(rescue, state)
+    """Take steps of a transfer, and return the keys of the deliveries that were submitted."""
+    await Burned(executor, sent_here=sent_here).advance(steps)
     return [intent.key for intent in executor.submitted]
 
 
@@ -105,7 +141,7 @@ def test_a_reverted_bridge_order_waits_only_briefly_for_a_reading_of_its_origin(
         method=RescueMethod.TRANSFER, crossing=CROSSING, order=b"order", sends=(send,)
     )
     now_s = rescue.began_s + MIN_LATE_S + late_s
-    tracker = RescueTracker(Executor(), balances_of(rescue.chain), None, lambda: now_s, None)
+    tracker = tracker_of(Executor(), [rescue.chain], now_s)
     outcome = TaskOutcome(b"", Status.REVERTED, block=BLOCK)
     task = LedgerTask(None, TaskState.MINED, bytes(20), 0, (), outcome)
     assert tracker.progress(rescue, task, ChainFunds(BLOCK), ()).phase is phase
@@ -144,7 +180,9 @@ async def test_a_deposit_at_an_exchange_is_followed_on_the_chain_of_its_burn(cha
         (TaskState.DROPPED, Status.DROPPED, [2]),
     ],
 )
-async def test_a_delivery_is_sent_again_only_if_the_last_one_had_no_effect(state, status, indexes):
+async def test_a_delivery_is_sent_again_only_if_the_last_one_had_no_effect(
+    autojump_clock, state, status, indexes
+):
     executor = Executor()
     executor.tasks[REPAY.key(1)] = LedgerTask(None, state, b"s", 0, (), TaskOutcome(b"", status))
     assert await delivery_keys(executor) == [REPAY.key(at) for at in indexes]
@@ -157,7 +195,7 @@ async def test_a_delivery_is_sent_again_only_if_the_last_one_had_no_effect(state
     + [(mode, True, 2, 0) for mode in Mode if mode is not Mode.LIVE],
 )
 async def test_a_live_guard_delivers_at_once_but_waits_one_step_after_a_restart(
-    mode, sent_here, steps, deliveries
+    autojump_clock, mode, sent_here, steps, deliveries
 ):
     keys = await delivery_keys(Executor(mode), sent_here=sent_here, steps=steps)
     assert keys == [keccak(b"guard" + REPAY.id + b"\x00\x01")] * deliveries
@@ -178,30 +216,30 @@ async def test_the_last_call_of_a_rescue_names_its_gas_estimate(method, kind):
 
 
 @pytest.mark.parametrize(
-    ("configured", "transfer", "asked", "arrival"),
+    ("bridges", "is_asked", "arrival", "phase"),
     [
-        (False, "sent", "sent", [b"arrived"]),
-        (True, None, None, [b"arrived"]),
-        (True, "replacement", "sent", [b"arrived"]),
-        (True, "sent", "sent", []),
+        (None, True, [word(Stage.ARRIVED)], Phase.APPLIED),
+        ([], True, [word(Stage.ARRIVED)], Phase.IN_TRANSIT),
+        (None, False, [word(Stage.ARRIVED)], Phase.IN_TRANSIT),
+        (None, True, [], Phase.IN_TRANSIT),
     ],
+    ids=["arrived", "its bridge was removed", "found after the request", "no answer"],
 )
-def test_a_transfer_stays_in_transit_without_a_reading_of_it(configured, transfer, asked, arrival):
-    tracker = tracker_of(Executor())
-    bridge = SimpleNamespace(stage=lambda *_: pytest.fail("there is no reading to interpret"))
-    tracker._bridge = lambda _: bridge if configured else None
-    tracker._transfer_states[REPAY.id] = _TransferState(
-        tracked=TrackedTransfer(transfer), queried=asked
-    )
-    rescue = REPAY.changed(crossing=SimpleNamespace())
-    progress = tracker._transfer_progress(rescue, ChainFunds(), arrival, debited=True)
-    assert (progress.phase, progress.debited) == (Phase.IN_TRANSIT, True)
+async def test_a_transfer_stays_in_transit_without_a_reading_of_it(
+    autojump_clock, bridges, is_asked, arrival, phase
+):
+    burned = Burned(Executor(), bridges=bridges)
+    await burned.advance()
+    if is_asked:
+        burned.tracker.arrival_reads(burned.rescue)
+    progress = burned.tracker.progress(burned.rescue, burned.entry, ChainFunds(BLOCK), arrival)
+    assert (progress.phase, progress.debited) == (phase, True)
 
 
 @pytest.mark.parametrize(("status", "earlier"), [(Status.SUCCEEDED, 7), (Status.REVERTED, 0)])
 def test_a_rescue_is_reserved_until_a_balance_shows_its_payment(status, earlier):
     balances, rescue = balances_of(CHAIN), REPAY.changed(token=b"token", units=7)
-    tracker = RescueTracker(Executor(), balances, None, float, None)
+    tracker = RescueTracker(Executor(), balances, None, None)
     tracker.reserve(rescue)
     assert balances.reservations.reserved(CHAIN, BLOCK) == {b"token": 7}
     outcome = TaskOutcome(b"", status, block=BLOCK)

@@ -1,18 +1,14 @@
 """The amount that an unwind order can repay, tested against stub contracts."""
 
 from dataclasses import replace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
-from keeper.chain.port import Call, Simulation
+from keeper.chain.port import Simulation
 from keeper.common.abi import decode_output
-from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.guard.loans.funding import SourceFinder
-from keeper.guard.loans.quotes import OrderQuotes
 from keeper.guard.position import Position, TokenPosition
-from keeper.guard.unwind import watch as unwind_watch
 from keeper.guard.unwind.check import quote_unwind
 from keeper.guard.unwind.order import UNLIMITED, SignedOrder, UnwindOrder, order_data
 from keeper.guard.unwind.quote import UnwindQuote
@@ -71,6 +67,7 @@ async def test_a_sound_order_can_repay_the_debt_through_the_direct_pool(uniswap)
     quoted = await quote(uniswap)
     assert (quoted.reason, quoted.warning, quoted.gas) == ("", "", 555_000)
     assert (quoted.capacity, quoted.cost_ppm) == (DEBT.amount, 2_000)
+    assert quoted.unbound
     pool = uniswap.pool(USDC_TOKEN, WETH_TOKEN, 500)
     assert {(offer.venue, offer.path) for offer in quoted.offers} == {(pool, b"")}
 
@@ -87,37 +84,6 @@ async def test_a_pool_with_little_cash_allows_smaller_sales(uniswap):
     quoted = await quote(uniswap)
     assert (quoted.reason, quoted.capacity) == ("", DEBT.amount // 4)
     assert quoted.warning.endswith("the pool may lack the cash")
-
-
-@pytest.mark.parametrize(
-    ("read", "value", "quotes"),
-    [(0, 0, 2), (1, 2**32, 2), (2, WAD, 2), (3, 0, 2), (2, 99 * WAD, 1)],
-    ids=["approval", "cancellation", "collateral's cash", "debt's cash", "enough cash"],
-)
-async def test_a_change_that_can_stop_an_order_renews_its_quote(read, value, quotes):
-    signed, now = SignedOrder(ORDER, b"", HELPER, SHARE), 0
-    market = Mock(AaveMarket, cash_reads=lambda token: [Call(token)], chain=0, dex=0, routes=0)
-    check = AsyncMock(return_value=UnwindQuote(CHAIN, signed))
-    orders, reads = OrderQuotes(KEEPER, lambda: now, check), unwind_watch.reads(signed, market)
-    outputs = dict.fromkeys(reads, (100 * WAD).to_bytes(32))
-    for _ in range(3):
-        conditions = unwind_watch.conditions(signed, market, POSITION, outputs)
-        orders.get(b"", signed, market, POSITION, 0, conditions)
-        await orders.refresh()
-        now, outputs[reads[read]] = now + 15, value.to_bytes(32)
-    assert check.await_count == quotes
-
-
-async def test_quick_retries_do_not_postpone_the_new_quote():
-    signed, now = SignedOrder(ORDER, b"", HELPER, SHARE), 0
-    check = AsyncMock(return_value=UnwindQuote(CHAIN, signed))
-    orders = OrderQuotes(KEEPER, lambda: now, check)
-    orders.get(b"", signed, Mock(), POSITION)
-    for _ in range(3):
-        await orders.refresh()
-        orders.use(b"")
-        now += 2
-    assert check.await_count == 2
 
 
 async def test_the_simulation_comes_from_the_owner_without_health_factor_limits(uniswap):
@@ -215,26 +181,6 @@ async def test_the_flash_loans_premium_does_not_reduce_the_capacity(vault):
 
     vault.chain.on(DEX.quoter, "quoteExactOutput(bytes,uint256)", price)
     assert (await quote(vault)).capacity == DEBT.amount
-
-
-@pytest.mark.parametrize(
-    ("left_s", "unusable", "warning"),
-    [
-        (8 * 86_400, "", ""),
-        (172_000, "", "the unwind order expires in 47 h"),
-        (-1, "the order has expired", ""),
-    ],
-)
-async def test_only_its_expiry_degrades_a_working_order_without_the_sandbox(
-    uniswap, left_s, unusable, warning
-):
-    quoted, balances = await quote(uniswap), Mock(gas_cost=lambda *_: 0)
-    funds = Mock(timestamp=quoted.signed.order.until - left_s)
-    finder = SourceFinder(CHAIN, funds, balances, Mock(), 4)
-    finder._missing_gas_reason, finder._unwind_gas = lambda _: "", 10**6
-    source = finder.unwind(POSITION, quoted)
-    assert quoted.unbound
-    assert (source.unusable, source.warning) == (unusable, warning)
 
 
 async def test_an_order_is_unusable_beyond_its_slippage_or_for_another_executor(uniswap):

@@ -1,27 +1,25 @@
-"""Value a protection order as a funding source of its loan, and build the calls that use it."""
+"""Repay a loan or add collateral with an owner's funds or collateral, under a protection order."""
 
-from dataclasses import dataclass, replace
+from collections.abc import Iterator
+from dataclasses import replace
 
-from keeper.bridges.known import chain_name
 from keeper.bridges.port import BridgeCall
 from keeper.chain.gas_estimates import CallKind
-from keeper.chain.port import Call, Chain, Simulation
-from keeper.chain.reads import head_since
+from keeper.chain.port import Call
 from keeper.chain.sequence import in_sequence
-from keeper.common.errors import RemoteFault
-from keeper.common.reasons import Reason
+from keeper.common.condition import Condition
 from keeper.common.units import PPM, ceil_div
-from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.formatting import NO_DEBT, USD, approx_dollars
 from keeper.guard.loans import funding
 from keeper.guard.loans.balances import Balances
 from keeper.guard.loans.trigger import MARGIN_PPM
-from keeper.guard.market import LendingMarket
 from keeper.guard.orders.calls import protect_call
-from keeper.guard.orders.errors import OrderProblem, problem_of
+from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.orders.funding import swaps
-from keeper.guard.orders.funding.flash_loans import read_cash
-from keeper.guard.orders.funding.watched import OrderRehearsal, OrderView, WatchedOrder, priced_by
+from keeper.guard.orders.funding.loan_order import LoanOrder
+from keeper.guard.orders.funding.rehearsal import REHEARSED_DIVISORS, failure_text, simulate
+from keeper.guard.orders.funding.service import OrderFunding, OrderKey
+from keeper.guard.orders.funding.watched import OrderRehearsal
 from keeper.guard.orders.model import (
     ANY_HEALTH,
     PRICE_SCALE,
@@ -31,129 +29,87 @@ from keeper.guard.orders.model import (
     SignedProtectOrder,
     Source,
 )
-from keeper.guard.port import FundingSource
-from keeper.guard.position import Position, TokenPosition, find_token, to_unwind
-from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
+from keeper.guard.port import FundingSource, Phase, RescueProgress
+from keeper.guard.position import find_token, to_unwind
+from keeper.guard.rescue import Rescue, RescueMethod
+from keeper.guard.sources.port import GuardedLoan, LendingReading, SourceOffer, SourceServices
+from keeper.guard.sources.signed_order import SignedOrders
 from keeper.guard.unwind.routes import lifetime_s, urgency_of
-from keeper.venues.aave_v3.flash_cash import FlashCash
-from keeper.venues.block_reader import BlockReader
 from keeper.venues.underlyings import underlying_of
 
-REHEARSED_DIVISORS = (1, 3, 10)
-"""A vault can pay out less than it reports, so a failed rehearsal is repeated with less."""
 MIN_CASH_DIVISOR = 100
 """A sale is unusable if the flash lenders hold less than this fraction of the debt."""
 MIN_FEE_PER_GAS_PPM = 1_500_000
 """A published order is served if its fee is this multiple of the gas, whose price can rise."""
 
 
-@dataclass(frozen=True, slots=True)
-class LoanOrder:
-    """A protection order and its loan at one reading.
+class ProtectionOrders(SignedOrders[LoanOrder]):
+    """The protection orders of the guarded loans."""
 
-    Args:
-        watched, view: the order.
-        market, position: the loan.
-        token: the price of what the order repays or supplies; None if the loan has no such part.
-        unusable: why the order cannot be used, apart from its rehearsal.
-    """
+    def __init__(self, services: SourceServices, book: OrderFunding) -> None:
+        super().__init__(services, book, book.loan_orders)
+        self._left_before: dict[bytes, int] = {}
+        """By id of an open rescue, what was left of its order's total limit when it began."""
+        self._in_use: set[OrderKey] = set()
+        """The orders with a pending rescue, which a rehearsal would race."""
 
-    watched: WatchedOrder[ProtectionOrder]
-    view: OrderView
-    market: LendingMarket
-    position: Position
-    token: TokenPosition | None
-    unusable: str
+    def owns(self, rescue: Rescue) -> bool:
+        """Return whether a rescue uses a protection order."""
+        return bool(rescue.order) and rescue.method is not RescueMethod.TRANSFER
 
-    @property
-    def order(self) -> ProtectionOrder:
-        """The order without its signature."""
-        return self.watched.order
+    def offers(self, loan: GuardedLoan, reading: LendingReading) -> Iterator[SourceOffer]:
+        """Yield an offer for each of a loan's orders."""
+        for one in self.book.protection_orders(loan.account, loan.market, loan.position):
+            terms = source_of(one, self.balances, reading.seconds, for_fee=self.services.for_fee)
+            offer = self.offer(loan, one, terms, one)
+            warned = funding.with_refusal(offer.terms, reading.refusal)
+            yield replace(offer, terms=warned, steps=(CallKind.UNWIND,))
 
-    @property
-    def is_sale(self) -> bool:
-        """Whether it sells the loan's collateral."""
-        return self.order.terms.funds.source == Source.COLLATERAL
+    def conditions(self) -> Iterator[Condition]:
+        """Report the cancellations that a reorg has undone."""
+        return self.book.cancellations.conditions()
 
-    @property
-    def asset(self) -> TokenPosition | None:
-        """The price of the order's asset."""
-        asset = self.order.terms.funds.asset
-        return self.token and priced_by(self.token, asset, self.view.price, PRICE_SCALE)
+    async def build(self, current: LoanOrder, draft: Rescue) -> Rescue:
+        """Return a draft with its transactions. A swap is quoted again."""
+        chain = current.order.terms.chain
+        now_s, deadline = (
+            self.balances.funds[chain].timestamp,
+            self.services.tracker.deadline(chain),
+        )
+        rescue = await _with_calls(current, draft, now_s, deadline)
+        self._left_before[rescue.id] = current.view.total_left
+        self._in_use.add((rescue.account, rescue.order))
+        return rescue
 
-    def amount_for(self, asset_units: int) -> int:
-        """Return the token units that some asset units pay for, after the fee and any slippage."""
-        slippage_ppm = self.order.slippage_ppm if self.order.swaps or self.is_sale else 0
-        gross = asset_units * self.view.price * PPM // (PRICE_SCALE * (PPM + slippage_ppm))
-        return gross - self.order.terms.limits.max_fee(gross)
+    def is_done_by_another(self, current: LoanOrder, rescue: Rescue) -> bool:
+        """Return whether the order was used since a rescue began, or its loan has become safe."""
+        was_used = 0 < current.view.total_left < self._left_before.get(rescue.id, 0)
+        return was_used or (not current.is_sale and current.position.health_ppm >= rescue.below_ppm)
 
-    def value_for(self, asset_units: int) -> int:
-        """Return `amount_for` in µUSD."""
-        return self.token.value_of(self.amount_for(asset_units)) if self.token else 0
+    def follow(self, progress: dict[bytes, RescueProgress], reading: LendingReading) -> None:
+        """Mark the lost races, and note which orders are in use."""
+        super().follow(progress, reading)
+        sending = set()
+        for entry in progress.values():
+            if entry.phase is Phase.SENDING:
+                sending.add((entry.rescue.account, entry.rescue.order))
+            elif entry.phase in (Phase.DONE, Phase.FAILED):
+                self._left_before.pop(entry.rescue.id, None)
+        self._in_use = {
+            key
+            for key in self._in_use & self.latest.keys()
+            if key in sending or key[0] not in reading.loans
+        }
 
-    @property
-    def most_needed(self) -> int:
-        """The asset units that the loan could need at once."""
-        asset = self.asset
-        if asset is None or self.token is None or self.order.action == OrderAction.CLOSE:
-            return self.view.held
-        value = self.token.value if self.order.action == OrderAction.REPAY else self.position.debt
-        return asset.units(value + value // 20)
+    def is_idle(self, key: OrderKey) -> bool:
+        """Return whether an order has no pending rescue."""
+        return key not in self._in_use
 
-    @property
-    def capacity(self) -> int:
-        """The asset units that passed the rehearsal and that the order's limits allow."""
-        return min(self.view.left, (self.watched.rehearsal or OrderRehearsal()).capacity)
-
-    def debt_limitation(self, funds: int) -> str:
-        """Return a clause if the order's debt is only a part of the loan, and below some µUSD."""
-        debt = None if self.order.action == OrderAction.SUPPLY else self.token
-        if debt is None or debt.value >= min(funds, self.position.debt // 2):
-            return ""
-        owed = approx_dollars(debt.value)
-        return f"an order repays only {debt.symbol}, of which the loan owes {owed}"
-
-    async def flash_cash(self, reader: BlockReader | None = None) -> FlashCash:
-        """Read what a sale at Aave can borrow, or raise `RemoteFault`. No other order borrows."""
-        market, debt = self.market, self.token
-        if not (self.is_sale and isinstance(market, AaveMarket) and debt and debt.amount):
-            return FlashCash()
-        if reader is None:
-            reader = BlockReader(market.chain, await head_since(market.chain, self.view.block))
-        return await read_cash(market, debt, reader)
-
-
-def loan_order(
-    watched: WatchedOrder[ProtectionOrder],
-    view: OrderView,
-    account: GuardedAccount,
-    market: LendingMarket,
-    position: Position,
-) -> LoanOrder:
-    """Return an order with the prices of its loan, and with any reason why they do not match."""
-    order = watched.order
-    loan, asset = order.loan, order.terms.funds.asset
-    parts = position.collaterals if order.action == OrderAction.SUPPLY else position.debts
-    token, sold = find_token(parts, order.token), None
-    if order.terms.funds.source == Source.COLLATERAL:
-        sold = find_token(position.collaterals, asset)
-        if sold and order.action == OrderAction.CLOSE and not position.debts:
-            token = priced_by(sold, order.token, PRICE_SCALE, view.price)
-        token = token if sold else None
-    market_id = bytes.fromhex(account.venue.partition("/")[2].removeprefix("0x")) or bytes(32)
-    actual = position.chain, market.contract, market_id, account.owner
-    if (order.terms.chain, loan.venue, loan.market, loan.borrower) != actual:
-        unusable = "the order is for another loan"
-    elif order.above_ppm <= PPM:
-        unusable = "the order cannot lift the health factor above 1"
-    elif token is None:
-        unusable = view.unusable or "the loan does not have the order's debt or collateral"
-    else:
-        blocked = (funding.blocked_text(part) for part in (token, sold) if part)
-        unusable = next(filter(None, (view.unusable, *blocked)), "")
-    if sold and position.debts:
-        unusable = unusable or position.withdrawal_blocker(sold.symbol)
-    return LoanOrder(watched, view, market, position, token, unusable)
+    async def simulate(self, current: LoanOrder) -> OrderRehearsal:
+        """Quote an order's swap and simulate its use."""
+        receivers = (one.receiver for one in self.book.route_orders.values())
+        receives = any(one and one.watched is current.watched for one in receivers)
+        return await _rehearse(current, receives=receives)
 
 
 def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: bool) -> FundingSource:
@@ -175,7 +131,7 @@ def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: boo
     if loan.position.health_ppm < lowest and not loan.watched.is_own:
         return replace(source, unusable=OrderProblem.INSOLVENT.sentence)
     if rehearsal is None and order.swaps:
-        return replace(source, unusable="it was not checked yet")
+        return replace(source, unusable=funding.UNCHECKED)
     rehearsal = rehearsal or OrderRehearsal()
     gas = rehearsal.gas or balances.gas.with_approval(chain, CallKind.REPAYMENT)
     gas_cost, fee_ppm = balances.gas_cost(chain, gas), min(limits.fee_ppm, limits.fee_cap_ppm)
@@ -201,8 +157,8 @@ def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: boo
     if rehearsal.capacity < min(view.usable, loan.most_needed):
         text = f"only {approx_dollars(capacity)} of {view.name} can be used at once"
         source = replace(source, limitation=rehearsal.limitation or text)
-    if balances.funds[chain].native < max(gas * balances.gas_price(chain), 1):
-        source = replace(source, unusable=f"the guard's account lacks gas on {chain_name(chain)}")
+    if lacks_gas := funding.missing_gas(balances, chain, gas):
+        source = replace(source, unusable=lacks_gas)
     if for_fee:
         source = _paid_by_fee(source, loan, token.units(gas_cost * MIN_FEE_PER_GAS_PPM // PPM))
     if supplies:
@@ -249,7 +205,7 @@ def _as_sale(source: FundingSource, loan: LoanOrder) -> FundingSource:
     return replace(source, below_ppm=at_stop)
 
 
-async def prepare(loan: LoanOrder, draft: Rescue, now_s: int, deadline: int) -> Rescue:
+async def _with_calls(loan: LoanOrder, draft: Rescue, now_s: int, deadline: int) -> Rescue:
     """Return a draft with its transactions. `now_s` and `deadline` are by the chain's clock.
 
     Raises:
@@ -319,7 +275,7 @@ async def _calls(
     return firm.amount, (*(steps if approved < firm.max_spend else ()), call)
 
 
-async def rehearse(loan: LoanOrder, *, receives: bool) -> OrderRehearsal:
+async def _rehearse(loan: LoanOrder, *, receives: bool) -> OrderRehearsal:
     """Quote an order's swap and simulate its use; with `receives`, a bridge can bring more funds.
 
     Raises:
@@ -361,24 +317,3 @@ async def rehearse(loan: LoanOrder, *, receives: bool) -> OrderRehearsal:
             return replace(result, capacity=capacity, gas=simulation.gas)
         failure = failure_text(simulation.reason)
     return replace(result, failure=failure)
-
-
-async def simulate(chain: Chain, call: Call, view: OrderView) -> Simulation:
-    """Simulate a call whose amount rests on a view of an order.
-
-    Raises:
-        RemoteFault: the chain cannot be read, or the call failed at a block before the view's,
-            where the funds may not have arrived yet.
-    """
-    block = (await head_since(chain, view.block)).ref
-    simulation = await chain.simulate(call, block)
-    if not simulation.ok and block.number < view.block:
-        cause = f"the endpoint is at block {block.number}, behind the order's last reading"
-        raise RemoteFault(chain_name(chain.id), Reason.MISSING_BLOCK, cause)
-    return simulation
-
-
-def failure_text(revert: str) -> str:
-    """Return why a rehearsal reverted, as a clause."""
-    problem = problem_of(revert)
-    return problem.sentence if problem else f"its simulation failed: {revert}"

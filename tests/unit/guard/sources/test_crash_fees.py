@@ -16,15 +16,16 @@ from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import BlockRef
 from keeper.common.chain_facts import GWEI, crash_fee
 from keeper.guard.formatting import USD
-from keeper.guard.loans import funding
-from keeper.guard.loans.balances import Balances, ChainFunds
+from keeper.guard.loans.balances import ChainFunds
 from keeper.guard.loans.gas_reserve import GasNeed
-from keeper.guard.loans.quotes import RouteQuotes
 from keeper.guard.planner import PlannedAccount, plan
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.protection import assess
-from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, Rescue
+from keeper.guard.rescue import AUTO, GuardSettings
+from keeper.guard.sources.own_bridge import OwnBridge, crash_fee_rise
+from keeper.guard.sources.own_funds import OwnFunds
 from keeper.node.holdings import _prepaid_delivery
+from tests.support.loan_sources import SourceEnv
 from tests.unit.bridges.test_quotes import BASE, ME, chain_of, service
 from tests.unit.guard.planner.test_plan import AUTOMATIC, FAR, HERE, RICH, SELL, loan
 
@@ -36,16 +37,17 @@ async def guard(gwei, health, *, away=0, here=0, debt=60_000, target=AUTO, insta
     """Return a loan's protection, and the transfer over Across that the guard would send."""
     row = known.section("across", "USDC", (ETHEREUM, BASE)) | {"service": "http://127.0.0.1:9"}
     (bridge,) = bridges_of({"it": row | keys}, bytes(32), "keeper.toml")
-    chains = {chain: chain_of(chain, 0) for chain in (ETHEREUM, BASE)}
-    balances = Balances(chains, ME, float)
+    env = SourceEnv([bridge], (ETHEREUM, BASE), MARKET)
+    env.seconds = 24
     for chain, fee, held in ((ETHEREUM, int(gwei * GWEI), here), (BASE, GWEI // 100, away)):
-        tokens = {known.tokens(chain)["USDC"]: held * USD}
-        balances.funds[chain] = ChainFunds(base_fee=fee, native=10**18, tokens=tokens, error="")
-    routes = RouteQuotes([bridge], balances, float, None)
-    (route,) = (one for one in routes.routes if one.crossing.origin == BASE)
+        env.hold(chain, base_fee=fee, tokens={known.tokens(chain)["USDC"]: held * USD})
+    (route,), chains = (
+        env.routes.into(ETHEREUM),
+        {one: chain_of(one, 0) for one in (ETHEREUM, BASE)},
+    )
     heads = {chain: BlockRef(chain, 1, bytes(32)) for chain in chains}
     gas = dict.fromkeys(chains, GasFunds(10**18, GWEI))
-    fetch = service(gas=balances.gas_cost(ETHEREUM, FILL_GAS), ppm=100, instant=instant * USD)
+    fetch = service(gas=env.balances.gas_cost(ETHEREUM, FILL_GAS), ppm=100, instant=instant * USD)
     (route.quote,) = await check_routes(
         chains, [(bridge, route.crossing, 0)], ME, heads, gas, fetch
     )
@@ -54,16 +56,14 @@ async def guard(gwei, health, *, away=0, here=0, debt=60_000, target=AUTO, insta
         Position(ME, ETHEREUM, health, (owed,), ()),
         GuardSettings(0, target, 30_000 * USD),
     )
-    finder = funding.SourceFinder(ETHEREUM, balances.funds[ETHEREUM], balances, routes, 24)
-    account = PlannedAccount(
-        settings, position, finder.sources_for(GuardedAccount(ME, "", settings), position)
-    )
-    free = {key: reserve.value for key, reserve in finder.reserves.items()}
+    local, bridged = OwnFunds(env.services), OwnBridge(env.services)
+    offers = *env.offers(local, position), *env.offers(bridged, position)
+    account = PlannedAccount(settings, position, [offer.terms for offer in offers])
+    free = {offer.terms.reserve: offer.reserve.value for offer in offers}
     (decision,), rescue = plan([account], free), None
     if away and decision.actions:
-        source, amount = decision.actions[0].source, decision.actions[0].amount
-        draft = Rescue(b"", b"", source.method, amount, health, "", 0, 0, cost=source.cost(amount))
-        rescue, _ = funding.transfer(draft, route, MARKET, position, free, None)
+        route.quote = replace(route.quote, balance=away * USD)
+        rescue = bridged.build(env.draft(offers[1], decision.actions[0].amount), env.reading, ())
     return assess(account, decision, {}, age_s=0, now_s=0, live=True), rescue
 
 
@@ -114,12 +114,12 @@ def test_a_source_that_a_crash_rules_out_is_reported_only_if_it_is_needed(source
 
 
 def test_a_fee_that_prepays_the_delivery_counts_at_the_destinations_crash_fee():
-    balances = Balances({chain: chain_of(chain, 0) for chain in (ETHEREUM, BASE)}, ME, float)
+    balances = SourceEnv(chains=(ETHEREUM, BASE)).balances
     balances.funds[ETHEREUM] = ChainFunds(base_fee=GWEI)
     gas = balances.gas.largest(ETHEREUM, CallKind.BRIDGE_DELIVERY)
     crossing = SimpleNamespace(origin=BASE, destination=ETHEREUM)
     quote = SimpleNamespace(crossing=crossing, terms=SimpleNamespace(value=gas * GWEI))
-    need = GasNeed(BASE, 5 * 10**15, 0, 0, gas * GWEI, funding.crash_fee_rise(quote, balances))
+    need = GasNeed(BASE, 5 * 10**15, 0, 0, gas * GWEI, crash_fee_rise(quote, balances))
     advised = _prepaid_delivery([Mock(Ccip, crossings=lambda: [crossing])], BASE, balances.gas)
     assert need.crash_wei == pytest.approx(advised) == gas * crash_fee(ETHEREUM, 0)
     assert (need.is_short, need.is_short_now) == (True, False)

@@ -1,0 +1,112 @@
+"""Find the transactions of the transfers that other keepers have sent under a bridge order."""
+
+from dataclasses import dataclass
+
+from keeper.chain.port import Chain
+from keeper.common.clock import Instant
+from keeper.common.hashing import keccak
+from keeper.common.schedule import Backoff, Schedule
+from keeper.common.units import BlockNumber, ceil_div
+from keeper.guard.formatting import approx_dollars
+from keeper.guard.loans.balances import Balances
+from keeper.guard.orders import reads
+from keeper.guard.orders.calls import contract_address
+from keeper.guard.orders.funding.transfers import RouteOrder
+from keeper.guard.rescue import Rescue, RescueMethod
+
+SEARCH_S = 180
+"""A foreign transfer that the logs do not show within this time is given up."""
+_SEARCHES = Backoff(1, 10, share=1 / 2)
+"""A search takes about seven calls."""
+MAX_BLOCKS_PER_S = 10
+"""No supported chain makes more, so this bounds the blocks since a transfer."""
+LOG_BLOCKS = 10
+"""The search by timestamp ends at this range, which even free plans allow in a log query."""
+
+
+@dataclass(slots=True)
+class _Departure:
+    """The search for one transfer. `sent_s` is its time on its chain, or 0 if that is unknown."""
+
+    rescue: Rescue
+    noticed: Instant
+    attempts: Schedule
+    sent_s: int = 0
+    transaction: bytes = b""
+
+
+class Departures:
+    """The foreign transfers whose transaction is not stored yet."""
+
+    def __init__(self, balances: Balances) -> None:
+        self._chains, self._clock = balances.chains, balances.clock
+        self._searches: dict[bytes, _Departure] = {}
+
+    def find(self, rescue: Rescue, last: reads.LastTransfer | None) -> bytes | None:
+        """Return a transfer's transaction: empty while it is searched, and None once given up.
+
+        `last` is its owner's last transfer, which gives the time at which to search.
+        """
+        new = _Departure(rescue, self._clock.now(), Schedule(_SEARCHES, self._clock))
+        search = self._searches.setdefault(rescue.id, new)
+        if last is not None and last.count == rescue.number:
+            search.sent_s = last.time
+        is_late = self._clock.age_s(search.noticed) > SEARCH_S
+        return search.transaction or (None if is_late else b"")
+
+    def forget(self, rescue: Rescue) -> None:
+        """End the search for a transfer."""
+        self._searches.pop(rescue.id, None)
+
+    async def search(self) -> None:
+        """Search the logs for the transfers that are due.
+
+        Raises:
+            RemoteFault: a chain cannot be read.
+        """
+        for one in list(self._searches.values()):
+            if one.sent_s and not one.transaction and one.attempts.is_due():
+                one.attempts.fail("the logs have not shown it")  # also if the search raises
+                chain = self._chains[one.rescue.chain]
+                one.transaction = await find_departure(chain, one.rescue, one.sent_s)
+
+
+def foreign_transfer(bridged: RouteOrder, account: bytes, now_s: int) -> Rescue | None:
+    """Return the record of the owner's last transfer, if this order made it."""
+    last, route, receiver = bridged.view.last_transfer, bridged.route, bridged.receiver
+    asset = receiver and receiver.asset
+    if not (last and route and receiver and asset) or last.digest != bridged.watched.digest:
+        return None
+    amount = asset.value_of(last.amount)
+    return Rescue(
+        keccak(last.digest + last.count.to_bytes(32, "big")), account, RescueMethod.TRANSFER,
+        amount, receiver.position.health_ppm,
+        f"another keeper has sent {approx_dollars(amount)} of {bridged.view.name}", now_s,
+        route.quote.seconds if route.quote else ceil_div(route.bridge.timing.p95_ms, 1000),
+        bridge=bridged.watched.order.bridge, crossing=route.crossing, source=bridged.source_id,
+        order=last.digest, number=last.count, foreign=True,
+    )  # fmt: skip
+
+
+async def find_departure(chain: Chain, rescue: Rescue, sent_s: int) -> bytes:
+    """Return the transaction of a foreign transfer, or nothing if the logs do not show it yet.
+
+    The contract stores the transfer's time, because Arbitrum gives it no block number of its own.
+
+    Raises:
+        RemoteFault: the chain cannot be read.
+    """
+    head = await chain.head()
+    high = int(head.ref.number)
+    low = max(high - (head.timestamp - sent_s + 1) * MAX_BLOCKS_PER_S, 0)
+    while high - low > LOG_BLOCKS:  # the first block at that time is after `low`, up to `high`
+        (middle,) = await chain.by_number([(low + high) // 2])
+        low, high = (
+            (middle.ref.number, high) if middle.timestamp < sent_s else (low, middle.ref.number)
+        )
+    (last,) = await chain.by_number([min(high + MAX_BLOCKS_PER_S, head.ref.number)])
+    first = BlockNumber(min(low, last.ref.number))
+    for log in await chain.history([contract_address()], first, last.ref, [reads.BRIDGED]):
+        if (use := reads.used(log)) and (use.digest, use.count) == (rescue.order, rescue.number):
+            return log.transaction
+    return b""

@@ -1,0 +1,136 @@
+"""Join a protection order with the prices of its loan at one reading."""
+
+from dataclasses import dataclass
+
+from keeper.chain.reads import head_since
+from keeper.common.units import PPM
+from keeper.guard.adapters.aave_v3 import AaveMarket
+from keeper.guard.formatting import approx_dollars
+from keeper.guard.loans import funding
+from keeper.guard.market import LendingMarket
+from keeper.guard.orders.funding.flash_loans import read_cash
+from keeper.guard.orders.funding.watched import OrderRehearsal, OrderView, WatchedOrder, priced_by
+from keeper.guard.orders.model import (
+    PRICE_SCALE,
+    OrderAction,
+    ProtectionOrder,
+    Source,
+)
+from keeper.guard.position import Position, TokenPosition, find_token
+from keeper.guard.rescue import GuardedAccount
+from keeper.venues.aave_v3.flash_cash import FlashCash
+from keeper.venues.block_reader import BlockReader
+
+
+@dataclass(frozen=True, slots=True)
+class LoanOrder:
+    """A protection order and its loan at one reading.
+
+    Args:
+        watched, view: the order.
+        market, position: the loan.
+        token: the price of what the order repays or supplies; None if the loan has no such part.
+        unusable: why the order cannot be used, apart from its rehearsal.
+    """
+
+    watched: WatchedOrder[ProtectionOrder]
+    view: OrderView
+    market: LendingMarket
+    position: Position
+    token: TokenPosition | None
+    unusable: str
+
+    @property
+    def order(self) -> ProtectionOrder:
+        """The order without its signature."""
+        return self.watched.order
+
+    @property
+    def swaps(self) -> bool:
+        """Whether it exchanges its funds, so that its capacity depends on a pool."""
+        return self.order.swaps
+
+    @property
+    def is_sale(self) -> bool:
+        """Whether it sells the loan's collateral."""
+        return self.order.terms.funds.source == Source.COLLATERAL
+
+    @property
+    def asset(self) -> TokenPosition | None:
+        """The price of the order's asset."""
+        asset = self.order.terms.funds.asset
+        return self.token and priced_by(self.token, asset, self.view.price, PRICE_SCALE)
+
+    def amount_for(self, asset_units: int) -> int:
+        """Return the token units that some asset units pay for, after the fee and any slippage."""
+        slippage_ppm = self.order.slippage_ppm if self.order.swaps or self.is_sale else 0
+        gross = asset_units * self.view.price * PPM // (PRICE_SCALE * (PPM + slippage_ppm))
+        return gross - self.order.terms.limits.max_fee(gross)
+
+    def value_for(self, asset_units: int) -> int:
+        """Return `amount_for` in µUSD."""
+        return self.token.value_of(self.amount_for(asset_units)) if self.token else 0
+
+    @property
+    def most_needed(self) -> int:
+        """The asset units that the loan could need at once."""
+        asset = self.asset
+        if asset is None or self.token is None or self.order.action == OrderAction.CLOSE:
+            return self.view.held
+        value = self.token.value if self.order.action == OrderAction.REPAY else self.position.debt
+        return asset.units(value + value // 20)
+
+    @property
+    def capacity(self) -> int:
+        """The asset units that passed the rehearsal and that the order's limits allow."""
+        return min(self.view.left, (self.watched.rehearsal or OrderRehearsal()).capacity)
+
+    def debt_limitation(self, funds: int) -> str:
+        """Return a clause if the order's debt is only a part of the loan, and below some µUSD."""
+        debt = None if self.order.action == OrderAction.SUPPLY else self.token
+        if debt is None or debt.value >= min(funds, self.position.debt // 2):
+            return ""
+        owed = approx_dollars(debt.value)
+        return f"an order repays only {debt.symbol}, of which the loan owes {owed}"
+
+    async def flash_cash(self, reader: BlockReader | None = None) -> FlashCash:
+        """Read what a sale at Aave can borrow, or raise `RemoteFault`. No other order borrows."""
+        market, debt = self.market, self.token
+        if not (self.is_sale and isinstance(market, AaveMarket) and debt and debt.amount):
+            return FlashCash()
+        if reader is None:
+            reader = BlockReader(market.chain, await head_since(market.chain, self.view.block))
+        return await read_cash(market, debt, reader)
+
+
+def loan_order(
+    watched: WatchedOrder[ProtectionOrder],
+    view: OrderView,
+    account: GuardedAccount,
+    market: LendingMarket,
+    position: Position,
+) -> LoanOrder:
+    """Return an order with the prices of its loan, and with any reason why they do not match."""
+    order = watched.order
+    loan, asset = order.loan, order.terms.funds.asset
+    parts = position.collaterals if order.action == OrderAction.SUPPLY else position.debts
+    token, sold = find_token(parts, order.token), None
+    if order.terms.funds.source == Source.COLLATERAL:
+        sold = find_token(position.collaterals, asset)
+        if sold and order.action == OrderAction.CLOSE and not position.debts:
+            token = priced_by(sold, order.token, PRICE_SCALE, view.price)
+        token = token if sold else None
+    market_id = bytes.fromhex(account.venue.partition("/")[2].removeprefix("0x")) or bytes(32)
+    actual = position.chain, market.contract, market_id, account.owner
+    if (order.terms.chain, loan.venue, loan.market, loan.borrower) != actual:
+        unusable = "the order is for another loan"
+    elif order.above_ppm <= PPM:
+        unusable = "the order cannot lift the health factor above 1"
+    elif token is None:
+        unusable = view.unusable or "the loan does not have the order's debt or collateral"
+    else:
+        blocked = (funding.blocked_text(part) for part in (token, sold) if part)
+        unusable = next(filter(None, (view.unusable, *blocked)), "")
+    if sold and position.debts:
+        unusable = unusable or position.withdrawal_blocker(sold.symbol)
+    return LoanOrder(watched, view, market, position, token, unusable)

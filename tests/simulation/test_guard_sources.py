@@ -1,0 +1,88 @@
+"""A funding source that is added through the interface alone, in the whole guard."""
+
+import pytest
+import trio
+
+from keeper.bridges.port import BridgeCall
+from keeper.chain.port import Call
+from keeper.common.abi import balance_of
+from keeper.common.condition import check
+from keeper.common.formatting import short
+from keeper.guard.formatting import USD
+from keeper.guard.loans import directory
+from keeper.guard.loans.funding import approvals
+from keeper.guard.port import FundingSource, Reserve
+from keeper.guard.rescue import Rescue, RescueMethod, RescueState
+from keeper.guard.sources.port import LoanSource, SourceOffer
+from tests.support.guard_memory_chains import HOME, KEEPER, POOL, USDC, GuardEnv
+
+HELD = Call(USDC, balance_of(KEEPER))
+
+
+class Savings(LoanSource):
+    """Repays from a balance that it reads itself."""
+
+    problem = ""
+
+    def owns(self, rescue):
+        return rescue.source == "savings"
+
+    def reads(self, markets, debts):
+        return [HELD]
+
+    def offers(self, loan, reading):
+        terms = FundingSource(
+            RescueMethod.REPAY, "savings", "the savings", loan.position.debt, reading.seconds,
+            reserve="savings",
+        )  # fmt: skip
+        yield SourceOffer(terms, Reserve("the savings", int.from_bytes(reading.outputs[HELD])))
+
+    async def prepare(self, drafts, reading):
+        return [self._repayment(draft, reading.loans[draft.account]) for draft in drafts]
+
+    def _repayment(self, draft, loan):
+        (debt,) = loan.position.debts
+        call = loan.market.repay(loan.account.owner, debt, draft.amount, None)
+        sends = *approvals(call, debt.token, 0, draft.amount), call
+        return draft.changed(sends=sends, paid_from="savings")
+
+    def conditions(self):
+        yield check("cancellation", short((1).to_bytes(20)), self.problem)
+
+
+async def test_a_new_source_is_planned_sent_and_counted_against_the_limit(
+    autojump_clock, monkeypatch
+):
+    monkeypatch.setattr(directory, "SOURCES", (Savings,))
+    async with GuardEnv(20_000).run() as env:
+        for problem, state in (("", "protected"), ("a doubt", "degraded")):
+            monkeypatch.setattr(Savings, "problem", problem)
+            await trio.sleep(10)
+            protection = env.guard.statuses()[0].protection
+            assert (protection.state, problem in protection.reason) == (state, True)
+        env.price = 1_750
+        await trio.sleep(40)
+        (rescue,), (status,) = env.rescues(), env.guard.statuses()
+        assert (rescue.source, rescue.state) == ("savings", RescueState.DONE)
+        assert env.health() == pytest.approx(1_600_000, rel=0.001)
+        assert status.planned.budget.spent == env.repaid() == rescue.amount
+
+
+@pytest.mark.parametrize(("beyond_debt", "dollars"), [(-11_000, 0), (1_000, 0), (40_000, 2_000)])
+async def test_the_fee_cap_is_the_penalty_or_a_twentieth_of_a_sale_beyond_the_debt(
+    autojump_clock, monkeypatch, beyond_debt, dollars
+):
+    async def prepare(self, drafts, reading):
+        return [draft.changed(sends=(BridgeCall(HOME, POOL, b""),)) for draft in drafts]
+
+    monkeypatch.setattr(directory, "SOURCES", (Savings,))
+    monkeypatch.setattr(Savings, "prepare", prepare)
+    async with GuardEnv().run() as env:
+        (status,), venues = env.guard.statuses(), env.guard.venues
+        loan = status.planned.state
+        amount = loan.debt + beyond_debt * USD
+        draft = Rescue(b"id", status.account.key, RescueMethod.UNWIND, amount, 0, "", 0, 0)
+        (rescue,) = await venues.for_account(status.account).prepare(
+            [draft.changed(source="savings")]
+        )
+        assert rescue.fee_cap == venues.balances.to_wei(HOME, dollars * USD or loan.at_stake)
