@@ -172,6 +172,18 @@
      }
     },
     {
+     "alert": "KeeperCancellation",
+     "expr": "keeper_trouble{kind=\"cancellation\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A cancelled order is valid again.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Repeat the renewal, `keeper guard remove` or `keeper guard revoke` that cancelled it. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperChain",
      "expr": "keeper_trouble{kind=\"chain\"} > 0",
      "for": "0s",

@@ -134,6 +134,23 @@ def test_readiness_and_alerts_are_derived_only_from_conditions() -> None:
     }
 
 
+def test_the_guards_loop_has_no_case_for_a_hedge_a_source_or_a_kind_of_rescue() -> None:
+    sources = _sources()
+    cases = r"RescueMethod\.|keeper\.guard\.(margin|hedges|orders|unwind)\b|\b(draft|rescue)\.order"
+    for module in ("venue_loop", "state", "account_record", "loans.lending"):
+        assert not re.search(cases, sources[f"keeper.guard.{module}"]), module
+    sourced = {name for name, text in sources.items() if re.search(r"def offers\(self, loan", text)}
+    assert {name.rpartition(".")[0] for name in sourced} == {"keeper.guard.sources"}
+
+
+def test_only_the_daily_budget_subtracts_from_a_daily_limit() -> None:
+    formula = r"limit - [\w.]*spent|daily_limit -"
+    guard = {name: text for name, text in _sources().items() if "guard" in name.split(".")}
+    assert {name for name, text in guard.items() if re.search(formula, text)} == {
+        "keeper.guard.budget"
+    }
+
+
 def test_every_folder_of_unit_tests_mirrors_a_package() -> None:
     unit = ROOT / "tests" / "unit"
     for folder in {path.parent.relative_to(unit) for path in unit.glob("*/**/test_*.py")}:

@@ -109,7 +109,7 @@ def explanation(
         ("holds for", time_to_liquidation_text(state.rule, state.health_ppm)),
         (
             "daily limit",
-            f"{approx_dollars(planned.unspent_limit)} of {approx_dollars(limit)} left",
+            f"{approx_dollars(planned.budget.left)} of {approx_dollars(limit)} left",
         ),
         ("now", decision.why),
     ]
@@ -251,7 +251,7 @@ async def rehearse(guard: Guard, account: GuardedAccount) -> list[SourceSimulati
     assert status.planned is not None
     assert status.decision is not None
     venue, simulations = guard.venues.for_account(account), []
-    limit_left = status.planned.unspent_limit
+    limit_left = status.planned.budget.left
     for source in status.planned.sources:
         reserve = guard.reserves().get(source.reserve)
         if reserve is not None and reserve.value < USD:

@@ -45,11 +45,6 @@ class PlannedAccount:
         retries = {source_id: amount for source_id, (_, amount) in self.usage.retries.items()}
         return DailyBudget(self.settings.daily_limit, self.usage.spent, retries)
 
-    @property
-    def unspent_limit(self) -> int:
-        """The part of its daily limit that earlier rescues have left."""
-        return self.budget.left
-
 
 @dataclass(frozen=True, slots=True)
 class Action:

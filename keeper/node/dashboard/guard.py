@@ -215,6 +215,8 @@ class GuardDashboard:
         statuses = guard.statuses()
         yield from self._accounts.step(self._clock.now(), statuses, address, live=guard.live)
         yield from carry_conditions(guard)
+        if lending := lending_of(guard.venues):
+            yield from lending.conditions()
         error = guard.journal.error
         yield check("unwritten", "guard.db", error and f"rescues are not stored: {error}")
         for need in self._gas_needs() if guard.live else ():
@@ -444,7 +446,7 @@ def _clamped_health(health_ppm: int) -> int:
 def _limit_text(status: AccountStatus) -> str:
     assert status.planned is not None
     limit = status.planned.settings.daily_limit
-    left = status.planned.unspent_limit
+    left = status.planned.budget.left
     return f"{truncated_dollars(left)} of the daily limit of {truncated_dollars(limit)} is left"
 
 

@@ -99,7 +99,7 @@ def _alert_kind(status: AccountStatus, *, live: bool) -> str:
     if state in _PENDING_STATES:
         return {ProtectionState.UNKNOWN: "unread"}.get(state, state.value)
     assert planned is not None
-    used_up = planned.unspent_limit < USD
+    used_up = planned.budget.left < USD
     if live and protection.shortage is Shortage.LIMIT and (used_up or protection.endangered):
         return "limit"
     if protection.endangered:

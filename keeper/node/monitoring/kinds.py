@@ -101,6 +101,11 @@ _GUARD = {
         "Check the account and `keeper guard history`.",
         raise_after_s=NEVER_S,
     ),
+    "cancellation": AlertKind(
+        SOON, NOTE, "cancellation", "A cancelled order is valid again.", "The order has ended",
+        "A reorg has undone the cancellation of a protection order or a bridge order.",
+        "Repeat the renewal, `keeper guard remove` or `keeper guard revoke` that cancelled it.",
+    ),
     "guard_gas": _note(
         "guard",
         "An account's protection is reduced by gas, which has its own alert.",

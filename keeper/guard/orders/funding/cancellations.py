@@ -9,7 +9,7 @@ import structlog
 
 from keeper.chain.port import Call
 from keeper.common.chain_facts import FACTS
-from keeper.common.condition import Condition, check
+from keeper.common.condition import Condition, Remedy, bad, ok, unknown
 from keeper.common.formatting import chain_name, short
 from keeper.common.units import ChainId
 from keeper.guard.loans.balances import ChainFunds
@@ -19,6 +19,8 @@ log = structlog.get_logger(__name__)
 
 FINAL_S = 3_600
 """An order is watched until it has stayed ended this long: three times a rollup's finality."""
+KIND = "cancellation"
+_REMEDY = Remedy("Repeat the renewal, `keeper guard remove` or `keeper guard revoke`.")
 
 
 class CancellationWatch:
@@ -27,11 +29,14 @@ class CancellationWatch:
     def __init__(self) -> None:
         self._watched: list[EndedOrder] = []
         self._undone: dict[EndedOrder, str] = {}
+        self._ended: set[EndedOrder] = set()
+        """Those that a reading has shown as ended."""
         self._final: set[EndedOrder] = set()
 
     def replace(self, ended: Iterable[EndedOrder]) -> None:
         """Watch these orders, except those whose end is known to be final."""
         orders = dict.fromkeys(ended)
+        self._ended &= orders.keys()
         self._final &= orders.keys()
         self._undone = {one: text for one, text in self._undone.items() if one in orders}
         self._watched = [one for one in orders if one not in self._final]
@@ -53,6 +58,7 @@ class CancellationWatch:
                 continue
             if not one.is_valid(outputs, funds.timestamp):
                 self._undone.pop(one, None)
+                self._ended.add(one)
                 depth = FACTS[one.chain].blocks_in(FINAL_S) if one.chain in FACTS else FINAL_S
                 if funds.number >= one.block + depth:
                     final.add(one)
@@ -68,8 +74,12 @@ class CancellationWatch:
 
     def conditions(self) -> Iterator[Condition]:
         """Yield for each owner of an ended order whether one of them is valid again."""
+        unread = {one.owner for one in self._watched if one not in self._ended}
         for owner in dict.fromkeys(one.owner for one in (*self._watched, *self._final)):
-            yield check("cancellation", short(owner), self.warning(owner))
+            if cause := self.warning(owner):
+                yield bad(KIND, short(owner), cause, _REMEDY)
+            else:
+                yield unknown(KIND, short(owner)) if owner in unread else ok(KIND, short(owner))
 
     def warning(self, owner: bytes) -> str:
         """Return that one of an owner's ended orders is valid again, or an empty string."""

@@ -168,12 +168,16 @@ async def test_the_running_keeper_warns_of_an_undone_cancellation(store, order):
         watch.observe({BASE: ChainFunds(number, views=views)})
         return watch.warning(OWNER)
 
-    assert not warning(9, cancelled=False)  # the node lags
-    assert not warning(10, cancelled=True)
+    def states():
+        return [condition.state for condition in watch.conditions()]
+
+    assert (warning(9, cancelled=False), states()) == ("", ["unknown"])  # the node lags
+    assert (warning(10, cancelled=True), states()) == ("", ["ok"])
     assert not warning(11, cancelled=False, ok=False)
     assert "valid again" in warning(11, cancelled=False)
     assert warning(10**6, cancelled=False)
-    assert not warning(10**6, cancelled=True)
+    assert states() == ["bad"]
+    assert (warning(10**6, cancelled=True), states()) == ("", ["ok"])
     watch.replace(store.all_ended())
     assert not watch.calls(BASE)
 

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from keeper.common.condition import State
+from keeper.guard.budget import DailyBudget
 from keeper.guard.planner import Shortage
 from keeper.guard.protection import AccountProtection, ProtectionState
 from keeper.guard.rescue import GuardedAccount, GuardSettings
@@ -17,7 +18,7 @@ ACCOUNT = GuardedAccount(bytes(20), "aave", GuardSettings(10**6, 0, 10**6))
 
 def conditions(state: str, **facts):
     protection = AccountProtection(ProtectionState(state), "it is so", **facts)
-    status = AccountStatus(ACCOUNT, protection, Mock(unspent_limit=10**9))
+    status = AccountStatus(ACCOUNT, protection, Mock(budget=DailyBudget(10**9)))
     return AccountConditions().step(0, [status], "0x11", live=False)
 
 
