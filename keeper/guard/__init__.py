@@ -13,9 +13,10 @@ result of one poll of a venue. A rescue's phase is APPLIED or REVERTED until its
 then DONE or FAILED. Values are µUSD, and ratios are ppm.
 
 `planner/`, `protection.py` and `history.py` do no I/O and do not depend on chains.
-`service.py` runs them against any `GuardedVenue`. `loans/` implements that interface for lending
-markets on EVM chains and `margin/` for exchanges, with one module per protocol in `adapters/`. A
-rescue is stored before any part of it is sent, so a crash never duplicates it.
+`venue_loop.py` runs them against any `GuardedVenue`, and `service.py` assembles the loops. `loans/`
+implements that interface for lending markets on EVM chains, with one module per funding source in
+`sources/`, and `margin/` for exchanges. Each protocol has a module in `adapters/`. A rescue is
+stored before any part of it is sent, so a crash never duplicates it.
 
 Terms:
     trigger: the health factor below which the guard acts.

@@ -13,6 +13,7 @@ from keeper.guard.loans import directory
 from keeper.guard.loans.funding import approvals
 from keeper.guard.port import FundingSource, Reserve
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
+from keeper.guard.sources.own_funds import OwnFunds
 from keeper.guard.sources.port import LoanSource, SourceOffer
 from tests.support.guard_memory_chains import HOME, KEEPER, POOL, USDC, GuardEnv
 
@@ -66,6 +67,23 @@ async def test_a_new_source_is_planned_sent_and_counted_against_the_limit(
         assert (rescue.source, rescue.state) == ("savings", RescueState.DONE)
         assert env.health() == pytest.approx(1_600_000, rel=0.001)
         assert status.planned.budget.spent == env.repaid() == rescue.amount
+
+
+@pytest.mark.parametrize("method", ["offers", "prepare"])
+async def test_a_source_that_raises_is_named_and_the_next_one_pays(
+    autojump_clock, monkeypatch, method
+):
+    def broken(*_):
+        raise KeyError("a bug")
+
+    monkeypatch.setattr(directory, "SOURCES", (Savings, OwnFunds))  # the savings cost no gas
+    monkeypatch.setattr(Savings, method, broken)
+    async with GuardEnv(20_000).run() as env:
+        await trio.sleep(10)
+        calm, env.price = env.guard.statuses()[0].protection, 1_750
+        await trio.sleep(40)
+        assert env.health() == pytest.approx(1_600_000, rel=0.001)
+        assert "internal error: KeyError('a bug')" in calm.reason + env.rescues()[0].result
 
 
 @pytest.mark.parametrize(("beyond_debt", "dollars"), [(-11_000, 0), (1_000, 0), (40_000, 2_000)])

@@ -137,11 +137,17 @@ class LendingChain:
         reserves: dict[str, Reserve] = {}
         for source in sources:
             for key, loan in self._reading.loans.items():
-                for offer in source.offers(loan, self._reading):
+                for offer in self._offers_of(source, loan):
                     offers[key].append(offer)
                     if offer.reserve is not None:
                         reserves.setdefault(offer.terms.reserve, offer.reserve)
         return offers, reserves
+
+    def _offers_of(self, source: LoanSource, loan: GuardedLoan) -> list[SourceOffer]:
+        try:
+            return list(source.offers(loan, self._reading))
+        except Exception as error:  # noqa: BLE001 the other sources and loans must still work
+            return [source.broken_offer(error)]
 
     def _account_readings(
         self, offers: Mapping[bytes, Sequence[SourceOffer]], sources: Sequence[LoanSource]
@@ -332,9 +338,15 @@ class LendingChain:
         owners = [self._source_of(draft) for draft in drafts]
         for source, draft in zip(owners, drafts, strict=True):
             batches[source].append(draft)
-        jobs = [partial(source.prepare, batch, self._reading) for source, batch in batches.items()]
+        jobs = [partial(self._prepare, source, batch) for source, batch in batches.items()]
         results = dict(zip(batches, map(iter, await gather(jobs)), strict=True))
         return [self._with_limits(next(results[source])) for source in owners]
+
+    async def _prepare(self, source: LoanSource, drafts: Sequence[Rescue]) -> list[Rescue | str]:
+        try:
+            return await source.prepare(drafts, self._reading)
+        except Exception as error:  # noqa: BLE001 the other sources' rescues must still be sent
+            return [source.cause_of(error)] * len(drafts)
 
     def _with_limits(self, rescue: Rescue | str) -> Rescue | str:
         """Add the deadline and the fee cap of a rescue's transactions."""

@@ -5,9 +5,12 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, S
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
+import structlog
+
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
 from keeper.common.condition import Condition
+from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
 from keeper.guard.background import repeat
 from keeper.guard.loans.balances import Balances, ChainFunds
@@ -17,8 +20,10 @@ from keeper.guard.loans.quotes import RouteQuotes
 from keeper.guard.market import LendingMarket
 from keeper.guard.port import FundingSource, RescueProgress, Reserve, SignedOrderStatus
 from keeper.guard.position import Position
-from keeper.guard.rescue import GuardedAccount, Rescue
+from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
 from keeper.guard.store import GuardStore
+
+log = structlog.get_logger(__name__)
 
 ORDER_IDLE_S, ORDER_FAULTY_S, ORDER_NEAR_S = 3_600, 600, 60
 """The greatest age of an order's check: usually, if it is unusable, and if a rescue is near."""
@@ -101,10 +106,15 @@ class SourceOffer:
 
 
 class LoanSource(ABC):
-    """One way to pay for the rescues of loans, on all chains. It implements the first three."""
+    """One way to pay for the rescues of loans, on all chains.
+
+    Only `owns`, `offers` and `prepare` are required. An exception in the last two affects only this
+    source.
+    """
 
     def __init__(self, services: SourceServices) -> None:
         self.services, self.balances = services, services.balances
+        self._logged: set[type[Exception]] = set()
 
     @abstractmethod
     def owns(self, rescue: Rescue) -> bool:
@@ -152,3 +162,17 @@ class LoanSource(ABC):
     def conditions(self) -> Iterable[Condition]:
         """Return the checks that concern no single offer. A bad one degrades its owner's loans."""
         return ()
+
+    def cause_of(self, error: Exception) -> str:
+        """Return an exception of this source as a clause. An unexpected kind is logged once."""
+        if isinstance(error, RemoteFault | ValueError):
+            return str(error)
+        if type(error) not in self._logged:
+            self._logged.add(type(error))
+            log.warning("guard_waits", work=type(self).__name__, error=repr(error), exc_info=error)
+        return f"internal error: {error!r}"
+
+    def broken_offer(self, error: Exception) -> SourceOffer:
+        """Return the unusable offer that stands for this source while `offers` raises."""
+        name, cause = f"the source {type(self).__name__}", self.cause_of(error)
+        return SourceOffer(FundingSource(RescueMethod.REPAY, name, name, 0, 0, unusable=cause))
