@@ -166,6 +166,9 @@ class Rules:
     counts_awards_in_turn: bool = False
     """Members that bid get an award's later ranks, and it then counts against its winner only
     during the winner's turn. Otherwise it counts until it is final."""
+    shares_tasks_among_chains: bool = False
+    """Each chain has an equal claim to the places for tasks, so that tasks without bids on one
+    chain keep none of another's off the list."""
     frees_excused_locks: bool = False
     """An excused winner's bond is free at once, so a halted chain does not keep it locked."""
     merges_penalties: bool = False
@@ -318,6 +321,7 @@ RULES_4 = replace(
     rate_parameters=True,
     serves_largest_first=True,
     counts_awards_in_turn=True,
+    shares_tasks_among_chains=True,
     frees_excused_locks=True,
     merges_penalties=True,
 )

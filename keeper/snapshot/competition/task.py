@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from functools import lru_cache
-from itertools import accumulate, islice
+from itertools import accumulate, islice, zip_longest
 from typing import Annotated
 
 from keeper.common.codec import BigInt, Grouped, Inline, OmitDefault
@@ -153,7 +153,7 @@ def required_closes(
 
     If more accounts are liquidatable than there can be tasks, those with the largest `mmr`
     are chosen. No keeper closes a position that pays less than its gas, so small ones would
-    otherwise occupy all slots forever.
+    otherwise occupy all slots forever. From rule set 4 on, the chains choose theirs in turn.
 
     Args:
         context: the view's inputs.
@@ -171,15 +171,6 @@ def required_closes(
         return []
     markets = _liquidatable_markets(context, briefly_stale)
     with_capacity = {place for place in markets if windows.get((place[0], place[2]), 1) > 0}
-    in_markets = book.open_positions(liquidatable, lambda key: key[1:] in with_capacity)
-    closable = (
-        account
-        for account in book.largest(book.owners(in_markets))
-        if any(
-            _is_closable(leg, with_capacity) and _target(account, leg) not in awarded
-            for leg in context.legs[account]
-        )
-    )
     with_award = {target.account for target in awarded if context.rules.tasks_for_largest_accounts}
 
     def needs_task(account: bytes) -> bool:
@@ -189,7 +180,20 @@ def required_closes(
         inputs = (context, engine, account, markets, dict(windows), awarded, max_value)
         return any(_account_closes(*inputs, gas_doublings.get(account, 0), rates))
 
-    largest = list(islice(filter(needs_task, closable), MAX_TASKS))
+    def waiting(places: AbstractSet[Market]) -> Iterator[bytes]:
+        """Yield the accounts that need a task in one of these markets, the largest first."""
+        positions = book.open_positions(liquidatable, lambda key: key[1:] in places)
+        for account in book.largest(book.owners(positions)):
+            legs = (leg for leg in context.legs[account] if _is_closable(leg, places))
+            if any(_target(account, leg) not in awarded for leg in legs) and needs_task(account):
+                yield account
+
+    groups = [with_capacity]
+    if context.rules.shares_tasks_among_chains:
+        chains = sorted({chain for chain, _, _ in with_capacity})
+        groups = [{place for place in with_capacity if place[0] == chain} for chain in chains]
+    in_turn = zip_longest(*(islice(waiting(places), MAX_TASKS) for places in groups))
+    largest = list(dict.fromkeys(at for row in in_turn for at in row if at))[:MAX_TASKS]
     if context.rules.tasks_for_largest_accounts:
         # Small accounts with several positions each could otherwise fill the list first.
         counts = (sum(_is_closable(leg, markets) for leg in context.legs[at]) for at in largest)

@@ -8,6 +8,7 @@ from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT, queue_size
 from keeper.settings.rules import RULES, RULES_3, RULES_4
 from keeper.snapshot.bounds import MAX_EVALUATED, full_queues
+from keeper.snapshot.competition.task import MAX_TASKS
 from tests.support.clearing_model import USD, A, B, fields, trader
 from tests.support.slow_finality import SlowNetwork, main_parameters, with_rates
 from tests.unit.snapshot.competition.test_bounds import CHAINS, WIDEST
@@ -120,3 +121,15 @@ def test_a_running_network_gets_its_queues_with_rule_set_4_and_no_proposal():
     for _ in range(15):
         network.step()
     assert (network.liquidated.keys(), network.snapshot.state.rule_set) == (unhealthy, 4)
+
+
+@pytest.mark.parametrize(("rule_set", "listed"), [(3, 0), (4, 2)])
+def test_large_tasks_without_bids_on_one_chain_leave_places_for_another(rule_set, listed):
+    network = SlowNetwork(30, rule_set=rule_set, pool_usd=10**10, bond_usd=0)
+    network.open_longs(MAX_TASKS, MAX_TASKS, A, scale=12)
+    network.open_longs(2, 2, B, first=MAX_TASKS)
+    network.settle_in()
+    network.fall()
+    network.step()
+    chains = [task.target.chain for task in network.competition.tasks]
+    assert (len(chains), chains.count(B)) == (MAX_TASKS, listed)
