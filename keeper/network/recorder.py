@@ -21,7 +21,7 @@ from policies.records.auction import AuctionRecord
 from policies.records.format import Decided, Entry, ReceiptEntry, Sealed, Sent
 
 MAX_REMEMBERED = 4_096
-"""Expected profits remembered: far more than awards can be open."""
+"""Expected profits remembered: more than a keeper can bid for before it executes the first."""
 MAX_RECENT = 256
 """Auctions kept in memory: those of five full views."""
 

@@ -441,12 +441,9 @@ def _prepare(
     states = {governance.STATE_KEY: state, block_rate.STATE_KEY: context.block_rates}
     states |= {name: encoded for name, encoded in optional.items() if encoded}
     outstanding = still_outstanding(in_flight, at_cut, clocks)
-    still_open = {decision.leaf for decision in outstanding}
-    executed = tuple(
-        decision
-        for decision in in_flight
-        if decision.leaf not in still_open and is_used(decision, at_cut)
-    )
+    ended = in_flight if len(outstanding) < len(in_flight) else ()
+    still_open = {decision.leaf for decision in outstanding} if ended else set[bytes]()
+    executed = tuple(d for d in ended if d.leaf not in still_open and is_used(d, at_cut))
     context = replace(context, outstanding=outstanding, executed=executed)
     return _Prepared(context, states, sources, changed, small_accounts)
 

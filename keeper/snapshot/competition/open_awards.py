@@ -11,7 +11,7 @@ be open. A view therefore computes once whatever the awards of a market have in 
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from functools import cache
+from functools import cache, cached_property
 
 from keeper.chain.index.table import Table
 from keeper.common.abi import word
@@ -193,8 +193,13 @@ class OpenAwards:
     def _charge_no_show(self, award: OpenAward, substitute: bytes) -> None:
         self.penalties.charge_turn(Charge(award.task.id, award.ranks[0], award.lock, substitute))
 
+    @cached_property
+    def _unhealthy(self) -> set[bytes]:
+        book = self.context.book
+        return set(book.select(book.columns.unhealthy))
+
     def _healthy(self, award: OpenAward) -> bool:
-        return not self.context.book.is_unhealthy(award.task.target.account)
+        return award.task.target.account not in self._unhealthy
 
     def _recovery_excuses(self, award: OpenAward) -> bool:
         """Return whether a recovery that this view shows can be why the winner missed its turn.

@@ -49,6 +49,8 @@ MAX_TASKS = 256
 """Maximum tasks that are not yet awarded: as many as eight keepers cover with 32 bids each."""
 Market = tuple[ChainId, bytes, bytes]
 """(chain, venue, market)."""
+Position = tuple[ChainId, bytes, bytes, bytes]
+"""(chain, account, venue, market)."""
 AwardedRates = Mapping[Inline[tuple[bytes, bytes]], int]
 """(account, underlying) → the lowest bonus in ppm of the awards since the account was healthy."""
 
@@ -71,7 +73,12 @@ class Target:
     @property
     def subject(self) -> bytes:
         """Return the 32 bytes that bids name it by."""
-        return _subject(self.chain, self.account, self.venue, self.market)
+        return _subject(*self.position)
+
+    @property
+    def position(self) -> Position:
+        """The fields as a tuple, which is several times faster to build and to look up."""
+        return self.chain, self.account, self.venue, self.market
 
 
 @lru_cache(maxsize=4 * MAX_TASKS)  # the open tasks, which every view names many times
@@ -122,6 +129,9 @@ class LiquidationTask:
         return ceil_div(self.bonus * PPM, max(1, self.value))
 
 
+AwardedTasks = Mapping[Position, LiquidationTask]
+
+
 def task_id(network: bytes, epoch: int, view: int, subject: bytes, kind: int = LIQUIDATE) -> bytes:
     """Return the id of a task."""
     types = ("bytes32", "bytes32", "uint32", "uint64", "bytes32", "uint8")
@@ -143,7 +153,7 @@ def required_closes(
     context: Context,
     engine: Engine,
     windows: Mapping[tuple[ChainId, bytes], int],
-    awarded: Mapping[Target, PositionClose],
+    awarded: AwardedTasks,
     max_value: Callable[[Target], int | None],
     gas_doublings: Mapping[bytes, int],
     rates: AwardedRates,
@@ -159,7 +169,7 @@ def required_closes(
         context: the view's inputs.
         engine: its margin engine.
         windows: µUSD that may still be closed per (chain, market); no entry means no limit.
-        awarded: the closes of the open awards, which use no further capacity.
+        awarded: the tasks of the open awards, which use no further capacity.
         max_value: a task's maximum µUSD, since no keeper can win a task that no bond covers.
         gas_doublings: by account, the argument of `ClosePlan`.
         rates: the caps on the bonuses of hedged accounts.
@@ -171,7 +181,9 @@ def required_closes(
         return []
     markets = _liquidatable_markets(context, briefly_stale)
     with_capacity = {place for place in markets if windows.get((place[0], place[2]), 1) > 0}
-    with_award = {target.account for target in awarded if context.rules.tasks_for_largest_accounts}
+    with_award = (
+        {position[1] for position in awarded} if context.rules.tasks_for_largest_accounts else ()
+    )
 
     def needs_task(account: bytes) -> bool:
         # An account looks unhealthy until its awards are final, even if they close enough.
@@ -184,9 +196,12 @@ def required_closes(
         """Yield the accounts that need a task in one of these markets, the largest first."""
         positions = book.open_positions(liquidatable, lambda key: key[1:] in places)
         for account in book.largest(book.owners(positions)):
-            legs = (leg for leg in context.legs[account] if _is_closable(leg, places))
-            if any(_target(account, leg) not in awarded for leg in legs) and needs_task(account):
-                yield account
+            for leg in context.legs[account]:
+                is_awarded = (leg.chain, account, leg.venue, leg.market) in awarded
+                if leg.kind is LegKind.PERP and not is_awarded and _is_closable(leg, places):
+                    if needs_task(account):
+                        yield account
+                    break
 
     groups = [with_capacity]
     if context.rules.shares_tasks_among_chains:
@@ -244,7 +259,7 @@ def _account_closes(
     account: bytes,
     markets: AbstractSet[Market],
     capacity_left: dict[tuple[ChainId, bytes], int],
-    awarded: Mapping[Target, PositionClose],
+    awarded: AwardedTasks,
     max_value: Callable[[Target], int | None],
     gas_doublings: int,
     rates: AwardedRates,
@@ -252,7 +267,11 @@ def _account_closes(
     """Yield the closes that make one account healthy, and deduct them from `capacity_left`."""
     legs, margin = context.legs[account], context.margins[account]
     targets = {at: _target(account, leg) for at, leg in enumerate(legs) if leg.kind is LegKind.PERP}
-    pending = {at: awarded[target] for at, target in targets.items() if target in awarded}
+    pending = {
+        at: PositionClose(task.size, task.bonus_ppm)
+        for at, target in targets.items()
+        if (task := awarded.get(target.position))
+    }
     markets_by_symbol = context.parameters.margin.market_of
     awarded_rates = {
         engine.marks.rate(legs[at]).underlying: rates[key]
@@ -299,7 +318,7 @@ def _unplanned_closes(
     account: bytes,
     markets: AbstractSet[Market],
     capacity_left: dict[tuple[ChainId, bytes], int],
-    awarded: Mapping[Target, PositionClose],
+    awarded: AwardedTasks,
     max_value: Callable[[Target], int | None],
 ) -> Iterator[RequiredClose]:
     """Like `_account_closes`, but judge each leg as a whole, which closes too much of a hedge."""
@@ -312,8 +331,8 @@ def _unplanned_closes(
             return
         index, freed = best
         leg, target = legs[index], _target(account, legs[index])
-        if target in awarded:
-            size = min(abs(leg.size), awarded[target].size)
+        if task := awarded.get(target.position):
+            size = min(abs(leg.size), task.size)
         else:
             place = (leg.chain, leg.market)
             capacity = _capacity(target, capacity_left, max_value)

@@ -3,6 +3,8 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
+import numpy as np
+
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId
 from keeper.margin.breaker import RestrictedAction
@@ -10,7 +12,6 @@ from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import slowed
 from keeper.snapshot.competition.bond import FreeBonds
-from keeper.snapshot.competition.close_plan import PositionClose
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.task import (
     AwardedRates,
@@ -48,10 +49,7 @@ class TaskSizer:
 
         An old one keeps its id, and its reserve never rises: a bid that reached it stays valid.
         """
-        awarded = {
-            award.task.target: PositionClose(award.task.size, award.task.bonus_ppm)
-            for award in awards
-        }
+        awarded = {award.task.target.position: award.task for award in awards}
         previous = {task.target: task for task in self.before.tasks}
         ages = self.context.rules.ages_tasks and bool(previous) and not self._is_saturated(held)
         gas_doublings = {  # an account's oldest task decides
@@ -101,9 +99,10 @@ class TaskSizer:
         if not context.rules.plans_closes or not context.network.contracts.award_names_bonus:
             return {}
         rates, margins = dict(self.before.rates), context.margins
+        with_several = self._with_several_positions() if awards else set[bytes]()
         for award in awards:
             target = award.task.target
-            if len(self._sides(target.account)) > 1:
+            if target.account in with_several and len(self._sides(target.account)) > 1:
                 key = target.account, context.parameters.margin.market_of[target.market].underlying
                 rates[key] = min(rates.get(key, PPM), award.task.bonus_ppm)
         awarded = {award.task.target.account for award in awards}
@@ -115,6 +114,11 @@ class TaskSizer:
             and self._sides(account)
         )
         return {key: rates[key] for _, key in kept[:MAX_RATES]}
+
+    def _with_several_positions(self) -> set[bytes]:
+        book = self.context.book
+        owners = book.positions.owner[book.legs_where(lambda key: key[0] == LegKind.PERP)]
+        return set(book.select(np.bincount(owners, minlength=len(book.accounts)) > 1))
 
     def _sides(self, account: bytes) -> set[bool]:
         """Return True for an account's long positions and False for its short ones."""

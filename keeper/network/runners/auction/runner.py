@@ -243,16 +243,16 @@ class AuctionRunner:
 
     def _biddable_tasks(self, snapshot: Snapshot, state: AwardState) -> list[LiquidationTask]:
         """Return the open tasks, plus unawarded positions that may become tasks."""
-        existing_targets = {task.target for task in state.tasks} | {
-            award.task.target for award in state.awards
-        }
         near = standing_tasks(
             self._node.network,
             self._parameters,
             snapshot.state.prices,
             snapshot.book,
         )
-        return [*state.tasks, *(task for task in near if task.target not in existing_targets)]
+        accounts = {task.target.account for task in near}
+        listed = (*state.tasks, *(award.task for award in state.awards)) if near else ()
+        taken = {task.target for task in listed if task.target.account in accounts}
+        return [*state.tasks, *(task for task in near if task.target not in taken)]
 
     def _market_view(self, snapshot: Snapshot, *, needs_gas: bool = True) -> api.MarketView:
         return market_view(
