@@ -14,7 +14,6 @@ verify that no log is missing.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
 
 import structlog
 import trio
@@ -26,6 +25,7 @@ from keeper.chain.port import Chain, Header, Level
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.round_robin import RoundRobin
+from keeper.common.schedule import Schedule
 from keeper.common.units import BlockNumber, ChainId
 
 log = structlog.get_logger(__name__)
@@ -41,19 +41,140 @@ Nothing is mined or expires on a halted chain, so the transaction stays pending 
 """
 
 
-@dataclass(slots=True)
-class _OriginState:
-    """An origin, its next unread block, and the send times of its undelivered messages."""
+class OriginRelayer:
+    """Signs and delivers the messages that leave one chain. See `BridgeRelayer` for the arguments.
 
-    origin: Origin
-    turns: RoundRobin[bytes]
-    next_block: BlockNumber
-    broadcast_at: float = 0.0
-    sent_at: dict[bytes, int] = field(default_factory=dict)
+    Attributes:
+        next_block: the origin's first unread block.
+        sent_at: the block timestamps of the undelivered messages.
+    """
 
-    @property
-    def chain(self) -> ChainId:
-        return self.origin.watch.chain
+    def __init__(
+        self,
+        origin: Origin,
+        chains: Mapping[ChainId, Chain],
+        broadcast: Callable[[bytes], None],
+        send_transaction: Callable[[BridgeCall], Awaitable[bool]],
+        on_delivery: Callable[[str, Crossing, int], None],
+        turn_s: float,
+    ) -> None:
+        self.origin, self.chain, self.next_block = origin, origin.watch.chain, origin.watch.start
+        self.sent_at: dict[bytes, int] = {}
+        self._chains, self._broadcast, self._on_delivery = dict(chains), broadcast, on_delivery
+        self._send_transaction, self._broadcasts = send_transaction, Schedule()
+        self._turns = RoundRobin[bytes](origin.watch.keepers, turn_s, MAX_DOUBLINGS)
+
+    async def follow(self) -> None:
+        """Sign newly final messages, and broadcast the frames of undelivered ones."""
+        watch, chain = self.origin.watch, self._chains[self.chain]
+        head = await chain.head(Level.FINAL)
+        if head.ref.number < self.next_block:
+            return
+        logs = await chain.history(watch.addresses, self.next_block, head.ref, watch.topics)
+        answers = [await chain.call(check.to, check.data, head.ref) for check in watch.checks]
+        try:
+            signed = self.origin.process_logs(logs, answers)
+        except ValueError as error:
+            self.next_block = watch.start
+            raise RemoteFault(f"chain {self.chain}", Reason.ENDPOINT_LIED, str(error)) from error
+        self.next_block = BlockNumber(head.ref.number + 1)
+        undelivered = await self.undelivered()
+        pending = [message for message in signed if message.id in undelivered]
+        for message in pending:
+            self._broadcast(message.frame)
+        await self._record_send_times(pending)
+
+    async def _record_send_times(self, pending: Sequence[SignedMessage]) -> None:
+        """Record the block timestamps of undelivered messages."""
+        for block_ref in dict.fromkeys(message.block for message in pending):
+            block = await self._chains[self.chain].block(block_ref.hash)
+            if block is not None:
+                message_ids = [message.id for message in pending if message.block == block_ref]
+                self.sent_at |= dict.fromkeys(message_ids, block.timestamp)
+
+    async def deliver(self) -> None:
+        """Deliver the ready messages whose turn has come and that have not arrived."""
+        now = trio.current_time()
+        if self._broadcasts.start_if_due(REBROADCAST_S):
+            for frame in self.origin.frames():
+                self._broadcast(frame)
+        ready = self.origin.ready()
+        self._turns.set_ready((delivery.id for delivery in ready), now)
+        due = {
+            delivery.id
+            for delivery in ready
+            if now >= self._turns.due_at(delivery.id, delivery.turn)
+        }
+        to_send = due & await self.undelivered() if due else due
+        async with trio.open_nursery() as nursery:
+            for chain in dict.fromkeys(delivery.send.chain for delivery in ready):
+                deliveries = [
+                    delivery
+                    for delivery in ready
+                    if delivery.id in to_send and delivery.send.chain == chain
+                ]
+                nursery.start_soon(self._deliver_all, deliveries)
+
+    async def _deliver_all(self, ready: Sequence[ReadyDelivery]) -> None:
+        """Deliver the messages for one chain, concurrently with the other chains."""
+        with trio.move_on_after(DELIVERY_TIMEOUT_S) as scope:
+            for delivery in ready:
+                await self._send(delivery)
+        if scope.cancelled_caught:
+            fault = f"not delivered within {DELIVERY_TIMEOUT_S:g} s; a later round tries again"
+            log.warning("bridge", message=delivery.id.hex(), chain=delivery.send.chain, fault=fault)
+
+    async def _send(self, ready: ReadyDelivery) -> None:
+        send = ready.send
+        try:
+            done = await self._send_transaction(send)
+            log.info("bridge", message=ready.id.hex(), chain=send.chain, delivered=done)
+        except RemoteFault as fault:  # one chain that is down must not stop the others
+            log.warning("bridge", message=ready.id.hex(), chain=send.chain, fault=str(fault))
+        finally:  # also after a timeout
+            self._turns.record_attempt(ready.id, trio.current_time())
+
+    async def undelivered(self) -> set[bytes]:
+        """Remove the transfers that have arrived according to the destination's newest block.
+
+        Returns the IDs of those that have not. Transfers that cannot be checked are left out.
+        """
+        undelivered, waiting = set[bytes](), self.origin.undelivered()
+        message_ids = {transfer.id for _, transfer in waiting}
+        self.sent_at = {
+            message_id: at for message_id, at in self.sent_at.items() if message_id in message_ids
+        }
+        heads = await self._heads(transfer.crossing.destination for _, transfer in waiting)
+        for bridge, transfer in waiting:
+            (read,) = bridge.arrival_reads(transfer)
+            head = heads.get(read.chain)
+            if head is None:
+                continue
+            try:
+                call = read.call
+                answer = await self._chains[read.chain].call(call.to, call.data, head.ref)
+            except RemoteFault as fault:
+                log.warning("bridge", chain=read.chain, fault=str(fault))
+                continue
+            if bridge.stage(transfer, [answer]) is not Stage.ARRIVED:
+                undelivered.add(transfer.id)
+                continue
+            self.origin.mark_arrived(transfer.id)
+            sent = self.sent_at.pop(transfer.id, None)
+            if sent is not None:
+                took_s = max(head.timestamp - sent, 0)
+                self._on_delivery(bridge.name, transfer.crossing, took_s * 1000)
+        return undelivered
+
+    async def _heads(self, chains: Iterable[ChainId]) -> dict[ChainId, Header]:
+        """Return the newest block of each chain that answers, with one request per chain."""
+        heads: dict[ChainId, Header] = {}
+        for chain in dict.fromkeys(chains):
+            try:
+                heads[chain] = await self._chains[chain].head()
+            except RemoteFault as fault:
+                log.warning("bridge", chain=chain, fault=str(fault))
+        return heads
 
 
 class BridgeRelayer:
@@ -81,18 +202,9 @@ class BridgeRelayer:
         turn_s: float = 5.0,
         poll_s: float = 1.0,
     ) -> None:
-        self._chains, self._broadcast, self._send_transaction = (
-            dict(chains),
-            broadcast,
-            send_transaction,
-        )
-        self._on_delivery, self._poll_s = on_delivery, poll_s
-        self._origins = [
-            _OriginState(
-                origin,
-                RoundRobin(origin.watch.keepers, turn_s, MAX_DOUBLINGS),
-                origin.watch.start,
-            )
+        self._poll_s = poll_s
+        self.origins = [
+            OriginRelayer(origin, chains, broadcast, send_transaction, on_delivery, turn_s)
             for origin in origins
         ]
 
@@ -101,145 +213,24 @@ class BridgeRelayer:
 
         A frame for an origin that this keeper does not serve is ignored.
         """
-        if self._origins and len(frame) not in FRAME_SIZES:
+        if self.origins and len(frame) not in FRAME_SIZES:
             return Reason.MALFORMED
-        served = [state.origin for state in self._origins if state.origin.watch.matches(frame)]
+        served = [one.origin for one in self.origins if one.origin.watch.matches(frame)]
         reasons = [origin.receive(frame) for origin in served]
         return None if not reasons or None in reasons else reasons[0]
 
     async def run(self) -> None:
         """Serve every origin until cancelled; return at once if there is none."""
         async with trio.open_nursery() as nursery:
-            for state in self._origins:
-                nursery.start_soon(self._follow_loop, state)
-                nursery.start_soon(self._deliver_loop, state)
+            for one in self.origins:
+                # Delivery has its own loop, because a ready message does not need the origin.
+                nursery.start_soon(self._repeat, one.chain, one.follow)
+                nursery.start_soon(self._repeat, one.chain, one.deliver)
 
-    async def _follow_loop(self, state: _OriginState) -> None:
+    async def _repeat(self, chain: ChainId, work: Callable[[], Awaitable[None]]) -> None:
         while True:
             try:
-                await self._follow(state)
-            except RemoteFault as fault:
-                # retry after a failed or false response; nothing from it was signed
-                log.warning("bridge", chain=state.chain, fault=str(fault))
-            await trio.sleep(self._poll_s)
-
-    async def _deliver_loop(self, state: _OriginState) -> None:
-        """Deliver independently of following, because a ready message does not need the origin."""
-        while True:
-            await self._deliver(state)
-            await trio.sleep(self._poll_s)
-
-    async def _follow(self, state: _OriginState) -> None:
-        """Sign newly final messages, and broadcast the frames of undelivered ones."""
-        watch, chain = state.origin.watch, self._chains[state.chain]
-        head = await chain.head(Level.FINAL)
-        if head.ref.number < state.next_block:
-            return
-        logs = await chain.history(watch.addresses, state.next_block, head.ref, watch.topics)
-        answers = [await chain.call(check.to, check.data, head.ref) for check in watch.checks]
-        try:
-            signed = state.origin.process_logs(logs, answers)
-        except ValueError as error:
-            state.next_block = watch.start
-            raise RemoteFault(f"chain {state.chain}", Reason.ENDPOINT_LIED, str(error)) from error
-        state.next_block = BlockNumber(head.ref.number + 1)
-        undelivered = await self._undelivered(state)
-        pending = [message for message in signed if message.id in undelivered]
-        for message in pending:
-            self._broadcast(message.frame)
-        await self._record_send_times(state, pending)
-
-    async def _record_send_times(
-        self, state: _OriginState, pending: Sequence[SignedMessage]
-    ) -> None:
-        """Record the block timestamps of undelivered messages."""
-        for block_ref in dict.fromkeys(message.block for message in pending):
-            block = await self._chains[state.chain].block(block_ref.hash)
-            if block is not None:
-                message_ids = [message.id for message in pending if message.block == block_ref]
-                state.sent_at |= dict.fromkeys(message_ids, block.timestamp)
-
-    async def _deliver(self, state: _OriginState) -> None:
-        """Deliver the ready messages whose turn has come and that have not arrived."""
-        now = trio.current_time()
-        if now >= state.broadcast_at + REBROADCAST_S:
-            state.broadcast_at = now
-            for frame in state.origin.frames():
-                self._broadcast(frame)
-        ready = state.origin.ready()
-        state.turns.set_ready((delivery.id for delivery in ready), now)
-        due = {
-            delivery.id
-            for delivery in ready
-            if now >= state.turns.due_at(delivery.id, delivery.turn)
-        }
-        to_send = due & await self._undelivered(state) if due else due
-        async with trio.open_nursery() as nursery:
-            for chain in dict.fromkeys(delivery.send.chain for delivery in ready):
-                deliveries = [
-                    delivery
-                    for delivery in ready
-                    if delivery.id in to_send and delivery.send.chain == chain
-                ]
-                nursery.start_soon(self._deliver_all, state, deliveries)
-
-    async def _deliver_all(self, state: _OriginState, ready: Sequence[ReadyDelivery]) -> None:
-        """Deliver the messages for one chain, concurrently with the other chains."""
-        with trio.move_on_after(DELIVERY_TIMEOUT_S) as scope:
-            for delivery in ready:
-                await self._send(state, delivery)
-        if scope.cancelled_caught:
-            fault = f"not delivered within {DELIVERY_TIMEOUT_S:g} s; a later round tries again"
-            log.warning("bridge", message=delivery.id.hex(), chain=delivery.send.chain, fault=fault)
-
-    async def _send(self, state: _OriginState, ready: ReadyDelivery) -> None:
-        send = ready.send
-        try:
-            done = await self._send_transaction(send)
-            log.info("bridge", message=ready.id.hex(), chain=send.chain, delivered=done)
-        except RemoteFault as fault:  # one chain that is down must not stop the others
-            log.warning("bridge", message=ready.id.hex(), chain=send.chain, fault=str(fault))
-        finally:  # also after a timeout
-            state.turns.record_attempt(ready.id, trio.current_time())
-
-    async def _undelivered(self, state: _OriginState) -> set[bytes]:
-        """Remove the transfers that have arrived according to the destination's newest block.
-
-        Returns the IDs of those that have not. Transfers that cannot be checked are left out.
-        """
-        undelivered, waiting = set[bytes](), state.origin.undelivered()
-        message_ids = {transfer.id for _, transfer in waiting}
-        state.sent_at = {
-            message_id: at for message_id, at in state.sent_at.items() if message_id in message_ids
-        }
-        heads = await self._heads(transfer.crossing.destination for _, transfer in waiting)
-        for bridge, transfer in waiting:
-            (read,) = bridge.arrival_reads(transfer)
-            head = heads.get(read.chain)
-            if head is None:
-                continue
-            try:
-                call = read.call
-                answer = await self._chains[read.chain].call(call.to, call.data, head.ref)
-            except RemoteFault as fault:
-                log.warning("bridge", chain=read.chain, fault=str(fault))
-                continue
-            if bridge.stage(transfer, [answer]) is not Stage.ARRIVED:
-                undelivered.add(transfer.id)
-                continue
-            state.origin.mark_arrived(transfer.id)
-            sent = state.sent_at.pop(transfer.id, None)
-            if sent is not None:
-                took_s = max(head.timestamp - sent, 0)
-                self._on_delivery(bridge.name, transfer.crossing, took_s * 1000)
-        return undelivered
-
-    async def _heads(self, chains: Iterable[ChainId]) -> dict[ChainId, Header]:
-        """Return the newest block of each chain that answers, with one request per chain."""
-        heads: dict[ChainId, Header] = {}
-        for chain in dict.fromkeys(chains):
-            try:
-                heads[chain] = await self._chains[chain].head()
-            except RemoteFault as fault:
+                await work()
+            except RemoteFault as fault:  # nothing from a failed or false response was signed
                 log.warning("bridge", chain=chain, fault=str(fault))
-        return heads
+            await trio.sleep(self._poll_s)

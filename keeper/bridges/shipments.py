@@ -19,14 +19,14 @@ from keeper.bridges.port import REFUND_S, Bridge, Crossing, Stage, Transfer
 from keeper.bridges.tracking import transfers_in
 from keeper.chain.port import Receipt
 from keeper.common.hashing import keccak
+from keeper.common.schedule import Backoff
 from keeper.common.units import ChainId
 
 MAX_PAYLOAD = 16 * 1024
 """The largest payload that is stored. The bridge determines the size; Hyperlane's is 141 bytes."""
-BACKOFF_MS = 15_000
-"""Backoff after a failed shipment; it doubles each time."""
-MAX_DOUBLINGS = 7
-"""Limits the backoff to about half an hour, because the cause may be fixed."""
+AFTER_FAILURES = Backoff(15, 1_920)
+"""The pauses after failed shipments. They end within about half an hour, because the cause may
+be fixed."""
 
 ChainAsset = tuple[ChainId, bytes]
 """(chain, asset)."""
@@ -285,7 +285,7 @@ def backoff_until(shipments: Iterable[Shipment], crossing: Crossing) -> int:
             failures, backoff_start_ms = (failures + 1, shipment.ended_ms) if dropped else (0, 0)
             if shipment.state is ShipmentState.RETURNED:
                 backoff_start_ms += REFUND_S * 1_000  # the time that a refund may take
-    return backoff_start_ms + BACKOFF_MS * 2 ** min(failures - 1, MAX_DOUBLINGS) if failures else 0
+    return backoff_start_ms + int(AFTER_FAILURES.pause_s(failures) * 1000) if failures else 0
 
 
 def exposure(shipments: Iterable[Shipment], verifier: bytes) -> int:

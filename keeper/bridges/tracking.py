@@ -13,19 +13,19 @@ that progress.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
-
-import trio
 
 from keeper.bridges.port import AttestedBridge, Bridge, BridgeCall, Crossing, Stage, Transfer
 from keeper.bridges.services import Fetch, fetch_json, fetch_proof
 from keeper.chain.port import Receipt
 from keeper.common.errors import RemoteFault
+from keeper.common.schedule import Backoff, Schedule
 
 RENEW_S = 60.0
 """The minimum time between two requests for a new attestation. The service keeps returning the
 expired one until the new one is signed."""
+_RENEWALS = Backoff(RENEW_S, RENEW_S)
 
 Send = Callable[[BridgeCall], Awaitable[str | None]]
 """Sends a delivery. It returns None once that is mined, or else the reason for the failure."""
@@ -66,14 +66,13 @@ class TrackedTransfer:
         sent: the transfer as the origin's receipt shows it.
         attested: the same transfer with its attestation.
         delay: why it has not arrived, or empty.
-        renewed_at, renewal_error: the time and the error of the last request for a new attestation.
+        renewals: the requests for a new attestation.
     """
 
     sent: Transfer | None = None
     attested: Transfer | None = None
     delay: str = ""
-    renewed_at: float = float("-inf")
-    renewal_error: str = ""
+    renewals: Schedule = field(default_factory=lambda: Schedule(_RENEWALS), compare=False)
 
     @property
     def transfer(self) -> Transfer | None:
@@ -113,10 +112,8 @@ class TrackedTransfer:
     async def _renew(self, url: str, fetch: Fetch) -> StepResult:
         """Drop the expired attestation, and request a new one unless that was done recently."""
         self.attested = None
-        due = trio.current_time() >= self.renewed_at + RENEW_S
-        if due:
-            self.renewed_at = trio.current_time()
-            self.renewal_error = (await fetch("POST", url)).error
-        if self.renewal_error:
-            self.delay += f"; the request for a new attestation failed: {self.renewal_error}"
+        if due := self.renewals.start_if_due(RENEW_S):
+            self.renewals.finish((await fetch("POST", url)).error)
+        if self.renewals.failure:
+            self.delay += f"; the request for a new attestation failed: {self.renewals.failure}"
         return StepResult.RENEWING if due else StepResult.FAILED

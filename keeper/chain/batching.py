@@ -24,6 +24,7 @@ from keeper.chain.provider_limits import NEEDS_COOLDOWN, EndpointRefusal
 from keeper.chain.rate_limit import Priority, RateLimiter, current_priority
 from keeper.chain.rpc import LONGEST_PAUSE_S, HttpStatusError, Request, Rpc, RpcError, endpoint_down
 from keeper.common.metrics import Metrics
+from keeper.common.schedule import Schedule
 from keeper.common.timeouts import AdaptiveTimeout
 from keeper.common.units import ChainId
 from keeper.web.pause import Pause
@@ -63,8 +64,7 @@ class AdaptiveBatcher:
         """Requests wait for a connection here, where their timeout does not run yet."""
         self._since: float | None = None
         self._calls_before = 0
-        self._learned_at = 0.0
-        """The time at which `max_batch` was last changed."""
+        self._size_changes = Schedule()
 
     @property
     def calls_a_day(self) -> int:
@@ -99,10 +99,7 @@ class AdaptiveBatcher:
         Raises:
             RemoteFault: the endpoint does not answer, or refuses even a single call.
         """
-        if (
-            self.max_batch < MAX_BATCH
-            and trio.current_time() >= self._learned_at + _LEARNED_SIZE_TTL_S
-        ):
+        if self.max_batch < MAX_BATCH and self._size_changes.is_due(_LEARNED_SIZE_TTL_S):
             self._set_max_batch(2 * self.max_batch)
         initial_size = size = self.max_batch
         has_repeated = False
@@ -129,7 +126,8 @@ class AdaptiveBatcher:
                 self._set_max_batch(min(size, self.max_batch))
 
     def _set_max_batch(self, max_batch: int) -> None:
-        self.max_batch, self._learned_at = min(max_batch, MAX_BATCH), trio.current_time()
+        self.max_batch = min(max_batch, MAX_BATCH)
+        self._size_changes.start()
 
     async def _send_rate_limited(
         self,

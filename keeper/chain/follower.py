@@ -17,7 +17,6 @@ sampled: the head is read every few seconds, and the blocks between are not fetc
 has gaps and there is no `Retract`, which suits consumers that act on final blocks only.
 """
 
-import math
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
@@ -29,6 +28,7 @@ from keeper.chain.finality import DepthFinality, FinalityRule, LightClientFinali
 from keeper.chain.port import BlockRef, Emit, Header, Level, Resumed, Stalled, Unfinal
 from keeper.chain.tracker import RETAINED_HEADERS, Event, NeedsParent, Tracker
 from keeper.common.errors import RemoteFault
+from keeper.common.schedule import Backoff, Schedule
 from keeper.common.units import ChainId
 
 _CATCH_UP_BLOCKS = 64
@@ -37,8 +37,8 @@ _MIN_POLL_S = 0.1
 """The minimum time between polls, so that one endpoint's false head notifications cannot cause
 unlimited requests to the others.
 """
-_MAX_RETRY_S = 4.0
-"""Failing polls slow down to this interval."""
+_FAILING_POLLS = Backoff(0, 4, share=1 / 4)
+"""Failing polls slow down from their usual interval."""
 _POLL_AFTER_SHARE = 0.95
 """The share of the shortest recent block time that passes before the next poll."""
 _POLLS_PER_BLOCK = 8
@@ -120,8 +120,8 @@ class ChainFollower:
         self._rollback_candidate = b"", 0
         """The hash of an older head, and the number of polls in a row that returned it."""
         self._final_read_due_at = 0.0
-        self._finality_stalled_at: float | None = None
-        """The time at which finality stalled, or None while it advances."""
+        self._finality_checks = Schedule()
+        """A check fails if no recent block is final."""
 
     def allow_sampling(self) -> None:
         """Sample the head instead of fetching every block, if the chain's finality is slow."""
@@ -164,7 +164,7 @@ class ChainFollower:
     async def run(self, emit: Emit) -> None:
         """Follow until cancelled; return only after a DeepReorg beyond the window."""
         self._new_block_at = self._empty_poll_at = self._block_earliest_at = trio.current_time()
-        reason, failing_since = "", math.inf
+        polls = Schedule(_FAILING_POLLS)
         reported = ""  # the kind of stall that the last event described
         while True:
             self._poked, began = trio.Event(), trio.current_time()
@@ -177,24 +177,23 @@ class ChainFollower:
                     self._empty_poll_at = began
                 if self.tracker.head is None:
                     return
-                reason, failing_since = "no new block", math.inf
+                polls.succeed()
                 await self._update_finality(emit)
             except RemoteFault as fault:
-                reason, failing_since = str(fault), min(failing_since, trio.current_time())
+                polls.fail(str(fault))
             idle_s = trio.current_time() - self._new_block_at
             halted = idle_s >= max(self._stall_s, 5 * self.block_s)
-            unanswered = trio.current_time() - failing_since >= UNANSWERED_S
+            unanswered = polls.failing_s >= UNANSWERED_S
             stall = "unanswered" if unanswered else "halted" if halted else ""
             if stall != reported:
-                reported = stall
+                reported, reason = stall, polls.failure or "no new block"
                 await emit(
                     Stalled(self._chain, int(idle_s), reason) if stall else Resumed(self._chain)
                 )
-            if self.sample_s and failing_since == math.inf:
+            if self.sample_s and not polls.failures:
                 await trio.sleep(self.sample_s)
                 continue
-            backoff_s = min((trio.current_time() - failing_since) / 4, _MAX_RETRY_S)
-            with trio.move_on_after(max(self._poll_delay(), backoff_s)):
+            with trio.move_on_after(max(self._poll_delay(), polls.retry_s)):
                 await self._poked.wait()
                 await trio.sleep_until(began + _MIN_POLL_S)
 
@@ -341,12 +340,12 @@ class ChainFollower:
             reason = f"the newest final block is {lag} s older than the head"
             # Finality by depth cannot stall on its own, and six Bitcoin blocks often take an hour.
             if lag < MAX_FINALITY_LAG_S or isinstance(self._finality, DepthFinality):
-                self._finality_stalled_at = None
+                self._finality_checks.succeed()
                 return
-        if self._finality_stalled_at is None:
-            self._finality_stalled_at = now
-        elif now - self._finality_stalled_at >= self._stall_s:
-            self._finality_stalled_at = float("inf")  # reported once, until a block is final again
+        checks = self._finality_checks
+        was_reported = checks.failures > 1 and checks.failing_s >= self._stall_s
+        checks.fail(reason)
+        if checks.failures > 1 and checks.failing_s >= self._stall_s and not was_reported:
             await emit(Unfinal(self._chain, reason))
 
     async def _read_final(self) -> Header | None:

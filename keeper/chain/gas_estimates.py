@@ -7,10 +7,10 @@ Tests compare the figures with fresh measurements; docs/reference/gas.md gives t
 A gas schedule is that of Ethereum's Osaka hard fork, or of its successor Amsterdam.
 """
 
-import time
 from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum, auto
 
+from keeper.common.clock import CLOCK
 from keeper.common.units import ChainId, ppm_ceil
 
 MARGIN_PPM = 1_250_000
@@ -117,7 +117,7 @@ class GasEstimates:
 
     def _highest(self, chain: ChainId, label: str) -> int:
         """Return the highest recent gas, so that one receipt raises it; 0 without receipts."""
-        receipts, since = self._receipts().get((chain, label), ()), time.time() - MAX_AGE_S
+        receipts, since = self._receipts().get((chain, label), ()), CLOCK.unix() - MAX_AGE_S
         return max((gas for at, gas in receipts if at >= since), default=0)
 
     def _schedule(self, chain: ChainId) -> str:

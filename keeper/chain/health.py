@@ -21,11 +21,9 @@ from keeper.chain.port import (
     Unfinal,
 )
 from keeper.chain.reads import head_age
+from keeper.common.schedule import URGENT
 
 log = structlog.get_logger(__name__)
-
-RETRY_S = 0.5
-"""The pause after an endpoint's fault: half a block of the fastest supported chain."""
 
 
 class ChainHealth:
@@ -67,7 +65,7 @@ class ChainHealth:
             await self.chain.run(self._on_event)  # returns only after a very deep reorg
             self.stall_error = "the chain reorganized blocks that were final"
             log.error("deep_reorg", chain=self.chain.id)
-            await trio.sleep(RETRY_S)
+            await trio.sleep(URGENT.first_s)
 
     async def _on_event(self, event: ChainEvent) -> None:
         match event:

@@ -5,7 +5,6 @@ This module sends a request of its own only at the start, during an outage, and 
 has read the chain for a long time.
 """
 
-import math
 from contextlib import suppress
 
 import trio
@@ -13,16 +12,18 @@ import trio
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.follower import MAX_FINALITY_LAG_S, UNANSWERED_S
 from keeper.chain.port import BlockRef, Level
+from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
+from keeper.common.schedule import Backoff, Schedule
 
 IDLE_S = 1200.0
 """A chain that nothing else reads is checked this often."""
 _FINAL_READ_INTERVAL_S = 3600.0
 """The final block is only displayed here. The transaction executor reads it when it needs it."""
-_RETRY_S, _MAX_RETRY_S = 1.0, 5.0
-"""A chain that does not answer is asked again at growing intervals between these."""
-_STALE_RETRY_S = 10.0
-_FINAL_RETRY_S = 30.0
+_FINAL_CHECKS = Backoff(30, 30)
+"""A finality problem is reported when two checks that are this far apart find it."""
+_STALE_S = 10.0
+"""A chain whose head is old or does not move is read this often."""
 _HALTED_S = 60.0
 """The same head for this long means that the chain has halted: five blocks of Ethereum."""
 
@@ -35,11 +36,7 @@ class PassiveChainHealth:
         self.final: BlockRef | None = None
         self.startup_error = ""
         """The error if no endpoint answered at startup, or an empty string."""
-        self._finality_error, self._last_check_failed, self._final_read_due_at = (
-            "",
-            False,
-            -math.inf,
-        )
+        self._final_reads = Schedule(_FINAL_CHECKS)
 
     @property
     def head(self) -> int | None:
@@ -49,18 +46,17 @@ class PassiveChainHealth:
     @property
     def last_error(self) -> str:
         """Return why the chain cannot be used, or an empty string."""
-        latest, now = self.chain.latest, trio.current_time()
+        latest, reads = self.chain.latest, self.chain.latest.reads
         if latest.number is None:
-            return self.startup_error or latest.error or "no block was read yet"
-        if now - latest.failing_since >= UNANSWERED_S:
-            return f"no new block for {int(now - latest.advanced_at)} s: {latest.error}"
-        if self._halted:
-            return f"no new block for {int(now - latest.advanced_at)} s: the head does not move"
-        return latest.age.stale or self._finality_error
-
-    @property
-    def _halted(self) -> bool:
-        return self.chain.latest.seen_at - self.chain.latest.advanced_at >= _HALTED_S
+            return self.startup_error or reads.failure or "no block was read yet"
+        stalled = f"no new block for {int(CLOCK.age_s(latest.advanced_at))} s"
+        if reads.failures and reads.failing_s + reads.idle_s >= UNANSWERED_S:
+            return f"{stalled}: {reads.failure}"
+        if latest.unchanged_s >= _HALTED_S:
+            return f"{stalled}: the head does not move"
+        if self._final_reads.failures > 1 and not latest.age.stale:
+            return f"nothing becomes final: {self._final_reads.failure}"
+        return latest.age.stale
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -69,24 +65,22 @@ class PassiveChainHealth:
                 nursery.start_soon(self.chain.endpoints.run)
                 while True:
                     await self._check()
-                    failing_s = trio.current_time() - self.chain.latest.failing_since
-                    await trio.sleep(min(_MAX_RETRY_S, max(_RETRY_S, failing_s / 8)))
+                    await trio.sleep(self.chain.latest.reads.retry_s)
         finally:
             await self.chain.aclose()
 
     async def _check(self) -> None:
-        latest = self.chain.latest
-        if self.startup_error and latest.error and latest.number is None:
+        latest, reads = self.chain.latest, self.chain.latest.reads
+        if self.startup_error and reads.failure and latest.number is None:
             return  # the startup check still probes the endpoints
-        interval = _STALE_RETRY_S if self._halted or latest.age.stale else IDLE_S
-        if latest.error or trio.current_time() - latest.seen_at >= interval:
+        interval_s = _STALE_S if latest.unchanged_s >= _HALTED_S or latest.age.stale else IDLE_S
+        if reads.failure or reads.age_s >= interval_s:
             with suppress(RemoteFault):  # `latest` has recorded it
                 await self.chain.head()
-        if not latest.error and trio.current_time() >= self._final_read_due_at:
+        if not reads.failure and self._final_reads.is_due(_FINAL_READ_INTERVAL_S):
             await self._check_final()
 
     async def _check_final(self) -> None:
-        """Report a finality problem when two checks in a row find it."""
         try:
             final = await self.chain.head(Level.FINAL)
         except RemoteFault as fault:
@@ -96,10 +90,4 @@ class PassiveChainHealth:
             problem = f"the newest final block is {lag} s older than the head" * (
                 lag >= MAX_FINALITY_LAG_S
             )
-        self._finality_error = (
-            f"nothing becomes final: {problem}" if problem and self._last_check_failed else ""
-        )
-        self._last_check_failed = bool(problem)
-        self._final_read_due_at = trio.current_time() + (
-            _FINAL_RETRY_S if problem else _FINAL_READ_INTERVAL_S
-        )
+        self._final_reads.finish(problem)

@@ -130,6 +130,11 @@ class SimulatedNode:
         self._blocks: list[SimulatedBlock] = []
         self._append(ChainState(balances=dict(balances)), {}, ())
 
+    @property
+    def state(self) -> ChainState:
+        """The state after the newest block. A change of it is carried into later blocks."""
+        return self._blocks[-1].state
+
     def poke(self) -> None:
         """Wake the tasks that wait for a new head."""
         self._head_changed.set()
@@ -197,7 +202,7 @@ class SimulatedNode:
 
     def _next_transactions(self) -> tuple[_Transaction, ...]:
         """Return the transactions for the next block: in nonce order, each paying the base fee."""
-        nonces = dict(self._blocks[-1].state.nonces)
+        nonces = dict(self.state.nonces)
         chosen: list[_Transaction] = []
         for transaction in sorted(self._mempool.values(), key=lambda t: (t.sender, t.nonce)):
             if (
@@ -210,7 +215,7 @@ class SimulatedNode:
 
     def _mine(self, chosen: tuple[_Transaction, ...]) -> None:
         number = len(self._blocks)
-        state = self._blocks[-1].state.copy()
+        state = self.state.copy()
         ref = BlockRef(
             self.id,
             BlockNumber(number),
@@ -269,7 +274,7 @@ class SimulatedNode:
     def _admit(self, raw: bytes) -> bytes:
         """Add a signed transaction to the mempool by a node's rules, and return its hash."""
         new = _decode(self.id, raw)
-        state = self._blocks[-1].state
+        state = self.state
         if new.hash in self._mempool or any(new.hash in b.receipts for b in self._blocks):
             return new.hash
         if new.nonce < state.nonces.get(new.sender, 0):

@@ -31,7 +31,7 @@ from keeper.common import endpoint_url
 from keeper.common.endpoint_url import EndpointUrl
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.schedule import Backoff
+from keeper.common.schedule import Backoff, Schedule
 from keeper.common.text import printable
 from keeper.web.pause import Pause, retry_after_s
 
@@ -60,6 +60,7 @@ class MessageSocket(Protocol):
         ...
 
 
+OpenSocket = Callable[[], AbstractAsyncContextManager[MessageSocket]]
 _CONNECTION_ERRORS = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, ssl.SSLError)
 
 
@@ -168,8 +169,10 @@ async def _ipc(path: str) -> AsyncIterator[MessageSocket]:
 class SocketRpc:
     """One websocket (ws, wss) or IPC (a path, or ipc://path) endpoint."""
 
-    def __init__(self, url: str, tls: ssl.SSLContext | None = None) -> None:
-        """Store the URL; `run` opens the connection.
+    def __init__(
+        self, url: str, tls: ssl.SSLContext | None = None, transport: OpenSocket | None = None
+    ) -> None:
+        """Store the URL; `run` opens the connection, with `transport` if there is one.
 
         Raises:
             ConfigError: the URL is neither a websocket nor a path.
@@ -181,27 +184,25 @@ class SocketRpc:
             at = endpoint_url.parse(url, ("ws", "wss"))
             self.name, self._redact = at.name, at.redact
             context = (tls or ssl.create_default_context()) if scheme == "wss" else None
-            self._open: Callable[[], AbstractAsyncContextManager[MessageSocket]] = partial(
-                _websocket, at, context
-            )
+            self._open = transport or partial(_websocket, at, context)
         elif scheme in ("", "ipc"):
             path = url.removeprefix("ipc://")
             self.name = f"ipc://{endpoint_url.redact_url(path)}"
-            self._open = partial(_ipc, path)
+            self._open = transport or partial(_ipc, path)
         else:
             raise ConfigError(
                 "endpoint must be a ws(s) URL or a socket path", where=endpoint_url.redact_url(url)
             )
         self.pause, self._ids = Pause(url, rpc.LONGEST_PAUSE_S), itertools.count(1)
-        self._attempts = 0
-        """The attempts to connect since a connection last answered."""
+        self._attempts = Schedule(_RECONNECT)
+        """The attempts to connect. One has succeeded once its connection has answered."""
         self._link: MessageSocket | None = None
         self._connected, self._closed = trio.Event(), trio.Event()
         self._waiting: dict[int, tuple[trio.Event, list[Any]]] = {}
         self._pending_batch_ids: set[int] = set()
         self._subscribers: dict[str, Callable[[Any], None]] = {}
         self._notified_early: deque[tuple[str, Any]] = deque(maxlen=_MAX_QUEUED_MESSAGES)
-        self._last_error, self._cannot_connect = "not connected", False
+        self._cannot_connect = False
         self._unanswered_since = math.inf
         """The time of the first request that was sent after the last received message."""
 
@@ -209,7 +210,7 @@ class SocketRpc:
         """Stay connected until cancelled."""
         while True:
             while self.pause.left_s:
-                self._last_error = "it refused a request, and its Retry-After has not passed"
+                self._attempts.fail("it refused a request, and its Retry-After has not passed")
                 self._drop()
                 await trio.sleep_until(self.pause.end)
             try:
@@ -218,14 +219,16 @@ class SocketRpc:
                     self._connected.set()
                     await self._read(link)
             except _CONNECTION_ERRORS as error:
-                self._last_error = printable(self._redact(str(error))) or type(error).__name__
+                self._attempts.fail(printable(self._redact(str(error))) or type(error).__name__)
             except RemoteFault as fault:
-                self._last_error = fault.detail
+                self._attempts.fail(fault.detail)
                 self.pause.begin(fault.retry_after_s or 0, fault.detail)
             finally:
                 self._drop()
-            self._attempts += 1
-            await trio.sleep(_RECONNECT.pause_s(self._attempts))
+            await trio.sleep(self._attempts.retry_s)
+
+    def _lost(self) -> RemoteFault:
+        return rpc.endpoint_down(self.name, self._attempts.failure or "not connected")
 
     def _drop(self) -> None:
         """Fail all pending calls, because their responses can no longer arrive."""
@@ -266,7 +269,7 @@ class SocketRpc:
                 self._on_notification(message)
                 continue
             if waiter is not None:
-                self._attempts = 0
+                self._attempts.succeed()
                 waiter[1].append(message)
                 waiter[0].set()
 
@@ -293,7 +296,7 @@ class SocketRpc:
     async def _exchange(self, number: int, body: bytes) -> Any:
         while self._link is None:
             if self._cannot_connect:
-                raise rpc.unreachable(self.name, f"cannot connect: {self._last_error}")
+                raise rpc.unreachable(self.name, f"cannot connect: {self._attempts.failure}")
             await self._connected.wait()
         event, responses = trio.Event(), list[Any]()
         self._waiting[number] = (event, responses)
@@ -308,7 +311,7 @@ class SocketRpc:
         finally:
             self._waiting.pop(number, None)
         if not responses:
-            raise rpc.endpoint_down(self.name, self._last_error)
+            raise self._lost()
         return responses[0]
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
@@ -350,7 +353,7 @@ class SocketRpc:
             raise rpc.endpoint_down(self.name, f"no subscription within {_SUBSCRIBE_TIMEOUT_S:g} s")
         closed = self._closed
         if self._link is None:
-            raise rpc.endpoint_down(self.name, self._last_error)
+            raise self._lost()
         if not isinstance(key, str):
             raise rpc.malformed(self.name, "a subscription has no id")
         self._subscribers[key] = on_result
@@ -364,7 +367,7 @@ class SocketRpc:
                 with trio.move_on_after(_UNSUBSCRIBE_S) as scope, suppress(RemoteFault):
                     scope.shield = True
                     await self.call("eth_unsubscribe", [key])
-        raise rpc.endpoint_down(self.name, self._last_error)
+        raise self._lost()
 
     async def follow_heads(self, poke: Poke) -> None:
         """Call `poke` at every new head, across reconnects; return if that is not supported."""

@@ -9,13 +9,14 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from keeper.common.schedule import Backoff
 from keeper.common.units import symbol_text
 
 Combination = tuple[bytes, bytes]
 """The symbols of the debt and of the collateral."""
 
-MAX_PAUSE_S = 16
-"""The pause after repeated failures doubles up to this, because each attempt costs RPC calls."""
+AFTER_FAILURES = Backoff(2, 16)
+"""The pauses after repeated failures, because each attempt costs RPC calls."""
 
 
 @dataclass(slots=True)
@@ -74,7 +75,7 @@ class Attempts:
         if combination is None or not history.has_untried:
             history.failures += 1
         if history.failures > 1:  # the first failure may come from an old quote
-            history.retry_s = now_s + min(MAX_PAUSE_S, 1 << min(history.failures - 1, 8))
+            history.retry_s = now_s + int(AFTER_FAILURES.pause_s(history.failures - 1))
 
     def note(self, key: bytes, reason: str) -> None:
         """Record a state that is no failure, such as a pending transaction."""

@@ -23,6 +23,7 @@ import trio
 from keeper.chain.concurrent import gather
 from keeper.chain.port import Chain
 from keeper.common.errors import RemoteFault
+from keeper.common.schedule import Backoff
 from keeper.common.text import printable
 from keeper.common.units import PPM, symbol_text
 from keeper.contracts.port import Call
@@ -47,8 +48,8 @@ Pair = tuple[bytes, bytes]
 
 ROUTE_TTL_S = 1800
 """How long the result of a search is kept while it serves every sale."""
-MIN_SEARCH_PAUSE_S, MAX_SEARCH_PAUSE_S = 4, 300
-"""The pause before a pair without a good quote is searched again. It doubles each time."""
+SEARCHES = Backoff(4, 300)
+"""The pauses before a pair without a good quote is searched again."""
 MAX_CURVE_AGE_S = 150
 """The maximum age of a curve that is used without a new quote: two refreshes and a margin."""
 MAX_CACHED_IMPACT_PPM = 20_000
@@ -76,7 +77,7 @@ class _PairRoutes:
 
     Args:
         found: the result of the last search, at `searched_s`; None before the first.
-        pause_s: how long after that search the next one may start, if a sale needs it.
+        repeats: the searches that were repeated since the pair last had a good quote.
         curves: the quotes that the policy saw last.
         prepared: the quotes for the positions at risk, which cover larger sizes.
         failures: by `_identity` of a route, its failed sales in a row.
@@ -86,12 +87,17 @@ class _PairRoutes:
 
     found: RouteQuotes | None = None
     searched_s: int = 0
-    pause_s: int = MIN_SEARCH_PAUSE_S
+    repeats: int = 0
     curves: SaleCurves | None = None
     prepared: SaleCurves | None = None
     failures: dict[object, int] = field(default_factory=dict)
     failed_block: int = -1
     resting: dict[object, int] = field(default_factory=dict)
+
+    @property
+    def pause_s(self) -> int:
+        """How long after the last search the next one may start, if a sale needs it."""
+        return int(SEARCHES.pause_s(self.repeats + 1))
 
 
 def _identity(route: Route) -> object:
@@ -291,7 +297,7 @@ class Sales:
                     self._report(pair, curves)
             best = curves.best(size, lambda _: True)
             if best and best[0] < HIGH_IMPACT_PPM:
-                known.pause_s = known.pause_s if known.resting else MIN_SEARCH_PAUSE_S
+                known.repeats = known.repeats if known.resting else 0
             elif needed and keep:
                 self._request(pair, pair_assets, size, known.pause_s)
             return self._depth(pair, curves)
@@ -367,7 +373,7 @@ class Sales:
             self._searching.discard(pair)
         found.sort(key=lambda row: not _is_path(row[0]))  # a path wins a tie: it needs less gas
         if known.found is not None:
-            known.pause_s = min(2 * known.pause_s, MAX_SEARCH_PAUSE_S)
+            known.repeats += 1
         known.found, known.searched_s = found, head.timestamp
         known.resting = {name: end for name, end in known.resting.items() if end > head.timestamp}
         if not keep:

@@ -12,7 +12,6 @@ are never decompressed, so the size limit also bounds memory. Error messages nam
 host and port. httpx is imported on first use, which keeps commands quick to start.
 """
 
-import contextvars
 import json
 import math
 import ssl
@@ -152,7 +151,7 @@ def _current_pool() -> _Pool:
     if (pool := _pool.get()) is None:
         _pool.set(pool := _Pool())
         # trio cancels a system task when the main task has ended.
-        trio.lowlevel.spawn_system_task(pool.close_at_exit, context=contextvars.Context())
+        trio.lowlevel.spawn_system_task(pool.close_at_exit)
     return pool
 
 

@@ -87,6 +87,25 @@ def is_positions(request):
     return request.path.endswith(("positionRisk", "position/list", "account/positions"))
 
 
+def freeze_positions(exchange):
+    """Let an exchange repeat its first list of positions."""
+    first = {}
+    exchange.alter = lambda request, body: (
+        first.setdefault("list", body) if is_positions(request) else body
+    )
+
+
+def change_totals(exchange, change):
+    """Apply a function to the totals in each answer about the balance of Bybit or OKX."""
+
+    def alter(request, body):
+        if request.path.endswith(("account/balance", "wallet-balance")):
+            change((body.get("data") or body["result"]["list"])[0])
+        return body
+
+    exchange.alter = alter
+
+
 def is_order(request):
     return request.method == "POST" and request.path.endswith(("/order", "order/create"))
 
@@ -233,8 +252,7 @@ async def test_one_reading_without_a_position_closes_nothing_even_if_it_is_consi
 async def test_positions_from_before_a_fill_do_not_repeat_the_order(autojump_clock, env):
     exchange, leg = long_at(env, StandInBinance)
     await hedge(env, leg)
-    old = exchange._position_rows()
-    exchange.intercept = lambda request: (200, {}, old) if is_positions(request) else None
+    freeze_positions(exchange)
     async with env.running():
         env.exchange.deleverage(SHORT, "ETH", 10)
         await trio.sleep(40)
@@ -626,12 +644,6 @@ async def test_an_empty_list_of_balances_is_no_sale(autojump_clock, env, monkeyp
         assert "no balance" in protection.reason
 
 
-def rewrite(monkeypatch, exchange, change):
-    """Apply a function to the body of each later answer."""
-    answer = exchange._answer
-    monkeypatch.setattr(exchange, "_answer", lambda request: change(request, answer(request)))
-
-
 def emptied(value, key):
     if isinstance(value, dict):
         return {name: [] if name == key else emptied(part, key) for name, part in value.items()}
@@ -648,25 +660,21 @@ def emptied(value, key):
         (StandInOkx, "/spot", "details"),
     ],
 )
-async def test_an_empty_list_within_a_balance_is_no_sale(
-    autojump_clock, env, monkeypatch, kind, name, key
-):
+async def test_an_empty_list_within_a_balance_is_no_sale(autojump_clock, env, kind, name, key):
     env.others.append(exchange := kind(now))
     exchange.pooled, exchange.coins["ETH"] = not name, Decimal(50)
     account = env.guard(SHORT, kind.kind + name)
     await hedge(env, GroupLeg(account.key, account.venue, Decimal(50), spot=True))
     async with env.running() as guard:
         await trio.sleep(5)
-        rewrite(monkeypatch, exchange, lambda _, body: emptied(body, key))
+        exchange.alter = lambda _, body: emptied(body, key)
         await trio.sleep(35)
         assert env.size(SHORT) == -50
         assert guard.status_of(account.key).protection.state != "protected"
 
 
 @pytest.mark.parametrize("kind", [StandInBybit, StandInOkx])
-async def test_a_loan_does_not_make_an_empty_list_of_positions_credible(
-    autojump_clock, env, monkeypatch, kind
-):
+async def test_a_loan_does_not_make_an_empty_list_of_positions_credible(autojump_clock, env, kind):
     exchange, leg = long_at(env, kind)
     exchange.pooled = exchange.portfolio = True
     await hedge(env, leg)
@@ -681,7 +689,7 @@ async def test_a_loan_does_not_make_an_empty_list_of_positions_credible(
     env.set_mark("ETH", 1_999)
     async with env.running():
         await trio.sleep(5)
-        rewrite(monkeypatch, exchange, change)
+        exchange.alter = change
         await trio.sleep(20)
     assert env.size(SHORT) == -50
 
@@ -1169,9 +1177,7 @@ async def test_okxs_liquidation_fee_is_margin_and_a_lower_one_is_no_mismatch(
 async def test_the_funds_of_okxs_bots_and_copy_trading_are_no_margin(autojump_clock, env, fields):
     exchange, _ = long_at(env, StandInOkx, 4_000)
     exchange.pooled, exchange.liquidation_price = False, lambda _: None
-    totals = exchange._balance()
-    totals["details"][0] |= fields
-    exchange._balance = lambda: totals
+    change_totals(exchange, lambda totals: totals["details"][0].update(fields))
     async with env.running() as guard:
         await trio.sleep(2)
         status = status_at(guard, "okx")
@@ -1185,11 +1191,9 @@ async def test_the_coins_of_okxs_bots_and_copy_trading_are_no_collateral(
 ):
     exchange, _ = long_at(env, StandInOkx, 3_000 - own * 500, size=-100)
     exchange.pooled, exchange.coins["ETH"] = True, Decimal(own)
-    totals = exchange._balance()
-    row = totals["details"][1]
-    row |= {"eq": "100", "cashBal": str(own), field: str(100 - own)}
+    row = {"eq": "100", "cashBal": str(own), field: str(100 - own)}
     row |= {"eqUsd": "200000", "disEq": "190000"}
-    exchange._balance = lambda: totals
+    change_totals(exchange, lambda totals: totals["details"][1].update(row))
     async with env.running() as guard:
         await trio.sleep(2)
         status = status_at(guard, "okx")
@@ -1202,9 +1206,12 @@ async def test_the_coins_of_okxs_bots_and_copy_trading_are_no_collateral(
 async def test_bybits_equity_is_in_dollars_while_usdt_is_below_its_peg(autojump_clock, env):
     exchange, _ = long_at(env, StandInBybit, 60_000)
     exchange.set_mark("ETH", 1_000)
-    totals = exchange._balance() | {"totalMarginBalance": "9500", "totalPerpUPL": "-47500"}
-    totals["coin"][0]["usdValue"] = "9500"
-    exchange._balance = lambda: totals
+
+    def depeg(totals):
+        totals |= {"totalMarginBalance": "9500", "totalPerpUPL": "-47500"}
+        totals["coin"][0]["usdValue"] = "9500"
+
+    change_totals(exchange, depeg)
     async with env.running() as guard:
         await trio.sleep(2)
         assert status_at(guard, "bybit").planned.state.account.equity == 9_500
@@ -1351,12 +1358,12 @@ async def test_an_accepted_order_is_not_repeated_while_its_status_and_the_positi
 ):
     exchange, leg = long_at(env, StandInBinance)
     await hedge(env, leg)
-    old = exchange._position_rows()
+    freeze_positions(exchange)
 
     def lag(request):
         if request.method == "GET" and request.path.endswith("/order"):
             return 400, {}, {"code": -2013, "msg": "Order does not exist."}
-        return (200, {}, old) if is_positions(request) else None
+        return None
 
     exchange.intercept = lag
     async with env.running():

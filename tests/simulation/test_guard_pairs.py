@@ -191,10 +191,15 @@ async def test_a_mismatch_with_the_venues_liquidation_price_is_named_and_followe
     autojump_clock, env, monkeypatch
 ):
     await env.open_pair()
-    honest = env.exchange._position
-    monkeypatch.setattr(
-        env.exchange, "_position", lambda *row: honest(*row) | {"liquidationPx": "2040.0"}
-    )
+    honest = env.exchange.handle
+
+    def handle(path, body):
+        status, answer = honest(path, body)
+        for row in answer["assetPositions"] if body.get("type") == "clearinghouseState" else ():
+            row["position"]["liquidationPx"] = "2040.0"
+        return status, answer
+
+    monkeypatch.setattr(env.exchange, "handle", handle)
     async with env.running() as guard:
         await trio.sleep(20)
         advice = " ".join(status.planned.state.advice for status in guard.statuses())

@@ -23,7 +23,7 @@ from keeper.chain.port import Log
 from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
-from keeper.common.units import ChainId, Wei, symbol
+from keeper.common.units import BlockNumber, ChainId, Wei, symbol
 from keeper.devnet.chains import mnemonic_key
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.transactions.fees import FeeOffer
@@ -114,14 +114,14 @@ class WarpEnv:
 
     def fund(self, chain: ChainId, owner: bytes, amount: int, coin: int = ETHER) -> None:
         """Give tokens and coin at the present head."""
-        end, env = ENDS[chain], self.chains[chain]._blocks[-1].state
+        end, env = ENDS[chain], self.chains[chain].state
         place = end.token or end.router, _slot(b"balance", owner)
         env.storage[place] = env.storage.get(place, 0) + amount
         env.balances[owner] = env.balances.get(owner, 0) + coin
 
     def held(self, chain: ChainId, owner: bytes) -> int:
         """Return the tokens of an owner at the newest block."""
-        end, env = ENDS[chain], self.chains[chain]._blocks[-1].state
+        end, env = ENDS[chain], self.chains[chain].state
         return env.storage.get((end.token or end.router, _slot(b"balance", owner)), 0)
 
     def mine(self, blocks: int = 1) -> None:
@@ -220,7 +220,7 @@ class WarpEnv:
         """Return the messages dispatched on a chain's current branch."""
         port = self.chains[chain]
         head = await port.head()
-        return list(await port.history([ENDS[chain].mailbox], port._blocks[0].header.ref.number,
+        return list(await port.history([ENDS[chain].mailbox], BlockNumber(0),
                                        head.ref, [DISPATCH_TOPIC]))  # fmt: skip
 
     async def deliver(self) -> int:
@@ -228,7 +228,7 @@ class WarpEnv:
         count = 0
         for origin in ENDS:
             port = self.chains[origin]
-            final = len(port._blocks) - 1 - 2
+            final = (await port.head()).ref.number - 2
             for log in await self.dispatched(origin):
                 if log.block.number > final:
                     continue

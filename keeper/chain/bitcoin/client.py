@@ -10,7 +10,6 @@ the chain, such as "litecoin", and `spec.pin` is the trusted id of its start blo
 converts a block id between hashing order and the order that explorers show.
 """
 
-import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import takewhile
@@ -45,10 +44,12 @@ from keeper.chain.port import (
     Simulation,
 )
 from keeper.chain.port import Log as ChainLog
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.formatting import utc_time
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
+from keeper.common.schedule import URGENT, Schedule
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, Timestamp, Wei
 from keeper.settings.network import ChainSpec
@@ -58,7 +59,6 @@ log = structlog.get_logger(__name__)
 BALANCE_OF = keccak(b"balanceOf(address)")[:4]
 POLL_S = 1.0
 """The polling interval. Polling a self-hosted daemon is free."""
-RETRY_S = 2.0
 BLOCKS_AT_ONCE = 4
 """Blocks requested concurrently. Each may have megabytes, and occupies a thread of the daemon."""
 
@@ -121,14 +121,14 @@ class BitcoinChain:
         store: Store,
         hub: Chain,
         hub_spec: ChainSpec,
-        clock: Callable[[], float] = time.time,
+        clock: Callable[[], float] = CLOCK.unix,
     ) -> None:
         ledger = new_ledger(spec)
         self.id, self.spec, self.network = spec.id, spec, ledger.network
         self.vault, self.token = ledger.vault, ledger.token
         self._urls, self._clock = urls, clock
         self.daemons: Daemons | None = None
-        self._open_error = ""
+        self._opening = Schedule(URGENT)
         depth = spec.finality_depth
         self.scan = Scan(store, spec.id, partial(new_ledger, spec))
         self._headers = HeaderStore(store, spec.id)
@@ -157,7 +157,7 @@ class BitcoinChain:
     def progress(self) -> str:
         """Describe a catch-up or the error that keeps it from starting; empty otherwise."""
         if self.daemons is None:
-            return self._open_error
+            return self._opening.failure
         if not self.is_catching_up:
             return self.daemons.configuration_error
         if (top := self.daemons.catching_up_to) is not None:
@@ -187,10 +187,10 @@ class BitcoinChain:
                 first, headers = await trusted_headers(self.network, self._urls, start, pin)
             except RemoteFault as fault:
                 error_text = f"no daemon returns the pinned block {start:,}: {fault}"
-                if error_text != self._open_error:
+                if error_text != self._opening.failure:
                     log.warning("bitcoin_pin_unavailable", chain=self.id, error=error_text)
-                self._open_error = error_text
-                await trio.sleep(RETRY_S)
+                self._opening.fail(error_text)
+                await trio.sleep(self._opening.retry_s)
                 continue
             except ValueError as error:
                 raise ConfigError(str(error), where="the network descriptor") from error

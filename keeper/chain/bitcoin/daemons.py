@@ -8,7 +8,6 @@ Daemons show ids in reverse byte order, which `[::-1]` converts.
 """
 
 import re
-import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from decimal import Decimal
@@ -29,6 +28,7 @@ from keeper.chain.endpoints import Endpoints
 from keeper.chain.http import HttpRpc
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Request, Rpc, RpcError, endpoint_down, malformed
+from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 
@@ -75,7 +75,7 @@ class Daemons:
         network: BitcoinNetwork,
         urls: Sequence[str],
         trusted: tuple[int, Sequence[BitcoinHeader]] | None = None,
-        clock: Callable[[], float] = time.time,
+        clock: Callable[[], float] = CLOCK.unix,
         on_adopted: Callable[[int, Sequence[BitcoinHeader]], None] = lambda first, headers: None,
     ) -> None:
         first, headers = trusted or (0, [BitcoinHeader.of(network.genesis)])

@@ -58,9 +58,10 @@ from keeper.chain.socket_rpc import SocketRpc, is_socket_url
 from keeper.chain.tracker import RETAINED_HEADERS
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.schedule import URGENT
 from keeper.common.units import BlockNumber, ChainId, Wei
 
-_HISTORY_RETRIES, _HISTORY_RETRY_S = 5, 1.0
+_HISTORY_RETRIES = 5
 """Retries of one range of history, with growing pauses."""
 _NARROW_LOG_RANGE_BLOCKS = 100
 """A smaller log range is named among the causes of slow reading."""
@@ -321,7 +322,7 @@ class EvmChain:
                 tries += 1
                 if fault.reason is Reason.MISSING_BLOCK or tries > _HISTORY_RETRIES:
                     raise
-                await trio.sleep(_HISTORY_RETRY_S * tries)
+                await trio.sleep(URGENT.pause_s(tries))
                 continue
             logs += span_logs
             start, tries = end + 1, 0

@@ -11,14 +11,12 @@ Outsiders choose a block's logs, and can cause errors with their size. After a f
 test therefore uses another later block: an index that has reached it has the earlier ones too.
 """
 
-import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 import structlog
-import trio
 
 from keeper.chain.evm import codec
 from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise
@@ -26,6 +24,7 @@ from keeper.chain.port import BlockRef, Log
 from keeper.chain.provider_limits import NEEDS_COOLDOWN, QUERY_TIMEOUT, EndpointRefusal
 from keeper.chain.rpc import Request, Rpc, RpcError
 from keeper.common.errors import RemoteFault
+from keeper.common.schedule import Schedule
 
 log = structlog.get_logger(__name__)
 
@@ -41,7 +40,8 @@ class LogControl:
 
     warning: str = ""
     _failures: int = 0
-    _errors_since: float = math.inf
+    _errors: Schedule = field(default_factory=Schedule)
+    """The tests that ended in an error, since the last one that had a result."""
 
     async def run(
         self, rpc: Rpc, at: BlockRef, block: Any, newest: int, requests: Sequence[Request]
@@ -78,7 +78,8 @@ class LogControl:
             self._hold(rpc, at, fault)
             return known, answers
         self._failures = 0 if is_indexed else self._failures + 1
-        self._errors_since, self.warning = math.inf, ""
+        self._errors.succeed()
+        self.warning = ""
         if not is_indexed:
             raise missing_block(rpc, f"the endpoint omits a log of {wanted[0].block}")
         return known, answers
@@ -87,9 +88,9 @@ class LogControl:
         """Raise for a test that ended in an error, or only warn once errors have lasted long."""
         if fault.retry_after_s:
             raise fault
-        now = trio.current_time()
-        self._failures, self._errors_since = self._failures + 1, min(self._errors_since, now)
-        if now - self._errors_since < HOLD_S or self._failures < _MIN_FAILURES:
+        self._failures += 1
+        self._errors.fail(fault.detail)
+        if self._errors.failing_s < HOLD_S or self._failures < _MIN_FAILURES:
             if isinstance(fault, RpcError) and fault.refusal in NEEDS_COOLDOWN:
                 raise fault
             # Unlike the cause, a missing block does not narrow the span.

@@ -5,13 +5,10 @@ sender that outbids them would double its tip with every transaction. The reader
 remembers the tips that were sent through its client, and leaves them out of the market's tip.
 """
 
-import math
 from collections.abc import Sequence
 from dataclasses import replace
 from statistics import median_high, median_low
 from typing import Any
-
-import trio
 
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm import codec, rlp
@@ -19,6 +16,7 @@ from keeper.chain.evm.decoding import decoded, result_or_raise
 from keeper.chain.port import Fees
 from keeper.chain.rpc import Request, Rpc
 from keeper.common.abi import calldata
+from keeper.common.schedule import Schedule
 from keeper.common.units import Wei
 
 _FEE_HISTORY_BLOCKS = 5
@@ -46,19 +44,15 @@ class FeeReader:
 
     def __init__(self, endpoints: Endpoints) -> None:
         self._endpoints = endpoints
-        self._amsterdam, self._checked_at = False, -math.inf
+        self._amsterdam, self._checks = False, Schedule()
         self._market_tip: int | None = None
         self._own_tips: dict[int, int] = {}
         """A tip that this client sent → the lower market tip at that time. Newest last."""
 
     async def read(self) -> Fees:
         """Return the next block's base fee and the market tip, each as the endpoints' median."""
-        now, endpoints = trio.current_time(), self._endpoints
-        requests = (
-            (*REQUESTS, _LATEST_BLOCK_REQUEST)
-            if now - self._checked_at >= SCHEDULE_CHECK_S
-            else REQUESTS
-        )
+        endpoints, is_check_due = self._endpoints, self._checks.is_due(SCHEDULE_CHECK_S)
+        requests = (*REQUESTS, _LATEST_BLOCK_REQUEST) if is_check_due else REQUESTS
 
         async def fetch(rpc: Rpc) -> tuple[Fees, Sequence[Any]]:
             results = await rpc.batch(requests)
@@ -68,7 +62,7 @@ class FeeReader:
         blocks = [block for _, rest in answers for block in rest if isinstance(block, dict)]
         if blocks:
             self._amsterdam = median_low(map(codec.is_amsterdam, blocks))
-            self._checked_at = now
+            self._checks.finish()
         return replace(self.combine([fees for fees, _ in answers]), amsterdam=self._amsterdam)
 
     def record_sent(self, raw: bytes) -> None:

@@ -6,7 +6,6 @@ keeper with one endpoint has nothing to compare, so it repeats a request whose b
 """
 
 import math
-import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -21,7 +20,9 @@ from keeper.chain.port import Header
 from keeper.chain.reads import ReadResults
 from keeper.chain.rpc import Rpc
 from keeper.common.chain_facts import FACTS
+from keeper.common.clock import CLOCK, NEVER
 from keeper.common.errors import RemoteFault
+from keeper.common.schedule import Backoff, Schedule
 
 T = TypeVar("T")
 
@@ -44,21 +45,26 @@ class LatestBlock:
         self._max_lag_s = max(_FAST_LAG_S, facts.block_s) if facts else LAG_S
         self._usual_age_s = (facts.block_s if facts else 0) + self._max_lag_s + 1
         self.age = HeadAge()
-        """The age of the newest block at `seen_at`."""
+        """The age of the newest block when it was last seen."""
         self.number: int | None = None
         self.timestamp = 0
-        self.seen_at = self.advanced_at = self._compare_at = -math.inf
-        self.error, self.failing_since = "", math.inf
-        """The error of the last request for the newest block, and the time of the first failure."""
+        self.reads = Schedule(Backoff(1, 5, share=1 / 8))
+        """The requests for the newest block, whoever has made them."""
+        self.advanced_at, self._comparisons = NEVER, Schedule()
+
+    @property
+    def unchanged_s(self) -> float:
+        """For how long the answers have shown the same block."""
+        return CLOCK.age_s(self.advanced_at) - self.reads.age_s if self.number is not None else 0
 
     def observe(self, number: int, timestamp: int) -> None:
         """Record a block that an endpoint reported as its newest."""
-        self.seen_at, self.error, self.failing_since = trio.current_time(), "", math.inf
-        self.age = self._clock.observe(number, timestamp, self.seen_at, time.time())
+        self.reads.succeed()
+        self.age = self._clock.observe(number, timestamp, now := CLOCK.now(), CLOCK.unix())
         self._endpoints.newest_block = number
         self._endpoints.is_behind = self.age.seconds > self._usual_age_s
         if number != self.number:
-            self.number, self.timestamp, self.advanced_at = number, timestamp, self.seen_at
+            self.number, self.timestamp, self.advanced_at = number, timestamp, now
 
     @contextmanager
     def recording_failures(self) -> Iterator[None]:
@@ -66,8 +72,7 @@ class LatestBlock:
         try:
             yield
         except RemoteFault as fault:
-            self.error = str(fault)
-            self.failing_since = min(self.failing_since, trio.current_time())
+            self.reads.fail(str(fault))
             raise
 
     async def newest(
@@ -109,10 +114,11 @@ class LatestBlock:
         fell_back = reading.timestamp < self.timestamp - STALE_S
         self.observe(reading.number, reading.timestamp)
         is_old = self._endpoints.is_behind
-        is_suspect = is_old or self.seen_at - self.advanced_at > STALE_S
-        is_due = fell_back or (is_suspect and self.seen_at >= self._compare_at)
+        is_suspect = is_old or self.unchanged_s > STALE_S
+        every_s = _COMPARE_S if is_old else STALE_S
+        is_due = fell_back or (is_suspect and self._comparisons.is_due(every_s))
         if is_due and len(self._endpoints.health) > 1:
-            self._compare_at = self.seen_at + (_COMPARE_S if is_old else STALE_S)
+            self._comparisons.start()
             answers = await self._endpoints.poll(fetch)
             reading = max(
                 [reading, *(answer for _, answer in answers)], key=lambda answer: answer.number
@@ -133,7 +139,7 @@ class LatestBlock:
         If that median is itself older than the newest head and stale, the newest head decides.
         """
         reference = heads[(len(heads) - 1) // 2].timestamp
-        if self.age.stale and heads[0].timestamp <= time.time() + STALE_S:
+        if self.age.stale and heads[0].timestamp <= CLOCK.unix() + STALE_S:
             reference = heads[0].timestamp
         for endpoint, head in answers:
             self._endpoints.record_lag(endpoint, self._lag_s(head.timestamp, reference))

@@ -24,7 +24,7 @@ from typing import Protocol, runtime_checkable
 import structlog
 import trio
 
-from keeper.chain.health import RETRY_S, ChainHealth
+from keeper.chain.health import ChainHealth
 from keeper.chain.index.accounts import AccountIndex, IndexedBlock
 from keeper.chain.index.audit import Auditor
 from keeper.chain.index.lag import CutLag
@@ -46,6 +46,7 @@ from keeper.chain.rate_limit import Priority, priority
 from keeper.common.aligned_sleep import BACKGROUND_SHARE, aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.schedule import Backoff, Schedule
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber
 from keeper.contracts.records.vault import Events, vaults
@@ -59,6 +60,9 @@ REAUDIT_S = 60.0
 """The audit interval while the index is fully proven and unchanged, to detect withheld events.
 It is also the pause after a failed audit, since an endpoint may have pruned every final state.
 """
+_INDEXING = Backoff(0.5, 2, share=1 / 8)
+"""The pauses while a final block cannot be indexed. Votes wait for it, so they begin at half a
+block of the fastest supported chain."""
 _SKIP_AHEAD_FACTOR = 8
 """A lag of this many times the index's retained blocks skips most of them. It exceeds any rollup's
 finality lag."""
@@ -129,7 +133,7 @@ class Watcher:
         self._feeds = PriceFeeds(spec, chain, self._health)
         self._audit_error = self._finality_error = self.unproven = ""
         """`unproven` is why the last state proof could not be fetched, or an empty string."""
-        self._index_error = self._history_progress = ""
+        self._indexing, self._history_progress = Schedule(_INDEXING), ""
         self.waiting = ""
         """Describes an expected wait for the next final block, which is not an error."""
         self._lag = CutLag()
@@ -152,7 +156,7 @@ class Watcher:
         return (
             self._audit_error
             or self._finality_error
-            or self._index_error
+            or self._indexing.failure
             or self._history_progress
             or self._health.stall_error
             or self._health.finality_error
@@ -213,7 +217,7 @@ class Watcher:
                 self.waiting = ""
             else:
                 self._finalized.set()
-                await trio.sleep(RETRY_S)
+                await trio.sleep(self._indexing.retry_s)
 
     async def _index_up_to(self, ref: BlockRef) -> bool:
         """Index the final blocks up to `ref`, and return whether that succeeded."""
@@ -237,17 +241,20 @@ class Watcher:
                     return True
                 await self._append(self.index, following)
         except BlockNotDue as wait:  # a Bitcoin block waits for a later final block on the hub
-            self._index_error = self._history_progress = ""
+            self._indexing.succeed()
+            self._history_progress = ""
             if wait.readable is not None:
                 await self._index_up_to(wait.readable)
             self.waiting = wait.detail
             return False
         except RemoteFault as fault:
-            if self._index_error != str(fault):
+            if self._indexing.failure != str(fault):
                 log.warning("index_waits", chain=self.spec.id, error=str(fault))
-            self._index_error, self._history_progress, self.waiting = str(fault), "", ""
+            self._indexing.fail(str(fault))
+            self._history_progress = self.waiting = ""
             return False
-        self._index_error = self._history_progress = ""
+        self._indexing.succeed()
+        self._history_progress = ""
         return True
 
     def _resume(self) -> None:
@@ -288,7 +295,7 @@ class Watcher:
                 read = await self.chain.span(self._addresses, self._store.until + 1, ref)
             until, logs = await self._with_successors(*read)
             self._store.add(until, logs, ref.hash if until == ref.number else b"")
-            self._index_error = ""
+            self._indexing.succeed()
             self._history_progress = f"reading history: block {until} of {ref.number}"
         table = self._store.table(ref.number)
         at = SeenHead(ref.chain, ref.number, ref.hash, table.root, header.timestamp)
@@ -373,7 +380,7 @@ class Watcher:
         """Fetch the headers of indexed blocks that other members have named."""
         await self._sampling_began.wait()
         while True:
-            await trio.sleep(RETRY_S)
+            await trio.sleep(self._indexing.retry_s)
             index = self.index
             if numbers := sorted(index.missing_hashes.copy(), reverse=True)[:_HEADERS_PER_REQUEST]:
                 with suppress(RemoteFault):  # a later round requests them again

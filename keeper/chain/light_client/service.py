@@ -13,7 +13,6 @@ A sync committee serves for one period (27 hours on mainnet). The anchor is the 
 block that is proven final.
 """
 
-import time
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
@@ -27,6 +26,7 @@ from keeper.chain.light_client.spec import BeaconSpec, ForbiddenUpdate, UpdateVe
 from keeper.chain.light_client.ssz import BadEncoding, Bootstrap, ExecutionHeader, Update
 from keeper.chain.light_client.trust import TrustedState, TrustStore, from_bootstrap
 from keeper.chain.port import BlockRef, Header
+from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
@@ -91,7 +91,7 @@ def light_client_of(
     chain: ChainId,
     settings: LightClientConfig,
     store: Store,
-    clock: Callable[[], float] = time.time,
+    clock: Callable[[], float] = CLOCK.unix,
 ) -> "LightClientService":
     """Return the service for one chain of the configuration.
 

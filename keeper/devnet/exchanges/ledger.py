@@ -131,6 +131,8 @@ class StandInAccount(StandInBooks, ABC):
         self.pooled = self.portfolio = self.liquidated = False
         self.rights, self.key_expires_s = {"trade", "spot", "transfer"}, 0
         self.intercept: Callable[[StandInRequest], Reply | None] = lambda _: None
+        self.alter: Callable[[StandInRequest, Any], Any] = lambda _, answer: answer
+        """Returns the JSON that is sent in place of a true answer."""
         self.orders: dict[str, Decimal] = {}
         self.fills: list[StandInTrade] = []
         self.resting: list[StandInTrade] = []
@@ -167,7 +169,7 @@ class StandInAccount(StandInBooks, ABC):
             while recent[0] <= self.clock() - self.limit[1]:
                 recent.popleft()
             require(len(recent) <= self.limit[0], "rate limit")
-            answer = self._answer(request)
+            answer = self.alter(request, self._answer(request))
         except RuleViolation as refusal:
             self.refusals.append(rule := str(refusal))
             status, code = self.errors[rule]

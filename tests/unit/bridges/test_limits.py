@@ -18,7 +18,7 @@ from keeper.bridges.limits import (
     max_sendable,
 )
 from keeper.bridges.port import Crossing, LaneTerms
-from keeper.bridges.shipments import BACKOFF_MS, Shipment, ShipmentState
+from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.bridges.statistics import current_lane, lane_history
 from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
@@ -176,9 +176,7 @@ def test_a_shipment_within_all_limits_is_approved() -> None:
         ),
         (
             routing_state(
-                shipments=[
-                    shipment(1, 0, state=ShipmentState.DROPPED, ended_ms=NOW - BACKOFF_MS + 1)
-                ]
+                shipments=[shipment(1, 0, state=ShipmentState.DROPPED, ended_ms=NOW - 15_000 + 1)]
             ),
             (),
             "transfer failed; retry in 1 ms",
@@ -227,7 +225,7 @@ def test_limits_apply_only_within_their_window_and_scope() -> None:
     assert isinstance(approve(routing_state(shipments=[other])), ApprovedShipment), (
         "behind another verifier"
     )
-    dropped = shipment(value=10**12, state=ShipmentState.DROPPED, ended_ms=NOW - BACKOFF_MS)
+    dropped = shipment(value=10**12, state=ShipmentState.DROPPED, ended_ms=NOW - 15_000)
     assert isinstance(approve(routing_state(shipments=[dropped])), ApprovedShipment), (
         "it never left"
     )

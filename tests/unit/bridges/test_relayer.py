@@ -173,16 +173,16 @@ async def test_checks_use_the_last_block_read_and_a_mismatch_rereads_all_logs(
 async def test_a_down_destination_is_tried_once_and_the_others_are_served() -> None:
     origin = Messages(start=0)
     env = Env(origin)
-    (followed,) = env.relayer._origins
+    (followed,) = env.relayer.origins
     env.ports[HOME].number, env.ports[FAR].down = 9, True
     with pytest.raises(RemoteFault):  # only the lookup of the send time fails
-        await env.relayer._follow(followed)
+        await followed.follow()
     assert env.said == [b"say" + bytes([at]) for at in (0, 2, 4, 6, 8)]
     assert len(env.ports[FAR].asked) == 1, "not for every message"
-    await env.relayer._deliver(followed)
+    await followed.deliver()
     assert {send.chain for _, send in env.brought} == {AWAY}
     assert len(env.ports[FAR].asked) == 2
-    await env.relayer._undelivered(followed)
+    await followed.undelivered()
     assert set(origin.held) == {bytes([at]) for at in (1, 3, 5, 7, 9)}
 
 
@@ -208,9 +208,9 @@ async def test_a_delivery_to_a_halted_chain_times_out_and_blocks_no_other_chain(
     def to(chain: ChainId) -> list[tuple[float, bytes]]:
         return [(at, send.data) for at, send in env.brought if send.chain == chain]
 
-    (followed,) = env.relayer._origins
+    (followed,) = env.relayer.origins
     with pytest.raises(RemoteFault):
-        await env.relayer._follow(followed)
+        await followed.follow()
     began = trio.current_time()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(env.relayer.run)
@@ -235,10 +235,10 @@ async def test_an_undelivered_message_is_rebroadcast_and_retried_with_backoff(
     origin = Messages(start=2)
     env = Env(origin, refused=True)
     env.ports[HOME].number = 2
-    await env.run(3600.0)
+    await env.run(3599.0)
     gaps = [later - at for at, later in pairwise(at for at, _ in env.brought)]
     assert gaps == [20.0 * 2**tries for tries in range(7)]
-    assert len(env.said) == 3600 / REBROADCAST_S, "at once, and then every ten seconds"
+    assert len(env.said) == 1 + 3600 / REBROADCAST_S, "when signed, and every ten seconds"
 
 
 def test_frames_are_routed_to_their_origins() -> None:

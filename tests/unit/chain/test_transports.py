@@ -430,8 +430,7 @@ async def test_connections_that_close_unanswered_are_opened_less_often(autojump_
         await server.aclose()
         yield socket_rpc.IpcLink(stream)
 
-    rpc = SocketRpc("ipc:///nowhere")
-    rpc._open = connect
+    rpc = SocketRpc("ipc:///nowhere", transport=connect)
     with trio.move_on_after(60):
         await rpc.run()
     assert 12 <= len(opened) <= 20
@@ -439,8 +438,8 @@ async def test_connections_that_close_unanswered_are_opened_less_often(autojump_
 
 @pytest.mark.parametrize("error", [None, {"code": 429, "message": "Too Many Requests"}])
 async def test_an_unanswered_or_limited_subscription_is_repeated(autojump_clock, error):
-    (stream, server), rpc = trio.testing.memory_stream_pair(), SocketRpc("ipc:///nowhere")
-    rpc._open = lambda: nullcontext(socket_rpc.IpcLink(stream))
+    stream, server = trio.testing.memory_stream_pair()
+    rpc = SocketRpc("ipc:///nowhere", transport=lambda: nullcontext(socket_rpc.IpcLink(stream)))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(rpc.follow_heads, lambda: None)
         await trio.sleep(1)
@@ -471,8 +470,7 @@ async def test_heads_are_subscribed_to_after_a_failed_first_connection(autojump_
             raise ConnectionRefusedError("connection refused")
         yield Link()
 
-    rpc = SocketRpc("ipc:///nowhere")
-    rpc._open = connect
+    rpc = SocketRpc("ipc:///nowhere", transport=connect)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(rpc.run)
         nursery.start_soon(rpc.follow_heads, lambda: None)
@@ -511,8 +509,7 @@ async def test_a_silent_connection_is_closed_and_reopened(
         opened.append(trio.current_time())
         yield Alive() if len(opened) > 1 else Dead()
 
-    rpc = SocketRpc("ipc:///nowhere")
-    rpc._open = connect
+    rpc = SocketRpc("ipc:///nowhere", transport=connect)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(rpc.run)
         await trio.sleep(3600)

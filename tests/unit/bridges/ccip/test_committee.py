@@ -198,29 +198,29 @@ async def test_a_relayer_reports_pending_messages_and_delivers_them_in_its_turn(
         lambda *call: observed.append(call),
         turn_s=0.0,
     )  # fmt: skip
-    followed, _ = relayer._origins  # this key is not in the third committee
+    followed, _ = relayer.origins  # this key is not in the third committee
     away.down = True
-    await relayer._follow(followed)
+    await followed.follow()
     assert (broadcasts, home.asked) == ([], [1]), "no frame while the destination is down"
     away.down, home.number, home.now = False, 4, 100
-    await relayer._follow(followed)
+    await followed.follow()
     assert (home.asked, {frame[8:40] for frame in broadcasts}) == ([1, 4], {name})
     assert relayer.receive_frame(frame_of(KEYS[1], name)) is None
     assert relayer.receive_frame(frame_of(KEYS[1], name)) is Reason.DUPLICATE
     assert relayer.receive_frame(frame_of(KEYS[1], name, selector=9)) is None, "another operator's"
     assert relayer.receive_frame(b"") is Reason.MALFORMED
-    await relayer._deliver(followed)
+    await followed.deliver()
     assert deliveries == []
     assert relayer.receive_frame(frame_of(KEYS[2], name)) is None
-    await relayer._deliver(followed)
-    await relayer._deliver(followed)
+    await followed.deliver()
+    await followed.deliver()
     assert [arguments.to for arguments in deliveries] == [THERE.off_ramp] * 2, (
         "a failed delivery is retried"
     )
     assert observed == []
     away.arrived, away.now = True, 170
-    await relayer._deliver(followed)
-    await relayer._deliver(followed)
+    await followed.deliver()
+    await followed.deliver()
     assert len(deliveries) == 2
     assert followed.origin.undelivered() == ()
     assert observed == [("ccip", Crossing(HERE.chain, THERE.chain, LANE.asset), 70_000)], "once"

@@ -286,17 +286,17 @@ async def test_no_frame_is_broadcast_if_the_leaves_do_not_match_the_hooks_root()
 
     chains: Any = {HOME: byzantine, AWAY: DishonestChain([], MessageTree().root)}
     relayer = BridgeRelayer(origins_of([route()], KEYS[0]), chains, broadcasts.append, bring)
-    (followed, _) = relayer._origins
+    (followed, _) = relayer.origins
     for logs in (logs_of(2), logs_of(3)[2:], logs_of(3)[:-1], [*logs_of(3), *logs_of(1)]):
         byzantine.logs = logs
         with pytest.raises(RemoteFault, match="endpoint_lied"):
-            await relayer._follow(followed)
+            await followed.follow()
         assert broadcasts == []
         assert followed.next_block == 0
     byzantine.logs = logs_of(3)
-    await relayer._follow(followed)
+    await followed.follow()
     assert [frame[8:40] for frame in broadcasts] == [message(nonce).id for nonce in range(3)]
-    await relayer._follow(followed)
+    await followed.follow()
     assert byzantine.reads == 5, "what was read is not read again"
     assert relayer.receive_frame(b"") is Reason.MALFORMED
     assert relayer.receive_frame(b"\0\0\0\x09" + broadcasts[0][4:]) is None
@@ -322,14 +322,14 @@ async def test_the_latency_of_other_senders_messages_is_observed() -> None:
     relayer = BridgeRelayer(
         origins, chains, lambda _: None, bring, lambda *arguments: observed.append(arguments)
     )
-    (followed, _) = relayer._origins
-    await relayer._follow(followed)
+    (followed, _) = relayer.origins
+    await followed.follow()
     assert (observed, len(followed.sent_at)) == ([], 3)
     away.done = (1).to_bytes(32, "big")
-    await relayer._undelivered(followed)
+    await followed.undelivered()
     assert observed == [("hyperlane", Crossing(HOME, AWAY, USDC), 30_000)] * 3
     assert followed.sent_at == {}
-    await relayer._undelivered(followed)
+    await followed.undelivered()
     assert len(observed) == 3, "each is observed once"
 
 
@@ -370,13 +370,13 @@ async def test_one_dead_destination_does_not_stop_the_others() -> None:
     relayer = BridgeRelayer(
         origins_of([bridge], KEYS[0]), chains, broadcasts.append, bring, turn_s=0.0
     )
-    followed = relayer._origins[0]
-    await relayer._follow(followed)
+    followed = relayer.origins[0]
+    await followed.follow()
     assert [frame[8:40] for frame in broadcasts] == [further.id]
-    await relayer._deliver(followed)
+    await followed.deliver()
     assert [call.chain for call in deliveries] == [third]
     assert {frame[8:40] for frame in broadcasts} == {away.id, further.id}, "frames are rebroadcast"
-    await relayer._deliver(followed)
+    await followed.deliver()
     assert len(deliveries) == 2, "with turn_s=0 it retries at once"
 
 

@@ -52,7 +52,7 @@ STATE = {
 
 def chain_with(state: dict[tuple[bytes, int], int]) -> SimulatedChain:
     chain = SimulatedChain(CHAIN, DepthFinality(1))
-    chain._blocks[-1].state.storage.update(state)
+    chain.state.storage.update(state)
     chain.mine(2)
     return chain
 

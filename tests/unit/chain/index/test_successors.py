@@ -79,7 +79,7 @@ async def roots(watcher: Watcher, chain: Chain, last: int, step: int) -> dict[in
         nursery.start_soon(watcher.run)
         with trio.fail_after(20):
             while watcher.index.newest is None or watcher.index.newest.number < last:
-                if chain._blocks[-1].header.ref.number <= last:
+                if (await chain.head()).ref.number <= last:
                     chain.mine(step)
                 await trio.sleep(0.01)
         for number in range(last + 1):

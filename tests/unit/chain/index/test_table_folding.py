@@ -135,6 +135,12 @@ async def started(chain: Chain, store: IndexStore, cut: SeenHead | None = None) 
     return newest.table
 
 
+async def start_briefly(watcher: Watcher) -> None:
+    """Stop a watcher before its first request."""
+    with trio.move_on_after(0):
+        await watcher.run()
+
+
 async def test_a_restart_reads_only_new_blocks() -> None:
     store, chain = Store(":memory:"), Chain()
     chain.mine(2 * FOLD_INTERVAL_BLOCKS)
@@ -171,11 +177,11 @@ async def test_a_restart_after_empty_blocks_needs_no_endpoint() -> None:
     cut = SeenHead(CHAIN, 5, ref.hash, table.root, 0)
     assert IndexStore(store, SPEC).until == 2, "quiet blocks are not written"
     again = Watcher(SPEC, chain, cut, IndexStore(store, SPEC))
-    again._resume()
+    await start_briefly(again)
     assert again.index.newest is not None
     assert again.index.newest.number == 5
     other = Watcher(SPEC, chain, replace(cut, account_root=bytes(32)), IndexStore(store, SPEC))
-    other._resume()
+    await start_briefly(other)
     assert other.index.newest is None
 
 

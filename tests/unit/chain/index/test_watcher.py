@@ -84,6 +84,12 @@ def price(dollars: int, at: int) -> SeenPrice:
     return SeenPrice(FEED.market, dollars * 10**8, at)
 
 
+async def start_briefly(watcher: Watcher) -> None:
+    """Stop a watcher before its first request."""
+    with trio.move_on_after(0):
+        await watcher.run()
+
+
 async def test_a_cancelled_refresh_still_updates_the_prices() -> None:
     chain = Chain()
     async with watched(chain) as watcher:
@@ -193,7 +199,7 @@ async def test_a_finality_violation_is_reported_and_stops_indexing(
         after = watcher.index.recent()
         assert [head.number for head in after] == [11, 12], "block 10 is as it was"
         assert {head.hash for head in after}.isdisjoint({head.hash for head in before})
-        assert after[-1].hash == chain._blocks[12].header.ref.hash
+        assert after[-1].hash == (await chain.by_number([12]))[0].ref.hash
         chain.mine(5)
         await trio.sleep(5)
         assert watcher.index.recent() == after, "until a person has looked"
@@ -213,8 +219,9 @@ async def test_a_final_block_that_vanishes_does_not_stop_the_watcher(
     chain.block = block  # type: ignore[method-assign]  # the endpoints' own forgetting
     async with watched(chain) as watcher:
         await until(lambda: watcher.index.newest is not None)
+        (parent,) = await chain.by_number([(await chain.head()).ref.number - 1])
+        hidden.add(parent.ref.hash)
         ahead = chain.mine(1)
-        hidden.add(chain._blocks[ahead.number - 2].header.ref.hash)
         await until(lambda: "missing_block" in watcher.last_error)
         hidden.clear()
         ahead = chain.mine(3)
@@ -258,14 +265,14 @@ async def test_a_restart_needs_no_endpoint_for_stored_events(tmp_path: Path) -> 
     down = Chain()
     down.broken = RemoteFault("endpoints", Reason.NO_QUORUM, "all are down")
     again = Watcher(SPEC, down, cut, IndexStore(store, SPEC))
-    again._resume()
+    await start_briefly(again)
     assert again.index.recent() == (cut,)
     assert list(again.index.newest.table.records(VAULT, TOPIC)) == list(
         newest.table.records(VAULT, TOPIC)
     )
     forged = replace(cut, account_root=b"\x05" * 32)
     doubtful = Watcher(SPEC, down, forged, IndexStore(store, SPEC))
-    doubtful._resume()
+    await start_briefly(doubtful)
     assert doubtful.index.newest is None, "what the agreement does not know is read again"
 
 

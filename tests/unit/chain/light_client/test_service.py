@@ -23,9 +23,10 @@ def _service(
     *,
     source: UpdateSource | None = None,
     store: Store | None = None,
+    kind: type[TrustStore] = TrustStore,
 ) -> LightClientService:
     trusted, spec = root or env.final().root, env.beacon.spec
-    book = TrustStore(store or Store(":memory:"), CHAIN, spec, trusted)
+    book = kind(store or Store(":memory:"), CHAIN, spec, trusted)
     return LightClientService(
         CHAIN, source or env, spec, trusted, lambda: env.now, book, stall_slots=stall_slots
     )
@@ -139,16 +140,26 @@ class Dead:
         raise RemoteFault(self.name, Reason.ENDPOINT_DOWN, "connection refused")
 
 
+class Switch:
+    """A node that can be replaced while a service uses it."""
+
+    def __init__(self, node: UpdateSource) -> None:
+        self.node = node
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self.node, name)
+
+
 async def test_a_dead_node_is_reported_until_it_answers_again(env: BeaconEnv) -> None:
-    service = _service(env)
+    service = _service(env, source=(switch := Switch(env)))
     await service.step(env.header)
     dead = _service(env, source=Dead())
     await dead.step(env.header)
     assert dead.last_error == "endpoint_down: dead: connection refused"
-    service._source = Dead()
+    switch.node = Dead()
     await service.step(env.header)
     assert service.health().reason is Reason.ENDPOINT_DOWN
-    service._source = env
+    switch.node = env
     await service.step(env.header)
     assert service.last_error == ""
 
@@ -161,10 +172,10 @@ async def test_a_restart_resumes_from_the_stored_state(env: BeaconEnv) -> None:
     env.grow(70)
     await service.step(env.header)
     before = service.anchor()
-    again = _service(env, root, source=Dead(), store=store)
+    again = _service(env, root, source=(switch := Switch(Dead())), store=store)
     await again.step(env.header)
     assert again.anchor() == before
-    again._source = env
+    switch.node = env
     env.grow(5)
     await again.step(env.header)
     assert again.last_error == ""
@@ -232,8 +243,7 @@ async def test_trusted_state_is_not_saved_on_every_slot(env: BeaconEnv) -> None:
             writes += 1
             super().save(state)
 
-    service = _service(env)
-    service._store = Counting(Store(":memory:"), CHAIN, env.beacon.spec, env.final().root)
+    service = _service(env, kind=Counting)
     for _ in range(60):
         await service.step(env.header)
         env.grow(1)
