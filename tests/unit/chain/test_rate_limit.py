@@ -13,6 +13,7 @@ from keeper.chain.passive_health import PassiveChainHealth
 from keeper.chain.port import Advance, FinalizedBlock
 from keeper.chain.rate_limit import Priority, priority
 from keeper.chain.reads import head_age, read
+from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.devnet.flaky_rpc.profile import PLANS, load
 from keeper.devnet.flaky_rpc.provider import Provider
@@ -21,8 +22,7 @@ from tests.support.stub_providers import ClockedNode, InProcess
 
 @pytest.fixture(autouse=True)
 def wall_clock_of_the_clocked_node(monkeypatch):
-    clock = SimpleNamespace(time=lambda: 80_000_000 + trio.current_time())
-    monkeypatch.setattr("keeper.chain.evm.latest.time", clock)
+    monkeypatch.setattr(CLOCK, "unix", lambda: 80_000_000 + trio.current_time())
 
 
 def provider(plan="unlimited", **changes):

@@ -4,6 +4,7 @@ import math
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from pathlib import Path
 
 import pytest
 import trio
@@ -26,7 +27,7 @@ from keeper.venues.routes.zerox import ZeroExRoute, ZeroExSettings
 from keeper.web.remote import Remote, Service
 from keeper.web.transport import WRITE_IDLE_S
 from tests.support.cached_packages import CCXT, installed
-from tests.support.transport import json_response
+from tests.support.transport import json_response, replace_transport
 
 ANSWER = b'{"jsonrpc":"2.0","id":1,"result":"0x1","retCode":0}'
 CLOSE, SILENCE = object(), object()
@@ -234,3 +235,21 @@ async def test_a_pause_stops_only_its_own_limit_and_credential(autojump_clock):
     assert (caught.value.may_have_executed, caught.value.retry_after_s) == (False, 20)
     Remote(URL, limit="reads").admit()
     Remote(f"{URL}#X-Key=another", limit="orders").admit()
+
+
+async def test_the_manuals_example_pauses_and_expires(autojump_clock, monkeypatch):
+    page = (Path(__file__).parents[3] / "docs/development/extending.md").read_text()
+    example, answers, times = {}, [json_response({"usd": "2000"})], []
+    exec(page.split("## Call an outside service")[1].split("```")[1][len("python") :], example)
+
+    async def stand_in(request):
+        times.append(trio.current_time())
+        return answers.pop() if answers else json_response({}, 429, retry_after="100")
+
+    replace_transport(monkeypatch, stand_in)
+    price, values = example["watch_price"](URL, "eth"), []
+    for _ in range(10):
+        values.append(await price.refresh(every_s=10))
+        await trio.sleep(10)
+    assert (values, times) == ([2_000] * 6 + [None] * 4, [0, 10])
+    assert "its rate limit was reached" in price.problem
