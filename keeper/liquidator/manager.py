@@ -16,6 +16,7 @@ from keeper.common.condition import Condition, Remedy, State, check, unknown
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
+from keeper.common.schedule import Backoff
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.liquidator.objects import UnopenedVenue, VenueRow
@@ -40,10 +41,8 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger(__name__)
 
-RETRY_S, MAX_RETRY_S = 2.0, 60.0
-"""The first and the longest pause before a venue is opened again; the pause doubles."""
-MAX_UNREAD_RETRY_S = 8.0
-"""The longest pause if the cause is an answer of the endpoint, which may be right the next time."""
+AFTER_FAILURE, AFTER_BAD_ANSWER = Backoff(2, 60), Backoff(2, 8)
+"""The pauses before a venue is opened again. An endpoint's next answer may be right."""
 
 
 def auction_of(spec: VenueSpec) -> Auction | None:
@@ -140,22 +139,21 @@ class VenueManager:
 
     async def _supervise(self, spec: VenueSpec) -> None:
         """Run one venue. No error of a venue or a plug-in may stop the others or the guard."""
-        pause = RETRY_S
+        failures = 0
         while True:
-            began = trio.current_time()
+            began, retry = trio.current_time(), AFTER_FAILURE
             try:
                 await self._open_and_run(spec)
             except (RemoteFault, ValueError) as fault:
                 if self._errors.get(spec.name) != str(fault):
                     log.warning("venue_waits", venue=spec.name, error=str(fault))
-                self._errors[spec.name], pause = str(fault), min(pause, MAX_UNREAD_RETRY_S)
+                self._errors[spec.name], retry = str(fault), AFTER_BAD_ANSWER
             except Exception as error:
                 log.exception("venue_failed", venue=spec.name)
                 self._errors[spec.name] = f"the liquidator failed and restarts: {_cause(error)}"
-            if trio.current_time() - began > MAX_RETRY_S:
-                pause = RETRY_S
-            await trio.sleep(pause)
-            pause = min(2 * pause, MAX_RETRY_S)
+            has_lasted = trio.current_time() - began > AFTER_FAILURE.max_s
+            failures = 1 if has_lasted else failures + 1
+            await trio.sleep(retry.pause_s(failures))
 
     async def _open_and_run(self, spec: VenueSpec) -> None:
         from keeper.liquidator.runner import VenueRunner

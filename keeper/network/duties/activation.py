@@ -12,7 +12,6 @@ A `Rotation` is the agreed state of the committee change; its `group_key` is the
 or 0 until that is generated. A watcher indexes a chain's finalized contract events into a table.
 """
 
-import time
 from collections.abc import Callable, Mapping
 
 import structlog
@@ -20,6 +19,7 @@ import structlog
 from keeper.chain.index.accounts import IndexedBlock
 from keeper.chain.index.watcher import Watcher
 from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.round_robin import RoundRobin, turn_of
@@ -73,7 +73,7 @@ class Activator:
         executor: Executor,
         me: int,
         size: int,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] = CLOCK.now,
     ) -> None:
         self._network, self._watchers, self._executor = network, watchers, executor
         self._me, self._size, self._clock = me, size, clock

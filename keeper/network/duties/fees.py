@@ -10,13 +10,13 @@ insurance fund, the committee, the rewards for executed awards, and the protocol
 venue's perpetual futures contract.
 """
 
-import time
 from collections.abc import Callable, Mapping
 
 import structlog
 
 from keeper.chain.index.watcher import Watcher
 from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.round_robin import TURN_S, RoundRobin, turn_of
@@ -59,7 +59,7 @@ class FeeDistributor:
         watchers: Mapping[ChainId, Watcher],
         executor: Executor,
         me: int,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] = CLOCK.now,
     ) -> None:
         self._setting, self._watchers, self._executor = setting, watchers, executor
         self._network: NetworkSpec = setting.network

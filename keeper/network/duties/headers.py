@@ -4,12 +4,12 @@ Light clients and third-party contracts then always find a recent one.
 """
 
 import math
-import time
 from collections.abc import Callable
 
 import structlog
 import trio
 
+from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -44,13 +44,13 @@ class HeaderLog:
     def ages(self) -> dict[ChainId, float]:
         """Return chain → seconds since its last header."""
         rows = self._store.read("SELECT chain, at FROM headers_posted")
-        return {chain: max(0.0, time.time() - at) for chain, at in rows}
+        return {chain: max(0.0, CLOCK.unix() - at) for chain, at in rows}
 
     def posted(self, chain: ChainId) -> None:
         """Record that a header was mined now."""
         with self._store.cached() as rows:
             rows.execute(
-                "INSERT OR REPLACE INTO headers_posted VALUES (?, ?)", (chain, int(time.time()))
+                "INSERT OR REPLACE INTO headers_posted VALUES (?, ?)", (chain, CLOCK.unix_s())
             )
 
 

@@ -11,7 +11,6 @@ Otherwise an attacker could make committee members pay gas for a thousand accoun
 the vault that replaces it.
 """
 
-import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 
@@ -21,6 +20,7 @@ import trio
 from keeper.chain.index.table import Table
 from keeper.chain.index.watcher import Watcher
 from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.round_robin import RoundRobin, turn_of
@@ -76,7 +76,7 @@ class VaultUpkeep:
         executor: Executor,
         me: int,
         size: int,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] = CLOCK.now,
     ) -> None:
         self._network, self._parameters, self._executor = network, parameters, executor
         self._watchers, self._clock = watchers, clock

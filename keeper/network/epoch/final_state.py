@@ -11,16 +11,16 @@ To adopt a block is to derive its snapshot locally. `application.setting` holds 
 constants.
 """
 
-import math
-import time
 from collections.abc import Callable, Sequence
 
 import structlog
 import trio
 
 from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
+from keeper.common.schedule import Schedule
 from keeper.network.epoch.state_transfer import StateServer, request_parts, request_whole
 from keeper.snapshot.application import MissingState, SnapshotApplication
 from keeper.snapshot.archive import Archive
@@ -107,7 +107,7 @@ class FinalState:
         self._unreliable: frozenset[bytes] = frozenset()
         """Peers whose last multi-part response was invalid. They are asked last."""
         self._backoff = 1
-        self._unlogged_restores, self._restore_log_due = 0, -math.inf
+        self._unlogged_restores, self._restore_logs = 0, Schedule()
         self._rule_failures: tuple[str, ...] = ()
         self.view = 0
         self.payloads: tuple[bytes, ...] = ()
@@ -184,7 +184,7 @@ class FinalState:
             for old in sorted(self._early_seals)[:-MAX_EARLY_SEALS]:
                 del self._early_seals[old]
             return
-        self._archive.add_seal(view, signature, _now_ms())
+        self._archive.add_seal(view, signature, CLOCK.unix_ms())
         self._on_seal(view)
 
     def _finish(self, block: Finalized, snapshot: Snapshot) -> None:
@@ -193,7 +193,7 @@ class FinalState:
         skipped = [self._pending.pop(older) for older in sorted(self._pending) if older < view]
         self.application.finalize(block.digest, snapshot)
         self.payloads = tuple(final.payload for final in (*skipped, block))
-        self._archive.add(block.digest, snapshot, _now_ms())
+        self._archive.add(block.digest, snapshot, CLOCK.unix_ms())
         self.final_at = trio.current_time()
         self._advance_to(snapshot)
         if snapshot.failures != self._rule_failures:
@@ -203,7 +203,7 @@ class FinalState:
         self._on_final(snapshot)
         seal = self._early_seals.pop(view, None)
         if seal is not None:
-            self._archive.add_seal(view, seal, _now_ms())
+            self._archive.add_seal(view, seal, CLOCK.unix_ms())
             self._on_seal(view)
 
     def _advance_to(self, snapshot: Snapshot) -> None:
@@ -279,14 +279,14 @@ class FinalState:
             self.application.add_state(digest, snapshot)
         self.retry()
         self._unlogged_restores += 1
-        if trio.current_time() >= self._restore_log_due:
+        if self._restore_logs.start_if_due(RESTORE_LOG_S):
             log.info(
                 "state_restored",
                 view=view,
                 times=self._unlogged_restores,
                 why="fetched from a peer, usually because a chain is not read up to the cut yet",
             )
-            self._unlogged_restores, self._restore_log_due = 0, trio.current_time() + RESTORE_LOG_S
+            self._unlogged_restores = 0
         self.restored.set()
         self.restored = trio.Event()
 
@@ -298,7 +298,3 @@ def _missing_text(view: int, without: Sequence[str], silent: Sequence[str]) -> s
     if silent:
         reasons.append(f"{', '.join(silent)} did not answer")
     return "; ".join(reasons)
-
-
-def _now_ms() -> int:
-    return int(time.time() * 1000)

@@ -10,9 +10,9 @@ refer to subjects, so the policy receives subjects as its task ids.
 `api.Wide` is a 128-bit integer, and `api.Term` holds a market's liquidation bonus.
 """
 
-import math
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 
 import trio
 
@@ -22,6 +22,8 @@ from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.legs import LegKind
+from keeper.common.observed import Observed
+from keeper.common.schedule import Backoff, Schedule
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.events import WORD_BYTES, unsigned
@@ -96,9 +98,12 @@ class ExecutionCosts:
     ) -> None:
         self._network, self._chains, self._native_markets = network, chains, native_markets
         self._markets, self._estimates = markets, estimates
-        self._fees: dict[ChainId, tuple[int, float]] = {}
+        self._prices_wei = {
+            id_: Observed(partial(self._read_price_wei, chain), MAX_FEE_AGE_S, Backoff(0, 0))
+            for id_, chain in sorted(chains.items())
+        }
         self.bonuses: dict[Place, int] = {}
-        self._used_at = self._refreshed_at = -math.inf
+        self._uses, self._refreshes = Schedule(), Schedule()
 
     async def run(self) -> None:
         """Keep the fees fresh while they are in use, until cancelled."""
@@ -108,40 +113,29 @@ class ExecutionCosts:
 
     async def refresh(self) -> None:
         """Read fees that went stale while the keeper was idle; give up after `REFRESH_S`."""
-        now = trio.current_time()
-        if now - self._refreshed_at < MAX_FEE_AGE_S:
-            return
-        self._refreshed_at = now
-        with trio.move_on_after(REFRESH_S):
-            async with trio.open_nursery() as nursery:
-                for id_, chain in self._chains.items():
-                    if (
-                        id_ not in self._fees
-                        or now - self._fees[id_][1] > MAX_FEE_AGE_S - FEE_POLL_S
-                    ):
-                        nursery.start_soon(self.read_fees, chain)
+        if self._refreshes.start_if_due(MAX_FEE_AGE_S):
+            with trio.move_on_after(REFRESH_S):
+                async with trio.open_nursery() as nursery:
+                    for price in self._prices_wei.values():
+                        nursery.start_soon(price.refresh, MAX_FEE_AGE_S - FEE_POLL_S)
 
     async def _poll_fees(self, chain: Chain) -> None:
         has_bonuses = False
         while True:
-            if not has_bonuses or trio.current_time() - self._used_at <= MAX_FEE_AGE_S:
-                await self.read_fees(chain)
+            if not has_bonuses or not self._uses.is_due(MAX_FEE_AGE_S):
+                await self._prices_wei[chain.id].refresh()
             if not has_bonuses:
                 with suppress(RemoteFault):
                     self.bonuses |= await read_bonuses(self._network, chain, self._markets)
                     has_bonuses = True
             await aligned_sleep(FEE_POLL_S)
 
-    async def read_fees(self, chain: Chain) -> None:
-        """Read one chain's fees. If it does not respond, the previous value ages."""
-        try:
-            fees = await chain.fees()
-        except RemoteFault:
-            return
+    async def _read_price_wei(self, chain: Chain) -> int:
+        """Return the base fee plus the tip that a liquidation first offers."""
+        fees = await chain.fees()
         # `amsterdam` is whether the gas schedule of that Ethereum fork applies.
         self._estimates.observe(chain.id, fees.amsterdam)
-        # `urgent_price` is the base fee plus the tip that a liquidation first offers, wei per gas.
-        self._fees[chain.id] = urgent_price(fees), trio.current_time()
+        return urgent_price(fees)
 
     def native_price(self, chain: ChainId, snapshot: Snapshot) -> int:
         """Return the agreed price of a chain's native token in 10**-8 USD, or 0 if unknown."""
@@ -153,12 +147,12 @@ class ExecutionCosts:
 
         With `keep_fresh`, the fees are polled for the next `MAX_FEE_AGE_S`.
         """
-        now = trio.current_time()
-        self._used_at = now if keep_fresh else self._used_at
+        if keep_fresh:
+            self._uses.start()
         gas_prices = []
-        for chain, (price_wei, seen_at) in sorted(self._fees.items()):
-            native_price = self.native_price(chain, snapshot)
-            if native_price and now - seen_at <= MAX_FEE_AGE_S:
+        for chain, price in self._prices_wei.items():
+            native_price, price_wei = self.native_price(chain, snapshot), price.value
+            if native_price and price_wei is not None:
                 gas_prices.append(api.Gas(chain, price_wei, native_price))
         return tuple(gas_prices)
 
