@@ -12,12 +12,14 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import trio
 
+from keeper.chain.concurrent import gather
 from keeper.common.errors import LocalError
 from keeper.common.units import ChainId
 from keeper.devnet.batch_sender import BatchSender
@@ -180,6 +182,16 @@ class Cluster:
     def is_saved(self) -> bool:
         """Whether the chains are saved when they stop, so that the devnet can be continued."""
         return self.hub.spec.state is not None
+
+    async def skip_finality(self) -> None:
+        """Mine the blocks after which the present ones are final, if that takes more than two."""
+
+        async def mine(anvil: Anvil) -> None:
+            for _ in range(anvil.spec.slots_in_an_epoch):  # prices are published in between
+                await anvil.mine(2)
+
+        slow = [anvil for anvil in self.chains.values() if anvil.spec.slots_in_an_epoch > 1]
+        await gather([partial(mine, anvil) for anvil in slow])
 
     async def finish_auctions(self, announce: Callable[[str], None]) -> None:
         """Wait a short time for the open auctions, because a stopped winner pays a penalty."""

@@ -30,7 +30,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.devnet import previous_release
 from keeper.devnet.batch_sender import BatchSender, broadcast
 from keeper.devnet.beacon_node import run_beacon
-from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
+from keeper.devnet.chains import Anvil, ensure_anvil, free_port, run_anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess, Strategy
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.socket import serve_provider
@@ -45,6 +45,7 @@ from keeper.devnet.litecoind import (
 from keeper.devnet.multicall import install_multicall
 from keeper.devnet.playground import run_bridge
 from keeper.devnet.reaper import run_reaper
+from keeper.devnet.sizing import SPARE_ACCOUNTS, DevnetSize
 from keeper.network.deploy.contract_calls import creation, transaction
 from keeper.network.deploy.contracts import (
     NewMarket,
@@ -73,12 +74,9 @@ LIGHT_CLIENTS = "light-clients.toml"
 KEEPER_FUNDS_WEI = 200 * 10**18
 SENDER_FUNDS_WEI = 50 * 10**18
 """Gas funds of each of a keeper's other sending accounts."""
-LIQUIDATION_LIMIT_PER_ACCOUNT = 125_000 * 10**6
-"""µUSD that each funded account adds to the liquidation limit per window."""
-NEGATIVE_GATE_S = 30
-"""How long withdrawals stop after bad debt that insurance cannot pay, as after a price shock."""
 READY_S = 90.0
 """Seven keepers on two cores generate their key in well under a minute."""
+_DEFAULT_SIZE = DevnetSize(traders=60)
 
 Announce = Callable[[str], None]
 
@@ -107,6 +105,7 @@ async def run_cluster(
     adjust: Callable[[Parameters], Parameters] | None = None,
     history: int = 256,
     saves: bool = False,
+    finality_s: int = 0,
 ) -> AsyncIterator[Cluster]:
     """Run a local network inside the context.
 
@@ -116,7 +115,7 @@ async def run_cluster(
         keepers: how many keepers, all in the first committee.
         chains: how many chains; the first is the hub, the others are venues.
         announce: receives progress messages.
-        accounts: funded accounts per chain, for the deployer and the traders.
+        accounts: the traders and `SPARE_ACCOUNTS`, for which the devnet is sized (sizing.py).
         light_client: every chain has a simulated beacon, and keepers take only proven blocks.
         policies: policies by kind that every keeper runs besides its liquidation policy.
         providers: a simulated RPC provider's profile for each chain; none by default.
@@ -132,21 +131,22 @@ async def run_cluster(
         adjust: changes the devnet's parameters.
         history: the number of recent blocks whose state a chain keeps.
         saves: the chains are saved when they stop, so that saved.py can continue them.
+        finality_s: the time until a block is final, without `providers`; 0 for two blocks.
     """
     announce("starting chains (the first time, anvil is fetched)")
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
     async with AsyncExitStack() as stack:
         guard = await stack.enter_async_context(run_reaper())
-        anvils = {}
+        anvils, size = {}, DevnetSize(accounts - SPARE_ACCOUNTS, finality_s)
         for index in range(chains):
-            block_s = providers[index].mined_s if providers else 1
             chain = ChainId(FIRST_CHAIN + index)
-            spec = AnvilSpec(chain, block_time_s=block_s, accounts=accounts, history=history)
+            spec = size.chain(chain, history)
+            if providers:
+                spec = replace(spec, block_time_s=providers[index].mined_s)
             if saves:
                 spec = replace(spec, state=state_file(folder, chain))
                 state_file(folder, chain).parent.mkdir(exist_ok=True)
             anvils[spec.chain] = await stack.enter_async_context(run_anvil(binary, spec, guard))
-            await install_multicall(anvils[spec.chain].rpc)
         daemons: list[Litecoind] = []
         if coin_history:
             announce(f"mining {coin_history:,} past Litecoin blocks")
@@ -155,10 +155,10 @@ async def run_cluster(
             running = run_litecoind(folder / name, guard, beside=first, history=coin_history)
             daemons.append(await stack.enter_async_context(running))
         announce("deploying contracts")
-        depths = [profile.final_blocks for profile in providers] or [2] * chains
-        cluster = await _deploy(
-            folder, anvils, keepers, depths, tick_ms, daemons, hourly, previous, adjust
-        )
+        cluster = await deploy(
+            folder, anvils, keepers, size, depths=[profile.final_blocks for profile in providers],
+            tick_ms=tick_ms, coins=daemons, hourly=hourly, previous=previous, adjust=adjust,
+        )  # fmt: skip
         for anvil, profile in zip(anvils.values(), providers, strict=False):
             served = serve_provider(profile, anvil.rpc)
             cluster.providers[anvil.chain] = await stack.enter_async_context(served)
@@ -179,12 +179,14 @@ async def run_cluster(
             await trio.Path(folder / LIGHT_CLIENTS).write_text(_light_client_sections(cluster))
         stack.push_async_callback(stop_keepers, cluster)
         announce(f"creating {keepers} keepers and posting their bonds")
-        await _make_keepers(cluster, keepers)
+        await _make_keepers(cluster, keepers, BOND_WEI * size.factor)
+        await cluster.skip_finality()
         async with trio.open_nursery() as nursery:
             for keeper in cluster.keepers:
                 nursery.start_soon(keeper.start)
         announce("generating the group key")
         await _register_first_committee(cluster)
+        await cluster.skip_finality()
         announce("the committee's key is registered on every chain")
         yield cluster
 
@@ -202,21 +204,27 @@ async def stop_keepers(cluster: Cluster) -> None:
                 nursery.start_soon(keeper.stop)
 
 
-async def _deploy(
+async def deploy(
     folder: Path,
     anvils: dict[ChainId, Anvil],
     keepers: int,
-    depths: Sequence[int],
-    tick_ms: int,
-    coins: list[Litecoind],
-    hourly: int,
+    size: DevnetSize = _DEFAULT_SIZE,
+    *,
+    depths: Sequence[int] = (),
+    tick_ms: int = TICK_MS,
+    coins: Sequence[Litecoind] = (),
+    hourly: int = HOURLY_LIMIT_UUSD,
     previous: bool = False,
     adjust: Callable[[Parameters], Parameters] | None = None,
 ) -> Cluster:
+    """Deploy a network's contracts and write its descriptor; see `run_cluster` for the options.
+
+    `depths` replaces the size's finality, with a number of blocks for each chain.
+    """
+    for anvil in anvils.values():
+        await install_multicall(anvil.rpc)
     network = keccak(b"flowkeeper devnet" + secrets.token_bytes(16))
-    parameters = _devnet_parameters(
-        Parameters.devnet(list(anvils)), anvils[min(anvils)].spec.accounts
-    )
+    parameters = size.parameters(sorted(anvils))
     if adjust is not None:
         parameters = adjust(parameters)
     if coins:
@@ -239,9 +247,11 @@ async def _deploy(
             markets=markets,
             assets=[("USDC", 10**8)],
             finality_depth=depth,
-            hourly=hourly,
+            hourly=hourly * size.factor,
         )
-        for chain, depth in zip(sorted(anvils), depths, strict=True)
+        for chain, depth in zip(
+            sorted(anvils), depths or [size.final_blocks] * len(anvils), strict=True
+        )
     ]
     specs = await gather(deployments)
     if previous:
@@ -273,17 +283,7 @@ async def _deploy(
     (folder / "password").write_text(PASSWORD + "\n")
     (folder / "password").chmod(0o600)
     spec = descriptor.load(folder / "network.json")
-    return Cluster(folder, anvils, spec, parameters, wallets, litecoin_daemons=coins)
-
-
-def _devnet_parameters(parameters: Parameters, accounts: int) -> Parameters:
-    """Return parameters with a short withdrawal stop and a liquidation limit for all traders."""
-    value = max(parameters.liquidation.window_value, accounts * LIQUIDATION_LIMIT_PER_ACCOUNT)
-    return replace(
-        parameters,
-        liquidation=replace(parameters.liquidation, window_value=value),
-        breakers=replace(parameters.breakers, negative_gate_blocks=NEGATIVE_GATE_S),
-    )
+    return Cluster(folder, anvils, spec, parameters, wallets, litecoin_daemons=list(coins))
 
 
 async def _with_litecoin_feed(wallet: BatchSender, hub: ChainSpec) -> ChainSpec:
@@ -294,7 +294,7 @@ async def _with_litecoin_feed(wallet: BatchSender, hub: ChainSpec) -> ChainSpec:
     return replace(hub, feeds=tuple(feeds))
 
 
-async def _make_keepers(cluster: Cluster, count: int) -> None:
+async def _make_keepers(cluster: Cluster, count: int, bond_wei: int) -> None:
     ports = [free_port() for _ in range(2 * count)]
     if cluster.contracts[0].contract("Standby") is not None:  # borrowers ask keepers for the duties
         path = trio.Path(cluster.folder / "network.json")
@@ -309,7 +309,11 @@ async def _make_keepers(cluster: Cluster, count: int) -> None:
         process.is_detached = cluster.is_saved
         cluster.keepers.append(make_home(cluster, process, bootstrap))
     await fund(cluster, cluster.keepers)
-    await join(cluster, cluster.keepers)
+    if bond_wei > BOND_WEI:  # the deployer's funds would not suffice
+        funds = hex(KEEPER_FUNDS_WEI + bond_wei)
+        for keys in filter(None, (keeper.keys for keeper in cluster.keepers)):
+            await cluster.hub.rpc.call("anvil_setBalance", ["0x" + keys.address.hex(), funds])
+    await join(cluster, cluster.keepers, bond_wei)
 
 
 def bootstrap_multiaddr(keeper: KeeperProcess) -> str:
@@ -369,7 +373,9 @@ async def fund(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
     await gather([partial(wallet.send, *transfers) for wallet in cluster.wallets.values()])
 
 
-async def join(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
+async def join(
+    cluster: Cluster, keepers: Sequence[KeeperProcess], bond_wei: int = BOND_WEI
+) -> None:
     """Post every keeper's bond, as `keeper bond join` does."""
     hub = cluster.hub
     bonds = cluster.spec.chain(cluster.spec.hub).contract("Bonds")
@@ -378,7 +384,7 @@ async def join(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
     for keeper in keepers:
         assert keeper.keys is not None
         bond = transaction(
-            "Bonds", bonds, "join", admin, keeper.keys.peer_id, value=BOND_WEI, gas=500_000
+            "Bonds", bonds, "join", admin, keeper.keys.peer_id, value=bond_wei, gas=500_000
         )
         wallet = BatchSender(hub.rpc, hub.chain, keeper.keys.operator)
         raws += await wallet.sign([bond])

@@ -9,7 +9,9 @@ its archive lists the final views.
 
 import json
 from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,9 +19,11 @@ import trio
 
 from keeper.chain.http import HttpRpc
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table, initial_table
+from keeper.common.errors import RemoteFault
 from keeper.common.quantile import P50, P99, quantile
+from keeper.common.reasons import Reason
 from keeper.common.store import Store
-from keeper.common.units import ChainId
+from keeper.common.units import ChainId, ceil_div
 from keeper.contracts import topic
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.network.deploy.contract_calls import view
@@ -29,8 +33,8 @@ from keeper.snapshot.state import SnapshotState
 
 EXECUTED_TOPIC = topic("Awards", "Executed")
 LEAF_USED_TOPIC = topic("Vault", "LeafUsed")  # a vault executed a sealed decision
-LOG_BLOCKS = 500
-"""Blocks per query. All logs of a long run would exceed the largest answer that is accepted."""
+LOG_BLOCKS, RECEIPT_BLOCKS = 500, 50
+"""Blocks per request. With a crowd, their logs exceed the largest answer, and fewer are read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +85,18 @@ def _raw(text: str) -> bytes:
     return bytes.fromhex(text[2:])
 
 
+async def _in_parts(read: Callable[[range], Awaitable[None]], blocks: range, size: int) -> None:
+    """Read blocks in order, `size` at a time, and fewer once an answer has been too large."""
+    while blocks:
+        try:
+            await read(blocks[:size])
+            blocks = blocks[size:]
+        except RemoteFault as fault:
+            if fault.reason is not Reason.MALFORMED or size == 1:
+                raise
+            size = ceil_div(min(size, len(blocks)), 8)
+
+
 async def read_events(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
     """Read only a chain's logs and its account table, up to its head."""
     return await _read_events(rpc, spec, int(await rpc.call("eth_blockNumber"), 16))
@@ -89,23 +105,25 @@ async def read_events(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
 async def _read_events(rpc: HttpRpc, spec: ChainSpec, head: int) -> ChainFacts:
     facts = ChainFacts(spec, head=head)
     addresses = ["0x" + address.hex() for _, address in spec.contracts]
-    rows = []
-    for first in range(spec.start_block, head + 1, LOG_BLOCKS):
-        span = {"fromBlock": hex(first), "toBlock": hex(min(head, first + LOG_BLOCKS - 1))}
-        rows += await rpc.call("eth_getLogs", [{"address": addresses, **span}])
-    for row in rows:
-        facts.logs.append(
+
+    async def read(blocks: range) -> None:
+        span = {"fromBlock": hex(blocks[0]), "toBlock": hex(blocks[-1])}
+        facts.logs += [
             ChainLog(
                 _raw(row["address"]),
-                tuple(_raw(topic) for topic in row["topics"]),
+                tuple(map(_raw, row["topics"])),
                 _raw(row["data"]),
                 int(row["blockNumber"], 16),
                 row["transactionHash"],
             )
-        )
+            for row in await rpc.call("eth_getLogs", [{"address": addresses, **span}])
+        ]
+
+    await _in_parts(read, range(spec.start_block, head + 1), LOG_BLOCKS)
     # With `folds`, a table compacts its finished entries into one hash.
     before = initial_table(folds=spec.folds)
-    facts.table = before.apply(IndexedLog(log.address, log.topics, log.data) for log in facts.logs)
+    logs = (IndexedLog(log.address, log.topics, log.data) for log in facts.logs)
+    facts.table = await trio.to_thread.run_sync(before.apply, logs)  # this process may mine blocks
     return facts
 
 
@@ -127,24 +145,25 @@ async def read_chain(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
     """Read a chain from its contracts' first block to its head. Every fact is as of that head."""
     facts = await read_balances(rpc, spec)
     await _read_blocks(rpc, facts)
-    await _read_receipts(rpc, facts, facts.head)
+    blocks = range(spec.start_block, facts.head + 1)
+    await _in_parts(partial(_read_receipts, rpc, facts), blocks, RECEIPT_BLOCKS)
     return facts
 
 
 async def _read_blocks(rpc: HttpRpc, facts: ChainFacts) -> None:
     numbers = sorted({log.block for log in facts.logs})
-    blocks = await rpc.batch([("eth_getBlockByNumber", [hex(n), False]) for n in numbers])
-    facts.times = {
-        number: int(block["timestamp"], 16) for number, block in zip(numbers, blocks, strict=True)
-    }
+
+    async def read(part: range) -> None:
+        requests = [("eth_getBlockByNumber", [hex(numbers[at]), False]) for at in part]
+        for at, block in zip(part, await rpc.batch(requests), strict=True):
+            facts.times[numbers[at]] = int(block["timestamp"], 16)
+
+    await _in_parts(read, range(len(numbers)), LOG_BLOCKS)
 
 
-async def _read_receipts(rpc: HttpRpc, facts: ChainFacts, head: int) -> None:
+async def _read_receipts(rpc: HttpRpc, facts: ChainFacts, blocks: range) -> None:
     """Read the receipts of every block, so that reverted transactions are counted too."""
-    first = facts.spec.start_block
-    answers = await rpc.batch(
-        [("eth_getBlockReceipts", [hex(number)]) for number in range(first, head + 1)]
-    )
+    answers = await rpc.batch([("eth_getBlockReceipts", [hex(number)]) for number in blocks])
     for receipts in answers:
         for receipt in receipts or ():
             facts.gas[receipt["transactionHash"]] = int(receipt["gasUsed"], 16)
@@ -226,8 +245,8 @@ def executions(facts: ChainFacts) -> dict[bytes, list[ChainLog]]:
     return by_task
 
 
-def mean_gas(facts: ChainFacts, logs: list[ChainLog]) -> int:
-    """Return the mean gas of the transactions that made these events; 0 for none."""
+def mean_gas(facts: ChainFacts, logs: list[ChainLog], *, per_event: bool = False) -> int:
+    """Return the gas that made these events, per transaction or per event; 0 for none."""
     hashes = {log.transaction for log in logs}
     used: list[Any] = [facts.gas[hash_] for hash_ in hashes if hash_ in facts.gas]
-    return sum(used) // len(used) if used else 0
+    return sum(used) // len(logs if per_event else used) if used else 0

@@ -11,6 +11,7 @@ therefore never meet chains that are older than the blocks that they have agreed
 import socket
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import msgspec
@@ -40,6 +41,8 @@ class SavedChain(msgspec.Struct, frozen=True):
     port: int
     accounts: int
     history: int
+    block_time_s: int | None = 1
+    slots_in_an_epoch: int = 1
 
 
 class Setup(msgspec.Struct, frozen=True):
@@ -64,8 +67,8 @@ def write(cluster: Cluster, options: Mapping[str, Option]) -> None:
     setup = Setup(
         dict(options),
         tuple(
-            SavedChain(chain, anvil.port, anvil.spec.accounts, anvil.spec.history)
-            for chain, anvil in cluster.chains.items()
+            msgspec.convert(replace(anvil.spec, port=anvil.port), SavedChain, from_attributes=True)
+            for anvil in cluster.chains.values()
         ),
         tuple((keeper.http_port, keeper.p2p_port) for keeper in cluster.keepers),
         cluster.bridge,
@@ -135,9 +138,7 @@ async def continue_cluster(
         cluster.bridge = setup.bridge
         for row in setup.chains:
             state = state_file(folder, row.chain)
-            chain = AnvilSpec(
-                row.chain, row.port, accounts=row.accounts, history=row.history, state=state
-            )
+            chain = AnvilSpec(**msgspec.structs.asdict(row), state=state)
             anvil = await stack.enter_async_context(run_anvil(binary, chain, guard))
             cluster.chains[row.chain] = anvil
             cluster.wallets[row.chain] = BatchSender(anvil.rpc, row.chain, anvil.key(0))

@@ -4,11 +4,13 @@
     … prices move …                                 ─▶ some close ─▶ PnL is settled ─▶ withdraw
 
 The trades are derived from a seed. Traders call contracts only, never a keeper. The first argument
-of their calls, 0, selects the owner's first margin account.
+of their calls selects one of the owner's margin accounts.
 """
 
 import random
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -21,19 +23,17 @@ from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId, ceil_div, symbol
 from keeper.devnet.batch_sender import BatchSender, broadcast
 from keeper.devnet.cluster import Cluster, scaled_timeout
-from keeper.network.deploy.contract_calls import bulk_view, transaction
+from keeper.devnet.crowd import CROWD_OWNER, granted_credits, send_for_crowd
+from keeper.devnet.sizing import KEYED_TRADERS, added_margin_ppm, pool_funds
+from keeper.network.deploy.contract_calls import bulk_view, transaction, view
 from keeper.settings.network import ChainSpec
-from keeper.transactions.calls import BatchCall, MinedCall
+from keeper.transactions.calls import BatchCall
 
 USD = 10**6
 GAS = 1_000_000
 """A fixed limit: a deposit cannot be estimated before its approval is mined."""
 FIRST_ACCOUNT = 10
 """Lower mnemonic accounts belong to the deployer or are spare."""
-POOL_FUNDS, POOL_FUNDS_EACH = 3_000_000 * USD, 50_000 * USD
-"""The liquidity pool's minimum funds, and its funds per trader. On two chains together, the
-latter exceeds half of the largest position.
-"""
 SAFE_LEVERAGE_PPM = (1_500_000, 2_500_000, 3_500_000)
 HIGH_LEVERAGE_PPM = (6_400_000, 6_800_000, 7_200_000)
 """After a fall of 12 %, longs with high leverage are liquidatable and safe longs are not."""
@@ -50,7 +50,10 @@ ACCOUNTS_PER_POLL = 32
 
 @dataclass(frozen=True, slots=True)
 class Trader:
-    """One trader: deposits and credit in µUSD, position in 10**-8 ETH, signed."""
+    """One trader: deposits and credit in µUSD, position in 10**-8 ETH, signed.
+
+    A trader of a crowd has no `secret`, and is the margin account `index` of `CROWD_OWNER`.
+    """
 
     secret: bytes
     owner: bytes
@@ -59,18 +62,25 @@ class Trader:
     on_venue: int
     size: int
     credit: int
+    index: int = 0
 
 
 def make_traders(cluster: Cluster, seed: int, count: int, price_e8: int) -> list[Trader]:
-    """Return traders drawn from a seed: longs and shorts, with safe or high leverage."""
-    rng = random.Random(seed)
+    """Return traders drawn from a seed: longs and shorts, with safe or high leverage.
+
+    Where slow finality raises the margin, each has that much more collateral after the fall.
+    """
+    rng, added_ppm = random.Random(seed), added_margin_ppm(cluster.parameters) * 88 // 100
     traders = []
     for at in range(count):
         deposit = rng.randrange(2_000, 20_000) * USD
         leverage = rng.choice(HIGH_LEVERAGE_PPM if rng.random() < 0.4 else SAFE_LEVERAGE_PPM)
+        leverage = leverage * PPM // (PPM + leverage * added_ppm // PPM)
         short = rng.random() < 0.25
         on_venue = deposit // 5 if at % 4 == 3 else 0
-        traders.append(make_trader(cluster, at, deposit, leverage, price_e8, on_venue, short=short))
+        terms = deposit, leverage, price_e8, on_venue
+        in_crowd = at >= KEYED_TRADERS
+        traders.append(make_trader(cluster, at, *terms, short=short, in_crowd=in_crowd))
     return traders
 
 
@@ -83,22 +93,26 @@ def make_trader(
     on_venue: int = 0,
     *,
     short: bool = False,
+    in_crowd: bool = False,
 ) -> Trader:
     """Return the trader of a mnemonic account with the given collateral and leverage."""
     market = cluster.parameters.margin.market_of[symbol("ETH-USD")]
-    secret = cluster.hub.key(FIRST_ACCOUNT + at)
-    owner = BatchSender(cluster.hub.rpc, cluster.spec.hub, secret).address
+    secret, owner, index = b"", CROWD_OWNER, at
+    if not in_crowd:
+        secret, index = cluster.hub.key(FIRST_ACCOUNT + at), 0
+        owner = BatchSender.account(secret)
     notional = deposit * leverage_ppm // PPM
     size = notional * 10 ** (market.decimals + 2) // price_e8
     credit = ceil_div(ceil_div(notional * market.initial_ppm, PPM) * CREDIT_SLACK_PPM, PPM)
     return Trader(
         secret,
         owner,
-        cluster.spec.account(owner),
+        cluster.spec.account(owner, index),
         deposit - on_venue,
         on_venue,
         -size if short else size,
         credit,
+        index,
     )
 
 
@@ -120,25 +134,30 @@ class TraderActions:
 
     async def _send_as_traders(
         self, chain: ChainId, sends: Sequence[tuple[Trader, Sequence[BatchCall]]]
-    ) -> list[MinedCall]:
+    ) -> None:
         raws: list[str] = []
         for trader, calls in sends:
-            raws += await self._wallet(trader, chain).sign(
-                [replace(call, gas=GAS) for call in calls]
-            )
-        return await broadcast(self.cluster.chains[chain].rpc, raws) if raws else []
+            if trader.secret:
+                limited = [replace(call, gas=GAS) for call in calls]
+                raws += await self._wallet(trader, chain).sign(limited)
+        if raws:
+            await broadcast(self.cluster.chains[chain].rpc, raws)
+        crowd = [call for trader, calls in sends if not trader.secret for call in calls]
+        await send_for_crowd(self.cluster.wallets[chain], crowd)
 
     async def fund(self) -> None:
         """Fund the liquidity pool and give every trader tokens."""
         await gather([partial(self._fund_on, chain) for chain in self.cluster.contracts])
 
     async def _fund_on(self, chain: ChainSpec) -> None:
-        funds = max(POOL_FUNDS, len(self.traders) * POOL_FUNDS_EACH)
+        funds = pool_funds(len(self.traders))
         wallet, token, vault = self._wallet_token_vault(chain)
+        amounts = Counter[bytes]()
+        for trader in self.traders:
+            amounts[trader.owner] += self._deposit(trader, chain.id)
         sends = [
-            BatchCall(token, bulk_call_data("DevToken", "mint", trader.owner, amount), gas=200_000)
-            for trader in self.traders
-            for amount in (self._deposit(trader, chain.id),)
+            BatchCall(token, bulk_call_data("DevToken", "mint", owner, amount), gas=200_000)
+            for owner, amount in amounts.items()
             if amount
         ]
         sends += [
@@ -170,7 +189,8 @@ class TraderActions:
         perps = _contract(self.venue, "Perps")
 
         def request(trader: Trader) -> BatchCall:
-            return BatchCall(perps, bulk_call_data("Perps", "request_credit", 0, trader.credit))
+            data = bulk_call_data("Perps", "request_credit", trader.index, trader.credit)
+            return BatchCall(perps, data)
 
         await self._send_as_traders(
             self.venue.id, [(trader, [request(trader)]) for trader in self.traders]
@@ -178,21 +198,18 @@ class TraderActions:
 
     async def _deposit_on(self, chain: ChainSpec) -> None:
         _, token, vault = self._wallet_token_vault(chain)
-        await self._send_as_traders(
-            chain.id,
-            [
-                (
-                    trader,
-                    [
-                        BatchCall(token, bulk_call_data("DevToken", "approve", vault, amount)),
-                        BatchCall(vault, bulk_call_data("Vault", "deposit", 0, token, amount)),
-                    ],
-                )
-                for trader in self.traders
-                for amount in (self._deposit(trader, chain.id),)
-                if amount
-            ],
-        )
+        deposits = [(it, amount) for it in self.traders if (amount := self._deposit(it, chain.id))]
+        allowances = Counter[bytes]()
+        for trader, amount in deposits:
+            allowances[trader.owner] += amount
+
+        def calls(trader: Trader, amount: int) -> Iterator[BatchCall]:
+            if allowance := allowances.pop(trader.owner, 0):  # once for each owner
+                yield BatchCall(token, bulk_call_data("DevToken", "approve", vault, allowance))
+            yield BatchCall(vault, bulk_call_data("Vault", "deposit", trader.index, token, amount))
+
+        sends = [(trader, list(calls(trader, amount))) for trader, amount in deposits]
+        await self._send_as_traders(chain.id, sends)
 
     async def credited(self) -> int:
         """Return how many traders have their credit, or 0 until the liquidity pool has its own.
@@ -220,6 +237,28 @@ class TraderActions:
         """Open every trader's position, and return a block of the venue that contains them all."""
         return await self._trade(self.traders, closes=False)
 
+    async def open_as_credited(self, first_block: int, announce: Callable[[str], None]) -> int:
+        """Open each position once a block from `first_block` on has the trader's credit.
+
+        If all waited for the last credit, the first would expire. Return as `open` does.
+        """
+        rpc, perps = self.cluster.chains[self.venue.id].rpc, _contract(self.venue, "Perps")
+        waiting, count = {trader.account: trader for trader in self.traders}, len(self.traders)
+        ready, last, shown = list[Trader](), 0, 0
+        async with aclosing(granted_credits(rpc, perps, first_block)) as granted:
+            async for limits in granted:
+                for account, limit in limits.items():
+                    if account in waiting and limit >= waiting[account].credit:
+                        ready.append(waiting.pop(account))
+                if ready and await self._credited(ready[-1:]):  # the pool needs its credit too
+                    last, ready = await self._trade(ready, closes=False), []
+                    if (tenths := 10 * (count - len(waiting)) // count) > shown:
+                        announce(f"{count - len(waiting):,} of {count:,} positions are open")
+                        shown = tenths
+                if not (waiting or ready):
+                    break
+        return last
+
     async def close(self, traders: Sequence[Trader]) -> int:
         """Close these traders' positions fully, and return a block in which all are closed."""
         return await self._trade(traders, closes=True)
@@ -235,11 +274,14 @@ class TraderActions:
         def order(trader: Trader) -> BatchCall:
             size = abs(trader.size) if closes else trader.size
             # The last argument is the limit price, and 0 accepts any price.
-            return BatchCall(perps, bulk_call_data("Perps", "order", 0, market, size, closes, 0))
+            data = bulk_call_data("Perps", "order", trader.index, market, size, closes, 0)
+            return BatchCall(perps, data)
 
         await self._send_as_traders(
             self.venue.id, [(trader, [order(trader)]) for trader in traders]
         )
+        if any(not trader.secret for trader in traders):
+            await self._fill(traders)
         self.cluster.price_requested = True  # the devnet then publishes its prices at once
         rpc = self.cluster.chains[self.venue.id].rpc
         left = [trader.account for trader in traders]
@@ -254,6 +296,18 @@ class TraderActions:
                 await trio.sleep(0.5 if waiting else 0)
         raise LocalError(f"keepers did not fill {len(traders)} orders in {FILL_TIMEOUT_S} s")
 
+    async def _fill(self, traders: Sequence[Trader]) -> None:
+        """Publish the price again and fill the orders. Keepers fill only 64 in a block."""
+        wallet, perps = self.cluster.wallets[self.venue.id], _contract(self.venue, "Perps")
+        feed = next(it.address for it in self.venue.feeds if it.market == symbol("ETH-USD"))
+        price = await view(wallet.rpc, "DevFeed", feed, "latestAnswer")
+        fills = [
+            BatchCall(perps, bulk_call_data("Perps", "fill", trader.account, self._pool_account))
+            for trader in traders
+        ]
+        publish = transaction("DevFeed", feed, "set_answer", price, gas=200_000)
+        await send_for_crowd(wallet, fills, may_fail=True, first=[publish])
+
     async def _call_view(self, function: str, accounts: Sequence[bytes]) -> list[Any]:
         """Return the result of the venue's view function for each account."""
         rpc, perps = self.cluster.chains[self.venue.id].rpc, _contract(self.venue, "Perps")
@@ -266,8 +320,8 @@ class TraderActions:
 
         def request(trader: Trader) -> BatchCall:
             amount = trader.on_hub * share_ppm // PPM
-            data = bulk_call_data("Vault", "request_withdraw", 0, token, amount, trader.owner)
-            return BatchCall(vault, data)
+            request = trader.index, token, amount, trader.owner
+            return BatchCall(vault, bulk_call_data("Vault", "request_withdraw", *request))
 
         await self._send_as_traders(hub.id, [(trader, [request(trader)]) for trader in traders])
 

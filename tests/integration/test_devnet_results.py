@@ -44,3 +44,23 @@ async def test_logs_and_token_balances_are_read_at_the_same_block(anvil_binary):
         facts = await read_chain(DepositBeforeEachCall(), spec)
     assert facts.vault_balances == {token: amount}
     assert [held for *_, held in balances(spec, facts.table)] == [amount]
+
+
+async def test_fewer_blocks_are_read_at_once_if_an_answer_is_too_large(anvil_binary, monkeypatch):
+    async with chain_of(anvil_binary) as anvil:
+        wallet, parameters = BatchSender(anvil.rpc, anvil.chain, anvil.key(0)), Parameters.devnet()
+        spec = await deploy_chain(
+            wallet, keccak(b"results"), parameters, hub=True, venue=False, markets=[],
+            assets=[("USDC", 10**8)],
+        )  # fmt: skip
+        register = transaction("Vault", spec.vault, "register", 0, gas=100_000)
+        for raw in await wallet.sign([register] * 100):
+            await anvil.rpc.call("eth_sendRawTransaction", [raw])
+            await anvil.mine()
+        whole = await read_chain(anvil.rpc, spec)
+        monkeypatch.setattr("keeper.chain.rpc.MAX_BODY", 50_000)
+        monkeypatch.setattr("keeper.devnet.results.RECEIPT_BLOCKS", 500)
+        in_parts = await read_chain(anvil.rpc, spec)
+    assert len(whole.logs) >= 100
+    assert in_parts.logs[: len(whole.logs)] == whole.logs
+    assert in_parts.gas.items() >= whole.gas.items()

@@ -74,7 +74,7 @@ async def test_a_borrower_quotes_locks_looks_cancels_and_escapes(
         trio.open_nursery() as nursery,
     ):
         anvils = {HUB: hub, LOANS: other}
-        cluster = await launch._deploy(tmp_path, anvils, 4, [2, 2], 500, [], 10**12)
+        cluster = await launch.deploy(tmp_path, anvils, 4, hourly=10**12)
         lending = await deploy_lending(cluster, CACHE, {"key": 1_245_000})
         vault = await deploy_stata(lending.aave, lending.usdc, CACHE)
         await save(vault, lending.usdc, 50_000 * USD, lending.owners["key"])

@@ -57,6 +57,7 @@ from keeper.devnet.scenarios import (
     upgrade,
 )
 from keeper.devnet.scenarios.report_text import report_rows
+from keeper.devnet.sizing import MAX_FINALITY_S, MAX_TRADERS, ORDINARY_TRADERS, SPARE_ACCOUNTS
 from keeper.network.deploy.contracts import HOURLY_LIMIT_UUSD
 
 app = typer.Typer(
@@ -99,6 +100,8 @@ STANDALONE = {
     "basis": ("--keep", _RPC_PROFILE, "--prices", "--light-client"),
 }
 """Scenarios that start and stop their own two chains, with the options that they do not support."""
+AT_SIZE = ("cross-chain-liquidation", "calm", "idle")
+"""The scenarios that support --finality, and more than `ORDINARY_TRADERS` traders."""
 NOT_IN_ARENA = (_RPC_PROFILE, "--light-client", "--coins", "--shock")
 
 
@@ -118,7 +121,7 @@ def up(
         str, typer.Option(help="One of " + ", ".join(SCENARIOS) + ".")
     ] = "cross-chain-liquidation",
     seed: Annotated[int, typer.Option(help="Random seed for the simulated traders.")] = 1,
-    traders: Annotated[int, typer.Option(min=1, max=2_000, help="Trader accounts.")] = 60,
+    traders: Annotated[int, typer.Option(min=1, max=MAX_TRADERS, help="Trader accounts.")] = 60,
     shock: Annotated[
         str, typer.Option(metavar=PERCENT, help="The price change, such as -12%.")
     ] = "-12%",
@@ -165,6 +168,13 @@ def up(
             min=1, help="Divide the times of --rpc-profile by this: 100 turns 15 min into 9 s."
         ),
     ] = 100,
+    finality: Annotated[
+        int,
+        duration_option(
+            "The time until a block is final, such as 2m; by default, two blocks.",
+            maximum=MAX_FINALITY_S,
+        ),
+    ] = 0,
     tick: Annotated[
         float,
         duration_option(
@@ -248,6 +258,17 @@ def up(
             f"the scenario {scenario} does not support {' or '.join(unsupported)}",
             remedy="leave the option out, or choose another --scenario",
         )
+    if scenario not in AT_SIZE and (finality or traders > ORDINARY_TRADERS):
+        option = "--finality" if finality else f"more than {ORDINARY_TRADERS:,} traders"
+        raise ConfigError(
+            f"the scenario {scenario} does not support {option}",
+            remedy=f"choose one of {', '.join(AT_SIZE)}",
+        )
+    if finality and (rpc_profile or light_client or coins or aave):
+        raise ConfigError(
+            "it cannot be combined with --rpc-profile, --light-client, --coins or --aave",
+            where="--finality",
+        )
     if scenario == "crash-night" and prices is None:
         raise ConfigError(
             "the scenario crash-night replays a real day", remedy="add --prices FILE, with a crash"
@@ -260,7 +281,9 @@ def up(
         shock_ppm=0 if scenario == "calm" else parse_price_change_ppm(shock, "--shock"),
         prices=tuple(_downsample(read_series(prices))) if prices else (),
         # The slowest chain's time to finality: blocks until final × seconds per block.
-        final_s=max((profile.final_blocks * profile.mined_s for profile in profiles), default=0),
+        final_s=max(
+            (profile.final_blocks * profile.mined_s for profile in profiles), default=finality
+        ),
     )
     steps = arena_market.read_steps(prices) if scenario == "arena" else []
     value: dict[str, Any] = {}
@@ -296,7 +319,8 @@ def up(
                 new_cluster = partial(
                     run_cluster, folder, CACHE, keepers=keepers, announce=progress.announce,
                     chains=chains, providers=profiles, tick_ms=round(tick * 1000),
-                    policies=POLICIES.get(scenario), accounts=traders + 20,
+                    policies=POLICIES.get(scenario), accounts=traders + SPARE_ACCOUNTS,
+                    finality_s=finality,
                     light_client=light_client, coins=has_coins, coin_history=coin_history,
                     sections=hedging_policy.SECTIONS if scenario == "neutral" else "",
                     hourly=upgrade.HOURLY_LIMIT if scenario == "upgrade" else HOURLY_LIMIT_UUSD,

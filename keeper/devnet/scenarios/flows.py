@@ -43,7 +43,8 @@ from keeper.devnet.scenarios.liquidation import (
     until,
     wait_until_idle,
 )
-from keeper.devnet.scenarios.report import AGES_S, unhealthy
+from keeper.devnet.scenarios.report import unhealthy
+from keeper.devnet.sizing import usual_age_s
 from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TraderActions, make_trader
 from keeper.flows.deadline import RequiredDeposit, make_order
 from keeper.flows.health import seconds_above
@@ -454,7 +455,7 @@ class _FlowsScenario:
         tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
         prices = {symbol(name): price for name, price in self.feeds.prices.items()}
         parameters = self.cluster.parameters.margin
-        ages = dict.fromkeys(tables, AGES_S)  # the assumed age of each chain's data
+        ages = {it.chain: usual_age_s(it) for it in self.cluster.parameters.margin.chains}
         return Engine(Marks(prices, funding(self.cluster.spec, tables), parameters, ages))
 
     def _margin(self, facts: Mapping[ChainId, ChainFacts], trader: Trader) -> AccountMargin:

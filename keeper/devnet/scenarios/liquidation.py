@@ -10,18 +10,18 @@ profit or loss.
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Any
 
 import trio
 
-from keeper.chain.concurrent import gather
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, symbol
 from keeper.devnet.cluster import Cluster, KeeperProcess, scaled_timeout
+from keeper.devnet.crowd import large_blocks
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import read_chains, read_events, read_store
 from keeper.devnet.scenarios.report import RunRecord, make_report, unhealthy
+from keeper.devnet.sizing import KEYED_TRADERS
 from keeper.devnet.traders import Trader, TraderActions, make_traders
 
 MARKET = "ETH-USD"
@@ -29,10 +29,6 @@ WITHDRAWING_TRADERS = 5
 WITHDRAW_PPM = 200_000
 QUIET_POLLS = 4
 POLL_S = 0.5
-TRADERS_PER_BATCH = 600
-"""Traders per batch of credit requests. With thousands at once, the first credit would expire
-before the last is granted.
-"""
 
 Announce = Callable[[str], None]
 KeeperStatuses = Mapping[int, dict[str, Any]]
@@ -56,7 +52,7 @@ class Options:
 
     def timeout_s(self, seconds: float) -> float:
         """Return a timeout for 60 traders, scaled to this run's traders and finality."""
-        return (seconds + 10 * self.final_s) * max(1.0, self.traders / 60)
+        return (seconds + 10 * self.final_s) * max(1.0, self.traders / 60) ** 0.5
 
 
 async def run(cluster: Cluster, options: Options, announce: Announce) -> dict[str, Any]:
@@ -85,41 +81,32 @@ async def take_positions(
 ) -> None:
     """Make the deposits of `all_traders`, then open the positions of `actions` with credit."""
     announce(f"views are sealed; {options.traders} traders deposit and ask for credit")
-    if len(actions.traders) <= TRADERS_PER_BATCH:
+    is_crowd = len(actions.traders) > KEYED_TRADERS
+    venue = cluster.chains[actions.venue.id].rpc
+    async with large_blocks([anvil.rpc for anvil in cluster.chains.values() if is_crowd]):
+        first = int(await venue.call("eth_blockNumber"), 16)
         await all_traders.fund()
         await all_traders.deposit_and_request_credit()
-        await _open_with_credit(cluster, actions, options, announce)
-        return
-    depositing, opening = trio.Lock(), trio.Lock()
-
-    async def take(traders: Sequence[Trader]) -> None:  # one batch deposits while another opens
-        batch = TraderActions(cluster, traders, actions.venue)
-        async with depositing:
-            await batch.fund()
-            await batch.deposit()
-        async with opening:
-            await batch.request_credit()
-            await _open_with_credit(
-                cluster, batch, replace(options, traders=len(traders)), announce
-            )
-
-    starts = range(0, len(actions.traders), TRADERS_PER_BATCH)
-    await gather([partial(take, actions.traders[at : at + TRADERS_PER_BATCH]) for at in starts])
-
-
-async def _open_with_credit(
-    cluster: Cluster, actions: TraderActions, options: Options, announce: Announce
-) -> None:
-    await until(
-        f"{len(actions.traders)} sealed credits",
-        lambda: all_credited(actions),
-        options.timeout_s(60),
-    )
-    announce("credit is sealed and applied; positions are opened")
-    last = await actions.open()
+        await cluster.skip_finality()
+        last = await _open(actions, first if is_crowd else None, options, announce)
+    await cluster.skip_finality()
     await cluster.wait(
         "a cut with all positions", cut_passed(actions.venue.id, last), options.timeout_s(60)
     )
+
+
+async def _open(
+    actions: TraderActions, first_block: int | None, options: Options, announce: Announce
+) -> int:
+    """Open the positions: all at once, or those of a crowd as their credits arrive."""
+    awaited, seconds = f"{len(actions.traders)} sealed credits", options.timeout_s(60)
+    if first_block is None:
+        await until(awaited, lambda: all_credited(actions), seconds)
+        announce("credit is sealed and applied; positions are opened")
+        return await actions.open()
+    with trio.move_on_after(scaled_timeout(seconds)):
+        return await actions.open_as_credited(first_block, announce)
+    raise LocalError(f"{awaited} did not happen in {seconds:g} s")
 
 
 async def fall_and_clear(
@@ -135,7 +122,7 @@ async def fall_and_clear(
     announce("computing the report")
     facts = await read_chains(cluster)
     stores = [await read_store(keeper) for keeper in cluster.keepers]
-    return make_report(cluster, facts, stores, record)
+    return await trio.to_thread.run_sync(make_report, cluster, facts, stores, record)
 
 
 def all_sealed(seen: KeeperStatuses) -> bool:
@@ -189,7 +176,7 @@ async def _shock(cluster: Cluster, feeds: Feeds, options: Options, announce: Ann
         await feeds.move(MARKET, options.shock_ppm)
     block = await cluster.hub.rpc.call("eth_getBlockByNumber", ["latest", False])
     prices = {symbol(name): price for name, price in feeds.prices.items()}
-    unhealthy_accounts = unhealthy(cluster, facts, prices)
+    unhealthy_accounts = await trio.to_thread.run_sync(unhealthy, cluster, facts, prices)
     announce(f"{len(unhealthy_accounts)} accounts are below maintenance")
     return RunRecord(int(block["timestamp"], 16), unhealthy_accounts, restarts=0, withdrawn=(0, 0))
 
@@ -244,9 +231,8 @@ async def wait_until_idle(
 def _leaving(traders: Sequence[Trader], record: RunRecord, options: Options) -> list[Trader]:
     """Return a few unaffected traders. If they keep their positions, only shorts qualify."""
     # `on_hub` is the amount of a trader's deposit on the hub.
-    healthy = [
-        trader for trader in traders if trader.account not in record.liquidatable and trader.on_hub
-    ]
+    keyed = (trader for trader in traders if trader.secret and trader.on_hub)
+    healthy = [trader for trader in keyed if trader.account not in record.liquidatable]
     shorts = [trader for trader in healthy if trader.size < 0][: WITHDRAWING_TRADERS // 2]
     longs = [trader for trader in healthy if trader.size > 0][: WITHDRAWING_TRADERS - len(shorts)]
     return shorts + longs if options.close else shorts
@@ -265,8 +251,9 @@ async def _leave(
     if options.close:
         last = await actions.close(leaving)
         announce("the positions are closed; their results are cleared")
-        await cluster.wait("a cut with the closes", cut_passed(actions.venue.id, last), 60)
-        await wait_until_idle(cluster, "their results cleared", 60)
+        seconds = options.timeout_s(60)
+        await cluster.wait("a cut with the closes", cut_passed(actions.venue.id, last), seconds)
+        await wait_until_idle(cluster, "their results cleared", seconds)
     announce("withdrawals are requested and sealed")
     await actions.request_withdrawals(leaving, WITHDRAW_PPM)
     requested = sum(trader.on_hub * WITHDRAW_PPM // PPM for trader in leaving)
@@ -274,6 +261,6 @@ async def _leave(
     async def paid() -> bool:
         return sum(await actions.tokens_of(leaving)) - sum(before) >= requested
 
-    await until("sealed withdrawals", paid, 120)
+    await until("sealed withdrawals", paid, options.timeout_s(120))
     received = sum(await actions.tokens_of(leaving)) - sum(before)
     return replace(record, withdrawn=(requested, received))

@@ -28,6 +28,7 @@ from keeper.devnet.results import (
     mean_gas,
     percentiles,
 )
+from keeper.devnet.sizing import usual_age_s
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks, Unpriced
 from keeper.snapshot.archive import ArchivedView
@@ -35,8 +36,6 @@ from keeper.snapshot.clearing.conservation import clearing_sums
 
 HEADED_TOPIC = topic("Snapshots", "Headed")  # a view's header was recorded with its seal
 _VOID_SELECTOR = selector("Awards", "void")  # cancels the award of an account that recovered
-AGES_S = 5
-"""The age of each chain's agreed block that the scenario assumes when it computes health."""
 
 UNEXPLAINED = "the chain shows no cause"
 
@@ -69,7 +68,7 @@ def unhealthy(
         prices,
         funding(cluster.spec, tables),
         cluster.parameters.margin,
-        dict.fromkeys(tables, AGES_S),
+        {chain: usual_age_s(cluster.parameters.margin.chain_of[chain]) for chain in tables},
     )
     engine = Engine(marks)
     # System accounts, such as the liquidity pools, belong to no trader and are never liquidated.
@@ -251,19 +250,20 @@ def _gas(facts: Mapping[ChainId, ChainFacts], venue: ChainFacts) -> dict[str, in
     return {
         "seal": mean_gas(hub, hub.events("Snapshots", HEADED_TOPIC)),
         "execute": mean_gas(venue, venue.events("Awards", EXECUTED_TOPIC)),
-        "claim": mean_gas(hub, hub.events("Vault", LEAF_USED_TOPIC)),
+        "claim": mean_gas(hub, hub.events("Vault", LEAF_USED_TOPIC), per_event=True),
     }
 
 
 def extra_transactions(venue: ChainFacts) -> list[str]:
     """Return the cause of each transaction to Awards that did not execute a task."""
     voided = venue.events("Awards", VOIDED_TOPIC)
+    executed = venue.events("Awards", EXECUTED_TOPIC)
     causes = [f"{log.transaction}: voided the award of an account that recovered" for log in voided]
     for transaction, block, data in venue.reverted:
         cause = UNEXPLAINED
         for ended, logs in (
             ("voided", voided),
-            ("executed", venue.events("Awards", EXECUTED_TOPIC)),
+            ("executed", executed),
         ):
             for log in logs:
                 if log.topics[1] in data:

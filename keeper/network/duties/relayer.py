@@ -158,7 +158,8 @@ class DecisionRelayer:
                 item.lane.own.discard(item)
                 if used := self._used.get(item.decision.chain):
                     used.forget(item.decision.leaf)
-        new = [item for decision in added if (item := self._add(decision, snapshot))]
+        delays_s = self._void_delays_s(added, snapshot)
+        new = [item for it in added if (item := self._add(it, delays_s.get(it.key, 0)))]
         # In a fixed order, chosen ids could take the whole standby allowance.
         standby = [item for item in new if item.lane.kind is LaneKind.STANDBY]
         random.shuffle(standby)
@@ -175,16 +176,14 @@ class DecisionRelayer:
                 self._schedule(item, min(item.due_at, item.lane.first_attempt_at(item)))
         self._waiting.set(len(self._items))
 
-    def _add(self, decision: Decision, snapshot: Snapshot) -> PendingDecision | None:
+    def _add(self, decision: Decision, delay_s: int) -> PendingDecision | None:
         """Begin to track a decision, unless it is known or this keeper does not relay it."""
         lane = self._lanes.get((decision.chain, self._lane_kind(decision)))
         if lane is None or decision.kind not in RELAYED_KINDS or _name(decision) in self._items:
             return None
         first = int.from_bytes(decision.leaf[:4], "big")
         turn = self._size if self._me is None else turn_of(self._me, self._size, first)
-        item = PendingDecision(
-            decision, lane, turn, self._clock(), self._delay_s(decision, snapshot)
-        )
+        item = PendingDecision(decision, lane, turn, self._clock(), delay_s)
         self._items[_name(decision)] = item
         if not turn:
             lane.own.add(item)
@@ -200,21 +199,19 @@ class DecisionRelayer:
             return LaneKind.STANDBY
         return LaneKind.URGENT if decision.kind in URGENT_KINDS else LaneKind.SINGLE
 
-    def _delay_s(self, decision: Decision, snapshot: Snapshot) -> float:
-        """Return how long a void waits for an execution that may be on its way already.
+    def _void_delays_s(self, added: Sequence[Decision], snapshot: Snapshot) -> dict[bytes, int]:
+        """Return task → how long its void waits for an execution that may be on its way already.
 
         If both were in one block, the later one would revert at its sender's cost. After the wait,
         the void's simulation fails at no cost. Before the winner's window, a void does not wait.
         """
-        if decision.kind != "Attestation" or not self._network.contracts.counts_seconds:
-            return 0.0
+        tasks = {decision.key for decision in added if decision.kind == "Attestation"}
+        if not tasks or not self._network.contracts.counts_seconds:
+            return {}
         now_s = time_s(self._network, snapshot.header.tick) + CLOCK_SLACK_S
         awards = decode_awards(snapshot.state.rules["award"]).awards
-        begun = (
-            award for award in awards if award.task.id == decision.key and award.start <= now_s
-        )
         # `step` is the length of a runner-up's window.
-        return next((award.step for award in begun), 0.0)
+        return {it.task.id: it.step for it in awards if it.task.id in tasks and it.start <= now_s}
 
     def on_seal(self, view: int) -> None:
         """Record that a view is sealed and archived. The turns of its decisions begin now."""

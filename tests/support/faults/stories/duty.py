@@ -18,7 +18,6 @@ from keeper.devnet.aave import deploy_aave
 from keeper.devnet.chains import AnvilSpec, run_anvil
 from keeper.devnet.contract_harness import MAX_UINT, Contract, ContractHarness, automining
 from keeper.devnet.feeds import first_prices
-from keeper.network.deploy.creation import HOURLY_LIMIT_UUSD
 from keeper.network.runners.standby.capacity import max_duties
 from tests.support.faults import clock
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
@@ -61,8 +60,8 @@ class OnDuty(Story):
         for chain in NAMES:
             spec = AnvilSpec(chain, block_time_s=None, accounts=12)
             anvils[chain] = await stack.enter_async_context(run_anvil(anvil_binary(), spec))
-        cluster = self.cluster = await launch._deploy(
-            world.machine.home.parent, anvils, 1, [2, 2], self.rules.block_ms, [], HOURLY_LIMIT_UUSD
+        cluster = self.cluster = await launch.deploy(
+            world.machine.home.parent, anvils, 1, tick_ms=self.rules.block_ms
         )
         self._contracts = [_hex(spec.contract("Standby")) for spec in cluster.contracts]
         self._usdc = [spec.tokens[0].address for spec in cluster.contracts]

@@ -24,7 +24,6 @@ from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.feeds import first_prices
 from keeper.devnet.traders import USD, TraderActions, make_trader
 from keeper.network.deploy.contracts import install_committee
-from keeper.network.deploy.creation import HOURLY_LIMIT_UUSD
 from tests.support.faults.catalog import Event, Fault
 from tests.support.faults.chain import ARBITRUM_RULES, ChainRules, NodeError
 from tests.support.faults.inline_policy import inline_policies
@@ -93,8 +92,8 @@ class Member(Story):
         for chain in NAMES:
             spec = AnvilSpec(chain, block_time_s=None, accounts=12)
             anvils[chain] = await stack.enter_async_context(run_anvil(anvil_binary(), spec))
-        cluster = self._cluster = await launch._deploy(
-            world.machine.home.parent, anvils, self.members, [2, 2], TICK_MS, [], HOURLY_LIMIT_UUSD
+        cluster = self._cluster = await launch.deploy(
+            world.machine.home.parent, anvils, self.members, tick_ms=TICK_MS
         )
         self._prices = first_prices(cluster)
         self._traders = [

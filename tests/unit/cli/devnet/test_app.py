@@ -148,3 +148,15 @@ def test_status_shows_why_a_standalone_keeper_is_not_ready(guard_devnet, monkeyp
 def test_a_guard_devnet_names_the_command_that_it_does_not_support(guard_devnet, command, options):
     error = CliRunner().invoke(app, [*command.split(), guard_devnet, *options]).exception
     assert f"the scenario guard does not support `keeper {command}`" in str(error)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (("--scenario=arena", "--traders=2001"), "more than 2,000 traders"),
+        (("--scenario=flows", "--finality=2m"), "does not support --finality"),
+        (("--finality=2m", "--rpc-profile=base"), "cannot be combined"),
+    ],
+)
+def test_a_size_that_a_scenario_cannot_play_is_refused(arguments, message):
+    assert message in str(up(*arguments).exception)

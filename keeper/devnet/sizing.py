@@ -1,0 +1,111 @@
+"""Size a devnet's chains, funds and parameters for its traders and its time to finality."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from keeper.common.units import ChainId, ceil_div, symbol
+from keeper.devnet.chains import AnvilSpec
+from keeper.margin.latency import latency_haircut, time_to_act
+from keeper.network.deploy.block_timing import BlockTiming
+from keeper.network.deploy.creation import GAP_PPM
+from keeper.network.deploy.plan_parameters import main_set
+from keeper.settings.parameters import ChainParameters, MarginParameters, Parameters
+from keeper.settings.parameters.capacity import Pool, with_liquidation_limit
+
+MAX_TRADERS, MAX_FINALITY_S = 20_000, 600
+"""With slower finality, margins are so high that a fall of 12 % liquidates almost nobody."""
+ORDINARY_TRADERS = 2_000
+"""The traders for which the devnet's bonds, hourly limits, queues and market depths suffice. For
+more traders they grow in proportion."""
+KEYED_TRADERS = 600
+"""The traders that sign with a key of their own. Further ones are a crowd (crowd.py)."""
+SPARE_ACCOUNTS = 20
+"""The funded accounts besides the traders'."""
+POOL_FUNDS, POOL_FUNDS_EACH = 3_000_000 * 10**6, 50_000 * 10**6
+"""A liquidity pool's minimum funds on each chain, and its funds per trader, in µUSD. On two chains
+together, the latter exceeds half of the largest position.
+"""
+NEGATIVE_GATE_S = 30
+"""How long withdrawals stop after bad debt that insurance cannot pay, as after a price shock."""
+_LARGE_BLOCK_S, _LARGE_HISTORY, _SPARE_HISTORY = 2, 96, 24
+"""With 20,000 traders, anvil needs a quarter of a second for a block's state root, and 30 MB to
+keep that state. It keeps the states back to a little before the final block, up to a limit."""
+
+
+def pool_funds(traders: int) -> int:
+    """Return the µUSD that a scenario gives to a venue's pool on each chain."""
+    return max(POOL_FUNDS, traders * POOL_FUNDS_EACH)
+
+
+def usual_age_s(chain: ChainParameters) -> int:
+    """Return the age of a chain's agreed block. `finality_s` has a reserve of a half."""
+    return 5 + 2 * chain.finality_s // 3
+
+
+def added_margin_ppm(parameters: Parameters) -> int:
+    """Return the share of a position in ether that slow finality adds to its margin."""
+
+    def haircut(margin: MarginParameters) -> int:
+        chain, ether = margin.chains[0], margin.underlying_of[symbol("ETH")]
+        return latency_haircut(margin.latency, ether, time_to_act(chain, usual_age_s(chain)))
+
+    return haircut(parameters.margin) - haircut(Parameters.devnet([1]).margin)
+
+
+@dataclass(frozen=True, slots=True)
+class DevnetSize:
+    """A devnet's traders, and its seconds to finality; 0 for two blocks."""
+
+    traders: int
+    finality_s: int = 0
+
+    @property
+    def factor(self) -> int:
+        """How many times `ORDINARY_TRADERS` it has, rounded up."""
+        return max(1, ceil_div(self.traders, ORDINARY_TRADERS))
+
+    @property
+    def block_s(self) -> int:
+        """The block time."""
+        return _LARGE_BLOCK_S if self.factor > 1 else 1
+
+    @property
+    def final_blocks(self) -> int:
+        """How far below the head the final block lies. Anvil counts in two epochs."""
+        return 2 * max(1, ceil_div(self.finality_s, 2 * self.block_s))
+
+    def chain(self, chain: ChainId, history: int) -> AnvilSpec:
+        """Return a chain that keeps the states of at least `history` blocks, unless it is large."""
+        needed = self.final_blocks + _SPARE_HISTORY
+        is_large = self.factor > 1
+        return AnvilSpec(
+            chain,
+            block_time_s=self.block_s,
+            slots_in_an_epoch=self.final_blocks // 2,
+            accounts=(KEYED_TRADERS if is_large else self.traders) + SPARE_ACCOUNTS,
+            history=min(needed, _LARGE_HISTORY) if is_large else max(needed, history),
+        )
+
+    def parameters(self, chains: Sequence[ChainId]) -> Parameters:
+        """Return the set "devnet", or with slow finality the time limits of the set "main".
+
+        The limit on liquidated value follows from the pools, by the rule of a deployment plan.
+        """
+        base, factor = Parameters.devnet(chains), self.factor
+        if self.finality_s:
+            timing = BlockTiming(1000 * self.block_s, self.final_blocks * self.block_s)
+            base = main_set(base, dict.fromkeys(chains, timing))
+        depths = tuple(replace(it, depth=it.depth * factor) for it in base.margin.underlyings)
+        sized = replace(
+            base,
+            margin=replace(base.margin, underlyings=depths),
+            breakers=replace(base.breakers, negative_gate_blocks=NEGATIVE_GATE_S),
+            clearing=replace(
+                base.clearing,
+                credits_per_hour=base.clearing.credits_per_hour * factor,
+                transfers_per_hour=base.clearing.transfers_per_hour * factor,
+                netting_ticks=ceil_div(base.clearing.netting_ticks, factor),
+            ),
+        )
+        value = len(chains) * pool_funds(self.traders)
+        return with_liquidation_limit(sized, [Pool(chain, value, GAP_PPM) for chain in chains[1:]])

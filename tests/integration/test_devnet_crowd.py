@@ -1,0 +1,93 @@
+"""A crowd of traders takes its positions on bare chains, with credits from a stand-in committee."""
+
+from contextlib import AsyncExitStack
+
+import pytest
+import trio
+from coincurve import PrivateKey
+
+from keeper.common.hashing import keccak
+from keeper.common.merkle import Proofs, merkle_root
+from keeper.common.units import ChainId
+from keeper.contracts import encode_call
+from keeper.contracts.leaves import CREDIT_LEAF, seal_message
+from keeper.contracts.records.positions import accounts, pool_account
+from keeper.devnet import launch, results
+from keeper.devnet.batch_sender import BatchSender
+from keeper.devnet.chains import run_anvil
+from keeper.devnet.crowd import send_for_crowd
+from keeper.devnet.feeds import FIRST_PRICES
+from keeper.devnet.scenarios.liquidation import MARKET, Options, take_positions
+from keeper.devnet.sizing import KEYED_TRADERS, DevnetSize, pool_funds
+from keeper.devnet.traders import USD, TraderActions, make_trader
+from keeper.network.deploy.contracts import install_committee
+from keeper.transactions.calls import BatchCall
+from tests.support.anvil import anvil_binary  # noqa: F401
+from tests.support.contracts import NEVER, lift_even, members
+
+pytestmark = pytest.mark.anvil
+KEY = PrivateKey(keccak(b"group key"))
+
+
+async def grant_credits(cluster, actions):
+    """Grant the requested credits, a third of them at a time."""
+    venue, anvil = actions.venue, cluster.chains[actions.venue.id]
+    wallet, perps = BatchSender(anvil.rpc, venue.id, anvil.key(1)), venue.contract("Perps")
+    group_key = int.from_bytes(KEY.public_key.format()[1:])
+    wallets = {venue.id: cluster.wallets[venue.id]}
+    await install_committee(
+        wallets, [venue], epoch=1, group_key=group_key, config=KEY.secret, members=members()
+    )
+    limits = [(pool_account(cluster.spec, venue.id), pool_funds(len(actions.traders)))]
+    limits += [(trader.account, trader.credit) for trader in actions.traders]
+    leaves = [CREDIT_LEAF.leaf(cluster.spec.id, 1, venue.id, perps, *it, 1, NEVER) for it in limits]
+    root, proofs = merkle_root(leaves), Proofs(leaves)
+    signature = KEY.sign_schnorr(seal_message(cluster.spec.id, 1, 1, root))
+    rx, s = signature[:32], signature[32:]
+    seal = (1, 1, root, int.from_bytes(rx), lift_even(rx), int.from_bytes(s))
+    last = {"to": "0x" + perps.hex()}
+    last["data"] = "0x" + encode_call("Perps", "request_nonce", limits[-1][0]).hex()
+    while not int(await anvil.rpc.call("eth_call", [last, "latest"]), 16):  # noqa: ASYNC110
+        await trio.sleep(0.2)
+    calls = [
+        BatchCall(perps, encode_call("Perps", "apply_credit", seal, proofs.of(at), *it, 1, NEVER))
+        for at, it in enumerate(limits)
+    ]
+    for part in range(3):
+        await send_for_crowd(wallet, calls[part::3])
+
+
+async def test_a_crowd_takes_its_positions_without_waiting_for_finality(
+    anvil_binary,  # noqa: F811
+    tmp_path,
+):
+    size = DevnetSize(traders=2, finality_s=120)
+    async with AsyncExitStack() as stack:
+        anvils = {}
+        for chain in map(ChainId, (launch.FIRST_CHAIN, launch.FIRST_CHAIN + 1)):
+            running = run_anvil(anvil_binary, size.chain(chain, history=0))
+            anvils[chain] = await stack.enter_async_context(running)
+        cluster = await launch.deploy(tmp_path, anvils, 4, size)
+        traders = [
+            make_trader(
+                cluster, at, 5_000 * USD, 7_200_000, FIRST_PRICES[MARKET], at % 2 * USD,
+                short=at % 3 == 0, in_crowd=at >= size.traders,
+            )
+            for at in range(KEYED_TRADERS + 1)
+        ]  # fmt: skip
+        actions = TraderActions(cluster, traders)
+        with trio.fail_after(300):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(grant_credits, cluster, actions)
+                await take_positions(cluster, actions, actions, Options(), print)
+        rpc = anvils[actions.venue.id].rpc
+        final, head = [
+            await rpc.call("eth_getBlockByNumber", [tag, False]) for tag in ("finalized", "latest")
+        ]
+        facts = await results.read_chains(cluster)
+    assert int(head["number"], 16) - int(final["number"], 16) >= 120
+    assert facts[actions.venue.id].logs[-1].block <= int(final["number"], 16)
+    legs = accounts(cluster.spec, {chain: read.table for chain, read in facts.items()})
+    for trader in traders:
+        sizes = [trader.on_hub, trader.on_venue, trader.size]
+        assert sorted(leg.size for leg in legs[trader.account]) == sorted(filter(None, sizes))

@@ -1,0 +1,61 @@
+"""A devnet's parameters follow its traders and its time to finality."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import symbol
+from keeper.devnet.sizing import MAX_FINALITY_S, MAX_TRADERS, DevnetSize
+from keeper.devnet.traders import make_traders
+from keeper.margin.engine import Engine
+from keeper.margin.marks import Marks
+from keeper.settings.parameters import Parameters
+from keeper.settings.parameters.capacity import queue_size
+from keeper.settings.rules import RULE_SETS, rules_of
+from keeper.snapshot.clearing.outstanding import free_collateral
+
+CHAINS, ETH, USDC, VENUE = (1, 2), symbol("ETH-USD"), symbol("USDC"), bytes(20)
+
+
+@pytest.mark.parametrize("traders", [1, 2_001, MAX_TRADERS])
+@pytest.mark.parametrize("finality_s", [1, 121, MAX_FINALITY_S])
+def test_blocks_take_the_time_to_finality_and_decisions_outlast_it(traders, finality_s):
+    size = DevnetSize(traders, finality_s)
+    chain, parameters = size.chain(1, history=256), size.parameters(CHAINS)
+    assert finality_s <= 2 * chain.slots_in_an_epoch * chain.block_time_s < finality_s + 4
+    assert parameters.clearing.credit_blocks > 2 * finality_s
+    assert Parameters.decode(parameters.encode()) == parameters
+
+
+def test_the_limit_on_liquidated_value_follows_from_the_pool():
+    """The pool has $200 million, and backs twice that. The margins cover 42 s, a window 30 s."""
+    assert DevnetSize(60).parameters(CHAINS).liquidation.window_value == 10**13
+    limit = DevnetSize(2_000).parameters(CHAINS).liquidation.window_value
+    assert limit == 400 * 10**12 * 30 // 42
+
+
+def test_the_queue_of_credits_grows_with_the_traders():
+    assert queue_size(DevnetSize(MAX_TRADERS, 120).parameters(CHAINS), "Credit", 2) >= 18_000
+
+
+@pytest.mark.parametrize("finality_s", [0, 10, 60, 120, 300, MAX_FINALITY_S])
+def test_every_trader_gets_credit_and_the_fall_makes_the_same_ones_unhealthy(finality_s):
+    def unhealthy_after_fall(parameters):
+        cluster = Mock(parameters=parameters, hub=Mock(key=lambda at: at.to_bytes(32)))
+        ages = dict.fromkeys(CHAINS, finality_s + 4 if parameters is slow else 4)
+        before, after = (
+            Engine(Marks({ETH: dollars * 10**8, USDC: 10**8}, {}, parameters.margin, ages))
+            for dollars in (3_000, 2_640)
+        )
+        for trader in make_traders(cluster, 1, 100, 3_000 * 10**8):
+            funds = Leg(1, VENUE, USDC, LegKind.COLLATERAL, trader.on_hub + trader.on_venue)
+            limits = {(2, VENUE): trader.credit}
+            assert free_collateral(before, [funds], limits, rules=rules_of(RULE_SETS[-1])) > 0
+            position = Leg(2, VENUE, ETH, LegKind.PERP, trader.size, -30 * trader.size)
+            yield not after.margin(after.rows([funds, position])).healthy
+
+    slow = DevnetSize(100, finality_s).parameters(CHAINS)
+    usual = list(unhealthy_after_fall(Parameters.devnet(CHAINS)))
+    assert list(unhealthy_after_fall(slow)) == usual
+    assert 20 < sum(usual) < 40

@@ -1,0 +1,136 @@
+"""With thousands of open decisions, a keeper's work follows the changes and the blocks."""
+
+from collections import Counter
+from dataclasses import replace
+from unittest.mock import AsyncMock
+
+import trio
+
+from keeper.common.hashing import keccak
+from keeper.common.metrics import Metrics
+from keeper.common.store import Store
+from keeper.contracts.leaves import AWARD_LEAF
+from keeper.network.duties.authorization import Authorizations
+from keeper.network.duties.awards import AwardRunner
+from keeper.network.duties.relayer import DecisionRelayer
+from keeper.snapshot.archive import Archive
+from keeper.snapshot.competition.state import AwardState, OpenAward
+from keeper.snapshot.competition.task import LiquidationTask, Target
+from keeper.snapshot.decisions import Decision
+from keeper.snapshot.derive import genesis
+from keeper.transactions.request import Status, TaskOutcome
+from tests.support.leaf_logs import LeafLogs
+from tests.support.memory_log import MemoryLog
+from tests.support.snapshots import CHAIN, SPEC, VAULT, setting
+
+HALTED, ME, WINNER = CHAIN + 1, b"m" * 20, b"w" * 20
+VENUE = replace(SPEC.chains[0], contracts=(("Awards", VAULT), ("Vault", VAULT)))
+NETWORK = replace(SPEC, chains=(VENUE, replace(VENUE, id=HALTED)))
+
+
+class Keeper(Archive):
+    """An archive that counts its lookups, and an executor for which one chain never answers."""
+
+    def __init__(self, decisions):
+        super().__init__(Store(":memory:"))
+        first = genesis(setting())
+        state = replace(first.state, outstanding=tuple(decisions))
+        header = replace(first.header, view=1, book_hash=state.hash())
+        self.snapshot = replace(first, header=header, state=state, decisions=tuple(decisions))
+        self.add(keccak(b"view"), self.snapshot, 1)
+        self.add_seal(1, (1, 2, 3), 0)
+        self.lookups, self.sent = 0, Counter()
+        self.watchers = {chain: LeafLogs(chain) for chain in (CHAIN, HALTED)}
+        self.proofs = Authorizations(NETWORK, self, MemoryLog(), {}, self)
+
+    def sealed_in(self, leaf, from_view=0):
+        self.lookups += 1
+        return super().sealed_in(leaf, from_view)
+
+    async def submit(self, request, *, wait_for_finality):
+        self.sent[request.chain] += 1
+        await (trio.sleep_forever() if request.chain == HALTED else trio.sleep(1))
+        return TaskOutcome(request.key, Status.SUCCEEDED, transaction=b"1")
+
+    async def wait(self, key):
+        await trio.sleep_forever()
+
+    def relayer(self, me, size):
+        relayer = DecisionRelayer(
+            NETWORK, self.proofs, self, me, size, Metrics(), trio.current_time,
+            watchers=self.watchers,
+        )  # fmt: skip
+        relayer.on_final(self.snapshot)
+        return relayer
+
+
+def void(number, chain=CHAIN):
+    leaf = bytes(4) + keccak(number.to_bytes(4) + chain.to_bytes(8))[4:]  # member 0 goes first
+    return Decision("Attestation", chain, VAULT, leaf, leaf, (leaf,), expiry=10**6)
+
+
+async def run_for(seconds, component):
+    with trio.move_on_after(seconds):
+        await component.run()
+
+
+async def test_decisions_that_others_have_executed_cost_no_lookup_until_a_reorg(autojump_clock):
+    decisions = [void(number) for number in range(1_000)]
+    keeper = Keeper(decisions)
+    relayer, chain = keeper.relayer(me=1, size=4), keeper.watchers[CHAIN]
+    for decision in decisions[1:]:
+        chain.use(VAULT, decision.leaf)
+    await run_for(960, relayer)
+    assert (keeper.sent, keeper.lookups) == ({CHAIN: 1}, 1)
+    assert chain.requests <= 30
+    chain.reorganize()
+    await run_for(305, relayer)
+    assert keeper.sent[CHAIN] > 16
+
+
+async def test_a_halted_chain_delays_no_decision_of_another(autojump_clock):
+    keeper = Keeper([*(void(number, HALTED) for number in range(1_000)), *map(void, range(32))])
+    await run_for(1.5, keeper.relayer(me=0, size=4))
+    assert keeper.sent == {HALTED: 16, CHAIN: 32}
+    assert keeper.lookups == 48
+
+
+async def test_a_backlog_that_awaits_finality_does_not_delay_a_takeover(autojump_clock):
+    *executed, new = (void(number) for number in range(1_001))
+    keeper = Keeper([*executed, new])
+    keeper.snapshot = replace(
+        keeper.snapshot, state=replace(keeper.snapshot.state, outstanding=tuple(executed))
+    )
+    relayer = keeper.relayer(me=1, size=4)
+    for decision in executed:
+        keeper.watchers[CHAIN].use(VAULT, decision.leaf)
+    await run_for(60, relayer)
+    state = replace(keeper.snapshot.state, outstanding=(*executed, new))
+    relayer.on_final(replace(keeper.snapshot, state=state))
+    await run_for(4.5, relayer)
+    assert keeper.sent == {CHAIN: 1}
+
+
+def award(number, chain, ranks):
+    task_id = keccak(number.to_bytes(4) + chain.to_bytes(8))
+    task = LiquidationTask(task_id, Target(chain, bytes(32), VAULT, bytes(32)), *[1] * 6)
+    blank = {"bytes32": bytes(32), "address": bytes(20), "address[]": ranks}
+    fields = tuple(blank.get(kind, 0) for kind in AWARD_LEAF.types)
+    decision = Decision("Award", chain, VAULT, task_id, task_id, fields, expiry=80)
+    return OpenAward(task, task_id, ranks, 1, 1, 2, 10, 4, 16, 76), decision
+
+
+async def test_a_runner_up_simulates_only_the_awards_that_no_log_shows_as_executed(autojump_clock):
+    halted = [award(number, HALTED, (ME, WINNER)) for number in range(100)]
+    ranked = [award(number, CHAIN, (WINNER, ME)) for number in range(1_000)]
+    awards, decisions = zip(*halted, *ranked, strict=True)
+    keeper = Keeper(decisions)
+    runner = AwardRunner(
+        NETWORK, keeper.proofs, keeper, keeper.watchers, ME, Metrics(), AsyncMock()
+    )
+    runner.on_state(AwardState(awards=awards))
+    for executed, _ in ranked[3:]:
+        keeper.watchers[CHAIN].use(VAULT, executed.leaf)
+    await run_for(14, runner)
+    assert keeper.sent == {HALTED: 16, CHAIN: 3}
+    assert keeper.watchers[CHAIN].requests == 1
