@@ -49,7 +49,7 @@ class Keeper(Archive):
 
     async def submit(self, request, *, wait_for_finality):
         self.sent[request.chain] += 1
-        await (trio.sleep_forever() if request.chain == HALTED else trio.sleep(1))
+        await trio.sleep(10**6 if request.chain == HALTED else 1)
         return TaskOutcome(request.key, Status.SUCCEEDED, transaction=b"1")
 
     async def wait(self, key):
