@@ -33,6 +33,7 @@ from keeper.network.live.page import LivePage
 from keeper.network.objects import GuardsStatus
 from keeper.network.recorder import CompetitionRecorder
 from keeper.network.runners.standby.service import StandbyService
+from keeper.network.status.backlog import BacklogConditions
 from keeper.network.status.breaker_text import history_subject
 from keeper.network.status.consensus_checks import ConsensusConditions
 from keeper.network.status.dashboard import NetworkDashboard
@@ -153,6 +154,7 @@ class Node(BaseNode):
         standby = StandbyService(
             network, config, self.watchers, self.executor, self.store, keys.address, account
         )
+        self._backlog = BacklogConditions(lambda: self.epochs.snapshots)
         self._standby_report = StandbyReport(standby, self._events, self.metrics)
         self.parts = NodeComponents(
             config.home,
@@ -221,6 +223,7 @@ class Node(BaseNode):
         return (
             NetworkConditions(self.parts, self.epochs, self._network_status),
             ConsensusConditions(self.parts, self.epochs),
+            self._backlog,
             self._standby_report,
             self.gas,
         )

@@ -460,6 +460,18 @@
      }
     },
     {
+     "alert": "KeeperBacklog",
+     "expr": "keeper_trouble{kind=\"backlog\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "The network has a backlog.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Add keepers or bond, or propose a higher value for the parameter that the alert names. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperChainBehind",
      "expr": "keeper_trouble{kind=\"chain_behind\"} > 0",
      "for": "0s",

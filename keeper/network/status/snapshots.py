@@ -52,7 +52,7 @@ class SnapshotRoutes:
         self, setting: EpochSetting, archive: Archive, group_key: int, orders: KnownOrders
     ) -> None:
         self._orders = orders
-        self._setting, self._archive, self._group_key = setting, archive, group_key
+        self.setting, self._archive, self._group_key = setting, archive, group_key
         self.newest: Snapshot | None = None
         self.sealed: Snapshot | None = None
         self._unsealed: dict[int, Snapshot] = {}
@@ -79,12 +79,12 @@ class SnapshotRoutes:
         """Return an owner's first accounts with prices and decimals; None without a snapshot."""
         if self.sealed is None:
             return None
-        margin, prices = self.sealed.parameters(self._setting).margin, self.sealed.state.prices
+        margin, prices = self.sealed.parameters(self.setting).margin, self.sealed.state.prices
         assets = {asset.symbol: (asset.underlying, asset.decimals) for asset in margin.assets}
         markets = {market.symbol: (market.underlying, market.decimals) for market in margin.markets}
         accounts = []
         for number in range(MAX_ACCOUNTS_PER_OWNER):
-            value = self.account(self._setting.network.account(owner, number))
+            value = self.account(self.setting.network.account(owner, number))
             if value is not None:
                 for leg in value["legs"]:
                     name = symbol(leg["market"])
@@ -100,7 +100,7 @@ class SnapshotRoutes:
         """Return the duties of some standby orders; None without a snapshot."""
         if self.sealed is None:
             return None
-        network = self._setting.network
+        network = self.setting.network
         state = award_state.decode(self.sealed.state.rules.get("award", b"")).standby
         duties = [
             SealedDuty(
@@ -119,7 +119,7 @@ class SnapshotRoutes:
             if result.order in orders
         ]  # fmt: skip
         now = (network.genesis_time_ms + self.sealed.header.tick * network.tick_ms) // 1000
-        rate = self.sealed.parameters(self._setting).competition.bond_per_unit
+        rate = self.sealed.parameters(self.setting).competition.bond_per_unit
         return SealedStandby(
             network="0x" + network.id.hex(),
             time=now,
@@ -169,7 +169,7 @@ class SnapshotRoutes:
         archived = None if sealed is None else self._archive.get(sealed.header.view)
         if sealed is None or archived is None or archived.seal is None:
             return None
-        setting, book = self._setting, sealed.book
+        setting, book = self.setting, sealed.book
         covered = watched(book)
         accounts = book.select(covered)
         if not accounts:
@@ -185,13 +185,9 @@ class SnapshotRoutes:
     def proof_at(self, at_ms: int) -> list[str]:
         """Return the proof file of the latest view at a time; empty if that view is not sealed."""
         archived = self._archive.at(at_ms)
-        if (
-            archived is None
-            or archived.seal is None
-            or archived.header.epoch != self._setting.epoch
-        ):
+        if archived is None or archived.seal is None or archived.header.epoch != self.setting.epoch:
             return []
-        return [dumps(prove_decisions(self._setting, archived, self._group_key))]
+        return [dumps(prove_decisions(self.setting, archived, self._group_key))]
 
     def proofs(self, account: bytes) -> list[str]:
         """Return proof files of an account in the newest sealed snapshot; none if unknown."""
@@ -199,5 +195,5 @@ class SnapshotRoutes:
         archived = None if sealed is None else self._archive.get(sealed.header.view)
         if sealed is None or archived is None or account not in sealed.state.registry:
             return []
-        facts = prove_account(self._setting, sealed, archived, self._group_key, account)
+        facts = prove_account(self.setting, sealed, archived, self._group_key, account)
         return [dumps(fact) for fact in facts]

@@ -291,6 +291,13 @@ _NETWORK = {
         "Contact the operators of the members that the alert names.",
         raise_after_s=20.0,
     ),
+    "backlog": AlertKind(
+        SOON, NOTE, "backlog", "The network has a backlog.", "The backlog has cleared",
+        "An unhealthy account has had no award for a minute, or a queue of decisions is full. The"
+        " alert names the limit that holds them back.",
+        "Add keepers or bond, or propose a higher value for the parameter that the alert names.",
+        raise_after_s=10.0,
+    ),
     "votes": AlertKind(
         INFO, NOTE, "votes_missing", "A keeper does not vote.", "The keeper votes again",
         "A connected member has stopped voting.",

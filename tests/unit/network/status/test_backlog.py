@@ -1,0 +1,89 @@
+"""The alert for a backlog names the limit that causes it, and ends with the backlog."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.common.condition import State
+from keeper.common.formatting import chain_name
+from keeper.network.status.backlog import MAX_WAIT_S, BacklogConditions
+from keeper.settings.parameters.capacity import MAX_IN_FLIGHT, queue_size
+from keeper.snapshot.decisions import Decision
+from tests.support.clearing_model import USD, B
+from tests.support.manual_clock import ManualClock
+from tests.support.slow_finality import SlowNetwork, main_parameters
+
+FINAL_S = 120
+
+
+def watched(network):
+    clock = ManualClock()
+    reporter = BacklogConditions(
+        lambda: SimpleNamespace(setting=network.setting, newest=network.snapshot), clock
+    )
+
+    def conditions(after_s=0):
+        clock.elapsed_s += after_s
+        return {condition.subject: condition for condition in reporter.conditions()}
+
+    return conditions
+
+
+def fallen(group="competition", changes=None, **options):
+    parameters = main_parameters(FINAL_S)
+    changed = {group: replace(getattr(parameters, group), **(changes or {}))}
+    network = SlowNetwork(FINAL_S, parameters=replace(parameters, **changed), **options)
+    network.open_longs(20, at_risk=20)
+    network.settle_in()
+    network.fall()
+    for _ in range(8):
+        network.step()
+    return network
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ({"changes": {"open_awards": 1}, "rule_set": 3}, "4 keepers at the limit of 1 open awards"),
+        ({"group": "liquidation", "changes": {"window_value": 40_000 * USD}}, "reached its limit"),
+        ({"bond_usd": 0}, "no keeper with a free bond bids"),
+        ({"bond_usd": 150}, "their bonds are spent"),
+    ],
+)
+def test_the_alert_names_what_keeps_accounts_from_an_award(options, cause):
+    conditions = watched(fallen(**options))
+    assert conditions()["liquidations"].state is State.OK
+    backlog = conditions(after_s=MAX_WAIT_S)["liquidations"]
+    assert backlog.state is State.BAD
+    assert "unhealthy accounts without an award, the oldest for 60 s" in backlog.cause
+    assert cause in backlog.cause
+
+
+def test_accounts_whose_liquidation_awaits_finality_are_no_backlog():
+    network = fallen()
+    conditions = watched(network)
+    conditions()
+    assert network.snapshot.book.columns.unhealthy.sum() == 20
+    assert {one.state for one in conditions(after_s=MAX_WAIT_S).values()} == {State.OK}
+
+
+@pytest.mark.parametrize("rule_set", [3, 4])
+def test_a_full_queue_is_named_until_it_has_room(rule_set):
+    network = SlowNetwork(FINAL_S, rule_set=rule_set)
+    network.settle_in()
+    size = (
+        queue_size(network.parameters, "Release", B) if rule_set > 3 else MAX_IN_FLIGHT["Release"]
+    )
+    calm, conditions = network.snapshot, watched(network)
+    releases = (Decision("Release", B, bytes(20), b"", b"", ()),) * size
+    network.snapshot = replace(calm, state=replace(calm.state, outstanding=releases))
+    full = conditions()["decisions"]
+    assert f"the queue of withdrawals on {chain_name(B)} is full" in full.cause
+    assert ["releases_per_hour" in it.text for it in full.remedies] == [True] * (rule_set > 3)
+    network.snapshot = calm
+    assert conditions()["decisions"].state is State.OK
+
+
+def test_nothing_is_known_between_epochs():
+    assert {one.state for one in BacklogConditions(lambda: None).conditions()} == {State.UNKNOWN}
