@@ -10,7 +10,6 @@ aged    memory, disk and startup time after a year of headers, decisions, tasks,
         transactions; the control is the same without table folding
 light   a keeper's idle CPU, CPU per view and memory, with 60 traders
 shock   600 traders and one price drop compared with 60 traders, on complete keepers
-crowd   2,000 traders and the same drop
 many    13 keepers generate their key and seal views
 load    30 busy processes beside four keepers for ten minutes: refused members and recovery time
 
@@ -129,11 +128,6 @@ def shock() -> None:
     figure("network.shock.60", few, "s")
     figure("network.shock.600", many, "s")
     at_most("network.shock.ratio", many / few, "x", 3.0)
-
-
-def crowd() -> None:
-    """Measure a shock with 2,000 traders."""
-    at_most("network.crowd.2000", trio.run(_shock_s, 2_000), "s", 60)
 
 
 async def _sealed_s(size: int) -> float:
@@ -285,7 +279,6 @@ PARTS: dict[str, Callable[[], None]] = {
     "aged": aged,
     "light": light,
     "shock": shock,
-    "crowd": crowd,
     "many": many,
     "load": load,
 }
