@@ -7,7 +7,8 @@ A question about all accounts reads the columns. A question about one account go
 engine, and the book compares each such answer with the columns. `check` asks for a sample. After a
 difference, `mismatch` describes it, and the reference engine evaluates all later books.
 
-A book whose legs and rates equal its parent's shares the parent's columns and cached values.
+While no rate changes, only the changed accounts are evaluated. If there are none, a book shares its
+parent's columns and cached values.
 """
 
 from bisect import bisect_left
@@ -28,6 +29,8 @@ from keeper.margin.positions import Bools, Ints, Legs, Positions, build
 
 T = TypeVar("T")
 
+FEW_ACCOUNTS = 16
+"""For fewer accounts, the reference engine is faster than the vectorised one."""
 SAMPLE_ROUND = 512
 """`check` compares one account in this many, and at least two. That adds 2 % to a view's work."""
 
@@ -111,10 +114,13 @@ class Book:
         changed: Collection[bytes] | None = None,
     ) -> None:
         self.marks, self.legs = marks, legs
+        splice = None
         if parent is None or changed is None:
             positions = build(legs)
+        elif changed:
+            positions, splice = parent.positions.updated(legs, changed)
         else:
-            positions = parent.positions.updated(legs, changed) if changed else parent.positions
+            positions = parent.positions
         self.positions: Positions = positions
         self.accounts = positions.accounts
         self._rates = rates_of(positions.keys, marks)
@@ -123,18 +129,23 @@ class Book:
         audit = _Audit() if parent is None else parent._margins.audit
         self.by_reference = bool(audit.mismatch)
         """Whether the reference engine computed the columns."""
-        if parent is not None and self._equals(parent):
-            self._margins: _Margins = parent._margins
-            self._cache = parent._cache
-        else:
-            columns = evaluate_book(positions, marks, PYTHON if self.by_reference else NUMPY)
+        if parent is None or changed is None or not self._values_legs_as(parent):
+            columns = self._evaluate(positions)
+            self._margins: _Margins = _Margins(Engine(marks), legs, positions, columns, audit)
+        elif splice is not None:
+            columns = parent.columns.updated(self._evaluate(splice.new), splice)
             self._margins = _Margins(Engine(marks), legs, positions, columns, audit)
+        else:
+            self._margins, self._cache = parent._margins, parent._cache
         self.columns: Margins = self._margins.columns
 
-    def _equals(self, parent: "Book") -> bool:
+    def _evaluate(self, positions: Positions) -> Margins:
+        by_reference = self.by_reference or len(positions) < FEW_ACCOUNTS
+        return evaluate_book(positions, self.marks, PYTHON if by_reference else NUMPY)
+
+    def _values_legs_as(self, parent: "Book") -> bool:
         return (
-            self.positions is parent.positions
-            and self.marks.parameters is parent.marks.parameters
+            self.marks.parameters is parent.marks.parameters
             and self._rates == parent._rates
             and self._prices == parent._prices
             and self.by_reference == parent.by_reference

@@ -11,7 +11,7 @@ import numpy.typing as npt
 
 from keeper.common.units import PPM
 from keeper.margin.engine import HEALTH_LIMIT, AccountMargin
-from keeper.margin.positions import Bools, Ints
+from keeper.margin.positions import Bools, Ints, Splice, spliced
 
 Exact = npt.NDArray[Any]
 """64-bit integers, or Python's integers where 64 bits do not hold a value."""
@@ -97,6 +97,21 @@ class Margins:
         values, legs = self.values.compress(chosen, axis=1), self.legs[:, :0]
         local, priced = self.local[chosen], self.priced[chosen]
         return replace(self, values=values, local=local, priced=priced, legs=legs, exact={})
+
+    def updated(self, new: "Margins", splice: Splice) -> "Margins":
+        """Return the columns after a splice, given those of its new accounts."""
+        order = splice.accounts
+        exact = self.exact | {at + len(self.local): margin for at, margin in new.exact.items()}
+        if exact:
+            moved = np.isin(order, list(exact)).nonzero()[0].tolist()
+            exact = {at: exact[int(order[at])] for at in moved}
+        return Margins(
+            spliced(self.values, new.values, order),
+            spliced(self.local, new.local, order),
+            spliced(self.priced, new.priced, order),
+            spliced(self.legs, new.legs, splice.legs),
+            exact,
+        )
 
     def put(self, index: int, margin: AccountMargin, gross: int, direction: int) -> None:
         """Write one account that the reference engine computed."""

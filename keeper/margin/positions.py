@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import pairwise
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -26,6 +27,7 @@ from keeper.margin.marks import RateKey
 
 Ints = npt.NDArray[np.int64]
 Bools = npt.NDArray[np.bool_]
+Ids = npt.NDArray[np.bytes_]
 Legs = Mapping[bytes, tuple[Leg, ...]]
 """Account → its legs, sorted by key."""
 
@@ -43,6 +45,7 @@ class Positions:
     """The columns described in the module docstring. No array is modified after construction.
 
     Args:
+        ids: the accounts as an array.
         rows: the four columns key, size, quote and funding.
         wide: index of a leg → its size, quote and funding. In `rows`, its funding is `INT_BOUND`,
             and a position's size and quote are clamped to that bound.
@@ -53,6 +56,7 @@ class Positions:
 
     keys: tuple[RateKey, ...] = ()
     accounts: Sequence[bytes] = ()
+    ids: Ids = field(default_factory=lambda: ids_of(()))
     starts: Ints = field(default_factory=lambda: np.zeros(1, np.int64))
     rows: Ints = field(default_factory=lambda: np.zeros((4, 0), np.int64))
     wide: Mapping[int, tuple[int, int, int]] = field(default_factory=dict)
@@ -113,7 +117,7 @@ class Positions:
             out[at] = b"".join(leg.pack() for leg in self.legs(int(indices[at])))
         return out
 
-    def updated(self, legs: Legs, changed: Collection[bytes]) -> "Positions":
+    def updated(self, legs: Legs, changed: Collection[bytes]) -> "tuple[Positions, Splice]":
         """Return the columns of `legs`, in which only the accounts `changed` may differ.
 
         The accounts of both are sorted. Only the legs of the changed accounts are read.
@@ -128,14 +132,15 @@ class Positions:
                 places.append(at)
                 added[account] = legs[account]
         new = build(added, self.keys)
-        # `order` and `source` index the old accounts and legs, followed by the new ones.
-        order = np.insert(np.arange(count), places, np.arange(count, count + len(new)))
+        order = np.concatenate([np.arange(count) * 2 + 1, np.array(places, np.int64) * 2]).argsort(
+            kind="stable"
+        )
         is_kept = np.ones(count + len(new), np.bool_)
         is_kept[replaced] = False
         order = order[is_kept[order]]
         firsts = np.concatenate([self.starts[:-1], new.starts + self.starts[-1]])
         source, starts = _gather(firsts, order)
-        rows = np.concatenate([self.rows, new.rows], axis=1).take(source, axis=1)
+        rows = spliced(self.rows, new.rows, source)
         wide = {**self.wide, **{at + len(self.key): values for at, values in new.wide.items()}}
         if wide:
             moved = np.flatnonzero(rows[3] == INT_BOUND).tolist()
@@ -143,7 +148,26 @@ class Positions:
         is_same = replaced == places and all(
             old[at] == account for at, account in zip(places, added, strict=True)
         )
-        return Positions(new.keys, old if is_same else tuple(legs), starts, rows, wide)
+        accounts, ids = (
+            (old, self.ids) if is_same else (tuple(legs), spliced(self.ids, new.ids, order))
+        )
+        return Positions(new.keys, accounts, ids, starts, rows, wide), Splice(new, order, source)
+
+
+class Splice(NamedTuple):
+    """How `Positions.updated` has merged the changed accounts into the old ones.
+
+    `accounts` and `legs` are the result's indices among the old entries, followed by `new`.
+    """
+
+    new: Positions
+    accounts: Ints
+    legs: Ints
+
+
+def spliced(old: npt.NDArray[Any], new: npt.NDArray[Any], indices: Ints) -> npt.NDArray[Any]:
+    """Return the columns that a `Splice` makes of old and new ones."""
+    return np.concatenate([old, new], axis=-1).take(indices, axis=-1)
 
 
 def _placeholder(kind: int, size: int, quote: int) -> tuple[int, int, int]:
@@ -163,13 +187,17 @@ def _gather(starts: Ints, accounts: Ints) -> tuple[Ints, Ints]:
     return np.repeat(starts[accounts] - gathered[:-1], lengths) + np.arange(gathered[-1]), gathered
 
 
-def locate(accounts: Sequence[bytes], among: Sequence[bytes]) -> tuple[Ints, Bools]:
+def ids_of(accounts: Sequence[bytes]) -> Ids:
+    """Return accounts as an array, which sorts as they do."""
+    return np.frombuffer(b"".join(accounts), "S32")
+
+
+def locate(ids: Ids, among: Ids) -> tuple[Ints, Bools]:
     """Return each account's index among other sorted accounts, and whether it is there."""
-    if not among:
-        return np.zeros(len(accounts), np.int64), np.zeros(len(accounts), np.bool_)
-    wanted, known = (np.frombuffer(b"".join(ids), "S32") for ids in (accounts, among))
-    index = np.minimum(known.searchsorted(wanted), len(known) - 1)
-    return index, known[index] == wanted
+    if not len(among):
+        return np.zeros(len(ids), np.int64), np.zeros(len(ids), np.bool_)
+    index = np.minimum(among.searchsorted(ids), len(among) - 1)
+    return index, among[index] == ids
 
 
 def build(legs: Mapping[bytes, Sequence[Leg]], keys: Sequence[RateKey] = ()) -> Positions:
@@ -189,7 +217,10 @@ def build(legs: Mapping[bytes, Sequence[Leg]], keys: Sequence[RateKey] = ()) -> 
             cells += key, size, quote, funding
         starts.append(len(cells) // 4)
     rows = np.array(cells, np.int64).reshape(-1, 4).T.copy()
-    return Positions(tuple(index), tuple(legs), np.array(starts, np.int64), rows, wide)
+    accounts = tuple(legs)
+    return Positions(
+        tuple(index), accounts, ids_of(accounts), np.array(starts, np.int64), rows, wide
+    )
 
 
 class _Version(msgspec.Struct, array_like=True):
@@ -230,9 +261,7 @@ def dump(book: Positions) -> bytes:
     keys = [(int(kind), int(chain), venue, market) for kind, chain, venue, market in book.keys]
     wide = [(at, (str(s), str(q), str(f))) for at, (s, q, f) in sorted(book.wide.items())]
     columns = starts, key, size, quote, funding
-    return msgspec.msgpack.encode(
-        _File(MAGIC, VERSION, keys, b"".join(book.accounts), columns, wide)
-    )
+    return msgspec.msgpack.encode(_File(MAGIC, VERSION, keys, book.ids.tobytes(), columns, wide))
 
 
 def load(raw: bytes) -> Positions:
@@ -285,4 +314,4 @@ def _read(file: _File | _FirstFile) -> Positions:
         rows[1:, at] = _placeholder(file.keys[rows[0, at]][0], size, quote)
     keys = tuple((kind, ChainId(chain), venue, market) for kind, chain, venue, market in file.keys)
     accounts = tuple(file.accounts[at : at + 32] for at in range(0, len(file.accounts), 32))
-    return Positions(keys, accounts, starts, rows, wide)
+    return Positions(keys, accounts, ids_of(accounts), starts, rows, wide)

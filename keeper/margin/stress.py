@@ -26,7 +26,7 @@ from keeper.margin.columns import Margins
 from keeper.margin.engine import HEALTH_LIMIT
 from keeper.margin.marks import Marks
 from keeper.margin.numpy_engine import health as ratio_ppm
-from keeper.margin.positions import Ints
+from keeper.margin.positions import Bools, Ints
 
 Floats = npt.NDArray[np.float64]
 MAX_CASCADE_STEPS = 64
@@ -90,20 +90,23 @@ def curve(margins: Margins, falling: bool = True) -> Curve:
     directions = margins.direction if falling else -margins.direction
     slack = equity - requirement
     slope = directions - requirement if falling else directions + requirement
-    liquidatable = slack < 0
-    liquidation_ppm = np.where(liquidatable, 0, ratio_ppm(slack, np.maximum(slope, 1)))
-    reached = np.flatnonzero((gross > 0) & (liquidatable | ((slope > 0) & (liquidation_ppm < PPM))))
-    reached = reached[np.argsort(liquidation_ppm[reached])]
-    insolvency_ppm = np.where(equity < 0, 0, ratio_ppm(equity, np.maximum(directions, 1)))
-    insolvent = np.flatnonzero((equity < 0) | ((directions > 0) & (insolvency_ppm < PPM)))
-    insolvent = insolvent[np.argsort(insolvency_ppm[insolvent])]
+    reached, liquidation_ppm = _by_threshold(slack, slope, gross > 0)
+    insolvent, insolvency_ppm = _by_threshold(equity, directions, True)
     return Curve(
-        liquidation_ppm=liquidation_ppm[reached],
+        liquidation_ppm=liquidation_ppm,
         notional=_sums(gross[reached]),
-        insolvency_ppm=insolvency_ppm[insolvent],
+        insolvency_ppm=insolvency_ppm,
         directions=_sums(np.maximum(directions[insolvent], 0)),
         equities=_sums(equity[insolvent]),
     )
+
+
+def _by_threshold(buffer: Ints, loss: Ints, eligible: Bools | bool) -> tuple[Ints, Ints]:
+    """Return the accounts that a move below 100 % reaches, and those moves, in ascending order."""
+    reached = ((buffer < np.maximum(loss, 0)) & eligible).nonzero()[0]
+    moves = ratio_ppm(np.maximum(buffer[reached], 0), np.maximum(loss[reached], 1))
+    order = moves.argsort()
+    return reached[order], moves[order]
 
 
 def _sums(values: Ints) -> Ints:
@@ -115,7 +118,7 @@ def _sums(values: Ints) -> Ints:
 
 def worst_multiplier_ppm(lar_curve: Curve, depth: int, to_ppm: int, steps: int = 60) -> int:
     """Return the largest `multiplier_ppm` over `steps` evenly spaced drops up to `to_ppm`."""
-    falls = np.array([to_ppm * i // steps for i in range(steps)], np.int64)
+    falls = np.arange(steps) * to_ppm // steps
     low, high = (
         lar_curve.liquidation_ppm.searchsorted(falls + more, side="right")
         for more in (0, SLOPE_WIDTH_PPM)

@@ -9,7 +9,6 @@ to its margin. `imr` and `mmr` are the initial and maintenance margin requiremen
 maps each account to the fields of its state leaf.
 """
 
-from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any
 
@@ -133,8 +132,7 @@ def prove_account(
     flags = 0
     fact = Struct(STATE_TYPE, (entry.index, account, entry.sequence, entry.legs_hash, flags))
     facts = [_fact(setting, archived, group_key, "state", fact, tuple(tree.proof(entry.index)))]
-    watched = watch_tree(snapshot.book, setting.epoch).accounts
-    if account in watched[(at := bisect_left(watched, account)) : at + 1]:
+    if watch_tree(snapshot.book, setting.epoch).index(account) is not None:
         facts.append(prove_margin(setting, snapshot, archived, group_key, account))
     return facts
 
@@ -149,7 +147,9 @@ def prove_margin(
     """Return the proof of a margin that the view seals; arguments as for `prove_account`."""
     watched, margin = watch_tree(snapshot.book, setting.epoch), snapshot.margins[account]
     amounts = (margin.equity, margin.imr, margin.mmr, max(0, margin.health_ppm))
-    proof = watched.tree.proof(bisect_left(watched.accounts, account))
+    index = watched.index(account)
+    assert index is not None, "the caller has checked it"
+    proof = watched.tree.proof(index)
     fact = Struct(WATCH_TYPE, (account, *amounts, setting.epoch))
     return _fact(setting, archived, group_key, "watch", fact, proof)
 

@@ -4,7 +4,6 @@ Its root is the header's `watch_root`, and its leaves are sorted by account. Has
 work of a view with a new price, so a leaf whose figures equal the parent's is not hashed again.
 """
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -14,14 +13,15 @@ from keeper.common.merkle import MerkleTree
 from keeper.margin.book import Book
 from keeper.margin.columns import EQUITY, HEALTH, IMR, MMR
 from keeper.margin.engine import HEALTH_LIMIT
-from keeper.margin.positions import Bools, Ints, locate
+from keeper.margin.positions import Bools, Ids, Ints, locate
 from keeper.margin.tree import WATCH_TYPE, watch_leaf
 from keeper.settings.parameters.margin import SEAL_ALL
 
 _CHUNK = 1_024
 """Leaves whose encodings are in memory together: they fit the processor's cache."""
-_PATH_SHARE = 16
-"""If more than one leaf in this many has changed, a new tree is faster than the changed paths."""
+_FEW = 16
+"""Below one leaf in this many, hashing the paths of the changed leaves is faster than a new tree,
+and hashing the unchanged leaves again is faster than picking them out."""
 _TYPE = np.frombuffer(type_hash(WATCH_TYPE), ">i8")
 
 
@@ -31,15 +31,20 @@ class WatchTree:
 
     Args:
         epoch: the epoch that the leaves name.
-        accounts: the accounts that have a leaf, sorted.
+        ids: the accounts that have a leaf, sorted.
         figures: their equity, IMR, MMR and health factor, clamped as in the book.
         tree: the tree of their leaves.
     """
 
     epoch: int
-    accounts: Sequence[bytes]
+    ids: Ids
     figures: Ints
     tree: MerkleTree
+
+    def index(self, account: bytes) -> int | None:
+        """Return the index of an account's leaf, or None if it has none."""
+        at = int(self.ids.searchsorted(np.bytes_(account)))
+        return at if self.ids[at : at + 1].tobytes() == account else None
 
 
 def watched(book: Book) -> Bools:
@@ -57,39 +62,40 @@ def watch_tree(book: Book, epoch: int, parent: WatchTree | None = None) -> Watch
 
 def _build(book: Book, epoch: int, parent: WatchTree | None) -> WatchTree:
     mask, figures = watched(book), book.columns.values[[EQUITY, IMR, MMR, HEALTH]]
-    accounts = book.accounts
+    ids = book.positions.ids
     if not mask.all():
-        accounts, figures = tuple(book.select(mask)), figures.compress(mask, axis=1)
+        ids, figures = ids[mask], figures.compress(mask, axis=1)
     np.maximum(figures[3], 0, out=figures[3])
     is_clamped = (np.abs(figures[:3]) == HEALTH_LIMIT).any(axis=0)
-    if parent is None or parent.epoch != epoch or not parent.accounts:
-        parent, source, stale = None, None, np.arange(len(accounts))
-    elif parent.accounts is accounts or parent.accounts == accounts:
+    if parent is None or parent.epoch != epoch or not len(parent.ids):
+        parent, source, stale = None, None, np.arange(len(ids))
+    elif parent.ids is ids or parent.ids.tobytes() == ids.tobytes():
         source, stale = None, ((parent.figures != figures).any(axis=0) | is_clamped).nonzero()[0]
     else:
-        source, is_known = locate(accounts, parent.accounts)
+        source, is_known = locate(ids, parent.ids)
         differs = (parent.figures.take(source, axis=1) != figures).any(axis=0)
         stale = (differs | is_clamped | ~is_known).nonzero()[0]
-    named = accounts if len(stale) == len(accounts) else [accounts[at] for at in stale.tolist()]
-    leaves = _leaves(named, figures.take(stale, axis=1), epoch)
+    if (len(ids) - len(stale)) * _FEW < len(ids):
+        parent, stale = None, np.arange(len(ids))
+    leaves = _leaves(ids[stale], figures.take(stale, axis=1), epoch)
     for at in is_clamped[stale].nonzero()[0].tolist():
-        margin = book.margins[account := named[at]]
+        margin = book.margins[account := ids[stale[at : at + 1]].tobytes()]
         amounts = margin.equity, margin.imr, margin.mmr, margin.health_ppm
         leaves[at] = watch_leaf(account, *amounts, epoch)
-    if parent is None or len(stale) == len(accounts):
-        return WatchTree(epoch, accounts, figures, MerkleTree(leaves))
+    if parent is None:
+        return WatchTree(epoch, ids, figures, MerkleTree(leaves))
     changes = zip(stale.tolist(), leaves, strict=True)
-    if source is None and len(stale) * _PATH_SHARE <= len(accounts):
-        return WatchTree(epoch, accounts, figures, parent.tree.with_leaves(dict(changes)))
+    if source is None and len(stale) * _FEW <= len(ids):
+        return WatchTree(epoch, ids, figures, parent.tree.with_leaves(dict(changes)))
     merged = parent.tree.leaves
     if source is not None:
         merged = list(map(merged.__getitem__, source.tolist()))
     for at, leaf in changes:
         merged[at] = leaf
-    return WatchTree(epoch, accounts, figures, MerkleTree(merged))
+    return WatchTree(epoch, ids, figures, MerkleTree(merged))
 
 
-def _leaves(ids: Sequence[bytes], figures: Ints, epoch: int) -> list[bytes]:
+def _leaves(ids: Ids, figures: Ints, epoch: int) -> list[bytes]:
     """Return `watch_leaf` of each account. An ABI word is four big-endian integers of 64 bits."""
     words = np.zeros((min(_CHUNK, len(ids)), 7, 4), ">i8")
     words[:, 0], words[:, 6, 3] = _TYPE, epoch
@@ -97,7 +103,7 @@ def _leaves(ids: Sequence[bytes], figures: Ints, epoch: int) -> list[bytes]:
     for first in range(0, len(ids), _CHUNK):
         amounts = figures[:, first : first + _CHUNK].T
         chunk = words[: len(amounts)]
-        chunk[:, 1] = np.frombuffer(b"".join(ids[first : first + _CHUNK]), ">i8").reshape(-1, 4)
+        chunk[:, 1] = ids[first : first + _CHUNK].view(">i8").reshape(-1, 4)
         chunk[:, 2, :3] = amounts[:, :1] >> 63  # the sign of the equity
         chunk[:, 2:6, 3] = amounts
         leaves += map(keccak, map(keccak, chunk.reshape(-1).view("V224").tolist()))

@@ -24,14 +24,18 @@ def per_piece(decode: Callable[[Piece], Result]) -> Callable[[Iterable[Piece]], 
     """Return a function that decodes each piece once, and gives the results that are not empty."""
     decoded = memoize_by_identity(decode, CACHED_PIECES)
     last: dict[int, tuple[Piece, Result]] = {}  # an entry keeps its piece, so the id stays unique
+    newest: tuple[tuple[Piece, ...], list[Result]] = (), []
 
     def results(pieces: Iterable[Piece]) -> list[Result]:
-        nonlocal last
-        pieces = tuple(pieces)
-        known = map(last.get, map(id, pieces))
-        entries = [hit or (piece, decoded(piece)) for hit, piece in zip(known, pieces, strict=True)]
-        last = dict(zip(map(id, pieces), entries, strict=True))
-        return [result for _, result in entries if result]
+        nonlocal last, newest
+        pieces, (newest_pieces, found) = tuple(pieces), newest
+        if pieces is not newest_pieces:
+            known = map(last.get, map(id, pieces))
+            entries = [hit or (at, decoded(at)) for hit, at in zip(known, pieces, strict=True)]
+            last = dict(zip(map(id, pieces), entries, strict=True))
+            found = [result for _, result in entries if result]
+            newest = pieces, found
+        return found.copy()
 
     return results
 

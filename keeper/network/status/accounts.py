@@ -92,7 +92,7 @@ class NetworkAccounts:
             return  # a snapshot that was fetched from a peer has no book
         book = newest.book
         if self._snapshot is not None and book.accounts is not self._snapshot.book.accounts:
-            index, is_known = locate(book.accounts, self._snapshot.book.accounts)
+            index, is_known = locate(book.positions.ids, self._snapshot.book.positions.ids)
             index[~is_known] = -1
             for at, (time, healths) in enumerate(list(self._samples)):
                 self._samples[at] = time, np.append(healths, np.int32(NO_SAMPLE))[index]

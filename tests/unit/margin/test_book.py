@@ -36,8 +36,8 @@ def moved(marks, draw):
 def history(seed, extreme):
     """Yield books in which accounts come, change and leave."""
     draw, marks, legs, book = random.Random(seed), support.marks(seed, local=seed % 2), {}, None
-    for turn in range(25):
-        changed = draw.sample(NAMES, 60 if turn == 1 else draw.choice([0, 1, 5]))
+    for turn in range(40):
+        changed = draw.sample(NAMES, 60 if turn == 1 else draw.choice([0, 1, 5, 30]))
         legs = legs | {name: tuple(support.account_legs(draw, 5, extreme)) for name in changed}
         legs = {name: held for name, held in sorted(legs.items()) if held}
         marks = moved(marks, draw)
@@ -98,7 +98,7 @@ def test_a_health_factor_just_below_the_limit_is_exact():
     marks = support.marks(local=False)
     marks = Marks(marks.prices, {}, replace(marks.parameters, leg_cost=0), marks.ages)
     place = support.CHAINS[0], support.VENUES[0], symbol("SOL-USD"), LegKind.PERP
-    book = Book(marks, {NAMES[0]: (Leg(*place, 1, 2**62 // PPM - 1),)})
+    book = Book(marks, dict.fromkeys(sorted(NAMES), (Leg(*place, 1, 2**62 // PPM - 1),)))
     assert 2**62 - PPM < book.margins[NAMES[0]].health_ppm < 2**62
     assert not book.mismatch
 

@@ -91,6 +91,6 @@ def test_the_plots_horizontal_axis_is_labelled_symmetrically():
 
 def test_a_saved_book_with_a_short_column_is_refused():
     book = positions.build(margin_books.accounts(3, 4, 0.2))
-    for broken in (replace(book, accounts=book.accounts[1:]), replace(book, rows=book.rows[:, 1:])):
+    for broken in (replace(book, ids=book.ids[1:]), replace(book, rows=book.rows[:, 1:])):
         with pytest.raises(ValueError, match="columns do not fit"):
             positions.load(positions.dump(broken))

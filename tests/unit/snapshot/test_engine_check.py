@@ -7,7 +7,7 @@ from keeper.margin.columns import DIRECTION, EQUITY, HEALTH, LEG_VALUE
 from keeper.network.epoch.member import rules
 from tests.support.clearing_model import ETH, USD, A, B, ClearingEnv, trader
 
-TRADERS = 12
+TRADERS = 20
 
 
 def network():
@@ -58,7 +58,7 @@ def test_a_mismatch_is_reported_and_the_reference_engine_takes_over(monkeypatch,
     assert not expected[-1].book.mismatch
 
 
-@pytest.mark.parametrize("index", range(0, TRADERS, 3))
+@pytest.mark.parametrize("index", range(0, TRADERS, 5))
 def test_an_account_that_only_the_columns_call_unhealthy_gets_no_task(monkeypatch, index):
     healthy, faulty = network(), network()
     expected = falling(healthy)
@@ -69,4 +69,4 @@ def test_an_account_that_only_the_columns_call_unhealthy_gets_no_task(monkeypatc
 def test_the_sample_reaches_every_account(monkeypatch):
     env = network()
     break_engine(monkeypatch, lambda columns: columns.values[EQUITY].put(7, 5))
-    assert any(falling(env).book.mismatch for _ in range(40))
+    assert any(falling(env).book.mismatch for _ in range(60))

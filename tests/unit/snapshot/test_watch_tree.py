@@ -17,7 +17,10 @@ from tests.support import margin_books as support
 
 @pytest.mark.parametrize("limit", [SEAL_ALL, 1_100_000])
 def test_the_tree_has_the_defined_leaves_after_every_kind_of_change(limit):
-    draw, names = random.Random(2), [keccak(b"%d" % number) for number in range(120)]
+    draw, names = (
+        random.Random(2),
+        [keccak(b"%d" % number)[:31] + bytes([number % 2]) for number in range(120)],
+    )
     parameters = replace(support.parameters(), watch_health_ppm=limit)
     prices, legs, book, watched = dict(support.PRICES), {}, None, None
     for turn in range(40):
@@ -40,3 +43,6 @@ def test_the_tree_has_the_defined_leaves_after_every_kind_of_change(limit):
         for index, leaf in list(enumerate(leaves))[::7]:
             assert verify_proof(watched.tree.root, leaf, watched.tree.proof(index))
     assert len(leaves) > 10
+    assert [at for name in sorted(names) if (at := watched.index(name)) is not None] == list(
+        range(len(leaves))
+    )
