@@ -1,13 +1,15 @@
 """Margin, risk and circuit breaker levels, computed with integers from agreed data.
 
-    legs ─▶ marks ─▶ engine | batch ─▶ AccountMargin ─▶ tree ─▶ proof
-                                            └──▶ liquidation, adl, stress, breaker
+    legs ─▶ positions ─▶ batch, at the marks ─▶ book ─▶ tree ─▶ proof
+                                                 └──▶ liquidation, adl, stress, breaker
 
 A leg is one balance, debt or position of an account.
 The marks are the agreed prices, funding and state ages of one consensus time step (tick).
 ADL is auto-deleveraging. The rules that act on these results are in keeper/snapshot.
 
 Terms:
+    book: the legs and margins of all accounts, as columns.
+    reference engine: the margin model in Python's integers (engine.py).
     requirement: the margin that an account must keep, after offsets between venues.
     reading: one input of a circuit breaker.
     trip: one tripped breaker. The board is the set of all trips.

@@ -14,6 +14,7 @@ parent's columns and cached values.
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import chain, zip_longest
 from typing import Any, TypeVar
 
 import numpy as np
@@ -36,8 +37,8 @@ SAMPLE_ROUND = 512
 
 
 @dataclass(slots=True)
-class _Audit:
-    """The first difference between the engines, which a book shares with all its descendants."""
+class EngineAudit:
+    """Holds the first difference between the engines that any of a member's books has found."""
 
     mismatch: str = ""
 
@@ -50,7 +51,7 @@ class _Margins(Mapping[bytes, AccountMargin]):
     legs: Legs
     positions: Positions
     columns: Margins
-    audit: _Audit
+    audit: EngineAudit
     known: dict[bytes, AccountMargin] = field(default_factory=dict)
 
     def index(self, account: object) -> int | None:
@@ -73,17 +74,15 @@ class _Margins(Mapping[bytes, AccountMargin]):
     def _compared(self, account: bytes, at: int) -> AccountMargin:
         rows, columns = self.engine.rows(self.legs[account]), self.columns
         margin, first = self.engine.margin(rows), self.positions.starts[at]
-        expected = (
-            col.clamp(col.account_values(margin, *exposures(rows))),
-            margin.healthy_local,
-            [list(leg_values(row)) for row in rows],
-        )
-        legs = columns.legs[:, first : first + len(rows)].T.tolist()
-        found = columns.values[:, at].tolist(), bool(columns.local[at]), legs
+        expected = col.clamp(col.account_values(margin, *exposures(rows)))
+        expected += margin.healthy_local, *chain.from_iterable(map(leg_values, rows))
+        found = [*columns.values[:, at].tolist(), bool(columns.local[at])]
+        found += columns.legs[:, first : first + len(rows)].T.ravel().tolist()
         if found != expected and not self.audit.mismatch:
+            wrong, right = next((a, b) for a, b in zip_longest(found, expected) if a != b)
             self.audit.mismatch = (
-                f"the vectorised engine (numpy {np.__version__}) computed {found} for account "
-                f"0x{account.hex()}, and the reference engine {expected}"
+                f"for account 0x{account.hex()}, numpy {np.__version__} gave {wrong} where the "
+                f"reference engine gave {right}"
             )
         return margin
 
@@ -102,6 +101,7 @@ class Book:
         legs: the legs of every account, sorted by account.
         parent: the book of the previous view, if it is known. This book does not refer to it.
         changed: the accounts whose legs may differ from the parent's; None if any may.
+        audit: the record of differences between the engines. It adopts the parent's.
 
     A mask has one entry per account, in the order of `accounts`.
     """
@@ -112,6 +112,7 @@ class Book:
         legs: Legs,
         parent: "Book | None" = None,
         changed: Collection[bytes] | None = None,
+        audit: EngineAudit | None = None,
     ) -> None:
         self.marks, self.legs = marks, legs
         splice = None
@@ -126,10 +127,12 @@ class Book:
         self._rates = rates_of(positions.keys, marks)
         self._prices = [marks.prices.get(key[3]) for key in positions.keys]
         self._cache: dict[str, tuple[tuple[object, ...], Any]] = {}
-        audit = _Audit() if parent is None else parent._margins.audit
+        audit = audit or (EngineAudit() if parent is None else parent._margins.audit)
+        if parent is not None and parent.mismatch:
+            audit.mismatch = parent.mismatch
         self.by_reference = bool(audit.mismatch)
         """Whether the reference engine computed the columns."""
-        if parent is None or changed is None or not self._values_legs_as(parent):
+        if parent is None or changed is None or not self._values_legs_as(parent, audit):
             columns = self._evaluate(positions)
             self._margins: _Margins = _Margins(Engine(marks), legs, positions, columns, audit)
         elif splice is not None:
@@ -143,9 +146,10 @@ class Book:
         by_reference = self.by_reference or len(positions) < FEW_ACCOUNTS
         return evaluate_book(positions, self.marks, PYTHON if by_reference else NUMPY)
 
-    def _values_legs_as(self, parent: "Book") -> bool:
+    def _values_legs_as(self, parent: "Book", audit: EngineAudit) -> bool:
         return (
-            self.marks.parameters is parent.marks.parameters
+            audit is parent._margins.audit
+            and self.marks.parameters is parent.marks.parameters
             and self._rates == parent._rates
             and self._prices == parent._prices
             and self.by_reference == parent.by_reference

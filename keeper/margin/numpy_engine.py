@@ -75,7 +75,7 @@ class _Keys(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class _Model:
+class _ParameterArrays:
     """The parameters, with the distinct scenarios and each underlying's basis as arrays."""
 
     parameters: MarginParameters
@@ -83,7 +83,7 @@ class _Model:
     basis: Ints
 
 
-def _model(parameters: MarginParameters) -> _Model | None:
+def _model(parameters: MarginParameters) -> _ParameterArrays | None:
     """Return the parameters as arrays, or None if they are outside the guards."""
     basis = [underlying.basis_ppm for underlying in parameters.underlyings]
     shocks = sorted(set(parameters.scenarios))
@@ -91,7 +91,7 @@ def _model(parameters: MarginParameters) -> _Model | None:
     shares = [parameters.local_ppm, *parameters.local_of.values()]
     if max(ratios) >= RATIO_LIMIT // 2 or max(shares) > PPM or parameters.leg_cost >= VALUE_LIMIT:
         return None
-    return _Model(parameters, np.array(shocks, np.int64), np.array(basis, np.int64))
+    return _ParameterArrays(parameters, np.array(shocks, np.int64), np.array(basis, np.int64))
 
 
 _model_of = memoize_by_identity(_model, maxsize=8)
@@ -204,7 +204,9 @@ def margins(book: Positions, marks: Marks, rates: Sequence[Rate | None]) -> tupl
 class _Chunk:
     """Values the legs of consecutive accounts. `wrong` marks the legs outside the guards."""
 
-    def __init__(self, rows: Ints, owner: Ints, count: int, keys: _Keys, model: _Model) -> None:
+    def __init__(
+        self, rows: Ints, owner: Ints, count: int, keys: _Keys, model: _ParameterArrays
+    ) -> None:
         self._owner, self._count, self._keys, self._model = owner, count, keys, model
         self._key = key = rows[0]
         is_perp = keys.kind[key] == _PERP

@@ -24,7 +24,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.leaves import header_leaf
 from keeper.contracts.records.committee import last_valid_time
 from keeper.contracts.records.positions import LEDGER_STATE
-from keeper.margin.book import Book
+from keeper.margin.book import Book, EngineAudit
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks
 from keeper.margin.tree import price_leaf
@@ -78,6 +78,7 @@ class EpochSetting:
         rules: decision rules in the order they derive.
         is_last: whether a snapshot of this epoch with this state is its last.
         rule_set: number of the rules that this epoch decides by.
+        audit: this member's check of its margin engine. It affects no derived byte.
     """
 
     network: NetworkSpec
@@ -91,6 +92,7 @@ class EpochSetting:
     rules: tuple[DecisionRule, ...]
     is_last: Callable[[SnapshotState], bool] = lambda state: False
     rule_set: int = 1
+    audit: EngineAudit = field(default_factory=EngineAudit, compare=False, repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -412,7 +414,7 @@ def _prepare(
         prices=prices,
         legs=legs,
         engine=engine,
-        book=Book(engine.marks, legs, parent.book if cache else None, changed),
+        book=Book(engine.marks, legs, parent.book if cache else None, changed, setting.audit),
         observed=tuple(observed),
         attachments={},
         outstanding=(),

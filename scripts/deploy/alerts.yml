@@ -652,6 +652,18 @@
      }
     },
     {
+     "alert": "KeeperMarginEngine",
+     "expr": "keeper_trouble{kind=\"margin_engine\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "The margin engines disagree.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Reinstall numpy, test the machine's memory, and restart the keeper. Report it if it returns. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperDuty",
      "expr": "keeper_trouble{kind=\"duty\"} > 0",
      "for": "0s",

@@ -102,6 +102,14 @@ def test_only_the_settings_compare_a_rule_set_or_a_contract_version_with_a_numbe
     assert comparing == {"keeper.settings.network"}
 
 
+def test_no_module_loops_over_the_accounts_of_a_snapshot() -> None:
+    """A question about all accounts goes to the book's columns."""
+    holder = r"\b(?:context|snapshot|newest|sealed|parent|book)\.(?:margins|legs)"
+    loop = rf"{holder}\.(?:items|values|keys)\(|for \w+ in (?:\w+\.)*{holder}(?![\w.(\[])"
+    looping = {module for module, text in _sources().items() if re.search(loop, text)}
+    assert looping == {"keeper.devnet.drill.network"}  # a drill prepares each account of its fork
+
+
 def test_only_the_settings_write_keeper_toml() -> None:
     writers = {module for module, text in _sources().items() if "write_settings(" in text}
     assert writers == {"keeper.settings.home", "keeper.settings.editing"}

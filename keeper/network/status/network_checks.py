@@ -59,9 +59,11 @@ class NetworkConditions:
         yield from self._work()
         snapshots = self._epochs.snapshots
         if snapshots is None or snapshots.newest is None:
-            yield from map(unknown, ("stolen", "rule", "breaker", "behind"))
+            yield from map(unknown, ("stolen", "rule", "breaker", "behind", "margin_engine"))
         else:
             yield from self._agreed_state(snapshots.newest)
+            step = Remedy("Reinstall numpy, test the machine's memory, and restart the keeper.")
+            yield check("margin_engine", "", snapshots.engine_mismatch, step)
             self._check_coins(snapshots.newest)
         yield from self._coins
 

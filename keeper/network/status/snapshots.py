@@ -57,6 +57,11 @@ class SnapshotRoutes:
         self.sealed: Snapshot | None = None
         self._unsealed: dict[int, Snapshot] = {}
 
+    @property
+    def engine_mismatch(self) -> str:
+        """The first difference between this keeper's margin engines, or no text."""
+        return self._setting.audit.mismatch
+
     def on_final(self, snapshot: Snapshot) -> None:
         """Store the newest final snapshot."""
         self.newest = snapshot

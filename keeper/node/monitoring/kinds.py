@@ -393,6 +393,13 @@ _NETWORK = {
         "A rule raised an error while the snapshot was derived.",
         "Report it with the output of `keeper status --json`.",
     ),
+    "margin_engine": AlertKind(
+        SOON, NOTE, "margin_engine", "The margin engines disagree.", "The margin engines agree",
+        "The vectorised engine computed another margin than the reference engine. The keeper uses"
+        " only the reference engine, which is about ten times slower.",
+        "Reinstall numpy, test the machine's memory, and restart the keeper. Report it if it"
+        " returns.",
+    ),
     "duty": AlertKind(
         ACT, FAILS, "duty", "A duty cannot be filled.", "The duties can be filled",
         "The keeper is on duty for a standby order, and lacks inventory, gas, fast enough"

@@ -1,10 +1,13 @@
 """A member notices wrong figures of its vectorised engine, and derives the right bytes."""
 
+from dataclasses import replace
+
 import pytest
 
 from keeper.margin import numpy_engine
 from keeper.margin.columns import DIRECTION, EQUITY, HEALTH, LEG_VALUE
 from keeper.network.epoch.member import rules
+from keeper.snapshot.derive import NO_BOOK
 from tests.support.clearing_model import ETH, USD, A, B, ClearingEnv, trader
 
 TRADERS = 20
@@ -70,3 +73,17 @@ def test_the_sample_reaches_every_account(monkeypatch):
     env = network()
     break_engine(monkeypatch, lambda columns: columns.values[EQUITY].put(7, 5))
     assert any(falling(env).book.mismatch for _ in range(60))
+
+
+@pytest.mark.parametrize("event", ["fetched state", "new epoch"])
+def test_a_member_does_not_return_to_an_engine_that_has_failed(monkeypatch, event):
+    env = network()
+    calls = break_engine(monkeypatch, lambda columns: columns.values[EQUITY].fill(5))
+    falling(env)
+    if event == "fetched state":
+        env.snapshot = replace(env.snapshot, book=NO_BOOK, cache=None)
+    else:
+        env.setting = replace(network().setting, epoch=2)
+    calls.clear()
+    assert falling(env).book.mismatch == env.setting.audit.mismatch != ""
+    assert not calls

@@ -65,6 +65,15 @@ def test_a_stolen_group_key_is_reported_until_it_is_replaced(tmp_path: Path) -> 
         assert ("stolen" in kinds(page, 0)) is bool(stolen)
 
 
+def test_a_difference_between_the_margin_engines_raises_an_alert(tmp_path: Path) -> None:
+    page = DashboardFixture(tmp_path)
+    page.env.snapshot.book.columns.values[:] += 1
+    assert kinds(page, 0) == set()
+    assert len(dict(page.env.snapshot.margins)) > 2  # a reader asks for them
+    assert kinds(page, 0) == {"margin_engine"}
+    assert not page.monitor.health().reasons
+
+
 def test_seals_that_keep_coming_but_fall_behind_raise_an_alert(tmp_path: Path) -> None:
     page = DashboardFixture(tmp_path)
     assert kinds(page, 0) == set()
