@@ -16,7 +16,8 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges import known
 from keeper.cli.common.amounts import known_chain
-from keeper.cli.common.onchain import read_secret
+from keeper.cli.common.loop import run_async
+from keeper.cli.common.onchain import new_session, read_secret
 from keeper.cli.common.output import MODE_HELP, JsonFlag, print_json, print_rows
 from keeper.cli.common.passwords import ask_password
 from keeper.common import endpoint_url
@@ -25,7 +26,6 @@ from keeper.common.errors import ConfigError
 from keeper.common.files import read_password
 from keeper.common.units import ChainId
 from keeper.guard.chain_names import chain_id, chain_names
-from keeper.guard.setup.endpoints import check_endpoints
 from keeper.settings import config, network
 from keeper.settings import home as home_folder
 from keeper.settings.config import configured_password
@@ -262,7 +262,7 @@ def _check_chain_ids(
         for chain, urls in endpoints.items()
         if chain not in ledgers and all(map(_URL.match, urls))  # the settings refuse other URLs
     }
-    return check_endpoints(to_check, "--rpc")
+    return run_async(lambda: new_session(to_check).check_chain_ids(source="--rpc"))
 
 
 def _password(password_file: Path | None) -> str:

@@ -12,6 +12,7 @@ import typer
 
 from keeper.cli.common.amounts import known_chain, parse_percent
 from keeper.cli.common.keeper_api import ask_if_running, dashboard_url
+from keeper.cli.common.loop import run_async
 from keeper.cli.common.options import PERCENT
 from keeper.cli.common.output import JsonFlag, console, print_json, print_table
 from keeper.common.endpoint_url import parse
@@ -150,7 +151,7 @@ def portfolio(
             console().file.flush()
             await trio.sleep(WATCH_S)
 
-    if not trio.run(show).read:  # the venues that could be read
+    if not run_async(show).read:  # the venues that could be read
         raise typer.Exit(1)
 
 

@@ -22,7 +22,6 @@ import trio
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm import codec
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chain
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.successors import merge_successors
 from keeper.chain.index.table import IndexedLog, Table, initial_table
@@ -46,6 +45,7 @@ from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.clearing.outstanding import bitcoin_releases, deduct_releases
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.state import SnapshotState
+from keeper.transactions.session import Session, open_session
 
 LOG_SPAN = 5_000
 """Blocks per log query, unless the provider allows fewer."""
@@ -220,7 +220,7 @@ async def _read_logs(
 
 
 async def _rebuild_tables(
-    settings: config.Config, spec: NetworkSpec, cut: tuple[CutBlock, ...]
+    session: Session, settings: config.Config, spec: NetworkSpec, cut: tuple[CutBlock, ...]
 ) -> dict[ChainId, Table]:
     tables = {}
     for ref in cut:
@@ -241,11 +241,22 @@ async def _rebuild_tables(
         ) -> Table:
             return await _rebuild_table(client.endpoints, spec, ref, indexed)
 
-        tables[ref.chain] = await with_chain(settings.endpoints[ref.chain], ref.chain, read)
+        tables[ref.chain] = await session.read(ref.chain, read)
     return tables
 
 
 def load_state(home: Path) -> CertifiedState:
+    """Return the result of `read_state`, for a caller that has no session."""
+    endpoints = config.load(home.resolve()).endpoints
+
+    async def read() -> CertifiedState:
+        async with open_session(endpoints) as session:
+            return await read_state(session, home)
+
+    return trio.run(read)
+
+
+async def read_state(session: Session, home: Path) -> CertifiedState:
     """Return the newest final state of a home.
 
     Raises:
@@ -258,7 +269,7 @@ def load_state(home: Path) -> CertifiedState:
         raise ConfigError(
             "this node has no finalized view yet", where=str(home), remedy="keeper status"
         )
-    tables = trio.run(_rebuild_tables, settings, spec, view.header.cut)
+    tables = await _rebuild_tables(session, settings, spec, view.header.cut)
     differing = tuple(
         ref.chain for ref in view.header.cut if tables[ref.chain].root != ref.account_root
     )

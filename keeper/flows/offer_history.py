@@ -13,11 +13,8 @@ endpoint is trusted only for times.
 from dataclasses import dataclass
 from typing import Any
 
-import trio
-
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chain
 from keeper.chain.log_ranges import read_logs
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -27,9 +24,9 @@ from keeper.flows.certified_state import LOG_SPAN, CertifiedState
 from keeper.flows.offer_statistics import Block, deliveries, flows_by_offer
 from keeper.flows.offers import MakerOffer
 from keeper.route.congestion import ObservedDelivery
-from keeper.settings import config
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import CutBlock
+from keeper.transactions.session import Session
 
 LOOKBACK_BLOCKS = 10 * LOG_SPAN
 """Blocks before the cut whose logs are read: a week of 12-second blocks, in ten calls."""
@@ -47,20 +44,14 @@ class _Log:
     block: int
 
 
-def recent_deliveries(
-    settings: config.Config, state: CertifiedState, offers: tuple[MakerOffer, ...]
+async def recent_deliveries(
+    session: Session, state: CertifiedState, offers: tuple[MakerOffer, ...]
 ) -> dict[MakerOffer, tuple[ObservedDelivery, ...]]:
     """Return each offer's recent deliveries, oldest first.
 
     Raises:
         RemoteFault: an endpoint does not respond, or its response is malformed.
     """
-    return trio.run(_read_deliveries, settings, state, offers)
-
-
-async def _read_deliveries(
-    settings: config.Config, state: CertifiedState, offers: tuple[MakerOffer, ...]
-) -> dict[MakerOffer, tuple[ObservedDelivery, ...]]:
     logs: dict[ChainId, list[_Log]] = {}
     for ref in state.view.header.cut:  # the legs of a flow may be on any chain
         if state.spec.chain(ref.chain).contract("Escrow") is not None:
@@ -68,7 +59,7 @@ async def _read_deliveries(
             async def read(client: EvmChain, ref: CutBlock = ref) -> list[_Log]:
                 return await _escrow_logs(client.endpoints, state.spec.chain(ref.chain), ref)
 
-            logs[ref.chain] = await with_chain(settings.endpoints[ref.chain], ref.chain, read)
+            logs[ref.chain] = await session.read(ref.chain, read)
     offer_flows = flows_by_offer(state.spec, state.tables, logs, offers)
     blocks: dict[ChainId, set[int]] = {}
     for rows in offer_flows.values():
@@ -82,7 +73,7 @@ async def _read_deliveries(
         ) -> dict[Block, int]:
             return await _block_times(client.endpoints, chain, sorted(numbers))
 
-        times |= await with_chain(settings.endpoints[chain], chain, read_times)
+        times |= await session.read(chain, read_times)
     return deliveries(offer_flows, times)
 
 

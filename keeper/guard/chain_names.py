@@ -15,3 +15,11 @@ def chain_id(text: str) -> ChainId | None:
 def chain_names() -> dict[str, ChainId]:
     """Return the chains that can be given by name: those of the bridges and of the venues."""
     return known.chain_ids() | deployments.chain_ids()
+
+
+def unread_text(chain: ChainId, cause: str) -> str:
+    """Return why a chain was not read, and the remedy."""
+    return (
+        f"{known.chain_name(chain)} was not read: {cause};"
+        f" check rpc under [chains.{chain}] in keeper.toml, or run `keeper doctor`"
+    )

@@ -6,13 +6,12 @@ An executor in shadow mode only records.
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
-from functools import partial
+from itertools import count
 from typing import TypeVar
 
 import trio
 
 from keeper.bridges.settings import bridges_of_home
-from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Chain
 from keeper.common.errors import RemoteFault, StoreError
 from keeper.common.metrics import Metrics
@@ -21,15 +20,14 @@ from keeper.common.units import ChainId
 from keeper.guard.loans.directory import LendingVenues
 from keeper.guard.margin.directory import AllVenues
 from keeper.guard.margin.store import MarginStore
-from keeper.guard.outages import Outages, outlasting
 from keeper.guard.rescue import GuardedAccount
-from keeper.guard.retries import with_retrying_chains
 from keeper.guard.service import Guard
 from keeper.guard.wiring import Markets, open_store
 from keeper.settings.config import Config
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask, TransactionLedger
 from keeper.transactions.request import Mode, Status, TaskOutcome, TaskState
+from keeper.transactions.session import Session
 
 T = TypeVar("T")
 RECEIPT_TIMEOUT_S = 5.0
@@ -68,28 +66,32 @@ class ReadOnlyExecutor(Executor):
 
 
 async def inspect(
+    session: Session,
     config: Config,
     funds: bytes,
     work: Callable[[Guard], Awaitable[T]],
     changed: Sequence[GuardedAccount] | None = (),
-    outages: Outages | None = None,
     has_gap: Callable[[T], object] = lambda _: False,
+    *,
+    once: bool = False,
 ) -> T:
     """Read and plan for all accounts as the running keeper would, and pass the guard to `work`.
 
     Args:
+        session: has the home's chains.
         config: the keeper's settings.
         funds: the address of the guard's account.
-        work: extracts a result.
+        work: extracts a result. It is part of the step, so it must be safe to repeat.
         changed: accounts that are added to the stored ones, or replace them. None reads no account.
-        outages: if given, the command waits them out, and `work` must be safe to repeat.
-        has_gap: see `outlasting`.
+        has_gap: see `Steps.run`.
+        once: `work` changes something, so it is not repeated.
 
     Raises:
         ConfigError: a bridge section is invalid.
     """
+    chains = session.chains()
 
-    async def read(chains: dict[ChainId, EvmChain]) -> T:
+    async def read() -> T:
         with ExitStack() as stack:
             store = stack.enter_context(closing(open_store(config)))
             executor = ReadOnlyExecutor(open_ledger(config, stack), chains)
@@ -105,10 +107,11 @@ async def inspect(
                 await guard.inspect()
             return await work(guard)
 
-    result: T = await with_retrying_chains(
-        config.endpoints, lambda chains: outlasting(partial(read, chains), has_gap), outages
-    )
-    return result
+    if once:
+        return await read()
+    # The guard goes on without the parts that it cannot read, so any failed request is a gap once.
+    results = count()
+    return await session.step(read, lambda result: not next(results) or has_gap(result))
 
 
 def open_ledger(config: Config, stack: ExitStack) -> TransactionLedger:

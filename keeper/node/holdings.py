@@ -18,7 +18,6 @@ from keeper.bridges.port import Bridge
 from keeper.bridges.quotes import amount_text
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chains
 from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import Call, Fees
 from keeper.common.abi import balance_of, calldata, decode_output
@@ -41,6 +40,7 @@ from keeper.settings import network
 from keeper.settings.config import Config
 from keeper.transactions.accounts import ACCOUNT_NAMES
 from keeper.transactions.ledger import TransactionLedger, stored_gas_estimates
+from keeper.transactions.session import Session
 from keeper.venues.kinds import kind_of
 from keeper.venues.port import outputs
 
@@ -144,7 +144,8 @@ def evm_chains(settings: Config) -> list[ChainId]:
     return [chain for chain in settings.endpoints if chain not in bitcoin_chains]
 
 
-def read_holdings(
+async def read_holdings(
+    session: Session,
     settings: Config,
     accounts: Mapping[str, bytes],
     chains: Sequence[ChainId],
@@ -158,8 +159,9 @@ def read_holdings(
 
     async def read(client: EvmChain) -> None:
         try:
-            by_chain[client.id] = await _read_chain(
-                settings, client, accounts, tokens[client.id], guard, estimates
+            by_chain[client.id] = await session.read(
+                client.id,
+                lambda on: _read_chain(settings, on, accounts, tokens[on.id], guard, estimates),
             )
         except RemoteFault as fault:
             by_chain[client.id] = [
@@ -167,12 +169,10 @@ def read_holdings(
                 for pair in accounts.items()
             ]
 
-    async def read_all(clients: dict[ChainId, EvmChain]) -> None:
-        async with trio.open_nursery() as nursery:
-            for client in clients.values():
-                nursery.start_soon(read, client)
-
-    trio.run(with_chains, {chain: settings.endpoints[chain] for chain in chains}, read_all)
+    clients = session.chains(chains)
+    async with trio.open_nursery() as nursery:
+        for client in clients.values():
+            nursery.start_soon(read, client)
     return [holding for chain in chains for holding in by_chain[chain]]
 
 

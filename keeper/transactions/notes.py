@@ -1,4 +1,4 @@
-"""Store the notes of `cli_sender`: a command's signed transactions that were not seen mined."""
+"""Store the notes of `SessionSender`: a command's signed transactions that were not seen mined."""
 
 import fcntl
 import json

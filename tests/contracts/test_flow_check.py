@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from keeper.cli.common.state import home_state
 from keeper.cli.main import app
 from keeper.cli.trade.flow import check as flow_check
 from keeper.cli.trade.flow import plan as cli_plan
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
-from keeper.flows import certified_state
 from keeper.snapshot.decisions import AgreedPrice
 from tests.contracts import test_flow_cli as flow_cli
 from tests.support.flow_net import FIRST, START_BALANCE
@@ -100,9 +100,9 @@ def files(home: Home, monkeypatch: pytest.MonkeyPatch) -> PlanFiles:
     there.call("DevToken", "mint", there.actor("carol"), 2 * WANTED)
     home.view()
 
-    def state(folder: Path) -> Any:
+    async def state(folder: Path) -> Any:
         """Return the certified state, with agreed prices and a vault on every chain."""
-        certified = certified_state.load_state(folder)
+        certified = await home_state(folder)
         more = (("Vault", b"\x0b" * 20), ("Breaker", b"\x0c" * 20))
         chains = tuple(
             replace(chain, contracts=tuple(sorted((*chain.contracts, *more))))
@@ -115,14 +115,14 @@ def files(home: Home, monkeypatch: pytest.MonkeyPatch) -> PlanFiles:
         )
         return replace(certified, spec=spec, agreed=agreed)
 
-    def ask(_: object, chain: int, to: bytes, name: str, function: str, *args: object) -> Any:
+    async def ask(_: object, chain: int, to: bytes, name: str, function: str, *args: object) -> Any:
         if name == "Breaker":
             stopped = plan_files.stopped and args[0] == here.actor("bob").ljust(32, b"\0")
             return (2 if stopped else 0,)
         return home.net.envs[chain - FIRST].call(name, function, *args).values
 
     for module in (cli_plan, flow_check):
-        monkeypatch.setattr(module, "load_state", state)
+        monkeypatch.setattr(module, "home_state", state)
     monkeypatch.setattr(cli_plan, "call_view", ask)
     plan_files.plan()
     return plan_files
@@ -281,12 +281,12 @@ def test_malformed_or_missing_files_are_rejected(files: PlanFiles, name: str, te
 def test_a_check_needs_tables_that_match_the_agreed_state(
     files: PlanFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    state = flow_check.load_state
+    state = flow_check.home_state
 
-    def other(folder: Path) -> Any:
-        return replace(state(folder), differing=(FIRST + 1,))
+    async def other(folder: Path) -> Any:
+        return replace(await state(folder), differing=(FIRST + 1,))
 
-    monkeypatch.setattr(flow_check, "load_state", other)
+    monkeypatch.setattr(flow_check, "home_state", other)
     with pytest.raises(ConfigError, match=rf"certified state \(chain {FIRST + 1}"):
         files.check()
 

@@ -6,11 +6,13 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from typer.testing import CliRunner
 
 from keeper.cli.audit.snapshot import bring as cli_bring
+from keeper.cli.common.state import home_state
 from keeper.cli.main import app
 from keeper.cli.trade.flow import plan as cli_plan
 from keeper.cli.trade.flow import reduce as cli_reduce
@@ -163,12 +165,12 @@ def home(
         monkeypatch.setattr(Connection, "head", lambda *_: Head(0, test_home.net.envs[0].now))
         monkeypatch.setattr(certified_state, "_rebuild_tables", tables)
         monkeypatch.setattr("keeper.settings.config.load", lambda _: test_home)
-        monkeypatch.setattr(cli_bring, "send", send)
-        monkeypatch.setattr(cli_plan, "token_balance", balance)
+        monkeypatch.setattr(cli_bring, "send", AsyncMock(side_effect=send))
+        monkeypatch.setattr(cli_plan, "token_balance", AsyncMock(side_effect=balance))
         for module in (cli_plan, cli_reduce):
-            monkeypatch.setattr(module, "call_view", ask)
+            monkeypatch.setattr(module, "call_view", AsyncMock(side_effect=ask))
         monkeypatch.setattr(
-            cli_plan, "recent_deliveries", lambda *_: {}
+            cli_plan, "recent_deliveries", AsyncMock(return_value={})
         )  # test_flow_offer_statistics.py reads logs
         yield test_home
 
@@ -331,9 +333,9 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
     arguments += ["--account", "11" * 32]
     level = 0
 
-    def state(folder: Path) -> Any:
+    async def state(folder: Path) -> Any:
         """Return the certified state, with agreed prices and a vault on every chain."""
-        certified = certified_state.load_state(folder)
+        certified = await home_state(folder)
         prices = {symbol("USDC"): AgreedPrice(symbol("USDC"), 10**8, False)}
         contracts = [
             tuple(sorted((*chain.contracts, ("Vault", b"\x0b" * 20), ("Breaker", b"\x0c" * 20))))
@@ -363,8 +365,8 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
         result = CliRunner().invoke(app, [*arguments, *more, "--home", str(home.folder)])
         assert isinstance(result.exception, ConfigError), more
         assert text in str(result.exception), more
-    monkeypatch.setattr(cli_plan, "load_state", state)
-    monkeypatch.setattr(cli_plan, "call_view", ask)
+    monkeypatch.setattr(cli_plan, "home_state", state)
+    monkeypatch.setattr(cli_plan, "call_view", AsyncMock(side_effect=ask))
     home.run(*arguments, "--amount", "500")
     first, last = json.loads(out.read_text())
     assert (first["receiver"], last["payer"]) == (hexed(near),) * 2

@@ -353,7 +353,7 @@ class Endpoint:
         return [None if time is None else {"timestamp": hex(time)} for time in times]
 
 
-def test_logs_are_read_from_endpoints_up_to_the_cut(
+async def test_logs_are_read_from_endpoints_up_to_the_cut(
     net: LoggedNet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(3):
@@ -362,10 +362,10 @@ def test_logs_are_read_from_endpoints_up_to_the_cut(
     monkeypatch.setattr(Endpoint, "asked", [], raising=False)
     monkeypatch.setattr(Endpoint, "lie", {}, raising=False)
 
-    async def over(urls: tuple[str, ...], _: ChainId, work: Any) -> Any:
-        return await work(SimpleNamespace(endpoints=Endpoint(urls[0])))
+    async def read(chain: ChainId, work: Any) -> Any:
+        return await work(SimpleNamespace(endpoints=Endpoint(str(chain))))
 
-    for name, value in (("with_chain", over), ("BLOCKS_PER_BATCH", 2), ("LOG_SPAN", 40)):
+    for name, value in (("BLOCKS_PER_BATCH", 2), ("LOG_SPAN", 40)):
         monkeypatch.setattr(flow_seen, name, value)
     ends = [env.block for env in net.envs]
     cut = [
@@ -374,21 +374,19 @@ def test_logs_are_read_from_endpoints_up_to_the_cut(
     ]
     view = SimpleNamespace(header=SimpleNamespace(cut=tuple(cut)))
     state: Any = SimpleNamespace(spec=net.spec, tables=net.records(), view=view)
-    settings: Any = SimpleNamespace(
-        endpoints={spec.id: (str(spec.id),) for spec in net.spec.chains}
-    )
+    session: Any = SimpleNamespace(read=read)
     offers = (lane(net), lane(net, "carol"))
-    by_offer = flow_seen.recent_deliveries(settings, state, offers)
+    by_offer = await flow_seen.recent_deliveries(session, state, offers)
     assert [list(by_offer[offer]) for offer in offers] == deliveries_of(net, *offers)
     assert len(by_offer[offers[0]]) == 3
     assert {int(query["toBlock"], 16) for query in Endpoint.asked} >= set(ends)
     monkeypatch.setattr(flow_seen, "LOOKBACK_BLOCKS", 0)  # what is older does not count
-    assert flow_seen.recent_deliveries(settings, state, offers)[offers[0]] == ()
+    assert (await flow_seen.recent_deliveries(session, state, offers))[offers[0]] == ()
     monkeypatch.setattr(flow_seen, "LOOKBACK_BLOCKS", 50_000)
     for lie in ({"blockNumber": "0xffff"}, {"blockNumber": None}, {"data": "0xz"}, {"topics": 5}):
         monkeypatch.setattr(Endpoint, "lie", lie)
         with pytest.RaisesGroup(RemoteFault, allow_unwrapped=True):
-            flow_seen.recent_deliveries(settings, state, offers)
+            await flow_seen.recent_deliveries(session, state, offers)
 
 
 def test_the_test_networks_tables_match_its_logs(net: LoggedNet) -> None:

@@ -10,6 +10,7 @@ from keeper.devnet.cluster import KeeperProcess
 from keeper.node.doctor import liquidator
 from keeper.node.doctor.finding import Grade
 from keeper.settings import config
+from keeper.transactions.session import open_session
 from tests.support.anvil import anvil_binary
 from tests.support.lending import ETHER, USD
 from tests.support.price_oracles import feed_proxy, svr_feed
@@ -62,7 +63,9 @@ async def test_three_commands_give_the_auctioned_share(anvil_binary, tmp_path, m
 
     # The chain has stopped, so only a keeper's status has the share.
     settings = config.load(tmp_path / "keeper")
-    (reported,), (unread,) = [await liquidator.examine(settings, one) for one in (status, None)]
+    async with open_session(settings.endpoints) as session:
+        (reported,) = await liquidator.examine(session, settings, status)
+        (unread,) = await liquidator.examine(session, settings, None)
     assert re.search(SHARE, reported.message)
     assert "auctions were not checked" in unread.message
     assert (unread.grade, unread.is_note) == (Grade.OK, True)

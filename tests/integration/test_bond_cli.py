@@ -9,6 +9,7 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
+from keeper.cli.common.loop import run_async
 from keeper.cli.main import app
 from keeper.cli.network.bond import check_funds, check_posted, fund_senders
 from keeper.common.errors import ConfigError
@@ -22,7 +23,7 @@ from keeper.network.deploy.creation import UNBONDING_S
 from keeper.settings import home as home_folder
 from keeper.settings.network import NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.transactions import cli_sender
+from keeper.transactions import session_sender
 from keeper.transactions.calls import BatchCall
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
@@ -96,16 +97,16 @@ async def test_a_bond_is_posted_and_withdrawn(anvil_binary: Path, tmp_path: Path
         assert "below the minimum of 1" in too_small
         too_large = await operator.refused("join", "--admin", "0x" + admin.hex(), "--amount", "11")
         assert f"send more of the native token to {funds[0]}" in too_large
-        await trio.to_thread.run_sync(check_funds, operator.home, "9", "0.4")
+        await trio.to_thread.run_sync(run_async, check_funds, operator.home, "9", "0.4")
         with pytest.raises(ConfigError, match=f"needs 11 plus fees on chain {HUB}, .* holds 10;"):
-            await trio.to_thread.run_sync(check_funds, operator.home, "9", "1")
-        await trio.to_thread.run_sync(fund_senders, operator.home, "1")
-        await trio.to_thread.run_sync(check_funds, operator.home, "7.9", "1")
+            await trio.to_thread.run_sync(run_async, check_funds, operator.home, "9", "1")
+        await trio.to_thread.run_sync(run_async, fund_senders, operator.home, "1")
+        await trio.to_thread.run_sync(run_async, check_funds, operator.home, "7.9", "1")
         joined = await operator.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "2.5")
         assert (joined["status"], joined["bond_wei"]) == ("active", 5 * ETHER // 2)
         assert joined["competes"] is True
         assert joined["admin"].lower() == "0x" + admin.hex()
-        check = partial(trio.to_thread.run_sync, check_posted, operator.home)
+        check = partial(trio.to_thread.run_sync, run_async, check_posted, operator.home)
         with pytest.raises(ConfigError, match=f"its admin is {joined['admin']}"):
             await check("0x" + "11" * 20, "2.5")
         for amount in ("2.5", "4"):
@@ -142,7 +143,7 @@ async def test_a_pending_transaction_is_not_sent_twice(
         admin = BatchSender(anvil.rpc, HUB, anvil.key(4)).address
         await operator.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "1")
         await anvil.rpc.call("evm_setAutomine", [False])
-        monkeypatch.setattr(cli_sender, "WAIT_S", 0.5)
+        monkeypatch.setattr(session_sender, "WAIT_S", 0.5)
         for _ in range(2):
             output = await operator.refused("post", "--amount", "2")
             assert "not mined in" in output

@@ -53,6 +53,7 @@ from keeper.settings.sections import GuardSection
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode
+from keeper.transactions.session import open_session
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.uniswap_v3 import Dex
 from tests.support.across_contracts import deploy_across, fill, spoke
@@ -303,7 +304,8 @@ async def test_a_vault_that_reports_no_liquidity_counts_as_far_as_it_pays_out(an
         assert (order.held, order.usable) == pytest.approx((9_000 * USD, 3_000 * USD), rel=0.01)
         chain = EvmChain(it.chain, [it.harness.anvil.url])
         stack.push_async_callback(closed, {it.chain: chain})
-        found = await find_funds({it.chain: chain}, {}, raw(it.owner), {it.chain: [vault.raw]})
+        async with open_session({it.chain: [it.harness.anvil.url]}) as session:
+            found = await find_funds(session, {}, raw(it.owner), {it.chain: [vault.raw]})
         assert [one.available for one in found.funds if one.token == vault.raw] == [9_000 * USD]
 
         messenger = await it.harness.deploy_own("DevHookMessenger", usdc.address)

@@ -7,13 +7,13 @@ import pytest
 from keeper.bridges.across.lane import Across, AcrossDeployment
 from keeper.bridges.port import Crossing, LaneTerms, LaneTiming
 from keeper.bridges.quotes import RouteQuote
-from keeper.chain.evm.connect import with_chain
 from keeper.common.abi import calldata
 from keeper.common.errors import LocalError
 from keeper.common.units import symbol
 from keeper.contracts import topic
 from keeper.devnet.contract_harness import MAX_UINT, ContractHarness
 from keeper.guard.loans import repay_helper
+from keeper.transactions.session import read_chain
 from keeper.venues.port import outputs
 from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of
@@ -31,7 +31,7 @@ async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None
         helper, raw_owner = "0x" + repay_helper.helper_address().hex(), bytes.fromhex(owner[2:])
 
         async def on_chain(work):
-            return await with_chain([harness.anvil.url], chain, work)
+            return await read_chain([harness.anvil.url], chain, work)
 
         async def deployed(port):
             (output,) = await outputs(port, [repay_helper.deployed_read()], (await port.head()).ref)

@@ -12,7 +12,6 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
-from keeper.chain.evm.connect import with_chain
 from keeper.cli.main import app
 from keeper.cli.network import app as network_cli
 from keeper.common.errors import LocalError
@@ -21,6 +20,7 @@ from keeper.contracts import deploy_data, encode_call
 from keeper.contracts.records.committee import committee_of
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
+from keeper.network.deploy import deployment
 from keeper.network.deploy.contracts import install_committee
 from keeper.network.epoch.ceremony import terms_of
 from keeper.network.verify import contracts as network_contracts
@@ -33,6 +33,7 @@ from keeper.network.verify.contracts import (
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
 from keeper.transactions.calls import BatchCall
+from keeper.transactions.session import read_chain
 from p2p.identity import peer_id_text
 from p2p.types import Member
 from tests.support.anvil import chain_of
@@ -115,7 +116,7 @@ async def deploy_with_an_interruption(file, key, monkeypatch):
     text, deploy, real = (
         file.read_text().replace('# max_penalty = "200"', 'max_penalty = "50"'),
         ("deploy", str(file), "--key", str(key), "--quorum-can-take-bitcoin"),
-        network_cli.deploy_chain,
+        deployment.deploy_chain,
     )
     edited = text.replace('# min_bond = "1"', 'min_bond = "5"').replace(
         "# payout_s = 86_400", "payout_s = 60"
@@ -139,7 +140,7 @@ async def deploy_with_an_interruption(file, key, monkeypatch):
     earlier_release = {"network": "07" * 32, "genesis_time_ms": 10**12, "chains": chains}
     file.with_suffix(".begun").write_text(json.dumps(earlier_release))
     with monkeypatch.context() as patch:
-        patch.setattr(network_cli, "deploy_chain", hub_only)
+        patch.setattr(deployment, "deploy_chain", hub_only)
         await invoke(*deploy, code=1)
     assert (await state(1)).startswith("interrupted")
     file.write_text(edited)
@@ -176,7 +177,7 @@ async def looser_limits_are_named(hub, spec):
         f"the breaker of chain {HUB} has looser limits for USDC",
     ]
     unguarded = partial(guard_changes, chain=chain.with_vault(b"\1" * 20))
-    assert await with_chain((hub.url,), HUB, unguarded) == [
+    assert await read_chain((hub.url,), HUB, unguarded) == [
         f"the breaker of chain {HUB} does not limit the vault 0x{'01' * 20}"
     ]
 

@@ -7,7 +7,7 @@ import pytest
 
 from keeper.common.errors import UnreachableError
 from keeper.flows.client import Client, RefusedError, connection
-from keeper.transactions import cli_sender
+from keeper.transactions import session_sender
 from keeper.transactions.notes import PendingTransactions
 from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import (
@@ -222,7 +222,7 @@ def test_protection_does_not_reduce_again_while_its_order_is_not_mined(net, monk
     client.order("ETH-USD", 4, chain=VENUE)
     link = client.connection
     link.request(VENUE, "evm_setAutomine", False, decode=str)
-    monkeypatch.setattr(cli_sender, "WAIT_S", 0)
+    monkeypatch.setattr(session_sender, "WAIT_S", 0)
     link.timeout_s = 0
     try:
         for health, cause in ((4, "not mined"), (5, "earlier orders are still pending")):

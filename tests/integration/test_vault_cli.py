@@ -26,7 +26,7 @@ from keeper.network.deploy.creation import VaultRules, successor_creations
 from keeper.settings import home as home_folder
 from keeper.settings.network import ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.transactions import cli_sender
+from keeper.transactions import session_sender
 from keeper.transactions.calls import BatchCall
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
@@ -133,7 +133,7 @@ async def check_that_failing_tokens_are_skipped(
 async def test_a_vault_is_migrated_by_commands(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cli_sender, "POLL_S", 0.05)
+    monkeypatch.setattr(session_sender, "POLL_S", 0.05)
     chain, key = ("--chain", str(HUB)), tmp_path / "key"
     async with chain_of(anvil_binary, HUB) as anvil:
         wallet = BatchSender(anvil.rpc, HUB, anvil.key(0))

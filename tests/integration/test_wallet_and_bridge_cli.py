@@ -23,7 +23,7 @@ from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.guard.wiring import open_store
 from keeper.settings import config
 from keeper.settings.home import write_settings
-from keeper.transactions import cli_sender
+from keeper.transactions import session_sender
 from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of
 from tests.support.lending import ETHER, USD
@@ -37,7 +37,7 @@ OUTSIDE = "0x" + "12" * 20
 def run(tmp_path, monkeypatch):
     """Return a function that runs a command in the default home."""
     monkeypatch.setattr(transfer, "POLL_S", 0.1)
-    monkeypatch.setattr(cli_sender, "POLL_S", 0.05)
+    monkeypatch.setattr(session_sender, "POLL_S", 0.05)
     env = {"KEEPER_HOME": str(tmp_path / "home"), "KEEPER_PASSWORD": "secret", "COLUMNS": "400"}
 
     async def command(*arguments, typed=None):

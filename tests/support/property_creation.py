@@ -9,10 +9,8 @@ runtime code as it is. Every contract is really deployed, on anvil.
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
 from unittest.mock import patch
 
-from keeper.chain.evm.connect import with_chain
 from keeper.common.errors import LocalError
 from keeper.common.hashing import keccak
 from keeper.common.units import symbol
@@ -71,7 +69,7 @@ async def outcome(anvil: Anvil, change: Change | None, lengths: dict[str, int]) 
             "refused",
             NetworkSpec(NETWORK, 0, 500, chain.id, (chain,), parameters.encode()),
         )
-        await with_chain([anvil.url], chain.id, partial(contract_versions, spec=spec, chain=chain))
+        await contract_versions(anvil.rpc, spec, chain)
         result = "accepted"
     except LocalError:
         pass

@@ -5,7 +5,6 @@ from dataclasses import replace
 from typing import Any, cast
 
 from keeper.bridges.port import BridgeCall
-from keeper.chain.evm.connect import with_chain
 from keeper.chain.port import Chain
 from keeper.devnet.chains import Anvil
 from keeper.devnet.contract_harness import Contract
@@ -14,6 +13,7 @@ from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind.check import quote_unwind
 from keeper.guard.unwind.order import SignedOrder
 from keeper.guard.unwind.quote import UnwindQuote
+from keeper.transactions.session import read_chain
 from keeper.venues.uniswap_v3 import Dex
 from tests.support.guard_chains import order_of
 from tests.support.lending import E8, Lending
@@ -29,7 +29,7 @@ class _ConnectingChain:
         self.id, self._url = anvil.chain, anvil.url
 
     def __getattr__(self, name: str) -> Any:
-        return lambda *values: with_chain(
+        return lambda *values: read_chain(
             [self._url], self.id, lambda client: getattr(client, name)(*values)
         )
 
@@ -64,7 +64,7 @@ async def quoted(
     )  # fmt: skip
     dex = Dex(anvil.chain, (router or env.dex.router02).raw, env.dex.quoter.raw)
     sender = raw(env.harness.accounts[GUARD])
-    quote = await with_chain(
+    quote = await read_chain(
         [anvil.url],
         anvil.chain,
         lambda port: quote_unwind(port, signed, position, dex, sender, routes),

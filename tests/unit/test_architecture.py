@@ -110,6 +110,20 @@ def test_no_module_loops_over_the_accounts_of_a_snapshot() -> None:
     assert looping == {"keeper.devnet.drill.network"}  # a drill prepares each account of its fork
 
 
+def test_commands_have_one_event_loop_and_one_sender() -> None:
+    def modules_with(text: str, *packages: str) -> set[str]:
+        found = (module for module, source in _sources().items() if text in source)
+        return {module for module in found if module.startswith(packages)}
+
+    commands = "keeper.cli", "keeper.guard.setup", "keeper.network.deploy", "keeper.network.verify"
+    # The other two run a keeper or a devnet until a signal.
+    loops = {"keeper.cli.common.loop", "keeper.cli.run", "keeper.cli.devnet.lifetime"}
+    assert modules_with("trio.run(", *commands) == loops
+    assert modules_with("EvmChain(", *commands, "keeper.flows") == set()
+    assert modules_with("BatchSender", "keeper") == modules_with("BatchSender", "keeper.devnet")
+    assert modules_with(".submit(", *commands, "keeper.flows.client") == set()
+
+
 def test_only_the_settings_write_keeper_toml() -> None:
     writers = {module for module, text in _sources().items() if "write_settings(" in text}
     assert writers == {"keeper.settings.home", "keeper.settings.editing"}

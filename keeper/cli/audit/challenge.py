@@ -11,11 +11,10 @@ comparison.
 from pathlib import Path
 from typing import Annotated, Any
 
-import trio
 import typer
 
-from keeper.chain.evm.connect import with_chain
-from keeper.cli.common.onchain import read_secret, send
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import read_secret, send, session_of
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_bytes
@@ -32,15 +31,14 @@ app = typer.Typer()
 
 async def _block_hash(settings: config.Config, ref: CutBlock) -> bytes:
     """Return the endpoint's hash of a block, or empty bytes if it does not have the block."""
-    request = "eth_getBlockByNumber", [hex(ref.number), False]
-    block = await with_chain(
-        settings.endpoints[ref.chain], ref.chain, lambda client: client.endpoints.call(*request)
-    )
+    rpc = session_of(settings).rpc(ref.chain)
+    block = await rpc.call("eth_getBlockByNumber", [hex(ref.number), False])
     return bytes.fromhex(block["hash"][2:]) if block else b""
 
 
 @app.command()
-def challenge(
+@asynchronous
+async def challenge(
     leaf: Annotated[
         str, typer.Argument(help="The delayed decision's Merkle leaf, 32 bytes in hex.")
     ],
@@ -70,7 +68,7 @@ def challenge(
     refs = [ref for ref in archived.header.cut if ref.chain == decision.chain]
     if decision.kind not in ("Release", "Transfer") or not refs:
         raise ConfigError(f"a {decision.kind} cannot be challenged", where=leaf)
-    actual_hash = trio.run(_block_hash, settings, refs[0])
+    actual_hash = await _block_hash(settings, refs[0])
     value: dict[str, Any] = {
         "kind": decision.kind,
         "chain": decision.chain,
@@ -90,7 +88,7 @@ def challenge(
             raw,
         )
         batch_call = BatchCall(call.to, call.data)
-        value["transaction"] = send(settings, call.chain, read_secret(key), [batch_call])[0]
+        value["transaction"] = (await send(settings, call.chain, read_secret(key), [batch_call]))[0]
     if as_json:
         print_json(value)
     else:

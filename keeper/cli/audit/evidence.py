@@ -12,6 +12,7 @@ from typing import Annotated, Any
 
 import typer
 
+from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import send
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_table, print_value
 from keeper.common.errors import ConfigError
@@ -164,7 +165,8 @@ def slash_call(pair: Evidence) -> bytes:
 
 
 @app.command()
-def submit(number: Number, home: Home = Path(), as_json: JsonFlag = False) -> None:
+@asynchronous
+async def submit(number: Number, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Submit two conflicting votes to the hub, which slashes their signer.
 
     The pair is verified locally first, so that no gas is wasted.
@@ -187,6 +189,6 @@ def submit(number: Number, home: Home = Path(), as_json: JsonFlag = False) -> No
     own_keys = keys.load(settings.keys, settings.password())
 
     call = BatchCall(contract, slash_call(pair), value=0)
-    (sent,) = send(settings, spec.hub, own_keys.operator, [call])
+    (sent,) = await send(settings, spec.hub, own_keys.operator, [call])
     rows = {"slashed": "0x" + (culprit or b"").hex(), "transaction": sent}
     print_value("Evidence", rows, as_json=as_json)

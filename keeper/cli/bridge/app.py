@@ -3,7 +3,6 @@
 from pathlib import Path
 from typing import Annotated, Any
 
-import trio
 import typer
 
 from keeper.bridges import known
@@ -11,12 +10,12 @@ from keeper.bridges.port import Bridge
 from keeper.bridges.quotes import RouteQuote, amount_text, check_routes
 from keeper.bridges.reader import read_heads, read_terms
 from keeper.bridges.settings import bridges_of
-from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chains
 from keeper.cli.bridge import shipments
 from keeper.cli.bridge.transfer import configured_routes, send_test_transfer
 from keeper.cli.common import reload
 from keeper.cli.common.amounts import chain_of
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import session_of
 from keeper.cli.common.options import percent_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
 from keeper.common.errors import ConfigError
@@ -31,7 +30,8 @@ app = typer.Typer(no_args_is_help=True, help="Add, check and test bridges for th
 
 
 @app.command()
-def add(
+@asynchronous
+async def add(
     kind: Annotated[str, typer.Argument(help="cctp or across.")] = "cctp",
     asset: Annotated[str, typer.Option(help="USDC; Across also carries USDT and WETH.")] = "USDC",
     chain: Annotated[
@@ -71,7 +71,7 @@ def add(
     unused_committee_id = bytes(32)  # these checks do not need the committee's id
     # This call validates all sections.
     bridges_of(settings.bridges | {name: section}, unused_committee_id, str(path))
-    _check_contracts(settings, bridges_of({name: section}, unused_committee_id, str(path))[0])
+    await _check_contracts(settings, bridges_of({name: section}, unused_committee_id, str(path))[0])
     change_settings(settings.home, {"bridges": {name: section}})
     outcome = reload.apply(settings)
     if as_json:
@@ -111,19 +111,21 @@ def _supported_chains(
     return supported
 
 
-def _check_contracts(settings: config.Config, bridge: Bridge) -> None:
+async def _check_contracts(settings: config.Config, bridge: Bridge) -> None:
     routes = [
         (bridge, crossing)
         for crossing in bridge.crossings()
         if {crossing.origin, crossing.destination} <= set(settings.endpoints)
     ]
 
-    async def read(clients: dict[ChainId, EvmChain]) -> Any:
+    session = session_of(settings)
+    clients = session.chains(crossing.origin for _, crossing in routes)
+
+    async def read() -> Any:
         return await read_terms(clients, routes, await read_heads(clients))
 
-    endpoints = {crossing.origin: settings.endpoints[crossing.origin] for _, crossing in routes}
     # `terms` are a route's fees and limits, and `terms.fault` is the reason why it is unusable.
-    for (_, crossing), terms in zip(routes, trio.run(with_chains, endpoints, read), strict=True):
+    for (_, crossing), terms in zip(routes, await session.step(read), strict=True):
         if terms is None or terms.fault:
             raise ConfigError(
                 terms.fault if terms else "an RPC endpoint does not answer",
@@ -134,7 +136,8 @@ def _check_contracts(settings: config.Config, bridge: Bridge) -> None:
 
 
 @app.command(name="list")
-def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
+@asynchronous
+async def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Check every route for the guard account: its fee, limit and time, or why it is unusable."""
     settings = config.load(home.expanduser().resolve())
     routes, rows = configured_routes(settings), []
@@ -142,10 +145,9 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
         account = account_addresses(settings)[SenderRole.SETTLEMENT]
         requests = [(bridge, crossing, 0) for _, bridge, crossing in routes]
         gas = stored_gas_estimates(settings.store_file)
-        quotes = trio.run(
-            with_chains,
-            settings.endpoints,
-            lambda clients: check_routes(clients, requests, account, estimates=gas),
+        session = session_of(settings)
+        quotes = await session.step(
+            lambda: check_routes(session.chains(), requests, account, estimates=gas)
         )
         rows = [_route_json(route[0], quote) for route, quote in zip(routes, quotes, strict=True)]
     if as_json:

@@ -19,10 +19,9 @@ from keeper.bridges.quotes import RouteQuote, amount_text, check_routes
 from keeper.bridges.reader import read_all, read_heads
 from keeper.bridges.settings import bridges_of_home
 from keeper.bridges.tracking import StepResult, TrackedTransfer, stage_of
-from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chains
 from keeper.cli.common.amounts import chain_of, parse_units
-from keeper.cli.common.onchain import pending_transactions_of, send
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import send, session_of
 from keeper.cli.common.options import CHAIN, duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
 from keeper.common.errors import ConfigError, LocalError
@@ -32,9 +31,10 @@ from keeper.common.units import ChainId, symbol_text
 from keeper.settings import config, keys
 from keeper.transactions.accounts import sender_for
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.cli_sender import CliSender
 from keeper.transactions.ledger import stored_gas_estimates
 from keeper.transactions.request import SenderRole
+from keeper.transactions.session import Session
+from keeper.transactions.session_sender import SessionSender
 from keeper.transactions.signer import Sender
 
 POLL_S = 1.0
@@ -47,7 +47,8 @@ def configured_routes(settings: config.Config) -> list[Route]:
     return [(name, bridge, crossing) for name, bridge in bridges for crossing in bridge.crossings()]
 
 
-def send_test_transfer(
+@asynchronous
+async def send_test_transfer(
     origin: Annotated[
         str, typer.Option("--from", metavar=CHAIN, help="The chain that sends: an ID or a name.")
     ],
@@ -73,7 +74,8 @@ def send_test_transfer(
     )
     name, bridge, crossing = _route(settings, name, ends)
     sender = sender_for(keys.load_from_config(settings), SenderRole.SETTLEMENT)  # the guard account
-    endpoints = {chain: settings.endpoints[chain] for chain in ends}
+    session = session_of(settings)
+    clients = session.chains(ends)
     label = keccak(bridge.address(crossing) + crossing.asset).hex()[:8]
     record = settings.home / f"bridge-test-{ends[0]}-{ends[1]}-{label}.json"
     if record.exists():
@@ -84,28 +86,21 @@ def send_test_transfer(
         )
     else:
 
-        def check(units: int) -> RouteQuote:
+        async def check(units: int) -> RouteQuote:
             route, gas = [(bridge, crossing, units)], stored_gas_estimates(settings.store_file)
-            quotes: list[RouteQuote] = trio.run(
-                with_chains,
-                endpoints,
-                lambda clients: check_routes(clients, route, sender.address, estimates=gas),
+            quotes = await session.step(
+                lambda: check_routes(clients, route, sender.address, estimates=gas)
             )
             return quotes[0]
 
-        quote = check(1)  # gives the decimals and the minimum amount
+        quote = await check(1)  # gives the decimals and the minimum amount
         units = _units(quote, amount)
-        sent = _send(settings, sender, check(units), units, ask=not yes)
+        sent = await _send(settings, sender, await check(units), units, ask=not yes)
         record.write_text(json.dumps(sent))
     transaction = bytes.fromhex(sent["transaction"][2:])
-
-    async def follow(clients: dict[ChainId, EvmChain]) -> Stage:
-        relay = CliSender(
-            clients[ends[1]], sender, pending_transactions_of(settings), console(err=True).print
-        )
-        return await _follow(clients, relay, bridge, crossing, transaction, timeout)
-
-    stage = trio.run(with_chains, endpoints, follow)
+    stage = await _follow(
+        session, session.sender(ends[1], sender), bridge, crossing, transaction, timeout
+    )
     record.unlink()
     if stage is Stage.RETURNED:
         raise LocalError(
@@ -153,7 +148,7 @@ def _require_usable(quote: RouteQuote) -> None:
         )
 
 
-def _send(
+async def _send(
     settings: config.Config, sender: Sender, quote: RouteQuote, units: int, *, ask: bool
 ) -> dict[str, Any]:
     _require_usable(quote)
@@ -174,7 +169,7 @@ def _send(
         typer.confirm(question, abort=True, err=True)
     began_ms = int(time.time() * 1000)
     # One at a time, because the deposit's gas can be estimated only after its approval is mined.
-    sent = [send(settings, quote.crossing.origin, sender, [call])[0] for call in calls]
+    sent = [(await send(settings, quote.crossing.origin, sender, [call]))[0] for call in calls]
     return {
         "transaction": sent[-1],
         "asset": asset,
@@ -190,8 +185,8 @@ def _batched(call: BridgeCall) -> BatchCall:
 
 
 async def _follow(
-    clients: dict[ChainId, EvmChain],
-    relay: CliSender,
+    session: Session,
+    relay: SessionSender,
     bridge: Bridge,
     crossing: Crossing,
     transaction: bytes,
@@ -200,7 +195,7 @@ async def _follow(
     """Deliver the transfer if the bridge needs that, and return ARRIVED or RETURNED."""
     tracked, waiting, started = TrackedTransfer(), "", trio.current_time()
     while True:
-        receipt = await clients[crossing.origin].receipt(transaction)
+        receipt = await session.read(crossing.origin, lambda client: client.receipt(transaction))
         if tracked.read_receipt(bridge, crossing, receipt):
             stage = await _advance(relay, bridge, tracked)
             if stage >= Stage.ARRIVED:
@@ -219,7 +214,7 @@ async def _follow(
         await trio.sleep(max(POLL_S, waited / 20))
 
 
-async def _advance(relay: CliSender, bridge: Bridge, tracked: TrackedTransfer) -> Stage:
+async def _advance(relay: SessionSender, bridge: Bridge, tracked: TrackedTransfer) -> Stage:
     """Return a transfer's stage, after delivering it if that is possible."""
 
     async def deliver(call: BridgeCall) -> str | None:

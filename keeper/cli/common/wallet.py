@@ -23,6 +23,7 @@ from urllib.parse import parse_qs
 import trio
 
 from keeper.bridges.port import BridgeCall
+from keeper.cli.common.loop import run_async
 from keeper.cli.common.output import console
 from keeper.common.errors import ConfigError, LocalError, RemoteFault
 from keeper.common.formatting import chain_name, sentence
@@ -89,7 +90,7 @@ def send_in_browser(transaction: dict[str, Any], description: str, port: int) ->
         [WalletRequest(description, call, answer_of_length(32))],
         transaction["from"],
     )
-    return trio.run(ask_in_browser, page, port)[0]
+    return run_async(ask_in_browser, page, port)[0]
 
 
 async def ask_in_browser(page: WalletPage, port: int) -> list[bytes]:

@@ -1,5 +1,6 @@
 """`keeper devnet chains`: run local chains without a network, to rehearse its deployment."""
 
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -9,9 +10,8 @@ import typer
 from keeper.cli.common.output import (
     JsonFlag,
 )
-from keeper.cli.devnet.lifetime import CACHE, devnet_folder, stop_on_signal
+from keeper.cli.devnet.lifetime import CACHE, devnet_folder, run_devnet, stop_on_signal
 from keeper.devnet import control, rehearsal
-from keeper.devnet.clock import RunningTime
 from keeper.devnet.feeds import (
     PLAYGROUND_REPUBLISH_S,
     Feeds,
@@ -39,7 +39,7 @@ def only_chains(
     `keeper devnet down`.
     """
     with devnet_folder(directory) as folder, Progress(as_json=as_json) as progress:
-        trio.run(_run_chains, folder, progress, coins, clock=RunningTime())
+        run_devnet(partial(_run_chains, folder, progress, coins))
 
 
 async def _run_chains(folder: Path, progress: Progress, coins: bool) -> None:

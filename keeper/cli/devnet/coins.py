@@ -8,12 +8,12 @@ from contextlib import aclosing
 from pathlib import Path
 from typing import Annotated, Any
 
-import trio
 import typer
 
 from keeper.chain.bitcoin.daemons import amount_of
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.http import HttpRpc
+from keeper.cli.common.loop import run_async
 from keeper.cli.common.output import JsonFlag, print_value
 from keeper.cli.trade.bitcoin import coins_text, parse_address, parse_coins
 from keeper.common.errors import ConfigError
@@ -69,4 +69,4 @@ def _call(folder: Path, method: str, *params: object) -> Any:
         async with aclosing(_connect(folder)) as rpc:
             return await rpc.call(method, params)
 
-    return trio.run(call)
+    return run_async(call)

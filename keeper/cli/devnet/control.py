@@ -14,6 +14,7 @@ from eth_utils.address import to_checksum_address
 from keeper.chain.http import HttpRpc
 from keeper.cli.common.amounts import percent_number
 from keeper.cli.common.keeper_api import dashboard_url, fetch
+from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.options import DURATION, PERCENT, amount_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_table, print_value
@@ -115,7 +116,7 @@ def shock(
 
     During a scenario, this can make the scenario's assertions fail.
     """
-    before, after = trio.run(
+    before, after = run_async(
         _shock, _running(folder, directory), market, parse_price_change_ppm(move, "--move")
     )
     value = {"market": market, "from_e8": before, "to_e8": after}  # dollars × 10**8
@@ -182,7 +183,7 @@ def fund(
         if key is None
         else keys.address_of(read_secret(key))
     )
-    chains = trio.run(playground.faucet, running.specs(), running.chains, receiver, amount)
+    chains = run_async(playground.faucet, running.specs(), running.chains, receiver, amount)
     value = {
         "address": to_checksum_address(receiver),
         "chains": chains,
@@ -220,7 +221,7 @@ def advance(
         raise ConfigError(str(error), where="--by", remedy="use a value like 14d") from error
     if not 0 < seconds <= MAX_ADVANCE_S:
         raise ConfigError(f"{by!r} is not between 1s and 365d", where="--by")
-    times = trio.run(_advance, _running(folder, directory), seconds)
+    times = run_async(_advance, _running(folder, directory), seconds)
     value = {
         f"chain {chain}": datetime.fromtimestamp(timestamp, UTC).isoformat()
         for chain, timestamp in times

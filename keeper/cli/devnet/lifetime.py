@@ -61,6 +61,11 @@ def record_report(
         report.write_text(json.dumps(value, indent=2) + "\n")
 
 
+def run_devnet(main: Callable[[], Awaitable[None]]) -> None:
+    """Run a devnet's event loop, on a clock that stands still while the process does."""
+    trio.run(main, clock=RunningTime())
+
+
 def run_until_stopped(
     folder: Path,
     play: Callable[[], Awaitable[dict[str, Any] | None]],
@@ -82,7 +87,7 @@ def run_until_stopped(
                     record_report(folder, progress, value, report, result)
             nursery.cancel_scope.cancel()
 
-    trio.run(main, clock=RunningTime())
+    run_devnet(main)
     if not value:
         progress.announce("stopped")
         return EXIT_INTERRUPTED

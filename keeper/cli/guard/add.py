@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from keeper.bridges.known import chain_name
 from keeper.cli.common.amounts import parse_number
-from keeper.cli.common.onchain import send
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import print_progress, session_of
 from keeper.cli.common.options import AMOUNT, amount_option, duration_option, percent_option
 from keeper.cli.common.output import Home, JsonFlag, console
 from keeper.cli.guard import margin, report
@@ -63,7 +64,8 @@ _ORDER_TERMS = ("total", "fee", "fixed_fee", "days", "executors", "publish")
 """The options that mean nothing without an order for the owner to sign."""
 
 
-def add(
+@asynchronous
+async def add(
     context: typer.Context,
     address: Address,
     venue: Annotated[
@@ -193,7 +195,7 @@ def add(
         source = context.get_parameter_source(name)
         return source is None or source.name != "DEFAULT"
 
-    guard, owner = GuardContext(home, waits=True), parse_address_option(address, "ADDRESS")
+    guard, owner = GuardContext(home, session_of), parse_address_option(address, "ADDRESS")
     wallet = OwnerWallet.of(owner, browser, port, key, signatures or ())
     funds = funds or ([AUTO_FUNDS] if wallet.is_present and not (sell or stop_loss) else [])
     signs = bool(funds or sell or stop_loss)
@@ -218,9 +220,9 @@ def add(
     typed = {"floor": floor, "target": target, "daily_limit": daily_limit}
     limits = [value if is_given(name) else None for name, value in typed.items()]
     accounts, reports, copies = [], [], []
-    for name in list(copied) or ([venue] if venue else _find_venues(guard, owner)):
+    for name in list(copied) or ([venue] if venue else await _find_venues(guard, owner)):
         defaults, orders = copied.get(name, (None, []))
-        account, rows = _account(
+        account, rows = await _account(
             guard, owner, name, limits, sources or (), defaults, fit_limit=signs or not venue
         )
         accounts.append(account)
@@ -229,7 +231,7 @@ def add(
     searches = signs or keeper_funds or not (venue or copied)
     purposes = [FOR_FUNDS] * bool(funds) + [FOR_SALES] * bool(sell or stop_loss)
     if signs or copied:
-        forget_revoked_options(guard, accounts)
+        await forget_revoked_options(guard, accounts)
     with guard.open_database() as store:
         kept = kept_options(store, accounts, purposes[0], given) if signs else {}
     if kept:
@@ -238,8 +240,8 @@ def add(
         )
     terms |= kept
     fitted = () if copied or is_given("daily_limit") else {one.key for one in accounts} - guarded
-    plan = plan_orders(guard, accounts, options_of(terms), fitted) if searches else None
-    if plan and kept and forget_revoked_options(guard, accounts, plan.planners[0].epochs):
+    plan = await plan_orders(guard, accounts, options_of(terms), fitted) if searches else None
+    if plan and kept and await forget_revoked_options(guard, accounts, plan.planners[0].epochs):
         raise UnreachableError(
             "a later reading shows that the earlier orders are revoked, so no option is kept",
             remedy="repeat the command with all options that the new orders need",
@@ -254,7 +256,7 @@ def add(
             where="--venue",
             remedy="leave out the options for orders, and send funds to the guard's account",
         )
-    guard.write_venues()
+    guard.write_venues(print_progress)
     with guard.open_database() as store:
         for account, orders in zip(accounts, copies, strict=True):
             store.save_account(account)
@@ -262,21 +264,20 @@ def add(
     if plan:
         granted = [one.order for one in plan.orders]
         save = partial(save_options, guard, accounts, purposes, kept | given, granted)
-        publisher = (
-            partial(send, guard.settings, outages=guard.outages) if terms["publish"] else None
-        )
-        if not grant_orders(guard, plan, wallet, publish=publisher, on_stored=save):
+        if not await grant_orders(
+            guard, plan, wallet, publish=bool(terms["publish"]), on_stored=save
+        ):
             return
     if signs or keeper_funds or copied:
         try:
-            reports = report.explain_accounts(guard, accounts)
+            reports = await report.explain_accounts(guard, accounts)
         except LocalError as error:  # repeating the command would replace the new orders
             text = f"warning: the orders are stored, but their state is not known: {error.what}"
             console(err=True).print(printable(text), markup=False)
             step = "to do", f"Check the orders: keeper guard explain {address}"
             reports = [[rows[0], step] for rows in reports]
     elif plan:
-        reports = report.explain_accounts(guard, accounts) if raised else reports
+        reports = await report.explain_accounts(guard, accounts) if raised else reports
         sign = f"Let the guard use the owner's funds: keeper guard add {address} --browser"
         rows = [("owner's funds", ": ".join(row)) for row in plan.funds_rows()] + [("to do", sign)]
         first_step = sum(name != "to do" for name, _ in reports[-1])
@@ -338,13 +339,10 @@ def _parse_price(text: str) -> Decimal:
     return price
 
 
-def _find_venues(guard: GuardContext, owner: bytes) -> list[str]:
+async def _find_venues(guard: GuardContext, owner: bytes) -> list[str]:
     """Return the `--venue` of each of an owner's loans, and warn of what was not searched."""
-    guard.check_endpoints()
-    found = guard.on_chains(
-        lambda chains: find_loans(chains, guard.settings.venues, owner),
-        lambda found: found.failures,
-    )
+    await guard.session.check_chain_ids()
+    found = await find_loans(guard.session, guard.settings.venues, owner)
     failures = unsearched(found.failures).values()
     if not found.loans:
         places = ", ".join(map(chain_name, guard.settings.endpoints)) or "no chain"
@@ -363,7 +361,7 @@ def _find_venues(guard: GuardContext, owner: bytes) -> list[str]:
     return list(found.loans)
 
 
-def _account(
+async def _account(
     guard: GuardContext,
     owner: bytes,
     venue: str,
@@ -385,7 +383,11 @@ def _account(
         fit_limit: raise a new account's default limit, so that it allows a full rescue.
     """
     is_exchange = guard.is_exchange(venue)
-    name = margin.account_venue(guard, owner, venue) if is_exchange else guard.propose_venue(venue)
+    name = (
+        await margin.account_venue(guard, owner, venue)
+        if is_exchange
+        else guard.propose_venue(venue)
+    )
     with guard.open_database() as store:
         stored = {(one.owner, one.venue): one for one in store.guarded_accounts()}.get(
             (owner, name)
@@ -424,8 +426,8 @@ def _account(
         _check_change(status, stored, is_exchange=is_exchange)
         return report.explanation_in(guard, running, status)
 
-    guard.check_endpoints()
-    rows = guard.inspect(explain_new, account)
+    await guard.session.check_chain_ids()
+    rows = await guard.inspect(explain_new, account)
     return account, rows
 
 

@@ -15,6 +15,8 @@ from typing import Any
 import typer
 from eth_utils.address import to_checksum_address
 
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import session_of
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
@@ -89,30 +91,32 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
 
 
 @app.command()
-def explain(
+@asynchronous
+async def explain(
     address: Address, venue: OneVenue = "", home: Home = Path(), as_json: JsonFlag = False
 ) -> None:
     """Show an account's protection, its funding sources, and the plan for lower prices."""
-    guard = GuardContext(home)
-    reports = report.explain_accounts(guard, guard.accounts(address, venue))
+    guard = GuardContext(home, session_of)
+    reports = await report.explain_accounts(guard, guard.accounts(address, venue))
     report.print_reports(reports, as_json=as_json)
 
 
 @app.command()
-def rehearse(
+@asynchronous
+async def rehearse(
     address: Address, venue: OneVenue = "", home: Home = Path(), as_json: JsonFlag = False
 ) -> None:
     """Simulate the account's rescues on the current chain state; nothing is sent.
 
     The exit status is 1 if a source that has funds would fail, or if no source has funds.
     """
-    guard = GuardContext(home, waits=True)
+    guard = GuardContext(home, session_of)
     account = guard.account(address, venue)
 
     async def simulate(running: Guard) -> tuple[AccountStatus, list[report.SourceSimulation]]:
         return read_status(running, account), await report.rehearse(running, account)
 
-    status, results = guard.inspect(
+    status, results = await guard.inspect(
         simulate, has_gap=lambda found: not found[1] or any(one.error for one in found[1])
     )
     assert status.planned is not None

@@ -7,6 +7,8 @@ from typing import Annotated, Any
 
 import typer
 
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import session_of
 from keeper.cli.common.options import amount_option
 from keeper.cli.common.output import (
     Home,
@@ -97,7 +99,8 @@ def _closing_plan(
     }
 
 
-def close(
+@asynchronous
+async def close(
     name: GroupName,
     slice_usd: Annotated[
         int,
@@ -118,7 +121,7 @@ def close(
     the sides are matched and the rest fits the cost limit, and deletes the group at the end. With
     --json, only --yes starts it.
     """
-    guard = GuardContext(home)
+    guard = GuardContext(home, session_of)
     with guard.open_database() as store:
         group = named_group(store, name)
         if cancel:
@@ -137,7 +140,7 @@ def close(
         await running.read_again()  # with the legs' order books
         return _closing_plan(running, group, slice_usd * PPM, max_cost * PPM)
 
-    plan = guard.inspect(plan_of)
+    plan = await guard.inspect(plan_of)
     if not as_json:
         rows = [
             (row["leg"], f"{row['size']} ({approx_dollars(row['value_uusd'])})")

@@ -13,6 +13,8 @@ import typer
 from msgspec import structs
 
 from keeper.cli.common.amounts import may_have_decimal_comma, parse_number, parse_percent
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import session_of
 from keeper.cli.common.options import AMOUNT, PERCENT, duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
 from keeper.cli.guard.options import parse_millionths
@@ -234,7 +236,8 @@ def drop_groups(
     stored.replace_groups(added, [group for group in stored.groups() if matches(group)])
 
 
-def pair(
+@asynchronous
+async def pair(
     first: LegArgument,
     second: LegArgument,
     more: Annotated[list[str] | None, typer.Argument(help="Further legs.")] = None,
@@ -283,7 +286,10 @@ def pair(
     unless your other holdings offset the change.
     Legs that share a leg with an existing group join that group, whose options are replaced.
     """
-    guard, limit = GuardContext(home), parse_percent(reduce_at_most, "--reduce-at-most", 0, 100)
+    guard, limit = (
+        GuardContext(home, session_of),
+        parse_percent(reduce_at_most, "--reduce-at-most", 0, 100),
+    )
     if one_sided and always_wait:
         raise ConfigError("--one-sided contradicts --always-wait", remedy="leave one of them out")
     target, grace_s = parse_number(target_delta), _grace_s(grace)
@@ -297,7 +303,7 @@ def pair(
         texts = first, second, *(more or ())
         return _joined(running, [_find(guard, running, text) for text in texts])
 
-    found, replaced = guard.inspect(find)
+    found, replaced = await guard.inspect(find)
     main = min(found, key=lambda each: (each.leg.ratio != 1, each.stated, ":" in each.leg.asset))
     if main.leg.ratio != 1:
         raise ConfigError("every leg has a ratio", remedy="leave it out for the group's own asset")
@@ -349,7 +355,8 @@ def pair(
     pairs(home, as_json)
 
 
-def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
+@asynchronous
+async def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """List the hedged groups with their open delta: the value by which the two sides differ."""
 
     async def rows_of(running: Guard) -> list[dict[str, Any]]:
@@ -381,7 +388,7 @@ def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
             )
         return rows
 
-    rows = GuardContext(home).inspect(rows_of)
+    rows = await GuardContext(home, session_of).inspect(rows_of)
     if as_json:
         print_json(rows)
     elif not rows:

@@ -11,6 +11,8 @@ from typing import Annotated, Any
 
 import typer
 
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import session_of
 from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows
 from keeper.cli.guard.options import DEFAULT_DAILY_LIMIT
@@ -39,7 +41,7 @@ def _exchange(running: Guard, venue: str) -> GuardedVenue | None:
     return running.venues.exchange(venue)
 
 
-def account_venue(guard: GuardContext, owner: bytes, venue: str) -> str:
+async def account_venue(guard: GuardContext, owner: bytes, venue: str) -> str:
     """Return the full name of the account that `--venue` means.
 
     Raises:
@@ -58,7 +60,7 @@ def account_venue(guard: GuardContext, owner: bytes, venue: str) -> str:
         exchange = _exchange(running, section)
         return await exchange.account_names(owner) if isinstance(exchange, MarginVenue) else None
 
-    account_names = guard.inspect(names, read=False)
+    account_names = await guard.inspect(names, read=False)
     if account_names is None:
         return venue
     matching = [candidate for candidate in account_names if name.lower() in ("", candidate.lower())]
@@ -97,7 +99,8 @@ def check_account(status: AccountStatus) -> None:
             )
 
 
-def key(
+@asynchronous
+async def key(
     venue: Annotated[str, typer.Argument(help="hyperliquid, or a section of that kind.")],
     account: Annotated[str, typer.Option(help="The owner's address, if several are guarded.")] = "",
     renew: Annotated[bool, typer.Option("--renew", help="Replace the agent wallet.")] = False,
@@ -117,7 +120,7 @@ def key(
     Approve its address on Hyperliquid's API page. Or sign the printed data (eth_signTypedData_v4),
     and repeat the command with --nonce and --signature. An agent wallet cannot withdraw.
     """
-    guard = GuardContext(home)
+    guard = GuardContext(home, session_of)
     venue = guard.section(venue)
     with guard.open_database() as store:
         owners = {
@@ -163,7 +166,7 @@ def key(
             raise ConfigError(f"{venue} refused the approval: {refusal}", where="--signature")
         return result | {"approved": True}
 
-    result = guard.inspect(approve, read=False)
+    result = await guard.inspect(approve, read=False, once=True)
     if renew:
         warning = "the guard cannot reduce positions until you approve the new agent wallet"
         typer.echo(f"warning: {warning}", err=True)

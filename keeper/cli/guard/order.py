@@ -8,10 +8,10 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
-import trio
 import typer
 from eth_utils.address import to_checksum_address
 
@@ -20,7 +20,8 @@ from keeper.bridges.quotes import amount_text
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call
 from keeper.cli.common.amounts import parse_percent, parse_units
-from keeper.cli.common.onchain import send
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import send, session_of
 from keeper.cli.common.options import AMOUNT, HEALTH, PERCENT, duration_option
 from keeper.cli.common.output import Home, console, print_json, print_rows
 from keeper.cli.common.wallet import ask_in_browser
@@ -34,9 +35,7 @@ from keeper.contracts import encode_call
 from keeper.guard.loans import repay_helper
 from keeper.guard.orders import calls as order_calls
 from keeper.guard.orders import reads as order_reads
-from keeper.guard.outages import outlasting
 from keeper.guard.rescue import GuardedAccount
-from keeper.guard.retries import with_retrying_chains
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.requests import OwnerRequests, unwind_cancel_call
 from keeper.guard.setup.wallet import WalletPage, WalletRequest
@@ -66,7 +65,8 @@ from keeper.venues.settings import venues_of
 DEFAULT_VALID_DAYS = 30
 
 
-def order(
+@asynchronous
+async def order(
     context: typer.Context,
     address: Annotated[str, typer.Argument(help="Address of the borrower.")],
     collateral: Annotated[str, typer.Option(help="Symbol of the collateral that may be sold.")],
@@ -134,13 +134,13 @@ def order(
             where=f"--{explicit[0]}",
             remedy="leave out --below and --above, or --hedge",
         )
-    guard = GuardContext(home, waits=True)
+    guard = GuardContext(home, session_of)
     account, previous = _account(guard, address, venue)
-    pool, position = guard.pool(account.venue), guard.position(account)
+    pool, position = guard.pool(account.venue), await guard.position(account)
     chain = ChainId(int(guard.venue(account.venue)["chain"]))
     # SETTLEMENT is the role of the guard account, which alone may execute the order.
     sender = account_addresses(guard.settings)[SenderRole.SETTLEMENT]
-    inputs: SigningInputs = _on_chain(
+    inputs: SigningInputs = await _on_chain(
         guard, chain, lambda client: read_signing_inputs(client, pool, position, collateral, debt)
     )
     automatic = below.strip() == "auto" or (browser and "below" not in explicit)
@@ -168,15 +168,9 @@ def order(
     if signature:
         signatures = hex_option(signature, "--signature"), hex_option(permit, "--permit")
     elif browser:
-        with guard.open_database() as store:
-            answers = guard.on_chains(
-                lambda chains: ask_in_browser(
-                    _signing_page(
-                        unwind_order, inputs, OwnerRequests(chains, store, account.owner)
-                    ),
-                    port,
-                )
-            )
+        with guard.open_database() as store, guard.user_errors():
+            ask = OwnerRequests(guard.session.chains(), store, account.owner)
+            answers = await ask_in_browser(_signing_page(unwind_order, inputs, ask), port)
         signatures = answers[-1], b"" if inputs.is_contract else answers[0]
     else:
         write_draft(draft, unwind_order)
@@ -191,7 +185,7 @@ def order(
     specs = {spec.name: spec.parsed for spec in venues_of(guard.settings.venues, guard.where)}
     spec = specs[account.venue]
     dex, routes = (spec.dex, spec.routes) if isinstance(spec, AaveSpec) else (None, None)
-    quote = _on_chain(
+    quote = await _on_chain(
         guard,
         chain,
         lambda client: quote_unwind(client, signed, position, dex, sender, routes),
@@ -224,19 +218,15 @@ def _account(
         return account, store.order(account)
 
 
-def _on_chain(
+async def _on_chain(
     guard: GuardContext,
     chain: ChainId,
     work: Any,
     has_gap: Callable[[Any], object] = lambda _: False,
 ) -> Any:
     try:
-        endpoints = {chain: guard.settings.endpoints[chain]}
-        return trio.run(
-            with_retrying_chains,
-            endpoints,
-            lambda chains: outlasting(lambda: work(chains[chain]), has_gap),
-            guard.outages,
+        return await guard.session.step(
+            partial(work, guard.session.chain(chain)), has_gap, chain=chain
         )
     except ValueError as error:
         raise ConfigError(
@@ -359,7 +349,8 @@ def _date(seconds: int) -> str:
     return datetime.fromtimestamp(min(seconds, 253_402_300_799), UTC).isoformat(" ")  # year 9999
 
 
-def deploy_helper(
+@asynchronous
+async def deploy_helper(
     venue: Annotated[
         str, typer.Option(help="A configured venue, or a deployment such as aave_v3@base.")
     ],
@@ -369,7 +360,7 @@ def deploy_helper(
 
     The operator account pays the gas, or the guard account if it holds more.
     """
-    guard = GuardContext(home, waits=True)
+    guard = GuardContext(home, session_of)
     name = guard.propose_section(venue)
     row = guard.settings.venues[name]
     chain = ChainId(int(row["chain"]))
@@ -395,14 +386,14 @@ def deploy_helper(
         )
         return probe_outputs, await client.balances([account_of(own_keys, role) for role in roles])
 
-    probe_outputs, balances = _on_chain(guard, chain, read_state)
+    probe_outputs, balances = await _on_chain(guard, chain, read_state)
     calls = [
         BatchCall(CREATE2_DEPLOYER, data)
         for (_, data), output in zip(helpers.values(), probe_outputs, strict=True)
         if not output
     ]
     payer = sender_for(own_keys, roles[balances[1] > balances[0]])
-    sent = send(guard.settings, chain, payer, calls, guard.outages) if calls else []
+    sent = await send(guard.settings, chain, payer, calls) if calls else []
     print_rows(
         "Unwind is deployed" if "pool" in row else "The repayment helper is deployed",
         [

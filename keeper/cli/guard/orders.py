@@ -1,6 +1,6 @@
 """`keeper guard revoke`, `remove` and `serve`: end an owner's orders, or execute other people's."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -13,6 +13,8 @@ from eth_utils.address import to_checksum_address
 from keeper.bridges.port import BridgeCall
 from keeper.chain.evm.client import EvmChain
 from keeper.cli.common import reload
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import print_progress, session_of
 from keeper.cli.common.output import Home, console, print_rows
 from keeper.cli.guard import groups
 from keeper.cli.guard.options import Address, OneVenue
@@ -35,7 +37,6 @@ from keeper.guard.loans.protocols import BUILT_IN
 from keeper.guard.market import read_outputs
 from keeper.guard.orders import calls, reads
 from keeper.guard.orders.model import Order, SignedProtectOrder
-from keeper.guard.outages import PAUSES_S, outlasting, waiting_out
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.drafts import draft_file, forget_draft
@@ -48,6 +49,7 @@ from keeper.guard.unwind.order import SignedOrder
 from keeper.settings.editing import change_settings
 from keeper.transactions.addresses import account_addresses
 from keeper.transactions.request import SenderRole
+from keeper.transactions.session import Session
 from keeper.venues.deployments import known_deployments, section_of
 
 REVOCATION_GAS = 100_000
@@ -104,31 +106,22 @@ def _sent_on(request: WalletRequest) -> ChainId:
     return request.content.chain
 
 
-async def _read_each(
-    chains: Chains, read: Callable[[EvmChain], Awaitable[None]], failures: dict[str, str]
-) -> None:
-    """Read each chain within a time limit, and wait out an outage only if there is one chain."""
-    if len(chains) == 1:
-        await on_each_chain(chains, read, failures, extra_s=sum(PAUSES_S))
-    else:
-        with waiting_out(None):  # a wait for one chain would delay the revocation on the others
-            await on_each_chain(chains, read, failures)
-
-
 async def _open_on_readable_chains(
-    chains: Chains, requests: Sequence[WalletRequest], failures: dict[str, str]
+    session: Session, requests: Sequence[WalletRequest], failures: dict[str, str]
 ) -> list[WalletRequest]:
     """Return the requests that are not done yet, in order, without those of a chain that fails."""
-    found: list[WalletRequest] = []
+    found, chains = list[WalletRequest](), session.chains(map(_sent_on, requests))
 
     async def check(chain: EvmChain) -> None:
-        found.extend(await open_requests([one for one in requests if _sent_on(one) == chain.id]))
+        local = [one for one in requests if _sent_on(one) == chain.id]
+        found.extend(await open_requests(session, local, waits=len(chains) == 1))
 
-    await _read_each({chain: chains[chain] for chain in map(_sent_on, requests)}, check, failures)
+    await on_each_chain(chains, check, failures)
     return [request for request in requests if request in found]
 
 
-def revoke(
+@asynchronous
+async def revoke(
     address: Address,
     browser: Browser = False,
     key: KeyFile = None,
@@ -140,8 +133,9 @@ def revoke(
     It also cancels orders that this keeper does not have, so every run revokes anew. Without
     --browser or --key, the transactions are printed. The accounts stay under guard.
     """
-    guard, owner = GuardContext(home, waits=True), parse_address_option(address, "ADDRESS")
+    guard, owner = GuardContext(home, session_of), parse_address_option(address, "ADDRESS")
     wallet, failures = OwnerWallet.of(owner, browser, port, key), dict[str, str]()
+    session = guard.session
     covered, allowances = set(guard.settings.endpoints), dict[str, str]()
 
     async def run(chains: Chains, store: GuardStore) -> bool:
@@ -152,20 +146,22 @@ def revoke(
         lacking_gas: set[ChainId] = set()
 
         async def read(chain: EvmChain) -> None:
-            (epoch,) = await outlasting(partial(read_outputs, chain, [reads.epoch_read(owner)]))
-            (balance,) = await outlasting(partial(chain.balances, [owner]))
+            # A wait for one chain would delay the revocation on the others.
+            step = partial(session.step, chain=chain.id, waits=len(chains) == 1)
+            (epoch,) = await step(partial(read_outputs, chain, [reads.epoch_read(owner)]))
+            (balance,) = await step(partial(chain.balances, [owner]))
             if not wallet.is_present:  # a printed transaction may have been sent since
-                await outlasting(partial(ask.review_orders, chain.id))
+                await step(partial(ask.review_orders, chain.id))
             known = _aave_pools(guard, chain.id), _known_unwinds(guard, store, owner, chain.id)
-            unwinds[chain.id] = await outlasting(partial(ask.unwind_revocations, chain.id, *known))
-            is_contract = await outlasting(partial(is_contract_wallet, chain, owner))
+            unwinds[chain.id] = await step(partial(ask.unwind_revocations, chain.id, *known))
+            is_contract = await step(partial(is_contract_wallet, chain, owner))
             if wallet.port and not is_contract:
-                fees = await outlasting(chain.fees)
+                fees = await step(chain.fees)
                 if balance < REVOCATION_GAS * (fees.base + fees.tip):
                     lacking_gas.add(chain.id)
             facts[chain.id] = epoch, is_contract, balance
 
-        await _read_each(chains, read, failures)
+        await on_each_chain(chains, read, failures)
         stored = [signed.order for signed in owners_orders(store, accounts)]
         queued = any(is_contract for _, is_contract, _ in facts.values())
         requests: list[WalletRequest] = []
@@ -214,17 +210,15 @@ def revoke(
             queued,
         )  # fmt: skip
         if not wallet.secret:
-            requests = await _open_on_readable_chains(chains, requests, failures)
-            return await wallet.ask(replace(page, requests=requests), chains, guard.settings)
+            requests = await _open_on_readable_chains(session, requests, failures)
+            return await wallet.ask(replace(page, requests=requests), guard.session)
         for request in requests:  # a failure ends only the requests of its own chain
             if (name := chain_name(_sent_on(request))) not in failures | allowances:
                 with noting(allowances if request in removals else failures, name):
-                    await wallet.fulfil(replace(page, requests=[request]), chains, guard.settings)
+                    await wallet.fulfil(replace(page, requests=[request]), guard.session)
         return True
 
     async def run_all(chains: Chains, store: GuardStore) -> bool:
-        failures.clear()  # this step may be repeated after an outage
-        covered.update(chains)
         if not wallet.secret:
             return await run(chains, store)
 
@@ -237,8 +231,8 @@ def revoke(
                 nursery.start_soon(run_one, chain)
         return True
 
-    with guard.open_database() as store:
-        is_done = guard.on_chains(partial(run_all, store=store))
+    with guard.open_database() as store, guard.user_errors():
+        is_done = await run_all(session.chains(), store)
     if failures or allowances:
         left = {
             "orders on these chains are not revoked": failures,
@@ -260,7 +254,8 @@ def revoke(
         )
 
 
-def remove(
+@asynchronous
+async def remove(
     address: Address,
     venue: OneVenue = "",
     browser: Browser = False,
@@ -273,11 +268,12 @@ def remove(
     Its orders stay valid until they are cancelled on chain. With --browser or --key, the command
     does that first; otherwise it prints the transactions.
     """
-    guard, owner = GuardContext(home, waits=True), parse_address_option(address, "ADDRESS")
+    guard, owner = GuardContext(home, session_of), parse_address_option(address, "ADDRESS")
     with guard.open_database() as store:
         if _was_removed(guard, store, owner, guard.section(venue)):
             wallet = OwnerWallet.of(owner, browser, port, key)
-            guard.on_chains(partial(_cancel_again, guard, store, owner, wallet))
+            with guard.user_errors():
+                await _cancel_again(guard, store, owner, wallet)
             return
         account = guard.account(address, venue)
         wallet = OwnerWallet.of(owner, browser, port, key)
@@ -285,9 +281,10 @@ def remove(
         shared, unwind = owners_orders(store, others), store.order(account)
         orders = [one.order for one in owners_orders(store, [account]) if one not in shared]
 
-        async def cancel(chains: Chains) -> None:
+        async def cancel() -> None:
+            chains = guard.session.chains()
             ask = OwnerRequests(chains, store, account.owner)
-            requests, unchecked = await _undone(chains, store, owner)
+            requests, unchecked = await _undone(guard.session, store, owner)
             if unchecked:
                 console(err=True).print(printable(f"warning: {unchecked}"), markup=False)
             deploying = {
@@ -302,10 +299,11 @@ def remove(
                 "Cancel your orders", f"They protect your position at {account.venue}.", [],
                 requests, to_checksum_address(account.owner),
             )  # fmt: skip
-            await wallet.fulfil(page, chains, guard.settings)
+            await wallet.fulfil(page, guard.session)
 
         if wallet.is_present:
-            guard.on_chains(cancel)
+            with guard.user_errors():
+                await cancel()
         else:  # a repeated command can still cancel them
             store.end_signed(orders, UNCANCELLED)
             if unwind and account.venue in guard.settings.venues:
@@ -343,15 +341,16 @@ def _was_removed(guard: GuardContext, store: GuardStore, owner: bytes, venue: st
 
 
 async def _undone(
-    chains: Chains, store: GuardStore, owner: bytes, *, with_uncancelled: bool = False
+    session: Session, store: GuardStore, owner: bytes, *, with_uncancelled: bool = False
 ) -> tuple[list[WalletRequest], str]:
     """Return the cancellations that a reorg has undone, and which chains could not be checked."""
-    ask = OwnerRequests(chains, store, owner)
+    ask = OwnerRequests(chains := session.chains(), store, owner)
     ended = store.all_ended(with_uncancelled=with_uncancelled)
     requests, failures = list[WalletRequest](), dict[str, str]()
 
     async def check(chain: EvmChain) -> None:
-        requests.extend(await ask.repeated_cancellations(chain.id, ended))
+        read = partial(ask.repeated_cancellations, chain.id, ended)
+        requests.extend(await session.step(read, chain=chain.id, waits=len(chains) == 1))
 
     await on_each_chain(chains, check, failures)
     return requests, "; ".join(
@@ -361,13 +360,14 @@ async def _undone(
 
 
 async def _cancel_again(
-    guard: GuardContext, store: GuardStore, owner: bytes, wallet: OwnerWallet, chains: Chains
+    guard: GuardContext, store: GuardStore, owner: bytes, wallet: OwnerWallet
 ) -> None:
     """Cancel the orders of removed accounts that are still valid, or valid again after a reorg."""
     address = to_checksum_address(owner)
-    requests, unchecked = await _undone(chains, store, owner, with_uncancelled=True)
+    requests, unchecked = await _undone(guard.session, store, owner, with_uncancelled=True)
     used = sorted(set(map(_sent_on, requests)))
-    are_contracts = [await is_contract_wallet(chains[chain], owner) for chain in used]
+    is_contract = partial(is_contract_wallet, owner=owner)
+    are_contracts = [await guard.session.read(chain, is_contract) for chain in used]
     page = WalletPage(
         "Cancel your orders",
         "This keeper no longer uses them, but they are valid.",
@@ -376,7 +376,7 @@ async def _cancel_again(
         address,
         queued=any(are_contracts),
     )
-    is_done = await wallet.fulfil(page, chains, guard.settings)
+    is_done = await wallet.fulfil(page, guard.session)
     if unchecked:
         raise UnreachableError(unchecked, remedy="repeat the command")
     if is_done:
@@ -423,7 +423,7 @@ def serve(
             where="--venue",
             remedy="name one from `keeper venue list`, as in --venue aave_v3@base",
         )
-    guard.write_venues()
+    guard.write_venues(print_progress)
     change = {"guard": {"serve_published": not off}}
     outcome = reload.apply(change_settings(guard.settings.home, change))
     sender = account_addresses(guard.settings)[SenderRole.URGENT]

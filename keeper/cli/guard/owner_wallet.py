@@ -1,8 +1,8 @@
 """Have an owner's wallet fulfil a command's requests: in a browser, with a key file, or by hand."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -14,21 +14,16 @@ from eth_utils.address import to_checksum_address
 from keeper.bridges.port import BridgeCall
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Receipt
-from keeper.cli.common.onchain import execute_despite_outages, pending_transactions_of, read_secret
+from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import console, print_json
 from keeper.cli.common.wallet import PENDING_POLL_S, ask_in_browser, poll_interval_s, safe_batches
 from keeper.common.errors import ConfigError, RemoteFault
-from keeper.common.formatting import chain_name
 from keeper.common.reasons import Reason
-from keeper.common.text import printable
-from keeper.common.units import ChainId
-from keeper.guard.outages import FailedRequest, failed_requests, outlasting
 from keeper.guard.setup.wallet import WalletPage, WalletRequest
-from keeper.settings.config import Config
 from keeper.settings.keys import address_of
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.cli_sender import WAIT_S, CliSender
-from keeper.transactions.signer import sender_of
+from keeper.transactions.session import Session
+from keeper.transactions.session_sender import WAIT_S, SessionSender
 
 PANEL = "The owner's wallet"
 DEFAULT_PORT = 9643
@@ -59,15 +54,11 @@ class OwnerWallet:
         port: of the browser's page, or 0.
         secret: the owner's private key, or nothing.
         signatures: answers to requests that an earlier run printed, in any order.
-        mined: the transactions that the key has sent in this command, by chain and nonce.
-        fee_caps: see `CliSender`.
     """
 
     port: int = 0
     secret: bytes = b""
     signatures: tuple[bytes, ...] = ()
-    mined: dict[ChainId, dict[int, bytes]] = field(default_factory=dict)
-    fee_caps: dict[str, int] = field(default_factory=dict)
 
     def __repr__(self) -> str:
         return "OwnerWallet(…)"
@@ -111,9 +102,7 @@ class OwnerWallet:
         """Whether the command can ask it."""
         return bool(self.port or self.secret)
 
-    async def fulfil(
-        self, page: WalletPage, chains: Mapping[ChainId, EvmChain], settings: Config
-    ) -> bool:
+    async def fulfil(self, page: WalletPage, session: Session) -> bool:
         """Get the requests done that are not done yet. Return False if they were only printed.
 
         Raises:
@@ -123,22 +112,20 @@ class OwnerWallet:
         if self.signatures:  # a node that lags would have the sent transactions printed again
             calls = [one.content for one in page.requests if isinstance(one.content, BridgeCall)]
             for chain in dict.fromkeys(call.chain for call in calls):
-                await outlasting(partial(_lags, chains[chain]), has_gap=bool)
-        requests = await open_requests(page.requests)
+                await _wait_while_it_lags(session, session.chain(chain))
+        requests = await open_requests(session, page.requests)
         for signature in self.signatures:
-            await _take_signature(signature, page.requests, requests)
-        return await self.ask(replace(page, requests=requests), chains, settings)
+            await _take_signature(session, signature, page.requests, requests)
+        return await self.ask(replace(page, requests=requests), session)
 
-    async def ask(
-        self, page: WalletPage, chains: Mapping[ChainId, EvmChain], settings: Config
-    ) -> bool:
+    async def ask(self, page: WalletPage, session: Session) -> bool:
         """Like `fulfil`, for a page that has only open requests."""
         requests = page.requests
         if requests and self.port:
             await ask_in_browser(page, self.port)
         elif self.secret:
             for request in requests:
-                await self._answer(request, chains, settings)
+                await self._answer(request, session)
         elif requests:
             console(err=True).print(
                 "note: send the transactions with the owner's wallet. Then repeat this command."
@@ -157,26 +144,12 @@ class OwnerWallet:
             return False
         return True
 
-    async def _answer(
-        self, request: WalletRequest, chains: Mapping[ChainId, EvmChain], settings: Config
-    ) -> None:
-        report = partial(typer.echo, err=True)
-        report(printable(request.text))
-        mined: tuple[CliSender, Receipt] | None = None
+    async def _answer(self, request: WalletRequest, session: Session) -> None:
+        session.report(request.text)
+        mined: tuple[SessionSender, Receipt] | None = None
         if isinstance(call := request.content, BridgeCall):
-            notes = pending_transactions_of(settings)
-            sender = CliSender(
-                chains[call.chain],
-                sender_of(self.secret),
-                notes,
-                report,
-                waits_for_fees=False,
-                mined=self.mined.setdefault(call.chain, {}),
-                fee_caps=self.fee_caps,
-            )
-            (receipt,) = await execute_despite_outages(
-                sender, [BatchCall(call.to, call.data, call.value)]
-            )
+            sender = replace(session.sender(call.chain, self.secret), waits_for_fees=False)
+            (receipt,) = await sender.send([BatchCall(call.to, call.data, call.value)])
             answer, mined = receipt.transaction, (sender, receipt)
         else:
             from eth_account import Account  # takes half a second to import
@@ -186,7 +159,7 @@ class OwnerWallet:
             answer = bytes(Account.sign_message(message, self.secret).signature)
         answered_at = trio.current_time()
         with trio.move_on_after(WAIT_S):
-            while not await outlasting(partial(request.check, answer)):  # an endpoint may lag
+            while not await session.step(partial(request.check, answer)):  # an endpoint may lag
                 if mined and await _is_undone(mined[0].chain, mined[1]):
                     await _send_again(mined[0], answer, request)
                     mined = None
@@ -199,33 +172,31 @@ class OwnerWallet:
         )
 
 
-async def open_requests(requests: Sequence[WalletRequest]) -> list[WalletRequest]:
+async def open_requests(
+    session: Session, requests: Sequence[WalletRequest], *, waits: bool = True
+) -> list[WalletRequest]:
     """Return the requests that are not done yet, or raise `RemoteFault`."""
-    return [one for one in requests if not await outlasting(partial(one.check, None))]
+    return [
+        one for one in requests if not await session.step(partial(one.check, None), waits=waits)
+    ]
 
 
-async def _lags(chain: EvmChain) -> bool:
-    """Return whether a chain's blocks are old although they advance, which counts as an outage."""
+async def _wait_while_it_lags(session: Session, chain: EvmChain) -> None:
+    """Treat it as an outage if a chain's blocks are old although they advance."""
+    number = chain.latest.number
 
-    async def probe() -> None:
+    async def check() -> None:
         await chain.head()
-        if chain.head_age.stale:
+        if chain.head_age.stale and chain.latest.number != number:
             raise RemoteFault("endpoints", Reason.MISSING_BLOCK, chain.head_age.stale)
 
-    if not chain.head_age.stale:
-        return False
-    number = chain.latest.number
-    await trio.sleep(PENDING_POLL_S)
-    try:
-        await probe()
-    except RemoteFault as fault:
-        if chain.latest.number != number:
-            failed_requests().append(FailedRequest(chain_name(chain.id), fault, probe))
-            return True
-    return False
+    if chain.head_age.stale:
+        await trio.sleep(PENDING_POLL_S)
+        with suppress(RemoteFault):
+            await session.step(check, chain=chain.id)
 
 
-async def _send_again(sender: CliSender, transaction: bytes, request: WalletRequest) -> None:
+async def _send_again(sender: SessionSender, transaction: bytes, request: WalletRequest) -> None:
     """Send the same bytes of all this command's transactions that a reorg has undone."""
     with suppress(RemoteFault):
         if await sender.resend_undone(await sender.chain.pending_nonce(sender.signer.address)):
@@ -249,12 +220,16 @@ async def _is_undone(chain: EvmChain, receipt: Receipt) -> bool:
 
 
 async def _take_signature(
-    signature: bytes, requests: Sequence[WalletRequest], still_open: list[WalletRequest]
+    session: Session,
+    signature: bytes,
+    requests: Sequence[WalletRequest],
+    still_open: list[WalletRequest],
 ) -> None:
     """Find the request that a signature answers, and remove it from the open ones."""
     for request in requests:
         with suppress(ValueError):
-            if not isinstance(request.content, BridgeCall) and await request.check(signature):
+            check = partial(request.check, signature)
+            if not isinstance(request.content, BridgeCall) and await session.step(check):
                 still_open[:] = [other for other in still_open if other is not request]
                 return
     raise ConfigError(

@@ -59,7 +59,7 @@ def print_reports(reports: Sequence[Rows], *, as_json: bool) -> None:
         print_rows("Under guard", [(_LABELS.get(name, name), text) for name, text in rows])
 
 
-def explain_accounts(context: GuardContext, accounts: Sequence[GuardedAccount]) -> list[Rows]:
+async def explain_accounts(context: GuardContext, accounts: Sequence[GuardedAccount]) -> list[Rows]:
     """Read stored accounts, and return their reports."""
     settings = context.settings
     reported = ask_if_running(settings) if is_running(settings.home) else None
@@ -68,7 +68,7 @@ def explain_accounts(context: GuardContext, accounts: Sequence[GuardedAccount]) 
         statuses = [as_reported(read_status(guard, account), reported) for account in accounts]
         return [explanation_in(context, guard, status) for status in statuses]
 
-    return context.inspect(explain)
+    return await context.inspect(explain)
 
 
 def explanation_in(context: GuardContext, guard: Guard, status: AccountStatus) -> Rows:

@@ -8,21 +8,20 @@ withdraw the bond. `chain.ledger` is set only for a Bitcoin-family chain, where 
 gas.
 """
 
-import time
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
-import trio
 import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chain
 from keeper.cli.common.amounts import exact_units, may_have_decimal_comma
-from keeper.cli.common.onchain import call_view, read_secret, send
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import call_view, read_secret, send, session_of
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.formatting import utc_time
 from keeper.common.hex_input import parse_address_option
@@ -35,9 +34,9 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.cooldown import Cooldown, cooldown_of
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.cli_sender import WouldRevert
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.session_sender import WouldRevert
 
 app = typer.Typer(no_args_is_help=True, help="Manage a keeper's bond on the hub chain.")
 
@@ -84,23 +83,25 @@ class _Bonds:
         self.contract = contract
         self.keys = keys.load(self.settings.keys, self.settings.password())
 
-    def send(self, secret: bytes, function: str, *args: object, value: int = 0) -> str:
+    async def send(self, secret: bytes, function: str, *args: object, value: int = 0) -> str:
         """Send one transaction and return its hash."""
         call = BatchCall(self.contract, encode_call("Bonds", function, *args), value)
-        return send(self.settings, self.spec.hub, secret, [call])[0]
+        return (await send(self.settings, self.spec.hub, secret, [call]))[0]
 
-    def read(self, function: str, *args: object) -> Any:
+    async def read(self, function: str, *args: object) -> Any:
         """Call a view function of the contract."""
-        (value,) = call_view(self.settings, self.spec.hub, self.contract, "Bonds", function, *args)
+        (value,) = await call_view(
+            self.settings, self.spec.hub, self.contract, "Bonds", function, *args
+        )
         return value
 
-    def existing(self) -> tuple[int, BondStatus]:
+    async def existing(self) -> tuple[int, BondStatus]:
         """Return the time at which the bond's unbonding or jail period ends, and its status.
 
         Raises:
             ConfigError: the keeper has no bond.
         """
-        amount, _, until, _, status = self.read("stake", self.keys.address)
+        amount, _, until, _, status = await self.read("stake", self.keys.address)
         # A tombstoned keeper is banned permanently for signing conflicting messages.
         if status == BondStatus.NONE or (status == BondStatus.TOMBSTONED and not amount):
             raise ConfigError(
@@ -109,18 +110,18 @@ class _Bonds:
             )
         return until, BondStatus(status)
 
-    def show(self, transaction: str, as_json: bool) -> None:
+    async def show(self, transaction: str, as_json: bool) -> None:
         """Print the current state of the bond."""
         keeper = self.keys.address
-        amount, locked, until, no_shows, status = self.read("stake", keeper)
+        amount, locked, until, no_shows, status = await self.read("stake", keeper)
         value: dict[str, Any] = {
             "keeper": to_checksum_address(keeper),
-            "admin": to_checksum_address(self.read("admin", keeper)),
+            "admin": to_checksum_address(await self.read("admin", keeper)),
             "status": BondStatus(status).name.lower(),
             "competes": BondStatus(status).can_compete and amount > 0,
             "bond_wei": amount,
             "locked_wei": locked,
-            "claimable_wei": self.read("claimable", keeper),
+            "claimable_wei": await self.read("claimable", keeper),
             "until": until,
             "no_shows": no_shows,
         }
@@ -145,25 +146,25 @@ class _Bonds:
                 rows.append((name.replace("_", " "), item))
         print_rows("Bond, in the hub's native token", rows)
 
-    def has_seat(self) -> bool:
+    async def has_seat(self) -> bool:
         """Return whether the keeper is in the hub's current committee."""
         committee = self.spec.chain(self.spec.hub).contract("Committee") or b""
         read = partial(call_view, self.settings, self.spec.hub, committee, "Committee")
-        return bool(read("is_member", *read("current"), self.keys.address)[0])
+        (epoch,) = await read("current")
+        return bool((await read("is_member", epoch, self.keys.address))[0])
 
     def _cooldown(self, keeper: bytes) -> Cooldown | None:
         """Return the period in which a keeper's bids rank last, as of the latest finalized view."""
         if not self.settings.store_file.exists():
             return None
         newest = Archive(Store(self.settings.store_file, read_only=True)).newest_state()
-        return (
-            None if newest is None else cooldown_of(self.spec, newest[1], keeper, int(time.time()))
-        )
+        return None if newest is None else cooldown_of(self.spec, newest[1], keeper, CLOCK.unix_s())
 
 
 @app.command("register")
 @app.command("join", hidden=True)
-def join(
+@asynchronous
+async def join(
     admin: Annotated[str, typer.Option(help="The only address that may leave and withdraw.")],
     amount: Annotated[str, typer.Option(help="First bond in the hub's native token, such as 2.5.")],
     home: Home = Path(),
@@ -175,46 +176,48 @@ def join(
     """
     owner = to_checksum_address(parse_address_option(admin, "--admin"))
     typer.echo(f"Only {owner} will be able to withdraw this bond", err=True)
-    sent = join_bond(home, admin, amount)
-    _Bonds(home).show(sent, as_json)
+    sent = await join_bond(home, admin, amount)
+    await _Bonds(home).show(sent, as_json)
 
 
-def join_bond(home: Path, admin: str, amount: str) -> str:
+async def join_bond(home: Path, admin: str, amount: str) -> str:
     """Send a home's `join` transaction and return its hash."""
     owner, value = parse_address_option(admin, "--admin"), parse_wei(amount)
     bonds = _Bonds(home)
-    minimum = call_view(bonds.settings, bonds.spec.hub, bonds.contract, "Bonds", "parameters")[0]
+    minimum = (
+        await call_view(bonds.settings, bonds.spec.hub, bonds.contract, "Bonds", "parameters")
+    )[0]
     if value < minimum:
         raise ConfigError(
             f"the bond of {amount} is below the minimum of {_tokens(minimum)}",
             remedy="post at least that much of the hub's native token",
         )
-    return bonds.send(bonds.keys.operator, "join", owner, bonds.keys.peer_id, value=value)
+    return await bonds.send(bonds.keys.operator, "join", owner, bonds.keys.peer_id, value=value)
 
 
-def _balances(bonds: _Bonds, chain: ChainId, accounts: list[bytes]) -> list[int]:
+async def _balances(bonds: _Bonds, chain: ChainId, accounts: list[bytes]) -> list[int]:
     async def read(client: EvmChain) -> list[int]:
         requests = [[to_checksum_address(account), "latest"] for account in accounts]
         return [
             int(await client.endpoints.call("eth_getBalance", params), 16) for params in requests
         ]
 
-    return trio.run(with_chain, bonds.settings.endpoints[chain], chain, read)
+    return await session_of(bonds.settings).read(chain, read)
 
 
-def _top_ups(bonds: _Bonds, chain: ChainId, target_wei: int) -> list[BatchCall]:
+async def _top_ups(bonds: _Bonds, chain: ChainId, target_wei: int) -> list[BatchCall]:
     """Return the transfers to the other sending accounts that hold less than half the target."""
     # Each role sends from its own account. URGENT is the operator's account, which pays here.
     roles = [role for role in SenderRole if role is not SenderRole.URGENT]
     accounts = [role_address(bonds.keys.operator, role) for role in roles]
     return [
         BatchCall(account, value=target_wei - balance)
-        for account, balance in zip(accounts, _balances(bonds, chain, accounts), strict=True)
+        for account, balance in zip(accounts, await _balances(bonds, chain, accounts), strict=True)
         if 2 * balance < target_wei
     ]
 
 
-def check_funds(home: Path, bond: str, gas: str) -> None:
+async def check_funds(home: Path, bond: str, gas: str) -> None:
     """Check that the operator's account covers the bond and the top-ups of `fund_senders`.
 
     Raises:
@@ -222,9 +225,9 @@ def check_funds(home: Path, bond: str, gas: str) -> None:
     """
     bond_wei, target_wei, bonds = parse_wei(bond, "--bond"), parse_wei(gas, "--gas"), _Bonds(home)
     for chain in [chain.id for chain in bonds.spec.chains if not chain.ledger]:
-        needed = sum(call.value for call in _top_ups(bonds, chain, target_wei))
+        needed = sum(call.value for call in await _top_ups(bonds, chain, target_wei))
         needed += bond_wei if chain == bonds.spec.hub else 0
-        (held,) = _balances(bonds, chain, [bonds.keys.address])
+        (held,) = await _balances(bonds, chain, [bonds.keys.address])
         if needed and held <= needed:
             raise ConfigError(
                 f"joining needs {_tokens(needed)} plus fees on chain {chain}, and the account"
@@ -234,7 +237,7 @@ def check_funds(home: Path, bond: str, gas: str) -> None:
             )
 
 
-def fund_senders(home: Path, amount: str) -> None:
+async def fund_senders(home: Path, amount: str) -> None:
     """Top up the keeper's other sending accounts on every chain from the operator's account.
 
     These accounts send the keeper's transactions that are not urgent.
@@ -242,25 +245,25 @@ def fund_senders(home: Path, amount: str) -> None:
     """
     target_wei, bonds = parse_wei(amount, "--gas"), _Bonds(home)
     for chain in [chain.id for chain in bonds.spec.chains if not chain.ledger]:
-        if sends := _top_ups(bonds, chain, target_wei):
-            send(bonds.settings, chain, bonds.keys.operator, sends)
+        if sends := await _top_ups(bonds, chain, target_wei):
+            await send(bonds.settings, chain, bonds.keys.operator, sends)
 
 
-def check_posted(home: Path, admin: str, amount: str) -> None:
+async def check_posted(home: Path, admin: str, amount: str) -> None:
     """Compare an existing bond with the options of a repeated `keeper network join`.
 
     Raises:
         ConfigError: the bond has another admin, which cannot be changed.
     """
     bonds = _Bonds(home)
-    actual = to_checksum_address(bonds.read("admin", bonds.keys.address))
+    actual = to_checksum_address(await bonds.read("admin", bonds.keys.address))
     if actual != to_checksum_address(parse_address_option(admin, "--admin")):
         raise ConfigError(
             f"this keeper already has a bond, and its admin is {actual}, not {admin}",
             where="--admin",
             remedy=f"give that address, or start the keeper with `keeper run --home {home}`",
         )
-    posted = bonds.read("stake", bonds.keys.address)[0]
+    posted = (await bonds.read("stake", bonds.keys.address))[0]
     if posted != parse_wei(amount, "--bond"):
         notice = f"This keeper already has a bond of {_tokens(posted)}"
         typer.echo(
@@ -268,40 +271,45 @@ def check_posted(home: Path, admin: str, amount: str) -> None:
         )
 
 
-def has_bond(home: Path) -> bool:
+async def has_bond(home: Path) -> bool:
     """Return whether the keeper of a home has joined."""
     bonds = _Bonds(home)
-    return BondStatus(bonds.read("stake", bonds.keys.address)[-1]) is not BondStatus.NONE
+    return BondStatus((await bonds.read("stake", bonds.keys.address))[-1]) is not BondStatus.NONE
 
 
 @app.command()
-def post(
+@asynchronous
+async def post(
     amount: Annotated[str, typer.Option(help="Amount in the hub's native token, such as 2.5.")],
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Add to the bond."""
     value, bonds = parse_wei(amount), _Bonds(home)
-    bonds.show(bonds.send(bonds.keys.operator, "post", bonds.keys.address, value=value), as_json)
+    await bonds.show(
+        await bonds.send(bonds.keys.operator, "post", bonds.keys.address, value=value), as_json
+    )
 
 
 @app.command()
-def leave(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = False) -> None:
+@asynchronous
+async def leave(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Start unbonding. The bond can still be slashed during the unbonding period."""
     bonds = _Bonds(home)
-    until, status = bonds.existing()
+    until, status = await bonds.existing()
     if status == BondStatus.LEAVING:
         raise ConfigError(
             "this bond is already unbonding",
             remedy=f"keeper network bond withdraw, from {utc_time(until)}",
         )
-    bonds.show(bonds.send(read_secret(admin_key), "leave", bonds.keys.address), as_json)
-    if bonds.has_seat():
+    await bonds.show(await bonds.send(read_secret(admin_key), "leave", bonds.keys.address), as_json)
+    if await bonds.has_seat():
         typer.echo(KEEP_RUNNING, err=True)
 
 
 @app.command()
-def withdraw(
+@asynchronous
+async def withdraw(
     admin_key: AdminKey,
     to: Annotated[str, typer.Option(help="Address to pay.")],
     home: Home = Path(),
@@ -309,46 +317,51 @@ def withdraw(
 ) -> None:
     """Withdraw the bond after the unbonding period."""
     receiver, bonds = parse_address_option(to, "--to"), _Bonds(home)
-    until, status = bonds.existing()
+    until, status = await bonds.existing()
     if status.can_compete:
         raise ConfigError("this bond is not unbonding", remedy="keeper network bond leave")
     try:
-        sent = bonds.send(read_secret(admin_key), "withdraw", bonds.keys.address, receiver)
+        sent = await bonds.send(read_secret(admin_key), "withdraw", bonds.keys.address, receiver)
     except WouldRevert as error:
         if "bonds: still unbonding" not in error.reason:  # the contract's revert reason
             raise
         raise LocalError(
             f"the bond is unbonding until {utc_time(until)}", remedy="repeat the command after that"
         ) from error
-    bonds.show(sent, as_json)
-    if bonds.has_seat():
+    await bonds.show(sent, as_json)
+    if await bonds.has_seat():
         typer.echo(KEEP_RUNNING, err=True)
 
 
 @app.command()
-def unjail(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = False) -> None:
+@asynchronous
+async def unjail(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """End the jail that three penalties caused, once its time has passed.
 
     The hub jails a keeper after three penalties, such as for awards that it did not execute. A
     jailed keeper can still bid. It needs this only for hub tasks that are open to all keepers.
     """
     bonds = _Bonds(home)
-    bonds.existing()
-    bonds.show(bonds.send(read_secret(admin_key), "unjail", bonds.keys.address), as_json)
+    await bonds.existing()
+    await bonds.show(
+        await bonds.send(read_secret(admin_key), "unjail", bonds.keys.address), as_json
+    )
 
 
 @app.command()
-def claim(
+@asynchronous
+async def claim(
     to: Annotated[str, typer.Option(help="Address to pay.")],
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Claim the rewards for reporting faults and for taking over other keepers' tasks."""
     receiver, bonds = parse_address_option(to, "--to"), _Bonds(home)
-    bonds.show(bonds.send(bonds.keys.operator, "claim", receiver), as_json)
+    await bonds.show(await bonds.send(bonds.keys.operator, "claim", receiver), as_json)
 
 
 @app.command()
-def status(home: Home = Path(), as_json: JsonFlag = False) -> None:
+@asynchronous
+async def status(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Show the bond."""
-    _Bonds(home).show("", as_json)
+    await _Bonds(home).show("", as_json)

@@ -25,6 +25,7 @@ import trio
 import typer
 from eth_utils.address import to_checksum_address
 
+from keeper.cli.common.loop import run_async
 from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows, print_value
 from keeper.common.errors import ConfigError, LocalError
@@ -258,7 +259,7 @@ def _run(
         # The sequence number of the first message lets peers ignore one from before a restart.
         hello_number=hello_number(network.load(settings.network_file), plan.committee),
     )
-    outcome = trio.run(
+    outcome = run_async(
         _run_over_p2p, ceremony, plan, plan.seat_of(own_keys), own_keys.identity, listen
     )
     if isinstance(outcome, Failed):

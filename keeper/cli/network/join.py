@@ -17,13 +17,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated
 
-import trio
 import typer
 from eth_utils.address import to_checksum_address
 
-from keeper.chain.http import HttpRpc
 from keeper.cli.common.keeper_api import dashboard_url
-from keeper.cli.common.onchain import read_secret
+from keeper.cli.common.loop import run_async
+from keeper.cli.common.onchain import read_secret, session_of
 from keeper.cli.common.options import AMOUNT
 from keeper.cli.common.output import print_rows
 from keeper.cli.init import Address, parse_endpoints
@@ -41,21 +40,17 @@ from keeper.common.encrypted_file import TEST_KDF_COST
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.devnet import control, playground
-from keeper.devnet.batch_sender import BatchSender
-from keeper.devnet.chains import free_port, mnemonic_key
-from keeper.devnet.launch import KEEPER_FUNDS_WEI, LIGHT_CLIENTS, PASSWORD, SENDER_FUNDS_WEI
+from keeper.devnet.chains import free_port
+from keeper.devnet.launch import LIGHT_CLIENTS, PASSWORD
 from keeper.devnet.lending import VENUES
 from keeper.devnet.litecoind import CHAIN
-from keeper.guard.setup.endpoints import check_endpoints
+from keeper.devnet.newcomer import fund_newcomer
 from keeper.node import supervisor
 from keeper.node.doctor import home as home_checks
 from keeper.node.doctor.finding import Grade
 from keeper.settings import config, network
 from keeper.settings import home as home_folder
-from keeper.settings.keys import Keys, load
-from keeper.transactions.calls import BatchCall
-from keeper.transactions.key_derivation import role_address
-from keeper.transactions.request import SenderRole
+from keeper.settings.keys import address_of, load
 from p2p.transport.multiaddrs import public_address
 from policies.sandbox import discovery
 
@@ -64,8 +59,6 @@ app = typer.Typer()
 ADMIN_KEY = "admin.key"
 MIN_MEMBERS_FOR_SEAT = 3
 """A new committee must tolerate a faulty newcomer, which takes four seats."""
-FUNDER = 1
-"""Index of the devnet account that funds joining keepers. Account 0 is busy publishing prices."""
 
 
 @app.command()
@@ -145,7 +138,7 @@ def join(
         else:
             _check_repeated_options(home, chains, peers, address, p2p_port)
         if bond:
-            _post_bond(home, descriptor, bond, admin, gas)
+            run_async(_post_bond, home, descriptor, bond, admin, gas)
             run(home=home, log_level=log_level)
             return
         step = f"keeper network join {folder} --home {home} --bond AMOUNT --admin ADDRESS"
@@ -173,13 +166,7 @@ def join(
         )
     for policy_name in policy or ():
         _set_live(home, policy_name)
-    if not has_bond(home):  # an earlier attempt may have stopped before bonding
-        keys = load(home / "keys", PASSWORD)
-        admin_address = _devnet_admin(home)
-        trio.run(_fund, running, keys, admin_address)
-        join_bond(home, to_checksum_address(admin_address), DEVNET_BOND)
-        bonded = to_checksum_address(keys.address)
-        typer.echo(f"{bonded} is bonded; the admin's key is in {home / ADMIN_KEY}", err=True)
+    run_async(_post_devnet_bond, running, home)
     if len(running.keepers) < MIN_MEMBERS_FOR_SEAT:
         typer.echo(
             "This keeper bids, but gets no seat: a committee of fewer than"
@@ -223,7 +210,7 @@ def _devnet_admin(home: Path) -> bytes:
     if not path.exists():
         path.touch(mode=0o600)
         path.write_text(secrets.token_hex(32) + "\n")
-    return BatchSender.account(read_secret(path))
+    return address_of(read_secret(path))
 
 
 def _set_live(home: Path, policy: str) -> None:
@@ -263,7 +250,17 @@ def _check_can_start(settings: config.Config) -> None:
             )
 
 
-def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) -> None:
+async def _post_devnet_bond(running: control.Control, home: Path) -> None:
+    if not await has_bond(home):  # an earlier attempt may have stopped before bonding
+        keys = load(home / "keys", PASSWORD)
+        admin_address = _devnet_admin(home)
+        await fund_newcomer(running, keys.operator, admin_address)
+        await join_bond(home, to_checksum_address(admin_address), DEVNET_BOND)
+        bonded = to_checksum_address(keys.address)
+        typer.echo(f"{bonded} is bonded; the admin's key is in {home / ADMIN_KEY}", err=True)
+
+
+async def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) -> None:
     """Post the bond unless there is one, and fund the other sending accounts."""
     settings = config.load(home)
     spec = network.load(settings.network_file)
@@ -276,19 +273,19 @@ def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) ->
     parse_wei(bond, "--bond")  # refuse a mistake before anything is sent
     if gas:
         parse_wei(gas, "--gas")
-    check_endpoints(
-        {chain.id: settings.endpoints[chain.id] for chain in spec.chains if not chain.ledger}
+    await session_of(settings).check_chain_ids(
+        chain.id for chain in spec.chains if not chain.ledger
     )
-    if has_bond(home):
-        check_posted(home, admin, bond)
+    if await has_bond(home):
+        await check_posted(home, admin, bond)
     else:
         _check_can_start(settings)
         if gas:
-            check_funds(home, bond, gas)
-        join_bond(home, admin, bond)
+            await check_funds(home, bond, gas)
+        await join_bond(home, admin, bond)
         typer.echo(f"The bond of {bond} is posted. Only {admin} can withdraw it.", err=True)
     if gas:
-        fund_senders(home, gas)
+        await fund_senders(home, gas)
 
 
 def _create_devnet_home(
@@ -326,26 +323,3 @@ def _create_devnet_home(
         work=TEST_KDF_COST,
         sections="".join(path.read_text() for path in shared if path.exists()),
     )
-
-
-async def _fund(running: control.Control, keys: Keys, admin: bytes) -> None:
-    """Fund a new devnet keeper. The role URGENT is its operator's account, which posts the bond."""
-    spec = network.load(running.folder / "network.json")
-    for chain in [chain for chain in spec.chains if not chain.ledger]:
-        rpc = HttpRpc(running.chains[str(chain.id)])
-        sends = [
-            BatchCall(
-                role_address(keys.operator, role),
-                value=KEEPER_FUNDS_WEI if role is SenderRole.URGENT else SENDER_FUNDS_WEI,
-            )
-            for role in SenderRole
-        ]
-        if chain.id == spec.hub:
-            sends.append(BatchCall(admin, value=SENDER_FUNDS_WEI))
-        funder = BatchSender(rpc, chain.id, mnemonic_key(FUNDER))
-        # These calls mint the test tokens with which the keeper fills orders and pays rebates.
-        sends += playground.keeper_calls(spec, chain, funder.address, keys.operator)
-        try:
-            await funder.send(*sends)
-        finally:
-            await rpc.aclose()

@@ -10,13 +10,15 @@ from typing import Annotated, Any
 
 import typer
 
+from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import read_secret, send
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
+from keeper.cli.common.state import home_state
 from keeper.common.errors import ConfigError
 from keeper.common.files import finite_number, parse_json, read_text
 from keeper.common.formatting import utc_time
 from keeper.contracts import encode_call
-from keeper.flows.certified_state import CertifiedState, load_state
+from keeper.flows.certified_state import CertifiedState
 from keeper.settings import config
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -68,7 +70,8 @@ def pending_proposal(state: CertifiedState) -> dict[str, Any] | None:
 
 
 @app.command()
-def show(
+@asynchronous
+async def show(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -76,7 +79,7 @@ def show(
 
     With --json the whole parameter set is under "set": edit it and pass it to `propose`.
     """
-    state = load_state(home)
+    state = await home_state(home)
     governance_state = governance.decode(state.agreed.rules.get(governance.STATE_KEY, b""))
     pending = pending_proposal(state)
     if as_json:
@@ -116,7 +119,8 @@ def show(
 
 
 @app.command()
-def propose(
+@asynchronous
+async def propose(
     file: Annotated[Path, typer.Argument(help="The set as JSON, from `show --json`.")],
     key: Annotated[Path, typer.Option(help="File with the governor's key, 64 hex digits.")],
     home: Home = Path(),
@@ -129,7 +133,7 @@ def propose(
 
     It replaces a pending proposal. A set that keepers would reject is not sent.
     """
-    state = load_state(home)
+    state = await home_state(home)
     try:
         value = parse_json(read_text(file), finite_number)
         new = parse(value.get("set", value) if isinstance(value, dict) else value)
@@ -142,7 +146,7 @@ def propose(
     if refused is not None:
         raise ConfigError(f"keepers would refuse it: {refused}", where=str(file))
     changes = list(differences(state.parameters, new))
-    sent = [] if dry else _propose(home, state.spec, key, new.encode())
+    sent = [] if dry else await _propose(config.load(home.resolve()), state.spec, key, new.encode())
     if as_json:
         print_json({"digest": new.digest, "changes": changes, "sent": sent})
         return
@@ -153,7 +157,8 @@ def propose(
 
 
 @app.command()
-def announce(
+@asynchronous
+async def announce(
     rules: Annotated[
         int, typer.Argument(help="Number of the rule set that follows the active one.")
     ],
@@ -179,19 +184,21 @@ def announce(
         known = ", ".join(map(str, RULE_SETS))
         remedy = "announce them with a release that has them"
         raise ConfigError(f"this release has rules {known}, not {rules}", remedy=remedy)
-    state = load_state(home)
+    state = await home_state(home)
     due = int(date.replace(tzinfo=UTC).timestamp())
-    (sent,) = _propose(home, state.spec, key, governance.announcement(rules, due))
+    (sent,) = await _propose(
+        config.load(home.resolve()), state.spec, key, governance.announcement(rules, due)
+    )
     if as_json:
         print_json({"rules": rules, "from": due, "sent": [sent]})
     else:
         typer.echo(f"announced in {sent}; `keeper network parameters show` shows the date")
 
 
-def _propose(home: Path, spec: NetworkSpec, key: Path, raw: bytes) -> list[str]:
+async def _propose(settings: config.Config, spec: NetworkSpec, key: Path, raw: bytes) -> list[str]:
     """Send a proposal to the hub's breaker; return its transaction."""
     breaker = spec.chain(spec.hub).contract("Breaker")
     if breaker is None:
         raise ConfigError("the hub has no Breaker contract", where="network.json")
     data = encode_call("Breaker", "propose_parameters", raw)
-    return send(config.load(home.resolve()), spec.hub, read_secret(key), [BatchCall(breaker, data)])
+    return await send(settings, spec.hub, read_secret(key), [BatchCall(breaker, data)])

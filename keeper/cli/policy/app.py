@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Annotated
 
 import msgspec
-import trio
 import typer
 from rich.text import Text
 
+from keeper.cli.common.loop import run_async
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
 from keeper.cli.policy import backtest, control, convert, records
 from keeper.cli.policy.options import (
@@ -174,7 +174,7 @@ def check(
         report = with_progress(
             len(views),
             as_json,
-            lambda step: trio.run(
+            lambda step: run_async(
                 checks.check_policy,
                 spec,
                 views,

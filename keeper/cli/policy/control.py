@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import msgspec
-import trio
 import typer
 
+from keeper.cli.common.loop import run_async
 from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
 from keeper.cli.common.reload import is_running
@@ -45,7 +45,7 @@ def checked_copy(settings: Config, name: str) -> tuple[str, CodeVersion, str]:
     description = discovery.describe(spec.target, spec.root)
     kind = description["kind"]
     spec = replace(spec, config={**spec.config, **settings.settings_of(kind)})
-    report = trio.run(check_policy, spec, views_of_kind(Kind(kind)), description["schema"])
+    report = run_async(check_policy, spec, views_of_kind(Kind(kind)), description["schema"])
     failure = next((f"{one.name}: {one.detail}" for one in report.findings if not one.ok), "")
     return kind, msgspec.structs.replace(version, checked=not failure), failure
 

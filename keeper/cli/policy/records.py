@@ -18,10 +18,10 @@ from typing import Annotated, Any
 
 import msgspec
 import structlog
-import trio
 import typer
 from rich.pretty import pretty_repr
 
+from keeper.cli.common.loop import run_async
 from keeper.cli.common.options import chain_option, duration_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
 from keeper.cli.policy.options import (
@@ -65,7 +65,7 @@ def drill_network(home: Path, spec: PolicySpec, cache: Path) -> Callable[[Progre
     network = load_network(loaded.network_file)
     endpoints = {chain.id: loaded.endpoints[chain.id][0] for chain in network.chains}
     parent = drills.newest_snapshot(loaded.store_file)
-    return lambda step: trio.run(
+    return lambda step: run_async(
         partial(drills.drill, network, endpoints, spec, cache, parent, step)
     )
 
@@ -92,7 +92,7 @@ def drill_pool(
             raise ValueError(f"{reserve!r} is not a reserve; write --token SYMBOL=ADDRESS")
         tokens[name] = address
     target = drills.target_of(rpc, chain, contracts, tokens, falls, from_block)
-    return lambda step: trio.run(partial(drills.drill, target, spec, cache, step))
+    return lambda step: run_async(partial(drills.drill, target, spec, cache, step))
 
 
 def follow(record: Path, seconds: float) -> Iterator[Entry]:
@@ -180,7 +180,7 @@ def shadow(
     with user_errors():
         spec = discovery.spec_of(policy, read_config(config))
         require_decisions(record, awaited=seconds > 0)
-        comparison = trio.run(own_record.shadow, spec, follow(record, seconds), keeper_of(record))
+        comparison = run_async(own_record.shadow, spec, follow(record, seconds), keeper_of(record))
     if as_json:
         print_json(asdict(comparison))
         return
@@ -226,7 +226,7 @@ def replay_(
         if source is None or source.name == "DEFAULT":
             policy = _installed(replay.first_policy_name(record, venue), record)
         spec = discovery.spec_of(policy, read_config(config))
-        result = trio.run(replay.replay, spec, record, venue)
+        result = run_async(replay.replay, spec, record, venue)
     facts = {**asdict(result), "same": not result.different}
     if as_json:
         print_json(facts)
@@ -289,7 +289,7 @@ def explain(
         if policy is not None:
             spec = discovery.spec_of(policy, read_config(config))
             venue = history.decisions[0][0].desk
-            replayed = trio.run(replay.replay, spec, record, venue, history.task)
+            replayed = run_async(replay.replay, spec, record, venue, history.task)
     if as_json:
         print_json(_history_json(history, replayed))
         return

@@ -6,21 +6,21 @@ resulting edge of the routing graph.
 
 from pathlib import Path
 
-import trio
-
-from keeper.bridges.port import UNBOUNDED, Bridge, LaneTerms
+from keeper.bridges.port import UNBOUNDED, LaneTerms
 from keeper.bridges.reader import read_lanes
 from keeper.bridges.settings import bridges_of
-from keeper.chain.evm.connect import with_chains
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import session_of
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_table
 from keeper.common.errors import ConfigError
-from keeper.common.units import ChainId, symbol_text
+from keeper.common.units import symbol_text
 from keeper.route.files import lane_to_json
 from keeper.route.graph import Lane
 from keeper.settings import config, network
 
 
-def lanes(
+@asynchronous
+async def lanes(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -44,7 +44,8 @@ def lanes(
         raise ConfigError(
             f"no endpoint for chain {missing[0]}", where=where, remedy=f"add [chains.{missing[0]}]"
         )
-    lane_terms = trio.run(_read, settings, bridges, origins)
+    session = session_of(settings)
+    lane_terms = await session.step(lambda: read_lanes(session.chains(origins), bridges))
     if as_json:
         print_json({"lanes": [lane_to_json(lane) for lane, _ in lane_terms]})
         return
@@ -64,13 +65,6 @@ def lanes(
         "state",
     )
     print_table(columns, rows, "Lanes")
-
-
-async def _read(
-    settings: config.Config, bridges: tuple[Bridge, ...], origins: list[ChainId]
-) -> tuple[tuple[Lane, LaneTerms], ...]:
-    endpoints = {chain: settings.endpoints[chain] for chain in origins}
-    return await with_chains(endpoints, lambda chains: read_lanes(chains, bridges))
 
 
 def _row(lane: Lane, terms: LaneTerms) -> tuple[str | int, ...]:

@@ -8,13 +8,13 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Annotated
 
-import trio
 import typer
 
 from keeper.bridges.reader import read_ticks
-from keeper.chain.evm.connect import with_chains
 from keeper.chain.port import BlockRef, Chain, Level
 from keeper.cli.common.amounts import with_chain_ids
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import session_of
 from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_table
 from keeper.common.abi import calldata, decode_output
@@ -28,7 +28,8 @@ from keeper.settings import config, network
 from keeper.settings.network import ChainSpec, NetworkSpec
 
 
-def pools(
+@asynchronous
+async def pools(
     pool: Annotated[list[str], typer.Option(help="A pool, as chain:0x…; may be repeated.")],
     home: Home = Path(),
     graph: Annotated[
@@ -45,7 +46,9 @@ def pools(
     spec = network.load(settings.network_file)
     pool_addresses = [_parse_pool(text, spec, settings) for text in pool]
     old_graph = Graph() if graph is None else read_graph(graph)
-    new_swaps = trio.run(_read, settings, pool_addresses, latency_s * 1000)
+    session = session_of(settings)
+    clients = session.chains(chain.id for chain, _ in pool_addresses)
+    new_swaps = await session.step(lambda: read_pools(clients, pool_addresses, latency_s * 1000))
     if as_json:
         new_keys = {(swap.chain, swap.venue) for swap in new_swaps}
         old_swaps = [swap for swap in old_graph.swaps if (swap.chain, swap.venue) not in new_keys]
@@ -81,16 +84,6 @@ def _parse_pool(text: str, spec: NetworkSpec, settings: config.Config) -> tuple[
             f"no endpoint for chain {chain}", where="keeper.toml", remedy=f"add [chains.{chain}]"
         )
     return location
-
-
-async def _read(
-    settings: config.Config, pool_addresses: Sequence[tuple[ChainSpec, bytes]], latency_ms: int
-) -> tuple[TickSwap, ...]:
-    chain_ids = {spec.id for spec, _ in pool_addresses}
-    endpoints = {chain: settings.endpoints[chain] for chain in sorted(chain_ids)}
-    return await with_chains(
-        endpoints, lambda chains: read_pools(chains, pool_addresses, latency_ms)
-    )
 
 
 async def read_pools(

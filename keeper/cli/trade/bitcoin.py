@@ -18,7 +18,6 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Any
 
-import trio
 import typer
 from coincurve import PrivateKey
 
@@ -33,6 +32,7 @@ from keeper.chain.bitcoin.vault import is_key
 from keeper.chain.http import HttpRpc
 from keeper.chain.rpc import RpcError
 from keeper.cli.common.amounts import exact_units, may_have_decimal_comma
+from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.options import chain_option
 from keeper.cli.common.output import Home, Index, JsonFlag, print_json, print_rows, print_value
@@ -229,7 +229,7 @@ def exit_(
         raise ConfigError(f"{to!r} is not an address of a known chain", where="TO") from None
     except ValueError as error:
         raise ConfigError(str(error), where="LINE") from error
-    value = trio.run(_exit, exit_path, secret, parse_address(rules, to), daemon, rate, dry)
+    value = run_async(_exit, exit_path, secret, parse_address(rules, to), daemon, rate, dry)
     if as_json:
         print_json(value)
         return

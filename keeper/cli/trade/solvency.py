@@ -21,11 +21,11 @@ from pathlib import Path
 from typing import Annotated, Any
 from unicodedata import normalize
 
-import trio
 import typer
 
 from keeper.cli.common.hub_key import NoActiveKeyError, key_on_hub
 from keeper.cli.common.keeper_api import ask_keeper
+from keeper.cli.common.loop import run_async
 from keeper.cli.common.options import DURATION, amount_option, health_option
 from keeper.cli.common.output import (
     Home,
@@ -383,7 +383,7 @@ def sign_in_browser(typed: Mapping[str, Any], port: int) -> bytes:
         [("Your claim", rows)],
         [WalletRequest("Sign the statement", typed, answer_of_length(65), any_account=True)],
     )
-    return trio.run(ask_in_browser, page, port)[0]
+    return run_async(ask_in_browser, page, port)[0]
 
 
 def _signature(path: Path) -> bytes:

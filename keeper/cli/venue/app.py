@@ -20,8 +20,8 @@ from typing import Annotated, Any
 import typer
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.port import Call as EthCall
-from keeper.cli.common.onchain import send
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import send, session_of
 from keeper.cli.common.options import chain_option
 from keeper.cli.common.output import (
     Home,
@@ -38,7 +38,6 @@ from keeper.cli.venue.report import report
 from keeper.cli.venue.speed import Forecast, measure_forecast
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.units import ChainId
-from keeper.guard.setup.endpoints import check_chain_ids
 from keeper.liquidator.reaction import SpeedChoice
 from keeper.liquidator.scan_estimate import ScanEstimate, estimate_scan
 from keeper.settings import config, keys
@@ -85,7 +84,8 @@ def _about(name: str) -> str:
 
 
 @app.command()
-def add(
+@asynchronous
+async def add(
     place: Annotated[
         str,
         typer.Argument(
@@ -129,7 +129,7 @@ def add(
         )
     if settings.venues.get(name, {}).get("liquidate") is False and not setting:
         (spec,) = venues_of({name: settings.venues[name]}, str(file))
-        forecast = _forecast(settings, spec, speed)
+        forecast = await _forecast(settings, spec, speed)
         faster = forecast.timing.settings(speed) if forecast else {}
         faster = {key: value for key, value in faster.items() if key not in settings.venues[name]}
         change_settings(settings.home, {"venues": {name: {"liquidate": None, **faster}}})
@@ -157,13 +157,13 @@ def add(
             where=str(file),
             remedy=f'add [chains.{spec.chain}] with rpc = ["https://…"]',
         )
-    helper, scan = _check(settings, spec, place, row)
-    warnings = on_chain(
+    helper, scan = await _check(settings, spec, place, row)
+    warnings = await on_chain(
         settings, spec.chain, lambda client: contract_warnings(client.endpoints, row)
     )
     for warning in warnings:
         console(err=True).print(f"warning: {warning}", markup=False)
-    forecast = on_chain(settings, spec.chain, partial(measure_forecast, spec))
+    forecast = await on_chain(settings, spec.chain, partial(measure_forecast, spec))
     timing = forecast.timing
     row |= {key: value for key, value in timing.settings(speed).items() if key not in changed}
     change_settings(settings.home, {"venues": {name: one_section(row)}})
@@ -188,10 +188,12 @@ def add(
     console().print(f"next: keeper run --home {home}", markup=False)
 
 
-def _forecast(settings: config.Config, spec: VenueSpec, speed: SpeedChoice) -> Forecast | None:
+async def _forecast(
+    settings: config.Config, spec: VenueSpec, speed: SpeedChoice
+) -> Forecast | None:
     """Return the forecast of a section that exists. The cheap speed needs no endpoint."""
     try:
-        return on_chain(settings, spec.chain, partial(measure_forecast, spec))
+        return await on_chain(settings, spec.chain, partial(measure_forecast, spec))
     except UnreachableError as error:
         if speed is not SpeedChoice.CHEAP:
             raise
@@ -223,7 +225,7 @@ def _tokens(section: Mapping[str, Any]) -> Mapping[str, str]:
     return tokens if isinstance(tokens, dict) else {}
 
 
-def _check(
+async def _check(
     settings: config.Config, spec: VenueSpec, place: str, row: Mapping[str, Any]
 ) -> tuple[bool, ScanEstimate | None]:
     """Check the venue's contracts; return whether the helper exists, and the cost of the scan.
@@ -234,7 +236,6 @@ def _check(
     """
 
     async def check(chain: EvmChain) -> tuple[bool, ScanEstimate | None]:
-        await check_chain_ids({spec.chain: chain})
         try:
             venue = await open_venue(spec, chain, keeper=bytes(20))
         except ValueError as error:
@@ -250,7 +251,8 @@ def _check(
             scan = None
         return bool(helper), scan
 
-    return on_chain(settings, spec.chain, check)
+    await session_of(settings).check_chain_ids([spec.chain])
+    return await on_chain(settings, spec.chain, check)
 
 
 def _address_remedy(error: str, row: Mapping[str, Any]) -> str:
@@ -286,7 +288,8 @@ app.command(name="export")(export_borrowers)
 
 
 @app.command(name="deploy-helper")
-def deploy_helper(
+@asynchronous
+async def deploy_helper(
     chain: Annotated[
         int,
         chain_option("The chain's name or id. One deployment serves every keeper."),
@@ -304,7 +307,7 @@ def deploy_helper(
             remedy=f"one of {', '.join(map(str, settings.endpoints))}",
         )
     address = "0x" + close_contract.helper_address().hex()
-    state = on_chain(settings, target_chain, _helper_state)
+    state = await on_chain(settings, target_chain, _helper_state)
     sent: list[str] = []
     if not state["helper"]:
         if not state["deployer"]:
@@ -316,8 +319,8 @@ def deploy_helper(
             )
         payer = sender_for(keys.load_from_config(settings), SenderRole.URGENT)  # the operator
         call = close_contract.deploy(target_chain)
-        creation = BatchCall(call.to, call.data, gas=on_chain(settings, target_chain, _deploy_gas))
-        sent = send(settings, target_chain, payer, [creation])
+        creation = BatchCall(call.to, call.data)
+        sent = await send(settings, target_chain, payer, [creation])
     if as_json:
         print_json({"helper": address, "chain": chain, "transactions": sent})
         return
@@ -325,11 +328,6 @@ def deploy_helper(
         print_sent(sent, f"created {address} on chain {chain}")
     else:
         console().print(f"{address} is on chain {chain} already; all keepers share it")
-
-
-async def _deploy_gas(chain: EvmChain) -> int:
-    call = close_contract.deploy(chain.id)
-    return (await chain.simulate(EthCall(call.to, call.data))).gas * 5 // 4
 
 
 async def _helper_state(chain: EvmChain) -> Mapping[str, bool]:

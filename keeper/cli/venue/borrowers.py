@@ -8,12 +8,12 @@ from contextlib import closing
 from pathlib import Path
 from typing import Annotated, TypeVar
 
-import trio
 import typer
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chain
 from keeper.cli.common.keeper_api import start_remedy
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import session_of
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.files import read_text
@@ -39,23 +39,22 @@ VenueName = Annotated[
 ]
 
 
-def on_chain(
+async def on_chain(
     settings: config.Config, chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]
 ) -> T:
-    """Run a job on one of the home's chains.
+    """Run a step on one of the home's chains.
 
     Raises:
         UnreachableError: no endpoint responds.
     """
     try:
-        result: T = trio.run(with_chain, settings.endpoints[chain], chain, work)
+        return await session_of(settings).read(chain, work)
     except RemoteFault as fault:
         raise UnreachableError(
             f"chain {chain} cannot be read: {fault}",
             where=f"[chains.{chain}] of {settings.home / 'keeper.toml'}",
             remedy="check its rpc setting; `keeper doctor` tries every endpoint",
         ) from fault
-    return result
 
 
 def spec_of(settings: config.Config, name: str) -> VenueSpec:
@@ -111,7 +110,8 @@ def export_borrowers(
     _print_counts(f"Wrote {file}", counts, as_json)
 
 
-def import_borrowers(
+@asynchronous
+async def import_borrowers(
     venue: VenueName,
     file: Annotated[Path, typer.Argument(help="One address per line; CSV works too.")],
     home: Home = Path(),
@@ -142,7 +142,7 @@ def import_borrowers(
     with closing(Store(settings.store_file)) as store:
         store.hold_write_lock()
         try:
-            counts = on_chain(
+            counts = await on_chain(
                 settings, spec.chain, lambda chain: _check(chain, spec, store, keys, complete_to)
             )
         except ValueError as error:

@@ -14,13 +14,15 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges import known
 from keeper.bridges.quotes import amount_text
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import session_of
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table, print_value
 from keeper.cli.common.passwords import ask_password
 from keeper.cli.wallet.withdraw import withdraw
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_password
 from keeper.common.hex_input import parse_address_option
-from keeper.guard.setup.endpoints import unread_text
+from keeper.guard.chain_names import unread_text
 from keeper.node.holdings import (
     ROLE_BY_ACCOUNT_NAME,
     AccountBalances,
@@ -37,7 +39,8 @@ app = typer.Typer(no_args_is_help=True, help="Show, withdraw and export the keep
 
 
 @app.command()
-def balances(
+@asynchronous
+async def balances(
     token: Annotated[
         list[str] | None, typer.Option(help="Address of another token to look for; repeatable.")
     ] = None,
@@ -49,7 +52,9 @@ def balances(
     extra = [parse_address_option(text, "--token") for text in token or ()]
     addresses = account_addresses(settings)
     accounts = {name: addresses[role] for name, role in ROLE_BY_ACCOUNT_NAME.items()}
-    holdings = read_holdings(settings, accounts, evm_chains(settings), extra)
+    holdings = await read_holdings(
+        session_of(settings), settings, accounts, evm_chains(settings), extra
+    )
     if as_json:
         print_json([_holding_json(holding) for holding in holdings])
     else:

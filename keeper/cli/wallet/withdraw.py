@@ -2,26 +2,26 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
-import trio
 import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges import known
 from keeper.bridges.quotes import amount_text
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chain
 from keeper.chain.port import Call
 from keeper.cli.common.amounts import chain_of, parse_units
-from keeper.cli.common.onchain import send
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import send, session_of
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError, FlowkeeperError, LocalError, StoreError
 from keeper.common.hex_input import parse_address_option
 from keeper.common.units import ChainId, ppm_ceil
-from keeper.guard.setup.endpoints import unread_text
+from keeper.guard.chain_names import unread_text
 from keeper.guard.wiring import request_balance_refresh
 from keeper.node.holdings import (
     ROLE_BY_ACCOUNT_NAME,
@@ -51,7 +51,8 @@ class WalletTransfer:
     everything: bool
 
 
-def withdraw(
+@asynchronous
+async def withdraw(
     to: Annotated[str, typer.Argument(help="Address that receives the funds.")],
     chain: Annotated[str, typer.Option(help="Only on this chain: an ID or a name.")] = "",
     account: Annotated[
@@ -82,7 +83,7 @@ def withdraw(
     accounts.pop(own_account, None)
     if not accounts:
         raise _own_address_error(own_account)
-    holdings = read_holdings(settings, accounts, chains, extra)
+    holdings = await read_holdings(session_of(settings), settings, accounts, chains, extra)
     unread = {holding.chain: holding.error for holding in holdings if holding.error}
     for chain_id, error in unread.items():
         console(err=True).print(unread_text(chain_id, error), markup=False, soft_wrap=True)
@@ -107,7 +108,7 @@ def withdraw(
             }
             console(err=True).print("  ".join(map(str, row.values())), markup=False)
         typer.confirm(f"Send this to {to_checksum_address(recipient)}?", abort=True, err=True)
-    rows = _send_all(settings, own_keys, planned, recipient)
+    rows = await _send_all(settings, own_keys, planned, recipient)
     try:
         request_balance_refresh(settings)
     except StoreError as error:
@@ -193,7 +194,7 @@ def _row(transfer: WalletTransfer, units: int) -> dict[str, Any]:
     }
 
 
-def _send_all(
+async def _send_all(
     settings: config.Config,
     own_keys: keys.Keys,
     planned: Sequence[WalletTransfer],
@@ -206,12 +207,10 @@ def _send_all(
         try:
             if transfer.token is NATIVE and holding in failed:
                 raise LocalError("kept as gas, because a token of this account was not withdrawn")
-            call, units = trio.run(
-                with_chain, settings.endpoints[holding.chain], holding.chain,
-                lambda client, transfer=transfer: _call(client, transfer, recipient),
-            )  # fmt: skip
+            prepare = partial(_call, transfer=transfer, recipient=recipient)
+            call, units = await session_of(settings).read(holding.chain, prepare)
             sender = sender_for(own_keys, ROLE_BY_ACCOUNT_NAME[holding.name])
-            sent = send(settings, holding.chain, sender, [call])[0] if units else ""
+            sent = (await send(settings, holding.chain, sender, [call]))[0] if units else ""
             rows.append(_row(transfer, units) | {"transaction": sent, "error": ""})
         except FlowkeeperError as error:
             failed.add(holding)

@@ -6,21 +6,21 @@ They run under trio in a thread of their own, so a caller may itself be inside a
 import os
 import threading
 import weakref
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, TypeVar
 
 import trio
 
-from keeper.chain.evm.client import EvmChain, connect
-from keeper.chain.evm.connect import with_chain
+from keeper.chain.evm.client import connect
 from keeper.chain.rpc import Request, Rpc, endpoint_down
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
+from keeper.transactions.session import Session, open_session
 
 T = TypeVar("T")
-_Loop = tuple[trio.lowlevel.TrioToken, trio.Nursery, EvmChain]
+_Loop = tuple[trio.lowlevel.TrioToken, trio.Nursery, Session]
 
 
 class _Checked:
@@ -62,23 +62,28 @@ class _Checked:
             await self._rpc.aclose()
 
 
-class BlockingChain:
-    """One chain. Its thread starts with the first call, and ends when this object is collected."""
+def checked(urls: Mapping[ChainId, Sequence[str]]) -> dict[ChainId, list[Rpc]]:
+    """Return endpoints that each check their chain id before their first request."""
+    return {chain: [_Checked(url, chain) for url in some] for chain, some in urls.items()}
 
-    def __init__(self, chain: ChainId, urls: Sequence[str]) -> None:
-        self._chain, self._urls = chain, urls
+
+class BlockingSession:
+    """A session whose thread starts with the first call, and ends when this object is collected."""
+
+    def __init__(self, urls: Mapping[ChainId, Sequence[str]]) -> None:
+        self._urls = urls
         self._loops: dict[int, _Loop] = {}
         """By process id, because a forked process does not inherit the thread."""
 
-    def run(self, work: Callable[[EvmChain], Awaitable[T]]) -> T:
+    def run(self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Return the result of `work`. A `KeyboardInterrupt` cancels it."""
-        token, nursery, client = self._loops.get(os.getpid()) or self._start()
+        token, nursery, session = self._loops.get(os.getpid()) or self._start()
         result, scope = Future[T](), trio.CancelScope()
 
         async def task() -> None:
             with scope:
                 try:
-                    result.set_result(await work(client))
+                    result.set_result(await work(session))
                 except Exception as error:  # noqa: BLE001 the caller's thread raises it
                     result.set_exception(error)
 
@@ -89,15 +94,14 @@ class BlockingChain:
             token.run_sync_soon(scope.cancel)
 
     def _start(self) -> _Loop:
-        chain, started = self._chain, Future[_Loop]()
+        endpoints, started = checked(self._urls), Future[_Loop]()
 
-        async def serve(client: EvmChain) -> None:
-            async with trio.open_nursery() as nursery:
-                started.set_result((trio.lowlevel.current_trio_token(), nursery, client))
+        async def serve() -> None:
+            async with open_session(endpoints) as session, trio.open_nursery() as nursery:
+                started.set_result((trio.lowlevel.current_trio_token(), nursery, session))
                 await trio.sleep_forever()
 
-        arguments = (with_chain, [_Checked(url, chain) for url in self._urls], chain, serve)
-        threading.Thread(target=trio.run, args=arguments, daemon=True).start()
+        threading.Thread(target=trio.run, args=(serve,), daemon=True).start()
         token, nursery, _ = loop = self._loops[os.getpid()] = started.result()
         weakref.finalize(self, token.run_sync_soon, nursery.cancel_scope.cancel).atexit = False
         return loop

@@ -17,14 +17,16 @@ from keeper.common.errors import ConfigError, LocalError, RemoteFault, Unreachab
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.flows.client.chains import BlockingChain
+from keeper.flows.client.chains import BlockingSession
 from keeper.flows.client.errors import OutcomeUnknownError, RefusedError, StillPendingError, refusal
 from keeper.flows.client.reader import NetworkReader, revert_reason
 from keeper.flows.client.reader import find_token as find_token
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.cli_sender import CliSender, WouldRevert
 from keeper.transactions.notes import OutcomeUnknown, PendingTransactions
+from keeper.transactions.session import Session
+from keeper.transactions.session_sender import SessionSender, WouldRevert
 from keeper.transactions.signer import Signer
+from keeper.transactions.steps import Steps
 
 hex_of = codec.to_hex
 
@@ -111,7 +113,7 @@ class Connection(NetworkReader):
     timeout_s: float = TIMEOUT_S
     signer: Signer | None = None
     pending: PendingTransactions | None = None
-    _chains: dict[ChainId, BlockingChain] = field(default_factory=dict)
+    _session: BlockingSession | None = None
 
     @property
     def account(self) -> bytes:
@@ -126,7 +128,8 @@ class Connection(NetworkReader):
             UnreachableError: no endpoint answered.
         """
 
-        async def attempt(client: EvmChain) -> T:
+        async def attempt(session: Session) -> T:
+            client = session.chain(chain)
             try:
                 return await work(client)
             except RemoteFault as fault:
@@ -141,9 +144,8 @@ class Connection(NetworkReader):
 
         if not self.endpoints.get(chain):
             raise ConfigError(f"chain {chain} has no endpoint", remedy=f"add --rpc {chain}=URL")
-        if chain not in self._chains:
-            self._chains[chain] = BlockingChain(chain, self.endpoints[chain])
-        return self._chains[chain].run(attempt)
+        self._session = self._session or BlockingSession(self.endpoints)
+        return self._session.run(attempt)
 
     def approval(
         self, chain: ChainId, token: bytes, spender: bytes, amount: int
@@ -225,11 +227,17 @@ class Connection(NetworkReader):
         return self.run(chain, ask)
 
     @contextmanager
-    def _locked_sender(self, client: EvmChain, batch: Sequence[BatchCall]) -> Iterator[CliSender]:
+    def _locked_sender(
+        self, client: EvmChain, batch: Sequence[BatchCall]
+    ) -> Iterator[SessionSender]:
         assert self.signer is not None
         assert self.pending is not None
-        sender = CliSender(
-            client, self.signer, self.pending, self.progress, self.timeout_s, _EXTRA_GAS
+        # A client may live for months, so each call has its own budget, and its own sender, which
+        # sends no earlier call again after a reorg.
+        steps = Steps(self.progress)
+        steps.answered.add(client.id)
+        sender = SessionSender(
+            client, self.signer, self.pending, self.progress, steps, self.timeout_s, _EXTRA_GAS
         )
         try:
             with sender.lock(batch):
@@ -244,7 +252,9 @@ class Connection(NetworkReader):
         with self._locked_sender(client, batch) as sender:
             return await self._execute(sender, batch)
 
-    async def _execute(self, sender: CliSender, batch: list[BatchCall]) -> list[MinedTransaction]:
+    async def _execute(
+        self, sender: SessionSender, batch: list[BatchCall]
+    ) -> list[MinedTransaction]:
         where = f"chain {sender.chain.id}"
         try:
             if await sender.resumes(batch[-1:]):  # it needs no approval that was not sent with it

@@ -4,10 +4,11 @@ No contract lists an owner's vaults. They come from Morpho's API, from the `Depo
 owner's own transactions if an endpoint allows that query, and from the user.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import partial
+from typing import TypeVar
 
 from keeper.bridges import known
 from keeper.chain.evm import codec
@@ -30,7 +31,7 @@ from keeper.guard.discovery.search import (
 from keeper.guard.market import read_outputs
 from keeper.guard.orders.reads import vault_v2_read
 from keeper.guard.position import TokenPosition
-from keeper.guard.retries import retrying_api
+from keeper.transactions.session import Session
 from keeper.venues import morpho_api
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.calls import first_word
@@ -40,6 +41,7 @@ from keeper.venues.settings import venues_of
 from keeper.venues.tokens import balance_read, decode_symbol, price_read, symbol_read
 from keeper.venues.underlyings import underlying_of
 
+T = TypeVar("T")
 MAX_DEPOSITS = 20
 """The newest deposits whose vaults are read. Anyone can emit such events, and each costs a call."""
 _DEPOSIT_TOPIC = type_hash("Deposit(address,address,uint256,uint256)")
@@ -114,7 +116,7 @@ async def is_contract_wallet(chain: EvmChain, owner: bytes) -> bool:
 
 
 async def find_funds(
-    chains: Mapping[ChainId, EvmChain],
+    session: Session,
     sections: Mapping[str, Section],
     owner: bytes,
     named: Mapping[ChainId, Collection[bytes]],
@@ -130,37 +132,40 @@ async def find_funds(
     found = FoundFunds()
 
     async def search(chain: EvmChain) -> None:
-        found.is_contract[chain.id] = await is_contract_wallet(chain, owner)
+        def step(read: Callable[..., Awaitable[T]], *arguments: object) -> Awaitable[T]:
+            return session.read(chain.id, lambda _: read(chain, *arguments))
+
+        found.is_contract[chain.id] = await step(is_contract_wallet, owner)
         tokens, deposits, pools = [*known.tokens(chain.id).values(), *named[chain.id]], [], []
         listed = [vault for place, vault in earlier if place == chain.id]
-        for name, row in (await venues_on(chain, sections)).items():
+        for name, row in (await step(venues_on, sections)).items():
             if row.get("kind") == "aave_v3":
                 with noting(found.failures, name):
                     spec = venues_of({name: row}, "keeper.toml")[0].parsed
-                    pool = await read_reserves(chain, spec.market, spec.tokens)
-                    deposits += await _aave_deposits(chain, pool, owner)
+                    pool = await step(read_reserves, spec.market, spec.tokens)
+                    deposits += await step(_aave_deposits, pool, owner)
                     tokens += [reserve.token for reserve in pool.reserves]
                     pools.append(pool)
             elif row.get("kind") == "morpho_blue" and known_name(row):
                 with noting(found.failures, f"Morpho's vaults on {known.chain_name(chain.id)}"):
                     url = morpho_api.MORPHO_API
                     find = partial(morpho_api.find_morpho_vaults, url, chain.id, owner)
-                    listed += await retrying_api("Morpho's API", find)
+                    listed += await session.step(find)
         with noting(found.failures, part := f"other vaults on {known.chain_name(chain.id)}"):
-            logs = await logs_about(chain, _DEPOSIT_TOPIC, owner)
+            logs = await logs_about(session, chain, _DEPOSIT_TOPIC, owner)
             for log in list({log.address: log for log in logs}.values())[-MAX_DEPOSITS:]:
                 with noting(found.failures, part):
-                    if await _is_own(chain, log, owner):
+                    if await step(_is_own, log, owner):
                         tokens.append(log.address)
         a_tokens = {deposit.token for deposit in deposits}
         others = [token for token in dict.fromkeys(tokens + listed) if token not in a_tokens]
         held = deposits + [
             replace(funds, may_be_gift=funds.token not in tokens)
-            for funds in await _balances(chain, others, owner)
+            for funds in await step(_balances, others, owner)
         ]
-        found.funds += await _described(chain, held, pools, dollars)
+        found.funds += await step(_described, held, pools, dollars)
 
-    await on_each_chain(chains, search, found.failures)
+    await on_each_chain(session.chains(), search, found.failures)
     found.funds.sort(key=lambda funds: (-funds.value, funds.chain, funds.token))
     return found
 

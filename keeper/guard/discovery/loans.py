@@ -3,11 +3,11 @@
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from keeper.chain.evm.client import EvmChain
 from keeper.common.errors import RemoteFault
-from keeper.common.units import ChainId
 from keeper.guard.discovery.search import (
     Section,
     known_name,
@@ -19,7 +19,7 @@ from keeper.guard.discovery.search import (
 from keeper.guard.loans.protocols import lending_protocol
 from keeper.guard.market import LendingProtocol, read_position
 from keeper.guard.position import Position
-from keeper.guard.retries import retrying
+from keeper.transactions.session import Session
 from keeper.venues import morpho_api
 from keeper.venues.morpho_blue.calls import BORROW_TOPIC
 from keeper.venues.morpho_blue.section import MorphoSpec
@@ -34,9 +34,7 @@ class FoundLoans:
     failures: dict[str, str] = field(default_factory=dict)
 
 
-async def find_loans(
-    chains: Mapping[ChainId, EvmChain], sections: Mapping[str, Section], owner: bytes
-) -> FoundLoans:
+async def find_loans(session: Session, sections: Mapping[str, Section], owner: bytes) -> FoundLoans:
     """Return an owner's loans, the largest first."""
     found = FoundLoans()
 
@@ -45,26 +43,34 @@ async def find_loans(
         if protocol is None:
             return
         spec = venues_of({name: row}, "keeper.toml")[0].parsed
-        for market_id in await _market_ids(chain, protocol, row, spec, owner):
+        for market_id in await _market_ids(session, chain, protocol, row, spec, owner):
             venue = f"{name}/0x{market_id.hex()}" if market_id else name
             with noting(found.failures, venue):
-                position = await read_position(protocol.open(spec, chain, market_id), owner)
+                read = partial(read_position, protocol.open(spec, chain, market_id), owner)
+                position = await session.step(read, chain=chain.id)
                 if position.debts:
                     found.loans[venue] = position
 
     async def search(chain: EvmChain) -> None:
-        await chain.head()  # a chain that is down is named once, and not for each venue
-        for name, row in (await venues_on(chain, sections)).items():
+        await session.step(chain.head, chain=chain.id)  # a chain that is down is named only once
+        for name, row in (
+            await session.read(chain.id, partial(venues_on, sections=sections))
+        ).items():
             with noting(found.failures, name):
                 await search_venue(chain, name, row)
 
-    await on_each_chain(chains, search, found.failures)
+    await on_each_chain(session.chains(), search, found.failures)
     found.loans = dict(sorted(found.loans.items(), key=lambda loan: (-loan[1].debt, loan[0])))
     return found
 
 
 async def _market_ids(
-    chain: EvmChain, protocol: LendingProtocol, row: Section, spec: Any, owner: bytes
+    session: Session,
+    chain: EvmChain,
+    protocol: LendingProtocol,
+    row: Section,
+    spec: Any,
+    owner: bytes,
 ) -> Sequence[bytes]:
     if not protocol.has_markets:
         return (b"",)
@@ -73,9 +79,11 @@ async def _market_ids(
         if known_name(row):
             with suppress(RemoteFault):
                 url = morpho_api.MORPHO_API
-                return await retrying(lambda: morpho_api.find_morpho_markets(url, chain.id, owner))
-        logs = await logs_about(chain, BORROW_TOPIC, owner, spec.blue)
+                find = partial(morpho_api.find_morpho_markets, url, chain.id, owner)
+                return await session.step(find, waits=False)
+        logs = await logs_about(session, chain, BORROW_TOPIC, owner, spec.blue)
         return list(dict.fromkeys(log.topics[1] for log in logs))
     if protocol.survey is None:
         raise ValueError("its plug-in cannot list an owner's markets")
-    return (await protocol.survey(spec, chain, owner, (), "")).market_ids
+    survey = partial(protocol.survey, spec, chain, owner, (), "")
+    return (await session.step(survey, chain=chain.id)).market_ids

@@ -13,10 +13,12 @@ from keeper.chain.port import Log
 from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
+from keeper.transactions.session import Session
+from keeper.transactions.steps import BUDGET_S, may_pass
 from keeper.venues.deployments import known_deployments, section_of
 
 TIMEOUT_S = 60.0
-"""The time for one chain. It allows for a free plan's rate limit."""
+"""The time for one chain. It allows for a free plan's rate limit, and an outage adds to it."""
 Section = Mapping[str, Any]
 _CONTRACT_KEYS = ("pool", "blue")
 """The keys that name a built-in protocol's main contract."""
@@ -57,7 +59,7 @@ async def code_at(chain: EvmChain, address: bytes) -> bytes:
 
 
 async def logs_about(
-    chain: EvmChain, event: bytes, owner: bytes, contract: bytes = b""
+    session: Session, chain: EvmChain, event: bytes, owner: bytes, contract: bytes = b""
 ) -> tuple[Log, ...]:
     """Return all logs of an event whose second indexed argument is the owner, in one query.
 
@@ -65,11 +67,22 @@ async def logs_about(
         RemoteFault: no endpoint allows so wide a query.
     """
     topics = [codec.to_hex(event), None, codec.to_hex(bytes(12) + owner)]
-    query = {"fromBlock": "0x0", "toBlock": "latest", "topics": topics}
     address = {"address": codec.to_hex(contract)} if contract else {}
-    answer = await chain.endpoints.call("eth_getLogs", [query | address])
-    with _malformed(chain):
-        return codec.logs(chain.id, answer)
+
+    async def query(first: str) -> tuple[Log, ...]:
+        blocks = {"fromBlock": first, "toBlock": "latest", "topics": topics}
+        answer = await chain.endpoints.call("eth_getLogs", [blocks | address])
+        with _malformed(chain):
+            return codec.logs(chain.id, answer)
+
+    try:
+        return await query("0x0")
+    except RemoteFault as fault:
+        if not may_pass(fault):
+            raise
+    # An endpoint may never serve all blocks, so only a failure for one block is worth a wait.
+    await session.read(chain.id, lambda _: query("latest"))
+    return await query("0x0")
 
 
 @contextmanager
@@ -100,10 +113,9 @@ async def on_each_chain(
     chains: Mapping[ChainId, EvmChain],
     search: Callable[[EvmChain], Awaitable[None]],
     failures: dict[str, str],
-    extra_s: float = 0,
 ) -> None:
     """Search all chains at once, and record those that fail or take too long."""
-    timeout_s = TIMEOUT_S + extra_s
+    timeout_s = TIMEOUT_S + BUDGET_S
 
     async def attempt(chain: EvmChain) -> None:
         with noting(failures, chain_name(chain.id)), trio.move_on_after(timeout_s) as scope:

@@ -11,7 +11,6 @@ import trio
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chains
 from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.hex_input import read_address
 from keeper.common.units import ChainId
@@ -19,6 +18,7 @@ from keeper.guard.loans.protocols import lending_protocol
 from keeper.guard.portfolio import loans
 from keeper.guard.portfolio.view import Portfolio
 from keeper.settings.keys import read_api_key
+from keeper.transactions.session import open_session
 from keeper.venues import deployments, exchanges, gmx
 from keeper.venues.hyperliquid import accounts as hyperliquid
 from keeper.venues.hyperliquid.client import MAINNET_URL, HyperliquidClient
@@ -195,7 +195,6 @@ async def fetch_portfolio(address: str, options: PortfolioOptions) -> Portfolio:
     endpoints = {ChainId(chain): [url] for chain, url in PUBLIC_RPC.values()} | {
         chain: list(urls) for chain, urls in options.rpc.items()
     }
-    used = {section.get("chain") for section in selected.values()}
     results: dict[str, list[MarginAccount] | str] = {}
 
     async def attempt(name: str, job: Callable[[], Awaitable[list[MarginAccount]]]) -> None:
@@ -208,14 +207,12 @@ async def fetch_portfolio(address: str, options: PortfolioOptions) -> Portfolio:
             except Exception as error:  # noqa: BLE001 one venue must not hide the others
                 results[name] = f"it could not be read: {error!r}"
 
-    async def read_all(chains: dict[ChainId, EvmChain]) -> None:
-        async with trio.open_nursery() as nursery:
-            for name, section in selected.items():
-                chain = chains.get(section.get("chain", 0))
-                job = partial(_read_venue, name, section, owner, chain, options._clients)
-                nursery.start_soon(attempt, name, job)
-
-    await with_chains({chain: urls for chain, urls in endpoints.items() if chain in used}, read_all)
+    async with open_session(endpoints) as session, trio.open_nursery() as nursery:
+        for name, section in selected.items():
+            place = section.get("chain")
+            chain = session.chain(ChainId(place)) if place and endpoints.get(place) else None
+            job = partial(_read_venue, name, section, owner, chain, options._clients)
+            nursery.start_soon(attempt, name, job)
     ordered = [(name, results[name]) for name in selected]
     return Portfolio(
         to_checksum_address(owner),

@@ -4,36 +4,29 @@ A section is a table of `keeper.toml`.
 """
 
 import re
-import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from functools import partial
+from functools import cached_property
 from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
-import trio
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.settings import bridges_of_home
-from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chains
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.hex_input import parse_address_option
 from keeper.common.reasons import Reason
-from keeper.common.text import printable
 from keeper.common.units import ChainId, symbol_text
+from keeper.guard.chain_names import unread_text
 from keeper.guard.inspection import inspect
 from keeper.guard.loans.lending import LendingChain
 from keeper.guard.loans.protocols import BUILT_IN, lending_protocol
 from keeper.guard.margin.directory import exchange_section
 from keeper.guard.market import LendingProtocol, read_position
-from keeper.guard.outages import Outages, outlasting
 from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount
-from keeper.guard.retries import with_retrying_chains
 from keeper.guard.service import Guard
-from keeper.guard.setup.endpoints import check_chain_ids, unread_text
 from keeper.guard.status import AccountStatus
 from keeper.guard.store import GuardStore
 from keeper.guard.wiring import Markets, open_store
@@ -41,6 +34,7 @@ from keeper.settings import config
 from keeper.settings.editing import change_settings, one_section
 from keeper.transactions.addresses import account_addresses
 from keeper.transactions.request import SenderRole
+from keeper.transactions.session import Session
 from keeper.venues.deployments import (
     known_deployments,
     qualified_section_name,
@@ -52,25 +46,25 @@ T = TypeVar("T")
 IS_MARKET_ID = re.compile("0x[0-9a-f]{64}").fullmatch
 
 
-def _to_stderr(text: str) -> None:
-    sys.stderr.write(printable(text) + "\n")
-
-
 class GuardContext:
     """The settings, the stored accounts and the chains of one home.
 
-    With `waits`, the command waits out outages, so its work on the chains must be safe to repeat.
-    `report` receives the notes and warnings for the user.
+    `connect` returns the session on the home's chains. Without it, only files can be read.
     """
 
     def __init__(
-        self, home: Path, *, waits: bool = False, report: Callable[[str], None] = _to_stderr
+        self, home: Path, connect: Callable[[config.Config], Session] | None = None
     ) -> None:
-        self.report = report
-        self.outages = Outages(report) if waits else None
+        self._connect = connect
         self.settings = config.load(home.expanduser().resolve())
         self.where = str(self.settings.home / "keeper.toml")
         self._proposed_sections: list[str] = []
+
+    @cached_property
+    def session(self) -> Session:
+        """The session on the home's chains."""
+        assert self._connect is not None, "this context reads only files"
+        return self._connect(self.settings)
 
     @property
     def address(self) -> bytes:
@@ -223,14 +217,14 @@ class GuardContext:
             self.settings = msgspec.structs.replace(self.settings, venues=venues)
         return self.section(name)
 
-    def write_venues(self) -> None:
+    def write_venues(self, report: Callable[[str], None]) -> None:
         """Append the sections that `propose_venue` added to `keeper.toml`."""
         while self._proposed_sections:
             section = self._proposed_sections.pop(0)
             row = one_section(self.settings.venues[section])
             change_settings(self.settings.home, {"venues": {section: row}})
             added = f"added [venues.{section}] to {self.where}, without a liquidator"
-            self.report(added)
+            report(added)
 
     def bridged_sources(
         self, sources: Sequence[tuple[ChainId, bytes]]
@@ -307,61 +301,37 @@ class GuardContext:
             )
         return matching
 
-    def check_endpoints(self) -> None:
-        """Raise a `ConfigError` if an endpoint serves another chain than its section names."""
-        trio.run(with_chains, self.settings.endpoints, check_chain_ids)
-
-    def inspect(
+    async def inspect(
         self,
         work: Callable[[Guard], Awaitable[T]],
         *changed: GuardedAccount,
         read: bool = True,
         has_gap: Callable[[T], object] = lambda _: False,
+        once: bool = False,
     ) -> T:
         """Read all accounts, with some added or replaced, and return the result of `work`.
 
-        With `read=False`, `work` gets a guard that has read no account.
+        With `read=False`, `work` gets a guard that has read no account. `work` must be safe
+        to repeat, unless `once` is set.
         """
-        funds = self.address
-        with self._user_errors():
-            result: T = trio.run(
-                inspect,
-                self.settings,
-                funds,
-                work,
-                changed if read else None,
-                self.outages,
-                has_gap,
+        funds, accounts = self.address, changed if read else None
+        with self.user_errors():
+            return await inspect(
+                self.session, self.settings, funds, work, accounts, has_gap, once=once
             )
-        return result
 
-    def on_chains(
-        self,
-        work: Callable[[dict[ChainId, EvmChain]], Awaitable[T]],
-        has_gap: Callable[[T], object] = lambda _: False,
-    ) -> T:
-        """Return the result of `work`, which gets a client of each chain."""
-        with self._user_errors():
-            result: T = trio.run(
-                with_retrying_chains,
-                self.settings.endpoints,
-                lambda chains: outlasting(partial(work, chains), has_gap),
-                self.outages,
-            )
-        return result
-
-    def position(self, account: GuardedAccount) -> Position:
+    async def position(self, account: GuardedAccount) -> Position:
         """Read one position."""
-
-        async def read(chains: dict[ChainId, EvmChain]) -> Position:
-            market = Markets(self.settings, chains).get(account.venue)
-            with _naming_chain(market.chain.id):
-                return await read_position(market, account.owner)
-
-        return self.on_chains(read)
+        with self.user_errors():
+            market = Markets(self.settings, self.session.chains()).get(account.venue)
+            with _naming_chain(chain := market.chain.id):
+                return await self.session.read(
+                    chain, lambda _: read_position(market, account.owner)
+                )
 
     @contextmanager
-    def _user_errors(self) -> Iterator[None]:
+    def user_errors(self) -> Iterator[None]:
+        """Give the failures of reading a chain or a venue their place and remedy."""
         try:
             yield
         except RemoteFault as fault:

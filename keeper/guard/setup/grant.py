@@ -1,15 +1,15 @@
 """Have an owner's wallet grant the planned orders, and publish them if the owner wants."""
 
-import time
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.port import BridgeCall
-from keeper.common.units import ChainId
+from keeper.common.clock import CLOCK
 from keeper.guard.formatting import approx_dollars
 from keeper.guard.history import DAY_S
 from keeper.guard.orders import calls
@@ -30,21 +30,18 @@ from keeper.transactions.accounts import sender_for
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.ledger import stored_gas_estimates
 from keeper.transactions.request import SenderRole
-from keeper.transactions.signer import Sender
 
 PUBLISH_GAS = 200_000
 """A node that lags behind the contract's deployment estimates only the gas of a plain transfer."""
 _STORED = "Your keeper has stored the new orders."
-Send = Callable[[ChainId, Sender, Sequence[BatchCall]], object]
-"""Sends transactions, and returns when they are mined."""
 
 
-def grant_orders(
+async def grant_orders(
     guard: GuardContext,
     plan: OrderPlan,
     wallet: Wallet,
     *,
-    publish: Send | None,
+    publish: bool,
     on_stored: Callable[[], None] = lambda: None,
 ) -> bool:
     """Get a plan's orders signed, approved and stored. Return False if requests were only printed.
@@ -55,6 +52,7 @@ def grant_orders(
     Raises:
         LocalError: the wallet did not do a request.
     """
+    session = guard.session
     with guard.open_database() as store:
         for account in {planned.account for planned in plan.keeper_orders}:
             stored = store.signed_orders().get(account.key, ())
@@ -67,52 +65,58 @@ def grant_orders(
         draft = draft_file(guard, plan.planners[0].payer)
         plan = replace(plan, orders=_drafted(draft, plan))
 
-        owner, postponed = plan.planners[0].payer, list[Order]()
+        owner, postponed, chains = plan.planners[0].payer, list[Order](), session.chains()
 
-        async def grant(chains: Chains) -> bool:
+        async def grant() -> bool:
             ask = OwnerRequests(chains, store, owner)
             requests, ending, changes = await _requests(guard, plan, ask, store)
             for name, text in changes:
-                guard.report(f"warning: {name}: {text}")
+                session.report(f"warning: {name}: {text}")
             if wallet.is_present and not plan.is_queued:
                 requests += ask.cancellations(ending, {o.order.terms.chain for o in plan.orders})
             else:
                 postponed[:] = ending
-            unpaid = await _unaffordable(requests, chains, owner) if plan.is_queued else []
+            unpaid = (
+                await session.step(partial(_unaffordable, requests, chains, owner))
+                if plan.is_queued
+                else []
+            )
             page = _page(plan, guard.address, [r for r in requests if r not in unpaid], changes)
-            if not await wallet.fulfil(page, chains, guard.settings):
+            if not await wallet.fulfil(page, session):
                 return False
             on_stored()
             advice = " Your contract wallet holds too little, so use another account."
             unpaid = [replace(request, text=request.text + advice) for request in unpaid]
             for request in unpaid:
                 text = f"warning: the keeper's account {to_checksum_address(guard.address)} needs"
-                text += f" gas{', also to publish the orders' * bool(publish)}. {request.text}"
-                guard.report(text)
+                text += f" gas{', also to publish the orders' * publish}. {request.text}"
+                session.report(text)
             if unpaid and postponed:  # the cancellations do not wait for the keeper's gas
-                if not await cancel(chains):
+                if not await cancel():
                     return False
                 postponed.clear()
             page = WalletPage("Send gas to your keeper", _STORED, [], unpaid, page.account)
-            return await wallet.without_signatures().fulfil(page, chains, guard.settings)
+            return await wallet.without_signatures().fulfil(page, session)
 
-        async def cancel(chains: Chains) -> bool:
+        async def cancel() -> bool:
             requests = OwnerRequests(chains, store, owner).cancellations(postponed)
-            guard.report("note: the new orders are stored")
+            session.report("note: the new orders are stored")
             page = WalletPage(
                 "Cancel your earlier orders", _STORED, [], requests, to_checksum_address(owner),
                 plan.is_queued,
             )  # fmt: skip
-            return await wallet.without_signatures().fulfil(page, chains, guard.settings)
+            return await wallet.without_signatures().fulfil(page, session)
 
-        if not guard.on_chains(grant):
-            return False
+        with guard.user_errors():
+            if not await grant():
+                return False
         for account, order in _replaced(plan, store):
             if order not in postponed:  # it is not cancelled, because another loan uses it
                 store.remove_signed(account, digest(order))
         if publish:
-            _publish(guard, store, draft, publish, [planned.order for planned in plan.orders])
-        return not postponed or guard.on_chains(cancel)
+            await _publish(guard, store, draft, [planned.order for planned in plan.orders])
+        with guard.user_errors():
+            return not postponed or await cancel()
 
 
 async def _unaffordable(
@@ -138,7 +142,7 @@ def _drafted(path: Path, plan: OrderPlan) -> list[PlannedOrder]:
 
     earlier = read_draft(path)
     # An order's salt is the time at which it was planned.
-    oldest = time.time() - min(DRAFT_S, plan.planners[0].options.days * 86_400 // 2)
+    oldest = CLOCK.unix() - min(DRAFT_S, plan.planners[0].options.days * 86_400 // 2)
     earlier = {key: order for key, order in earlier.items() if order.terms.salt > oldest}
     orders = [replace(one, order=earlier.get(name(one), one.order)) for one in plan.orders]
     # The orders of other loans stay, because this run may have failed to find those loans.
@@ -187,7 +191,9 @@ async def _requests(
     The orders to cancel include any whose cancellation a reorg has undone.
     """
     found, new = plan.planners[0].found, [planned.order for planned in plan.orders]
-    undone = [one for chain in plan.planners[0].epochs for one in await ask.review_orders(chain)]
+    step, undone = guard.session.step, list[Order]()
+    for chain in plan.planners[0].epochs:
+        undone += await step(partial(ask.review_orders, chain), chain=chain)
     replaced = _replaced(plan, store)
     kept = new + [held[1] for held in _stored_orders(plan, store) if held not in replaced]
     requests, estimates = [], stored_gas_estimates(guard.settings.store_file)
@@ -196,13 +202,14 @@ async def _requests(
         requests.append(ask.deployment(chain))
         for sharing in by_allowance([one for one in kept if one.terms.chain == chain]).values():
             if planned := next((one for one in local if one.order in sharing), None):
-                requests += await ask.approval(planned, sharing)
+                requests += await step(partial(ask.approval, planned, sharing), chain=chain)
         if found.is_contract[chain]:
             requests.append(ask.presignature(local))
         else:
             for order in dict.fromkeys(one.order for one in local):
                 requests.append(ask.signature([one for one in local if one.order == order]))
-        requests.append(await ask.gas(chain, guard.address, kept, estimates))
+        gas = partial(ask.gas, chain, guard.address, kept, estimates)
+        requests.append(await step(gas, chain=chain))
     ending = list(dict.fromkeys(order for _, order in replaced if order not in kept))
     undone = [order for order in undone if order not in kept]
     sales = [one for one in kept if one not in new and purpose_of(one) != "funds"]
@@ -246,8 +253,8 @@ def _page(
     )
 
 
-def _publish(
-    guard: GuardContext, store: GuardStore, draft: Path, send: Send, orders: Sequence[Order]
+async def _publish(
+    guard: GuardContext, store: GuardStore, draft: Path, orders: Sequence[Order]
 ) -> None:
     """Announce the protection orders among these, with the gas that the guard has just received."""
     sender = sender_for(keys.load_from_config(guard.settings), SenderRole.SETTLEMENT)
@@ -260,11 +267,11 @@ def _publish(
             call = calls.publish_call(SignedProtectOrder(order, stored[order].signature))
             batches[call.chain].append(BatchCall(call.to, call.data, min_gas=PUBLISH_GAS))
     for chain, batch in batches.items():
-        send(chain, sender, batch)
+        await guard.session.send(chain, sender, batch)
         drafted |= {key: one for key, one in by_key.items() if one.terms.chain == chain}
         write_draft(draft, drafted)
     if batches:
-        guard.report(
+        guard.session.report(
             f"note: a keeper that starts serving more than {LOOKBACK_S // DAY_S} days from now will"
             " not find these orders. Renew them by then to publish them again."
         )

@@ -14,6 +14,7 @@ from keeper.guard.orders.model import Order
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.store import GuardStore
+from keeper.transactions.session import Session
 
 FOR_FUNDS, FOR_SALES = "funds", "sales"
 """Orders for funds and orders that sell collateral have their own options."""
@@ -38,7 +39,7 @@ def save_options(
             store.save_order_options(account, purpose, chosen | {_EPOCHS: epochs})
 
 
-def forget_revoked_options(
+async def forget_revoked_options(
     guard: GuardContext,
     accounts: Sequence[GuardedAccount],
     epochs: Mapping[ChainId, int] | None = None,
@@ -56,7 +57,7 @@ def forget_revoked_options(
         if not signed:
             return False
         used = {chain for _, chain, _ in signed}
-        current = epochs or guard.on_chains(partial(_read_epochs, accounts[0].owner, used))
+        current = epochs or await _read_epochs(guard.session, accounts[0].owner, used)
         revoked = {account for account, chain, epoch in signed if current.get(chain, 0) > epoch}
         for account, purpose in product(revoked, (FOR_FUNDS, FOR_SALES)):
             store.save_order_options(account, purpose, {})
@@ -64,15 +65,17 @@ def forget_revoked_options(
 
 
 async def _read_epochs(
-    owner: bytes, used: Collection[ChainId], chains: Mapping[ChainId, EvmChain]
+    session: Session, owner: bytes, used: Collection[ChainId]
 ) -> Mapping[ChainId, int]:
     epochs: dict[ChainId, int] = {}
 
     async def read(chain: EvmChain) -> None:
-        (output,) = await read_outputs(chain, [reads.epoch_read(owner)])
+        (output,) = await session.step(
+            partial(read_outputs, chain, [reads.epoch_read(owner)]), chain=chain.id
+        )
         epochs[chain.id] = reads.epoch_of(output)
 
-    await on_each_chain({id_: chains[id_] for id_ in chains if id_ in used}, read, {})
+    await on_each_chain({at: one for at, one in session.chains().items() if at in used}, read, {})
     return epochs
 
 

@@ -1,6 +1,5 @@
 """Read an owner's loans and its funds on all chains, and plan the orders for them."""
 
-import time
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -8,6 +7,7 @@ from functools import partial
 from keeper.bridges import known
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.formatting import chain_name
 from keeper.common.hex_input import read_address
@@ -16,10 +16,9 @@ from keeper.guard.chain_names import chain_id
 from keeper.guard.discovery.funds import FoundFunds, FundsKind, OwnerFunds, find_funds
 from keeper.guard.discovery.search import noting, unsearched
 from keeper.guard.loans.protocols import BUILT_IN
-from keeper.guard.market import read_outputs, read_position
+from keeper.guard.market import read_outputs
 from keeper.guard.orders import reads
 from keeper.guard.orders.model import Loan, Order, ProtectionOrder, Source
-from keeper.guard.outages import outlasting
 from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup import text as order_text
@@ -30,7 +29,7 @@ from keeper.guard.setup.drafts import (
 )
 from keeper.guard.setup.plan import AUTO_FUNDS, OrderOptions, OrderPlanner, PlannedOrder
 from keeper.guard.setup.routes import routes_to_chain, routes_to_exchange, takes_deposit_orders
-from keeper.guard.wiring import Markets
+from keeper.transactions.session import Session
 
 KEEPER_ORDER_DAYS = 3_650
 """Orders for the keeper's own wallet protect no funds from its key, so they need no renewal."""
@@ -68,7 +67,7 @@ def loan_of(guard: GuardContext, account: GuardedAccount) -> Loan | None:
     return Loan(read_address(row.get("pool") or row["blue"]), account.owner, market)
 
 
-def plan_orders(
+async def plan_orders(
     guard: GuardContext,
     accounts: Sequence[GuardedAccount],
     options: OrderOptions,
@@ -98,7 +97,8 @@ def plan_orders(
         ]
     # The first run of a renewal moves expired orders out of use. The draft still has their vaults.
     seen = [*earlier, *read_draft(draft_file(guard, owner)).values()]
-    planners = guard.on_chains(partial(_planners, guard, accounts, owner, options, seen))
+    with guard.user_errors():
+        planners = await _planners(guard, accounts, owner, options, seen)
     unread = {order.terms.chain for order in earlier} - planners[0].epochs.keys()
     if unread and AUTO_FUNDS in (text.strip().lower() for text in options.funds):
         raise UnreachableError(
@@ -127,9 +127,8 @@ def plan_orders(
         orders += sales
     own: list[PlannedOrder] = []
     if options.keeper_funds:
-        keeper_planners = guard.on_chains(
-            partial(_planners, guard, accounts, guard.address, options, ())
-        )
+        with guard.user_errors():
+            keeper_planners = await _planners(guard, accounts, guard.address, options, ())
         own = _funding_orders(list(map(_for_keeper, keeper_planners)), options.keeper_funds)
     plan = OrderPlan(planners, orders, [one for one in own if _needs_order(one)])
     if options.funds and not orders:
@@ -194,13 +193,10 @@ async def _planners(
     payer: bytes,
     options: OrderOptions,
     earlier: Sequence[Order],
-    chains: Chains,
 ) -> list[OrderPlanner]:
-    settings, markets = guard.settings, Markets(guard.settings, chains)
+    settings, session = guard.settings, guard.session
     positions = {
-        account: await read_position(markets.get(account.venue), account.owner)
-        for account in accounts
-        if loan_of(guard, account)
+        account: await guard.position(account) for account in accounts if loan_of(guard, account)
     }
     positions = {account: position for account, position in positions.items() if position.debts}
     routes = {
@@ -218,12 +214,8 @@ async def _planners(
         for order in earlier
         if order.terms.funds.source is Source.SHARES
     ]
-
-    async def search() -> tuple[FoundFunds, dict[ChainId, int]]:
-        found = await find_funds(chains, settings.venues, payer, named, bridged, vaults)
-        return found, await _epochs(chains, found, payer)
-
-    found, epochs = await outlasting(search, lambda result: result[0].failures)
+    found = await find_funds(session, settings.venues, payer, named, bridged, vaults)
+    epochs = await _epochs(session, found, payer)
     for position in positions.values():
         if position.chain not in epochs:
             cause = found.failures[known.chain_name(position.chain)]
@@ -231,7 +223,7 @@ async def _planners(
     return [
         OrderPlanner(
             account, options, positions.get(account), loan_of(guard, account), found, payer,
-            routes[account], epochs, int(time.time()),
+            routes[account], epochs, CLOCK.unix_s(),
         )
         for account in accounts
     ]  # fmt: skip
@@ -260,11 +252,12 @@ def _named_tokens(
     return named
 
 
-async def _epochs(chains: Chains, found: FoundFunds, payer: bytes) -> dict[ChainId, int]:
+async def _epochs(session: Session, found: FoundFunds, payer: bytes) -> dict[ChainId, int]:
     epochs = {}
-    for chain in chains:
+    for chain, client in session.chains().items():
         if (name := known.chain_name(chain)) not in found.failures:
             with noting(found.failures, name):
-                (output,) = await read_outputs(chains[chain], [reads.epoch_read(payer)])
+                read = partial(read_outputs, client, [reads.epoch_read(payer)])
+                (output,) = await session.step(read, chain=chain)
                 epochs[chain] = reads.epoch_of(output)
     return epochs

@@ -7,10 +7,9 @@ from typing import Any, Protocol
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.port import BridgeCall
-from keeper.chain.evm.client import EvmChain
 from keeper.common.formatting import chain_name
 from keeper.common.units import ChainId
-from keeper.settings.config import Config
+from keeper.transactions.session import Session
 
 _MAX_EXACT_INTEGER = 2**53
 """JavaScript rounds integers from here on."""
@@ -97,7 +96,5 @@ class Wallet(Protocol):
     def without_signatures(self) -> "Wallet":
         """Return the wallet for a further page, which the given signatures do not answer."""
 
-    async def fulfil(
-        self, page: WalletPage, chains: Mapping[ChainId, EvmChain], settings: Config
-    ) -> bool:
+    async def fulfil(self, page: WalletPage, session: Session) -> bool:
         """Have a page's requests done. Return False if they were only printed."""

@@ -2,14 +2,16 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 
 from keeper.chain.batching import request_timeout_s
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.port import Level
-from keeper.chain.rpc import malformed
+from keeper.chain.port import Header, Level
+from keeper.chain.rpc import Rpc, malformed
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.units import feed_price_e8
+from keeper.common.units import ChainId, feed_price_e8
+from keeper.transactions.session import Session
 
 _ROUND_TYPES = ("uint80", "int256", "uint256", "uint256", "uint80")
 _MAX_DESCRIPTION_BYTES = 64
@@ -45,12 +47,39 @@ class BlockTiming:
     """The feeds whose last round gives no time of observation before that of its publication."""
 
 
-async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
+async def measure(session: Session, place: ChainId, feeds: Sequence[bytes] = ()) -> BlockTiming:
     """Measure a chain's block timing and the age of its feeds.
 
     Raises:
         RemoteFault: too few endpoints answer, or they serve another chain.
     """
+    await session.read(place, _check_every_endpoint)
+    chain, step = session.chain(place), partial(session.step, chain=place)
+    # The feeds are read first, so that no age is negative.
+    updated, prices, names, untimed = await _read_feeds(session.rpc(place), feeds)
+    final, head = await session.read(place, _final_and_head)
+    span = min(_SPAN, int(head.ref.number))
+    (old,) = await step(partial(chain.by_number, [head.ref.number - span]))
+    block_ms = 1000 * (head.timestamp - old.timestamp) // max(1, span)
+    depth = head.ref.number - final.ref.number
+    has_history = await step(
+        partial(_reports_block_hashes, chain, int(old.ref.number), old.ref.hash, depth)
+    )
+    ages_s = {feed: head.timestamp - updated[feed] if feed in updated else None for feed in feeds}
+    final_s = head.timestamp - final.timestamp
+    return BlockTiming(max(1, block_ms), final_s, has_history, ages_s, prices, names, untimed)
+
+
+async def _final_and_head(chain: EvmChain) -> tuple[Header, Header]:
+    """Read the head last, so that a node that begins to lag cannot lengthen the finality."""
+    final, head = await chain.head(Level.FINAL), await chain.head()
+    if head.ref.number < final.ref.number:
+        raise RemoteFault("endpoints", Reason.MISSING_BLOCK, "the head is behind the final block")
+    return final, head
+
+
+async def _check_every_endpoint(chain: EvmChain) -> None:
+    """Require that each endpoint answers with the chain's id, because a plan names them all."""
     for endpoint in chain.endpoints.health:
         token = request_timeout_s.set(_CHAIN_ID_TIMEOUT_S)
         try:
@@ -62,26 +91,15 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
         if served != chain.id:
             detail = f"it serves chain {served}, not {chain.id}"
             raise RemoteFault(endpoint.rpc.name, Reason.ENDPOINT_LIED, detail)
-    # The feeds are read first, so that no age is negative.
-    updated, prices, names, untimed = await _read_feeds(chain, feeds)
-    head, final = await chain.head(), await chain.head(Level.FINAL)
-    span = min(_SPAN, int(head.ref.number))
-    (old,) = await chain.by_number([head.ref.number - span])
-    block_ms = 1000 * (head.timestamp - old.timestamp) // max(1, span)
-    depth = head.ref.number - final.ref.number
-    has_history = await _reports_block_hashes(chain, int(old.ref.number), old.ref.hash, depth)
-    ages_s = {feed: head.timestamp - updated[feed] if feed in updated else None for feed in feeds}
-    final_s = head.timestamp - final.timestamp
-    return BlockTiming(max(1, block_ms), final_s, has_history, ages_s, prices, names, untimed)
 
 
 async def _read_feeds(
-    chain: EvmChain, feeds: Sequence[bytes]
+    rpc: Rpc, feeds: Sequence[bytes]
 ) -> tuple[dict[bytes, int], dict[bytes, int], dict[bytes, str], frozenset[bytes]]:
     """Return the feeds' update times, positive prices and descriptions, and the untimed feeds."""
     from keeper.chain.trio_web3 import call_getter, plain_web3  # web3 is slow to import
 
-    w3 = plain_web3(chain.endpoints)
+    w3 = plain_web3(rpc)
     updated, prices, names, untimed = {}, {}, {}, set()
     for feed in dict.fromkeys(feeds):
         latest = await call_getter(w3, feed, "latestRoundData", *_ROUND_TYPES)

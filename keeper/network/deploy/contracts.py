@@ -10,7 +10,6 @@ from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
 from keeper.bridges.known import native_symbol
-from keeper.chain.endpoints import Endpoints
 from keeper.chain.rpc import Rpc
 from keeper.common.errors import LocalError
 from keeper.common.units import ChainId, symbol
@@ -62,7 +61,7 @@ class Deployer(Protocol):
         """The key's account."""
 
     @property
-    def rpc(self) -> Rpc | Endpoints:
+    def rpc(self) -> Rpc:
         """The chain's endpoints."""
 
     async def nonce(self) -> int:

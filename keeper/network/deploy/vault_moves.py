@@ -8,11 +8,12 @@ with limited gas.
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
+from keeper.chain.evm.codec import to_hex
 from keeper.chain.port import Call
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.contracts import encode_call
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.cli_sender import CliSender
+from keeper.transactions.session_sender import SessionSender
 from keeper.transactions.signer import Sender, UnsignedTransaction
 
 MOVES_PER_BATCH = 20
@@ -49,7 +50,7 @@ class _GasLimitedSigner(Sender):
 
 
 async def move_balances(
-    sender: CliSender, moves: Sequence[BalanceMove], listed: Collection[bytes]
+    sender: SessionSender, moves: Sequence[BalanceMove], listed: Collection[bytes]
 ) -> tuple[list[str], dict[BalanceMove, str]]:
     """Return the hashes of the successful moves, and the reason for each skipped one.
 
@@ -59,10 +60,10 @@ async def move_balances(
     """
     sent, skipped = list[str](), dict[BalanceMove, str]()
 
-    async def send_possible(by: CliSender, batch: Sequence[BalanceMove]) -> None:
+    async def send_possible(by: SessionSender, batch: Sequence[BalanceMove]) -> None:
         skipped.update({move: why for move in batch if (why := await _obstacle(by, move))})
         if calls := [move.call for move in batch if move not in skipped]:
-            sent.extend(await by.send(calls))
+            sent.extend(to_hex(receipt.transaction) for receipt in await by.send(calls))
 
     first = [move for move in moves if move.token in listed]
     for at in range(0, len(first), MOVES_PER_BATCH):
@@ -82,7 +83,7 @@ async def move_balances(
     return sent, skipped
 
 
-async def _obstacle(sender: CliSender, move: BalanceMove) -> str:
+async def _obstacle(sender: SessionSender, move: BalanceMove) -> str:
     """Return why a move fails in a simulation, or an empty string."""
     try:
         result = await sender.chain.simulate(

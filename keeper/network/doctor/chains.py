@@ -5,11 +5,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from keeper.chain.evm.connect import with_chain
 from keeper.network.doctor.contracts import check_contracts
 from keeper.network.posted_bonds import posted_bonds
 from keeper.node.doctor.finding import EndpointCall, Finding, RpcCall
 from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.transactions.session import read_chain
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,5 +33,5 @@ class NetworkChainChecks:
         call: EndpointCall,
     ) -> list[Finding]:
         """Check the network's contracts through the endpoint at `url`."""
-        read_bonds = partial(with_chain, (url,), chain.id, partial(posted_bonds, spec=self.spec))
+        read_bonds = partial(read_chain, (url,), chain.id, partial(posted_bonds, spec=self.spec))
         return await check_contracts(self.spec, chain, head, operator, call, read_bonds)

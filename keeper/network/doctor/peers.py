@@ -43,23 +43,22 @@ def loopback(settings: Config) -> Iterator[Finding]:
         )
 
 
-def dial_back(settings: Config, status: Any) -> Iterator[Finding]:
-    """Yield the result of a dial-back; `status` is that of the running node, or None."""
+async def dial_back(settings: Config, status: Any) -> list[Finding]:
+    """Return the result of a dial-back; `status` is that of the running node, or None."""
     if not settings.p2p.announce:
-        return
+        return []
     if isinstance(status, dict) and isinstance(known := status.get("reachability"), dict):
         result = Reachability(Reach(known["state"]), known["text"])
     elif status is None and settings.p2p.bootstrap:
         try:
-            result = trio.run(_request_dial_back, settings)
+            result = await _request_dial_back(settings)
         except LocalError as error:
             result = Reachability(Reach.UNKNOWN, error.what)
     else:
         result = UNCHECKED
     if result.state is Reach.REACHABLE:
-        yield ok("dial_back", result.text)
-    else:
-        yield warning("dial_back", result.text, _REMEDIES[result.state])
+        return [ok("dial_back", result.text)]
+    return [warning("dial_back", result.text, _REMEDIES[result.state])]
 
 
 async def _request_dial_back(settings: Config) -> Reachability:

@@ -34,7 +34,7 @@ from keeper.network.epoch.catch_up import EpochCatchUp
 from keeper.network.epoch.next_committee import NextCommitteeKeygen
 from keeper.network.epoch.registry import CommitteeRegistry
 from keeper.network.epoch.reveals import RevealExchange
-from keeper.network.epoch.session import Listeners, Session
+from keeper.network.epoch.session import ConsensusSession, Listeners
 from keeper.network.objects import FinalViewStatus, MemberStatus, RunnersStatus
 from keeper.network.runners.auction.runner import AuctionRunner
 from keeper.network.runners.deleverage import deleverage_runner
@@ -135,7 +135,7 @@ class MemberWork:
             self.payer = payer_of(parts, ((committee, share), *earlier))
         self._system_accounts = system_accounts(parts.network)
         self._view_status = memoize_by_identity(self._describe, 1)
-        self.session = Session(
+        self.session = ConsensusSession(
             parts,
             committee,
             share,

@@ -139,7 +139,7 @@ class Listeners:
     on_observations: Callable[[Sequence[SignedObservation]], None] = lambda _: None
 
 
-class Session:
+class ConsensusSession:
     """Runs one epoch as a member."""
 
     def __init__(
@@ -489,7 +489,7 @@ def pack_seal(epoch: int, view: int, root: bytes, signature: bytes) -> bytes:
 class _SealTransport:
     """Sends seal frames on their own channel of the consensus protocol."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: ConsensusSession) -> None:
         self._session = session
 
     def send(self, member: int, frame: bytes) -> None:

@@ -4,16 +4,18 @@ A third of the seats can halt consensus. A "ledger" is a Bitcoin-family chain, w
 contracts, and its pin is the id of the block from which keepers start.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
 from itertools import starmap
-from typing import Any, Protocol, TypeVar
+from typing import Any
 
 from eth_abi.abi import decode
 from eth_utils.address import to_checksum_address
 
+from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm.client import EvmChain
+from keeper.chain.rpc import Rpc
 from keeper.common.abi import word
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hex_input import read_address
@@ -38,6 +40,7 @@ from keeper.settings.feed_check import DOLLAR
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS, rules_of
+from keeper.transactions.session import Session
 from p2p.types import Member
 
 SEATS, NO_BOND, COMPLETE = "a third of the seats", UNBONDED_SEATS.replace("_", " "), "complete"
@@ -56,23 +59,13 @@ MAX_DOLLAR_PRICE_PERCENT = 125
 """For a dollar token, the higher of the two prices may be this share of the lower one."""
 UNPROVEN_ROW = "creation"
 _DO_NOT_USE = "do not use this deployment; check the descriptor, or install a newer release"
-T = TypeVar("T")
 
 
-class PlanReader(Protocol):
-    """Reads the chains of a plan."""
-
-    def read(self, chain: ChainId, step: Callable[[EvmChain], Awaitable[T]]) -> T:
-        """Return the result of a step that is safe to repeat."""
+async def _call(rpc: Rpc | Endpoints, method: str, *params: object) -> Any:
+    return await rpc.call(method, list(params))
 
 
-async def _call(client: EvmChain, method: str, *params: object) -> Any:
-    return await client.endpoints.call(method, list(params))
-
-
-async def contract_versions(
-    client: EvmChain, spec: NetworkSpec, chain: ChainSpec
-) -> dict[str, int]:
+async def contract_versions(rpc: Rpc, spec: NetworkSpec, chain: ChainSpec) -> dict[str, int]:
     """Return contract name → contract version for one chain.
 
     Raises:
@@ -80,7 +73,7 @@ async def contract_versions(
     """
     from keeper.chain.trio_web3 import plain_web3  # web3 is slow to import
 
-    eth, where = plain_web3(client.endpoints).eth, f"chain {chain.id}"
+    eth, where = plain_web3(rpc).eth, f"chain {chain.id}"
     addresses = {name: to_checksum_address(address) for name, address in chain.contracts}
     detected = {
         name: release_of(name, await eth.get_code(address)) for name, address in addresses.items()
@@ -93,7 +86,7 @@ async def contract_versions(
             remedy="check the descriptor and the endpoints, or install a newer release",
         )
     if chain.version or chain.arguments:
-        if fault := await creation_fault(partial(_call, client), spec, chain):
+        if fault := await creation_fault(partial(_call, rpc), spec, chain):
             raise LocalError(fault, where=where, remedy=_DO_NOT_USE)
         return versions
     if min(versions.values(), default=0) == CURRENT_VERSION:
@@ -163,8 +156,8 @@ async def argument_changes(
     return changes
 
 
-def descriptor_changes(
-    reader: PlanReader,
+async def descriptor_changes(
+    session: Session,
     plan: NetworkPlan,
     timings: Mapping[ChainId, BlockTiming],
     spec: NetworkSpec,
@@ -178,7 +171,7 @@ def descriptor_changes(
             (starts[chain.id],) = await client.by_number([number])
             existing[chain.id] = await existing_contracts(client, chain)
 
-        reader.read(planned.id, read)
+        await session.read(planned.id, read)
     founders = {Arguments.of(spec.chain(chain.id)).founder for chain in plan.chains}
     if len(founders) > 1:
         return ["the chains have different founders"]
@@ -189,7 +182,7 @@ def descriptor_changes(
 async def guard_changes(client: EvmChain, chain: ChainSpec) -> list[str]:
     """Return a message if the chain's breaker does not limit the vault in use."""
     now_s, breaker = (await client.head()).timestamp, chain.contract("Breaker")
-    vault, _ = await vault_in_use(partial(_call, client), chain.vault, now_s)
+    vault, _ = await vault_in_use(partial(_call, client.endpoints), chain.vault, now_s)
     if breaker and await view(client.endpoints, "Breaker", breaker, "guards", vault):
         return []
     return [f"the breaker of chain {chain.id} does not limit the vault 0x{vault.hex()}"]
@@ -351,8 +344,8 @@ def rule_defects(founded_with: int) -> str:
     )
 
 
-def deployed_rows(
-    reader: PlanReader,
+async def deployed_rows(
+    session: Session,
     plan: NetworkPlan,
     timings: Mapping[ChainId, BlockTiming],
     parameters: Parameters,
@@ -361,7 +354,7 @@ def deployed_rows(
     """Return the rows of `keeper network verify` that describe a deployed network.
 
     Args:
-        reader: reads the plan's chains.
+        session: has the plan's chains.
         plan: the network's plan.
         timings: today's measurements of its chains.
         parameters: those that the plan would give today.
@@ -375,31 +368,31 @@ def deployed_rows(
     if {chain.id for chain in plan.chains} != {chain.id for chain in chains}:
         raise ConfigError("the plan names other chains than the descriptor beside it")
     versions = {
-        chain.id: reader.read(chain.id, partial(contract_versions, spec=spec, chain=chain))
-        for chain in chains
+        chain.id: await contract_versions(session.rpc(chain.id), spec, chain) for chain in chains
     }
-    changed = reader.read(spec.hub, partial(plan_changes, plan=plan, spec=spec))
+    changed = await session.read(spec.hub, partial(plan_changes, plan=plan, spec=spec))
     for planned in plan.chains:
         deployed = spec.chain(planned.id)
-        changed += reader.read(planned.id, partial(guard_changes, chain=deployed))
+        changed += await session.read(planned.id, partial(guard_changes, chain=deployed))
         if deployed.arguments:
             work = partial(
                 argument_changes, plan=plan, chain=deployed, planned=planned, parameters=parameters
             )
-            changed += reader.read(planned.id, work)
+            changed += await session.read(planned.id, work)
             check = partial(
                 breaker_changes, chain=deployed, parameters=Parameters.decode(spec.parameters)
             )
-            changed += reader.read(planned.id, check)
+            changed += await session.read(planned.id, check)
     if all(chain.arguments for chain in chains):
-        changed += descriptor_changes(reader, plan, timings, spec)
-        changed += reader.read(spec.hub, partial(committee_changes, spec=spec))
+        changed += await descriptor_changes(session, plan, timings, spec)
+        changed += await session.read(spec.hub, partial(committee_changes, spec=spec))
     if any(chain.arguments for chain in chains) and (  # older releases had other sets
         names := unplanned(plan, parameters, Parameters.decode(spec.parameters))
     ):
         changed.append(f"other initial parameters: {', '.join(names)}")
     committees = {
-        chain.id: reader.read(chain.id, partial(first_epoch, chain=chain)) for chain in chains
+        chain.id: await session.read(chain.id, partial(first_epoch, chain=chain))
+        for chain in chains
     }
     release = releases.describe_versions(
         v for chain_versions in versions.values() for v in chain_versions.values()
@@ -429,7 +422,7 @@ def deployed_rows(
         rows[UNPROVEN_ROW] = UNPROVEN
     if spec.rule_set < RULE_SETS[-1]:
         rows["rules"] = rule_defects(spec.rule_set)
-    for finding in reader.read(spec.hub, partial(seat_findings, spec=spec)):
+    for finding in await session.read(spec.hub, partial(seat_findings, spec=spec)):
         label = SEATS if finding.check == "seats" else finding.check.replace("_", " ")
         rows[label] = "; ".join(
             filter(None, (finding.message.removeprefix(SEAT_COST_PREFIX), finding.remedy))

@@ -3,13 +3,11 @@
 A daemon is a full node.
 """
 
-import trio
-
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.network.deploy.ledger_plan import LedgerPlan
 
 
-def checked_pin_text(ledger: LedgerPlan) -> str:
+async def checked_pin_text(ledger: LedgerPlan) -> str:
     """Check the pin against every daemon in the plan, and describe the result.
 
     Raises:
@@ -28,7 +26,7 @@ def checked_pin_text(ledger: LedgerPlan) -> str:
         )
     for url in ledger.rpc:
         try:
-            trio.run(trusted_headers, network_of(spec), [url], spec.start_block, spec.pin)
+            await trusted_headers(network_of(spec), [url], spec.start_block, spec.pin)
         except RemoteFault as fault:
             raise ConfigError(
                 f"the pin is not confirmed: {fault}",

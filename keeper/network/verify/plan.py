@@ -12,7 +12,6 @@ from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
 from keeper.network.verify.contracts import (
     SEATS,
-    PlanReader,
 )
 from keeper.network.verify.pins import checked_pin_text
 from keeper.network.verify.tokens import checked_tokens
@@ -20,9 +19,10 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.seats import describe_takeover
+from keeper.transactions.session import Session
 
 
-def _block_timings(reader: PlanReader, plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
+async def _block_timings(session: Session, plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
     timings = {}
     for chain in plan.chains:
         feeds = [
@@ -30,25 +30,26 @@ def _block_timings(reader: PlanReader, plan: NetworkPlan) -> dict[ChainId, Block
             *(market.feed for market in chain.markets),
         ]
         feeds += [feed.address for feed in plan.ledger_feeds(chain.id)]
-        measure = partial(block_timing.measure, feeds=feeds)
-        timings[chain.id] = reader.read(chain.id, measure)
+        timings[chain.id] = await block_timing.measure(session, chain.id, feeds)
     return timings
 
 
-def check_pins(plan: NetworkPlan) -> dict[str, str]:
+async def check_pins(plan: NetworkPlan) -> dict[str, str]:
     """Check the pin of each Bitcoin-family chain, and return a row about it."""
-    return {f"pin of chain {ledger.spec.id}": checked_pin_text(ledger) for ledger in plan.ledgers}
+    return {
+        f"pin of chain {ledger.spec.id}": await checked_pin_text(ledger) for ledger in plan.ledgers
+    }
 
 
-def check_plan(
-    reader: PlanReader, plan: NetworkPlan, deployed: NetworkSpec | None = None
+async def check_plan(
+    session: Session, plan: NetworkPlan, deployed: NetworkSpec | None = None
 ) -> tuple[dict[ChainId, BlockTiming], Parameters, dict[str, str]]:
     """Return the chains' measured block timings, the parameter set, and rows about the tokens.
 
     Raises:
         ConfigError: a token, a feed or the parameters do not work on one of the chains.
     """
-    timings = _block_timings(reader, plan)
+    timings = await _block_timings(session, plan)
     parameters = plan_parameters.parameters(plan, timings)
     # Contracts before version 4 read no block history on any chain, which is a listed defect.
     older = {chain.id for chain in deployed.chains if not chain.version} if deployed else set()
@@ -63,7 +64,7 @@ def check_plan(
     tokens = {}
     for chain in plan.chains:
         read = partial(checked_tokens, plan=chain, parameters=parameters)
-        tokens[f"tokens on chain {chain.id}"] = reader.read(chain.id, read)
+        tokens[f"tokens on chain {chain.id}"] = await session.read(chain.id, read)
     return timings, parameters, tokens
 
 

@@ -20,13 +20,14 @@ from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.transactions.accounts import account_of
 from keeper.transactions.request import SenderRole
+from keeper.transactions.session import Session
 
 _TOLERABLE = (ProtectionState.DEGRADED, ProtectionState.RESCUING)
 """The account is protected with a weakness, such as low funds, or the guard is acting on it."""
 
 
 async def examine(
-    config: Config, keys: Keys | None, running: bool, reported: object = None
+    session: Session, config: Config, keys: Keys | None, running: bool, reported: object = None
 ) -> list[Finding]:
     """Return one finding per guarded account. `reported` is the /status of a running keeper."""
 
@@ -45,7 +46,7 @@ async def examine(
     try:
         if keys is None or not has_guarded_accounts(config):
             return []
-        return await inspect(config, account_of(keys, SenderRole.SETTLEMENT), findings)
+        return await inspect(session, config, account_of(keys, SenderRole.SETTLEMENT), findings)
     except FlowkeeperError as error:
         return [failure("guard", str(error), "`keeper guard list` shows the guarded accounts")]
 

@@ -7,17 +7,17 @@ from functools import partial
 from typing import Any
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chain
 from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.liquidator.services import KIND
 from keeper.node.dashboard.venues import auction_text
 from keeper.node.doctor.finding import Finding, note
 from keeper.settings.config import Config
 from keeper.transactions.request import Mode
+from keeper.transactions.session import Session
 from keeper.venues.settings import VenueSpec, open_venue, venues_of
 
 
-async def examine(config: Config, reported: Any = None) -> list[Finding]:
+async def examine(session: Session, config: Config, reported: Any = None) -> list[Finding]:
     """Return a finding for each lending venue. `reported` is the /status of a running keeper."""
     desks = reported.get("desks") if isinstance(reported, dict) else None
     rows = {row["venue"]: row for row in desks or () if row.get("auctioned_ppm") is not None}
@@ -30,9 +30,7 @@ async def examine(config: Config, reported: Any = None) -> list[Finding]:
         if not spec.liquidate or spec.chain not in config.endpoints:
             continue
         try:
-            row = rows.get(spec.name) or await with_chain(
-                config.endpoints[spec.chain], spec.chain, partial(_measure, spec)
-            )
+            row = rows.get(spec.name) or await session.read(spec.chain, partial(_measure, spec))
         except (FlowkeeperError, RemoteFault, ValueError) as error:
             findings.append(note("liquidator", f"{spec.name}: auctions were not checked: {error}"))
         else:

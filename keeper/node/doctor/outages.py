@@ -1,68 +1,66 @@
-"""`keeper doctor`: wait out an endpoint's outage in the middle of the checks, and report it.
+"""`keeper doctor`: make each request to an endpoint a step, and report an outage that has ended.
 
-Each request is a step of `outlasting`. An endpoint that has not served a block causes no wait. Nor
-does its refusal of a feature, such as old logs, because that refusal is the result of a check.
+An endpoint's refusal of a feature, such as old logs, causes no wait, because that refusal is the
+result of a check.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
-from keeper.chain.rpc import Rpc, RpcError
+from keeper.chain.rpc import RpcError, malformed
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
-from keeper.guard.outages import FailedRequest, Outages, failed_requests, outlasting, waiting_out
-from keeper.guard.retries import RESULT_TYPES, is_unsupported, outage_in
 from keeper.node.doctor.finding import Finding, warning
+from keeper.transactions.session import Session
 
-_SERVICE = "an endpoint"
-"""Its name in messages. The fault that follows it has the URL."""
+_BASIC_RESULTS = {
+    "eth_call": str,
+    "eth_estimateGas": str,
+    "eth_feeHistory": dict,
+    "eth_gasPrice": str,
+    "eth_getBalance": str,
+    "eth_getBlockByNumber": dict,
+    "eth_getCode": str,
+    "eth_getTransactionCount": str,
+}
+"""Every node serves these methods at its newest block, with a result of this type."""
 
 
 class CheckedEndpoint:
-    """One endpoint, without failover to the others. `report` tells the user of a wait."""
+    """The only endpoint of a session, so that neither failover nor the budget is shared."""
 
-    def __init__(self, rpc: Rpc, report: Callable[[str], None]) -> None:
-        self._rpc, self._outages = rpc, Outages(report)
-        self._last_outage = ""
+    def __init__(self, session: Session, chain: ChainId) -> None:
+        self._session, self._chain, self._last_outage = session, chain, ""
 
     async def call(self, method: str, params: Sequence[Any]) -> Any:
         """Return the result of one call."""
+        (endpoint,) = self._session.chain(self._chain).endpoints.health
+        is_newest = not params or "latest" in params or "pending" in params
+        expected = _BASIC_RESULTS.get(method) if is_newest else None
         faults: list[RemoteFault] = []
 
         async def request() -> Any:
             try:
-                result = await self._rpc.call(method, params)
-            except RemoteFault as error:
-                result = error
-            if fault := self._outage_in(method, params, result):
+                result = await endpoint.rpc.call(method, params)
+                if expected and not isinstance(result, expected):
+                    raise malformed(endpoint.rpc.name, f"no result of {method}")
+            except RemoteFault as fault:
+                if isinstance(fault, RpcError) and not (expected or fault.retry_after_s):
+                    return fault
                 faults.append(fault)
-                failed_requests().append(FailedRequest(_SERVICE, fault, request))
-                raise fault
-            if isinstance(result, RemoteFault):
-                raise result
+                raise
             return result
 
-        with waiting_out(self._outages):
-            result = await outlasting(request)
-        if method == "eth_getBlockByNumber":  # a gateway answers `eth_chainId` without its node
-            self._outages.answered.add(_SERVICE)
+        result = await self._session.step(request, chain=self._chain)
+        if isinstance(result, RpcError):
+            raise result
         if faults:
             self._last_outage = f"{method} failed, and succeeded after a wait: {faults[0]}"
         return result
 
-    def _outage_in(self, method: str, params: Sequence[Any], result: Any) -> RemoteFault | None:
-        fault = result if isinstance(result, RemoteFault) else None
-        if getattr(fault, "retry_after_s", None):
-            return fault
-        if method not in RESULT_TYPES or (fault and is_unsupported(fault)):
-            return None
-        if method == "eth_gasPrice" or "latest" in params or "pending" in params:
-            return outage_in([(method, params)], [result], self._rpc.name)  # all nodes serve these
-        return None if isinstance(fault, RpcError) else fault
-
-    def findings(self, chain: ChainId) -> list[Finding]:
+    def findings(self) -> list[Finding]:
         """Return a warning if an outage was waited out. One that lasts fails its own check."""
         if not self._last_outage:
             return []
-        remedy = f"if this recurs, replace the endpoint in [chains.{chain}]"
-        return [warning(f"chain_{chain}_outage", self._last_outage, remedy)]
+        remedy = f"if this recurs, replace the endpoint in [chains.{self._chain}]"
+        return [warning(f"chain_{self._chain}_outage", self._last_outage, remedy)]

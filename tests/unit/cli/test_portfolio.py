@@ -72,7 +72,7 @@ def test_watch_prints_a_new_view_until_it_is_interrupted(venue, monkeypatch):
             raise KeyboardInterrupt
         exchange.set_mark("ETH", marks.pop())
 
-    monkeypatch.setattr("keeper.cli.portfolio.trio", SimpleNamespace(run=trio.run, sleep=pause))
+    monkeypatch.setattr("keeper.cli.portfolio.trio", SimpleNamespace(sleep=pause))
     views = [json.loads(line) for line in run(url, "--watch", "--json").stdout.splitlines()]
     values = [entry["net_delta"][0]["value_uusd"] // 10**6 for entry in views]
     assert values == [-300_000, -310_000]

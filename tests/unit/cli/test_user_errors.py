@@ -10,6 +10,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from typer.testing import CliRunner
@@ -24,6 +25,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.guard.setup.context import GuardContext
 from keeper.settings import config
 from keeper.settings import home as home_folder
+from keeper.settings.keys import address_of
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.clearing_model import NETWORK
 
@@ -286,7 +288,7 @@ def test_a_join_interrupted_before_bonding_still_bonds(
 ) -> None:
     did: list[str] = []
     bonded = [False, False, True]
-    keys = SimpleNamespace(address=b"\1" * 20)
+    keys = SimpleNamespace(address=b"\1" * 20, operator=b"\1" * 32)
 
     admins: list[str] = []
 
@@ -304,10 +306,10 @@ def test_a_join_interrupted_before_bonding_still_bonds(
     )
     http = SimpleNamespace(host="127.0.0.1", port=1)
     monkeypatch.setattr(join.config, "load", lambda _: SimpleNamespace(http=http))
-    monkeypatch.setattr(join, "has_bond", lambda _: bonded.pop(0))
+    monkeypatch.setattr(join, "has_bond", AsyncMock(side_effect=bonded))
     monkeypatch.setattr(join, "load", lambda *_: keys)
-    monkeypatch.setattr(join.trio, "run", lambda *_: None)
-    monkeypatch.setattr(join, "join_bond", bond)
+    monkeypatch.setattr(join, "fund_newcomer", AsyncMock())
+    monkeypatch.setattr(join, "join_bond", AsyncMock(side_effect=bond))
     monkeypatch.setattr(join, "run", lambda **_: did.append("run"))
     for _ in range(3):
         CliRunner().invoke(main.app, ["join", str(tmp_path)])
@@ -315,7 +317,7 @@ def test_a_join_interrupted_before_bonding_still_bonds(
     admin_key = tmp_path / "joiner" / join.ADMIN_KEY
     assert mode(admin_key) == 0o600
     assert admins == [admins[0]] * 2
-    assert bytes.fromhex(admins[0][2:]) == join.BatchSender.account(join.read_secret(admin_key))
+    assert bytes.fromhex(admins[0][2:]) == address_of(join.read_secret(admin_key))
 
 
 def test_a_join_with_a_bond_can_be_repeated_with_the_same_options(
@@ -325,7 +327,7 @@ def test_a_join_with_a_bond_can_be_repeated_with_the_same_options(
     file.write_text(json.dumps(NETWORK.to_json()))
     first, *others = (f"--rpc={chain.id}={URL}" for chain in NETWORK.chains)
     monkeypatch.setenv("KEEPER_PASSWORD", "word")
-    monkeypatch.setattr(join, "_post_bond", lambda *_: None)
+    monkeypatch.setattr(join, "_post_bond", AsyncMock())
     monkeypatch.setattr(join, "run", lambda **_: None)
     init = ["init", str(home), "--alone", first, "--quick-keys"]
     assert CliRunner().invoke(main.app, init).exit_code == 0

@@ -15,6 +15,7 @@ from structlog.testing import capture_logs
 from keeper.chain.evm import rlp
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import BlockRef, Fees, Level, Simulation
+from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import token_balance
 from keeper.common.errors import ConfigError, LocalError, RemoteFault
 from keeper.common.units import BlockNumber, ChainId, Wei
@@ -22,9 +23,10 @@ from keeper.devnet.chains import free_port, mnemonic_key
 from keeper.node.startup import until_reached
 from keeper.settings.sections import ChainSection
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.cli_sender import CliSender
 from keeper.transactions.notes import PendingTransactions
+from keeper.transactions.session_sender import SessionSender
 from keeper.transactions.signer import sender_of
+from keeper.transactions.steps import Steps
 
 GWEI = 10**9
 SECRET = "5ecretkey"
@@ -123,8 +125,8 @@ def test_an_owner_command_fails_over_to_the_next_endpoint(providers: list[Provid
     providers.append(Provider("0x64"))
     dead = f"http://127.0.0.1:{free_port()}", f"ws://127.0.0.1:{free_port()}"
     section = ChainSection((*dead, providers[0].url))
-    settings: Any = SimpleNamespace(endpoints={ChainId(1): section.rpc})
-    assert token_balance(settings, ChainId(1), bytes(20), bytes(20)) == 100
+    settings: Any = SimpleNamespace(endpoints={ChainId(1): section.rpc}, home=Path())
+    assert run_async(token_balance, settings, ChainId(1), bytes(20), bytes(20)) == 100
 
 
 class MinimumTipChain:
@@ -134,7 +136,9 @@ class MinimumTipChain:
     usual = Wei(30 * GWEI)
 
     async def head(self) -> Any:
-        return SimpleNamespace(ref=BlockRef(self.id, BlockNumber(1), b""), base_fee=Wei(GWEI))
+        return SimpleNamespace(
+            ref=BlockRef(self.id, BlockNumber(1), b""), base_fee=Wei(GWEI), gas_limit=1 << 24
+        )
 
     async def fees(self) -> Fees:
         return Fees(Wei(GWEI), self.usual)
@@ -154,14 +158,13 @@ class MinimumTipChain:
             raise LocalError(f"transaction underpriced: gas tip cap {tip}")
 
     async def receipts(self, hashes: list[bytes]) -> list[Any]:
-        return [SimpleNamespace(succeeded=True, transaction=one) for one in hashes]
+        return [SimpleNamespace(succeeded=True, block=BlockRef(self.id, 1, b"")) for _ in hashes]
 
 
 async def test_the_priority_fee_follows_the_chains_usual_fee(tmp_path: Path) -> None:
     chain: Any = MinimumTipChain()
-    owner = CliSender(
-        chain, sender_of(mnemonic_key(0)), PendingTransactions(tmp_path / "notes"), lambda _: None
-    )
+    notes = PendingTransactions(tmp_path / "notes")
+    owner = SessionSender(chain, sender_of(mnemonic_key(0)), notes, print, Steps(print))
     assert len(await owner.send([BatchCall(b"\1" * 20)])) == 1
     chain.usual = Wei(GWEI)
     with pytest.raises(LocalError, match="underpriced"):

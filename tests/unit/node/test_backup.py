@@ -12,7 +12,7 @@ import pytest
 
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
-from keeper.network.epoch.session import Session
+from keeper.network.epoch.session import ConsensusSession
 from keeper.node import backup
 from keeper.node.backup import not_backed_up, restore, save
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
@@ -94,7 +94,7 @@ def test_a_restored_member_never_treats_a_possibly_known_epoch_as_new(
     at_ms = int((new / "keys" / "restored").read_text()) * 1000
 
     def never_voted(epoch: int, began_ms: int) -> bool:
-        session = Session.__new__(Session)
+        session = ConsensusSession.__new__(ConsensusSession)
         session.parts = SimpleNamespace(home=new, network=NETWORK)  # type: ignore[assignment]
         session.committee = SimpleNamespace(epoch=epoch)  # type: ignore[assignment]
         tick = (began_ms - NETWORK.genesis_time_ms) // NETWORK.tick_ms

@@ -12,6 +12,7 @@ from typing import Annotated, Any
 
 import typer
 
+from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import read_secret, send
 from keeper.cli.common.output import (
     Home,
@@ -44,7 +45,8 @@ def pending_decisions(archive: Archive) -> list[Decision]:
     return [decision for decision in outstanding if decision.kind in RELAYED_KINDS]
 
 
-def bring(
+@asynchronous
+async def bring(
     name: Annotated[str, typer.Argument(help="A decision's leaf, or a prefix of it.")] = "",
     key: Annotated[Path | None, typer.Option(help="Key file that pays the gas.")] = None,
     votes: Annotated[
@@ -90,8 +92,8 @@ def bring(
     if view.votes is not None and snapshots is not None and not needs_votes(spec, decision):
         store_root = BatchCall(snapshots, encode_call("Snapshots", "ensure_votes", *view.votes))
         with suppress(LocalError):  # it reverts if a member has already stored the root
-            send(settings, call.chain, secret, [store_root])
-    sent = send(settings, call.chain, secret, calls)
+            await send(settings, call.chain, secret, [store_root])
+    sent = await send(settings, call.chain, secret, calls)
     if as_json:
         print_json({"leaf": decision.leaf, "transactions": sent})
         return

@@ -16,13 +16,14 @@ from typing import Annotated, Any
 
 import typer
 
+from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.options import percent_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows, print_table
+from keeper.cli.common.state import home_state
 from keeper.cli.trade.flow import plan as flow_plan
 from keeper.common.files import read_json
 from keeper.common.units import PPM
 from keeper.contracts.records.escrow import Flow, FlowLeg
-from keeper.flows.certified_state import load_state
 from keeper.flows.offers import build_graph, read_offers
 from keeper.flows.plans import check_plan, read_planned
 from keeper.flows.terms import describe_leg, leg_to_json, read_flow, unlisted_contracts
@@ -38,7 +39,8 @@ def read_with_warnings(spec: NetworkSpec, file: Path) -> Flow:
     return flow
 
 
-def check(
+@asynchronous
+async def check(
     file: Annotated[Path, typer.Argument(help="flow.json, the same file for every payer.")],
     plan: Annotated[Path, typer.Option("--plan", help="The planner's plan.json.")],
     offers: Annotated[Path, typer.Option("--offers", help="JSON list of market makers' offers.")],
@@ -61,13 +63,15 @@ def check(
     and recent fees, and the circuit breakers. Funds that makers have already committed to this flow
     count as available. Legs outside the plan are listed for you to review.
     """
-    state = load_state(home)
+    state = await home_state(home)
     settings = config.load(home.resolve())
     flow = read_with_warnings(state.spec, file)
     planned = read_planned(read_json(plan), str(plan))
     maker_offers = read_offers(read_json(offers), str(offers))
     destination = planned.plan.request.destination
-    states = flow_plan.offer_states(state, settings, maker_offers, destination, deposit_ppm, flow)
+    states = await flow_plan.offer_states(
+        state, settings, maker_offers, destination, deposit_ppm, flow
+    )
     seconds = flow_plan.safe_seconds(state, planned.account)
     result = check_plan(
         state.spec,

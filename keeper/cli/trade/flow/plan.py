@@ -18,16 +18,18 @@ from typing import Annotated, Any
 import typer
 
 from keeper.cli.common.amounts import with_chain_ids
-from keeper.cli.common.onchain import call_view, token_balance
+from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import call_view, session_of, token_balance
 from keeper.cli.common.options import amount_option, health_ppm_option, percent_option
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
+from keeper.cli.common.state import home_state
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_json
 from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.legs import Leg
 from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.contracts.records.escrow import STAGE_LOCKED, STAGE_PLEDGED, Flow
-from keeper.flows.certified_state import CertifiedState, load_state
+from keeper.flows.certified_state import CertifiedState
 from keeper.flows.health import seconds_above
 from keeper.flows.migration import (
     collateral_shortfall,
@@ -48,7 +50,8 @@ from keeper.route.quote import Quote, RouteRequest, name_of
 from keeper.settings import config
 
 
-def plan(
+@asynchronous
+async def plan(
     offers: Annotated[Path, typer.Argument(help="JSON list of makers' offers.")],
     origin: Annotated[str, typer.Option("--from", help="Where the funds are, as chain:SYMBOL.")],
     target: Annotated[str, typer.Option("--to", help="Where they are needed, as chain:SYMBOL.")],
@@ -79,7 +82,7 @@ def plan(
     fee_fixed. Once the escrows show enough deliveries by a maker, its observed fee and times are
     used instead.
     """
-    state = load_state(home)
+    state = await home_state(home)
     settings = config.load(home.resolve())
     try:
         owner = read_address(payer)
@@ -90,7 +93,7 @@ def plan(
     required, seconds = _amount_and_deadline(state, receiver, places[1], amount, health_ppm)
     maker_offers = read_offers(read_json(offers), str(offers))
     graph = build_graph(
-        state.spec, offer_states(state, settings, maker_offers, places[1], deposit_ppm)
+        state.spec, await offer_states(state, settings, maker_offers, places[1], deposit_ppm)
     )
     quote = quote_exact_output(graph, RouteRequest(*places, required, seconds * 1000))
     if quote is None:
@@ -185,7 +188,7 @@ def _seconds_until_liquidatable(
     return seconds_above(state.parameters.margin, state.prices, legs, margin, PPM)
 
 
-def offer_states(
+async def offer_states(
     state: CertifiedState,
     settings: config.Config,
     offers: tuple[MakerOffer, ...],
@@ -217,7 +220,7 @@ def offer_states(
         parameters.breakers.lane_capacity, price.price_e8, asset.decimals, haircut_ppm=0
     )
     obligations = open_obligations(state.spec, state.tables, () if flow is None else (flow.id,))
-    deliveries_by_offer = recent_deliveries(settings, state, offers)
+    deliveries_by_offer = await recent_deliveries(session_of(settings), state, offers)
     states = {}
     for offer in offers:
         destination = state.spec.chain(offer.destination)
@@ -225,20 +228,20 @@ def offer_states(
             (token.address for token in destination.tokens if token.asset == offer.asset), None
         )
         if token is not None:
-            balance = token_balance(settings, destination.id, token, offer.maker)
+            balance = await token_balance(settings, destination.id, token, offer.maker)
             balance += (
                 0
                 if flow is None
-                else _escrowed_amount(settings, flow, destination.id, token, offer.maker)
+                else await _escrowed_amount(settings, flow, destination.id, token, offer.maker)
             )
             due = obligations.get((Place(destination.id, offer.asset), offer.maker), 0)
-            stopped = _stopped(state, settings, offer)
+            stopped = await _stopped(state, settings, offer)
             deliveries = deliveries_by_offer.get(offer, ())
             states[offer] = OfferState(balance, due, limit, deposit_ppm, stopped, deliveries)
     return states
 
 
-def _escrowed_amount(
+async def _escrowed_amount(
     settings: config.Config, flow: Flow, chain: ChainId, token: bytes, payer: bytes
 ) -> int:
     """Return the amount of a token that a payer has deposited or locked for an unsettled flow."""
@@ -246,20 +249,20 @@ def _escrowed_amount(
     for leg in flow.legs:
         if (leg.chain, leg.token, leg.payer) == (chain, token, payer):
             call = ("Escrow", "stage", flow.id, leg.hash)
-            (stage,) = call_view(settings, chain, leg.escrow, *call)
+            (stage,) = await call_view(settings, chain, leg.escrow, *call)
             committed += leg.deposit if stage in (STAGE_PLEDGED, STAGE_LOCKED) else 0
             # `due` is the amount that locking takes, in addition to the deposit.
             committed += leg.due if stage == STAGE_LOCKED else 0
     return committed
 
 
-def _stopped(state: CertifiedState, settings: config.Config, offer: MakerOffer) -> bool:
+async def _stopped(state: CertifiedState, settings: config.Config, offer: MakerOffer) -> bool:
     """Return whether a circuit breaker at either end stops the offer's lane."""
     for chain in (offer.origin, offer.destination):
         breaker = state.spec.chain(chain).contract("Breaker")
         if breaker is not None:
             call = ("Breaker", "level", offer.scope, int(RestrictedAction.WITHDRAW))
-            (level,) = call_view(settings, chain, breaker, *call)
+            (level,) = await call_view(settings, chain, breaker, *call)
             if level >= BreakerLevel.STOP:
                 return True
     return False

@@ -10,20 +10,22 @@ from typing import Annotated
 
 import typer
 
+from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import call_view
 from keeper.cli.common.options import health_ppm_option
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
+from keeper.cli.common.state import home_state
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address
 from keeper.common.units import symbol, symbol_text
-from keeper.flows.certified_state import load_state
 from keeper.flows.deleverage import Reduction, plan, reducible_positions, reduction_legs
 from keeper.flows.terms import MAX_LEGS, leg_to_json
 from keeper.margin.marks import Unpriced
 from keeper.settings import config
 
 
-def reduce(
+@asynchronous
+async def reduce(
     owner: Annotated[str, typer.Option(help="Address of the positions' owner.")],
     out: Annotated[Path, typer.Option(help="Where to write the legs.")],
     home: Home = Path(),
@@ -41,7 +43,7 @@ def reduce(
     The owner locks the legs with `keeper trade flow draft` and `keeper trade flow open`. Either all
     positions are reduced or none. A hedge can need several flows, each after the last is final.
     """
-    state = load_state(home)
+    state = await home_state(home)
     settings = config.load(home.resolve())
     try:
         address, markets = read_address(owner), {symbol(text) for text in market or ()}
@@ -62,11 +64,11 @@ def reduce(
         )
     fees = {}  # read with `call_view`, an eth_call of a view function
     for leg in positions:
-        (row,) = call_view(settings, leg.chain, leg.venue, "Perps", "market", leg.market)
+        (row,) = await call_view(settings, leg.chain, leg.venue, "Perps", "market", leg.market)
         fees[leg.chain, leg.market] = int(row[6])  # the market's fee_ppm
     if len({leg.size > 0 for leg in positions}) > 1:
         for leg in positions:
-            ((size, _, _),) = call_view(
+            ((size, _, _),) = await call_view(
                 settings, leg.chain, leg.venue, "Perps", "position", account, leg.market
             )
             if size != leg.size:

@@ -119,7 +119,7 @@ class StandbyCommands(Story):
         (folder / "network.json").write_text(json.dumps(public))
         stack.enter_context(patch.dict(FACTS, {HUB: FACTS[BASE], VENUE: FACTS[ARBITRUM]}))
         threads = SimpleNamespace(run_sync=run_blocking)
-        in_loop = SimpleNamespace(run=lambda work: trio.run(work), to_thread=threads)
+        in_loop = SimpleNamespace(to_thread=threads)
         stack.enter_context(patch.object(portfolio, "trio", in_loop))
         self._earlier = list(self._locks())
         self._duty_ends: dict[StandbyTerms, int] = {}

@@ -6,7 +6,7 @@ effect twice, report a success that the chain lacks, or report a refusal althoug
 """
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from queue import SimpleQueue
@@ -18,16 +18,15 @@ from unittest.mock import patch
 import outcome
 import trio
 
-from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chain
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import ChainId
 from keeper.devnet.batch_sender import BatchSender
 from keeper.flows.client import Client, RefusedError, connection
-from keeper.flows.client.chains import _Checked
+from keeper.flows.client.chains import checked
 from keeper.flows.client.connection import hex_of
 from keeper.flows.client.intent import TraderIntent
+from keeper.transactions.session import Session
 from tests.support.anvil import chain_of
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES
 from tests.support.faults.story import Story, Truth, anvil_binary
@@ -49,26 +48,18 @@ async def run_blocking(command: Callable[[], Any]) -> Any:
     Its thread and the loop take turns, so that virtual time stands still while the thread works.
     """
     to_loop, to_thread = SimpleQueue[Any](), SimpleQueue[Any]()
-    clients: dict[ChainId, EvmChain] = {}
 
     def in_loop(*call: Any) -> Any:
         to_loop.put(call)
         return to_thread.get().unwrap()
 
-    async def connect(chain: ChainId, urls: Sequence[str], task_status: Any) -> None:
-        async def serve(client: EvmChain) -> None:
-            task_status.started(client)
-            await trio.sleep_forever()
-
-        await with_chain([_Checked(url, chain) for url in urls], chain, serve)
-
-    def blocking_chain(chain: ChainId, urls: Sequence[str]) -> SimpleNamespace:
-        clients[chain] = in_loop(nursery.start, connect, chain, urls)
-        return SimpleNamespace(run=lambda work: in_loop(work, clients[chain]))
+    def blocking_session(urls: Mapping[ChainId, Sequence[str]]) -> SimpleNamespace:
+        session = Session(nursery, checked(urls), lambda _: None)
+        return SimpleNamespace(run=lambda work: in_loop(work, session))
 
     clock = SimpleNamespace(monotonic=time.monotonic, sleep=partial(in_loop, trio.sleep))
     with (
-        patch.multiple(connection, BlockingChain=blocking_chain, time=clock),
+        patch.multiple(connection, BlockingSession=blocking_session, time=clock),
         patch("trio.run", in_loop),
     ):
         async with trio.open_nursery() as nursery:

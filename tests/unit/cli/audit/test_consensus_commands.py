@@ -18,7 +18,7 @@ from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
-from keeper.network.epoch.session import Session
+from keeper.network.epoch.session import ConsensusSession
 from keeper.settings import config, template
 from p2p.consensus.chain import Start
 from p2p.consensus.effects import Noted, Persist, Timing
@@ -132,14 +132,14 @@ def test_members_without_votes_are_named(home: Path) -> None:
     store = Store(config.load(home).store_file)
     session = Mock(committee=COMMITTEE, _journal=Journal(store), _own_heads=[{7: 320}, {7: 349}])
     session.parts.p2p.peers = lambda: [Mock(peer=b"peer 2", reachable=True)]
-    session.missing_votes = partial(Session.missing_votes, session)
+    session.missing_votes = partial(ConsensusSession.missing_votes, session)
     participation = session.consensus.participation = Participation(4, 0)
     participation.on_message(2, Heartbeat(1, b"", 0, 0, b"", ((7, 289),), 1, 0), 0)
     for view, now in ((1, 0), (9, 10)):
         for signer in (0, 1, 3) if view == 1 else (0, 1):
             participation.on_message(signer, vote(Kind.NOTARIZE, signer, view), now)
     for event in ("entered", "deadline"):
-        Session._note_missing_votes(session, 9, event)
+        ConsensusSession._note_missing_votes(session, 9, event)
     session._journal.flush()
     store.close()
     text = " ".join(run(explain.app, "--home", home)[1].split())

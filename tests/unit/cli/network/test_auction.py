@@ -61,6 +61,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         return {chain: model.table for chain, model in env.chains.items()}
 
     class Settings:
+        endpoints = ()
         store_file = tmp_path / "keeper.db"
         network_file = tmp_path / "network.json"
 
@@ -171,7 +172,7 @@ def test_challenge_reports_whether_the_chain_contradicts_the_header(
         assert requested == ref
         return ref.hash if true else b"\1" * 32
 
-    def send(_: object, chain: int, secret: bytes, sends: list[BatchCall]) -> list[str]:
+    async def send(_: object, chain: int, secret: bytes, sends: list[BatchCall]) -> list[str]:
         sent.append((chain, sends[0].to, sends[0].data[:4]))
         return ["0xabc"]
 

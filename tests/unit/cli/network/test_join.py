@@ -2,6 +2,7 @@
 
 import json
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from typer.testing import CliRunner
@@ -25,7 +26,7 @@ def run_join(tmp_path, monkeypatch):
     daemons = ("http://127.0.0.1:2", "http://127.0.0.1:3")
     running = Control(tmp_path, 0, {"1": HUB_URL}, [{"address": PEER}], daemons)
     monkeypatch.setattr(join.control, "read", lambda folder: running)
-    monkeypatch.setattr(join, "has_bond", lambda home: True)
+    monkeypatch.setattr(join, "has_bond", AsyncMock(return_value=True))
     monkeypatch.setattr(join, "run", lambda **options: None)
     return lambda *options: CliRunner().invoke(join.app, [str(tmp_path), *options]).exception
 

@@ -1,7 +1,7 @@
 """`init` and `join` find the mistakes that would stop a keeper before its bond is posted."""
 
 import json
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from typer.testing import CliRunner
@@ -32,8 +32,9 @@ def bond(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("KEEPER_PASSWORD", "word")
     (tmp_path / "network.json").write_text(json.dumps(NETWORK.to_json()))
-    for name in ("check_endpoints", "has_bond", "run", "join_bond"):
-        monkeypatch.setattr(join, name, Mock(return_value=False))
+    for name in ("has_bond", "join_bond"):
+        monkeypatch.setattr(join, name, AsyncMock(return_value=False))
+    monkeypatch.setattr(join, "run", Mock())
     monkeypatch.setattr(checks, "_bind_error", lambda *_: None)
     monkeypatch.setattr(checks, "isolation", Mock())
     return join.join_bond

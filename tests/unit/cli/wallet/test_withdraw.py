@@ -27,7 +27,7 @@ def test_the_guards_own_address_is_named_as_the_cause(tmp_path, monkeypatch, opt
     assert CliRunner().invoke(app, init, env=env).exit_code == 0
     guard = account_of(keys.load(tmp_path / "home/keys", "secret"), ROLE_BY_ACCOUNT_NAME["guard"])
 
-    def only_the_guard_has_funds(_, accounts, *__):
+    async def only_the_guard_has_funds(_session, _settings, accounts, *__):
         return [AccountBalances(name, at, 8453, int(at == guard)) for name, at in accounts.items()]
 
     monkeypatch.setattr(withdraw, "read_holdings", only_the_guard_has_funds)

@@ -8,7 +8,6 @@ import pytest
 import trio
 import trio.lowlevel
 
-from keeper.chain.evm.connect import with_chain
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.table import IndexedLog, initial_table
 from keeper.chain.rpc import RpcError
@@ -20,6 +19,7 @@ from keeper.flows.client import OutcomeUnknownError, RefusedError, StillPendingE
 from keeper.flows.client.connection import Connection
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import CutBlock
+from keeper.transactions.session import open_session, read_chain
 from tests.support.stub_providers import ClockedNode
 
 
@@ -38,7 +38,7 @@ class RefusingNode(ClockedNode):
 
 
 async def gas_price(*nodes):
-    return await with_chain(nodes, 1, lambda port: port.endpoints.call("eth_gasPrice"))
+    return await read_chain(nodes, 1, lambda port: port.endpoints.call("eth_gasPrice"))
 
 
 async def test_a_command_waits_for_its_last_usable_endpoint(autojump_clock):
@@ -200,7 +200,8 @@ async def test_only_logs_that_the_index_lacks_are_read(
     root = initial_table(folds=SPEC.folds).apply(logs).root
     settings = SimpleNamespace(store_file=tmp_path / "keeper.db", endpoints={1: [ClockedNode()]})
     network, cut = SimpleNamespace(chain=lambda _: SPEC), CutBlock(1, 100, bytes(32), root, 0)
-    tables = await certified_state._rebuild_tables(settings, network, (cut,))
+    async with open_session(settings.endpoints) as session:
+        tables = await certified_state._rebuild_tables(session, settings, network, (cut,))
     assert (tables[1].root, read) == (root, first_read)
 
 

@@ -15,7 +15,7 @@ from keeper.flows.client import OutcomeUnknownError, RefusedError, StillPendingE
 from keeper.flows.client.connection import Connection, ContractCall
 from keeper.transactions.notes import PendingTransactions
 from keeper.transactions.signer import Signer
-from tests.unit.transactions.test_cli_sender import FaultyChain
+from tests.unit.transactions.test_session_sender import FaultyChain
 
 APPROVE, DEPOSIT = ContractCall(b"\x01" * 20, b"approve"), ContractCall(b"\x02" * 20, b"deposit")
 NO_FUNDS = RemoteFault("endpoints", Reason.TX_REFUSED, "insufficient funds")
@@ -52,7 +52,7 @@ def error_of(chain, connection):
 async def test_a_call_that_a_wallet_may_have_sped_up_is_not_refused(
     chain, error_of, autojump_clock
 ):
-    chain.mined_nonce, chain.lookups = 1, [None]
+    chain.mined_nonce, chain.lookups = 1, [None] * 99
     assert await error_of(DEPOSIT) is OutcomeUnknownError
 
 
@@ -60,7 +60,7 @@ async def test_the_same_call_on_another_chain_does_not_hide_an_unknown_outcome(
     chain, error_of, autojump_clock
 ):
     assert await error_of(DEPOSIT) is StillPendingError
-    chain.id, chain.pool, chain.mined_nonce, chain.lookups = chain.id + 1, [], 1, [None]
+    chain.id, chain.pool, chain.mined_nonce, chain.lookups = chain.id + 1, [], 1, [None] * 99
     assert await error_of(DEPOSIT) is OutcomeUnknownError
 
 
@@ -76,7 +76,7 @@ async def test_a_call_that_is_still_running_is_neither_sent_again_nor_refused(
         assert await error_of(APPROVE, DEPOSIT) is OutcomeUnknownError
         assert await error_of(DEPOSIT) is OutcomeUnknownError
         chain.mines = True
-    assert (len(chain.pool), connection.pending.calls()) == (2, [])
+    assert (chain.nonces, connection.pending.calls()) == (2, [])
 
 
 async def test_a_repeat_gets_its_receipt_when_no_file_can_be_created(
@@ -91,7 +91,7 @@ async def test_a_repeat_gets_its_receipt_when_no_file_can_be_created(
         patch.setattr("os.open", read_only)
         assert len(await connection._send_by_key([DEPOSIT], chain)) == 1
         assert await error_of(APPROVE) is RefusedError
-    assert len(chain.pool) == 1
+    assert chain.nonces == 1
 
 
 async def test_a_refused_approval_does_not_hide_the_pending_call_after_it(
@@ -123,7 +123,7 @@ def test_a_resumed_step_accepts_the_faster_copy_that_it_finds(chain, connection,
     monkeypatch.setattr(Connection, "receipt", lambda _self, _chain, transaction: transaction)
     with pytest.raises(StillPendingError):
         connection.run(chain.id, partial(connection._send_by_key, [DEPOSIT]))
-    chain.mined_nonce, chain.lookups = 1, [None]
+    chain.mined_nonce, chain.lookups = 1, [None] * 99
     assert connection.find_sent(chain.id, [DEPOSIT], bytes(32), 0) == "0xcc"
     assert not connection.pending.calls()
 

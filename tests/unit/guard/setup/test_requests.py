@@ -3,6 +3,7 @@
 from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import msgspec
 import pytest
@@ -188,7 +189,7 @@ def test_only_the_last_ended_orders_are_kept(store, order):
     assert list(store.ended_orders(OWNER)) == orders[1:]
 
 
-def test_a_renewed_loan_leaves_a_shared_bridge_order_to_the_other_loan(store, tmp_path):
+async def test_a_renewed_loan_leaves_a_shared_bridge_order_to_the_other_loan(store, tmp_path):
     other = msgspec.structs.replace(ACCOUNT, venue="other")
     shared = SignedProtectOrder(planned(planner(held("USDC", 9_000, ARBITRUM)))[1].order)
     for account in (ACCOUNT, other):
@@ -196,9 +197,13 @@ def test_a_renewed_loan_leaves_a_shared_bridge_order_to_the_other_loan(store, tm
         store.save_signed(account, shared)
     guard = SimpleNamespace(
         open_database=lambda: nullcontext(store),
-        on_chains=lambda grant: True,  # the wallet does all requests
-        settings=SimpleNamespace(home=tmp_path),
+        user_errors=nullcontext,
+        address=OWNER,
+        session=MagicMock(step=AsyncMock(return_value=[])),
+        settings=SimpleNamespace(home=tmp_path, store_file=tmp_path / "keeper.db"),
     )
     plans = planner(held("USDC", 40_000))
-    assert grant_orders(guard, OrderPlan([plans], planned(plans), []), None, publish=False)
+    wallet = Mock(fulfil=AsyncMock(return_value=True))  # it does all requests
+    wallet.without_signatures.return_value = wallet
+    assert await grant_orders(guard, OrderPlan([plans], planned(plans), []), wallet, publish=False)
     assert store.signed_orders() == {other.key: [shared]}

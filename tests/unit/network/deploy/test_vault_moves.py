@@ -39,7 +39,7 @@ class StubSender:
             await self.signer.signed(SimpleNamespace(gas=MAX_UNLISTED_GAS + 1))
         elif token == HOSTILE:
             raise LocalError(self.failure)
-        return [token.hex()]
+        return [SimpleNamespace(transaction=token)]
 
 
 @pytest.mark.parametrize("failure", ["gas", "reverted"])
@@ -47,7 +47,7 @@ async def test_a_failing_token_is_tried_once_and_the_others_move(failure):
     sender = StubSender(Signer(b"\1" * 32), failure, [])
     sent, skipped = await move_balances(sender, MOVES, {LISTED})
     assert sender.tried == [LISTED, HOSTILE, SOUND]
-    assert (sent, list(skipped)) == ([LISTED.hex(), SOUND.hex()], MOVES[:2])
+    assert (sent, list(skipped)) == ([f"0x{LISTED.hex()}", f"0x{SOUND.hex()}"], MOVES[:2])
     assert all(failure in reason for reason in skipped.values())
 
 

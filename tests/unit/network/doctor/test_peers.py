@@ -37,7 +37,7 @@ async def test_a_peer_dials_back_while_the_node_is_stopped():
         known = (f"{address}/p2p/{peer_id_text(helper.me)}",)
         for announced, grade in ((listen, Grade.OK), (closed, Grade.WARNING)):
             settings = SimpleNamespace(p2p=P2p(listen, known, (announced,)))
-            (finding,) = await trio.to_thread.run_sync(list, peers.dial_back(settings, None))
+            (finding,) = await peers.dial_back(settings, None)
             assert finding.grade is grade, finding
         assert "cannot dial port" in finding.message
         nursery.cancel_scope.cancel()

@@ -3,9 +3,11 @@
 import pytest
 
 from keeper.chain.bitcoin import daemons
+from keeper.cli.common.loop import run_async
 from keeper.cli.network import app as network
 from keeper.common.errors import ConfigError
 from keeper.network.deploy import network_plan
+from keeper.network.deploy.deployment import plan_digest
 from keeper.network.verify.plan import check_pins
 from tests.support.bitcoin_daemon import daemon_at
 
@@ -45,6 +47,6 @@ def test_a_wrong_pin_stops_verify_and_deploy(write_plan):
 
 def test_a_pin_is_checked_or_reported_as_unchecked(write_plan):
     checked, unchecked = (network_plan.read(write_plan(2_016, rpc)) for rpc in (RPC, ""))
-    assert "is block 2,016 on every daemon" in check_pins(checked)["pin of chain 900"]
-    assert "NOT CHECKED" in check_pins(unchecked)["pin of chain 900"]
-    assert network._digest(checked) == network._digest(unchecked)
+    assert "is block 2,016 on every daemon" in run_async(check_pins, checked)["pin of chain 900"]
+    assert "NOT CHECKED" in run_async(check_pins, unchecked)["pin of chain 900"]
+    assert plan_digest(checked) == plan_digest(unchecked)

@@ -23,6 +23,7 @@ from keeper.network.doctor import contracts
 from keeper.network.doctor.chains import NetworkChainChecks
 from keeper.node.doctor import accounts, chains, endpoints, machine
 from keeper.node.doctor import home as homes
+from keeper.node.doctor import running as running_checks
 from keeper.node.doctor.endpoints import EndpointSample
 from keeper.node.doctor.finding import Finding, Grade, can_start
 from keeper.settings import config, home, keys
@@ -311,10 +312,11 @@ def test_bootstrap_needs_one_keeper_that_answers(folder: Path) -> None:
 
 def test_a_running_nodes_status_is_checked() -> None:
     good: dict[str, Any] = {"health": {"reasons": []}, "peers": [], "policy_faults": {}}
-    assert [finding.grade for finding in cli.check_status(good)] == [FINE]
+    assert [finding.grade for finding in running_checks.check_status(good)] == [FINE]
     sick = good | {"health": {"reasons": [["peers", "1 member linked"]]}}
     assert [
-        finding.grade for finding in cli.check_status(sick | {"policy_faults": {"slow": 2}})
+        finding.grade
+        for finding in running_checks.check_status(sick | {"policy_faults": {"slow": 2}})
     ] == [
         ODD,
         ODD,
@@ -323,25 +325,29 @@ def test_a_running_nodes_status_is_checked() -> None:
         halted = {"reasons": [[code, "why"]], "notes": [["votes_missing", "member 2"]]}
         graded = [
             (finding.grade, finding.message)
-            for finding in cli.check_status(good | {"health": halted})
+            for finding in running_checks.check_status(good | {"health": halted})
         ]
         assert graded == [(BAD, "why"), (ODD, "member 2")]
     started = "since this keeper's start or the committee change"
     for age, grade in (("ever", ODD), (started, ODD), ("for 99 s", BAD)):  # earlier releases
         health = {"reasons": [["no_final_view", f"no view became final here {age}"]]}
-        assert [one.grade for one in cli.check_status(good | {"health": health})] == [grade]
+        assert [one.grade for one in running_checks.check_status(good | {"health": health})] == [
+            grade
+        ]
     for other in ({}, [], "hello", {"health": 1}):
-        assert [finding.grade for finding in cli.check_status(other)] == [BAD]
+        assert [finding.grade for finding in running_checks.check_status(other)] == [BAD]
 
 
 def test_a_pending_restart_is_reported(folder: Path) -> None:
     settings = config.load(folder)
     (kind, now), *_ = settings.policy_modes.items()
-    assert not list(cli.check_running_policies({"policies": settings.policy_modes}, settings))
-    assert not list(cli.check_running_policies({"health": {}}, settings)), (
+    assert not list(
+        running_checks.check_running_policies({"policies": settings.policy_modes}, settings)
+    )
+    assert not list(running_checks.check_running_policies({"health": {}}, settings)), (
         "a node of 0.1.0 names none"
     )
-    (finding,) = cli.check_running_policies(
+    (finding,) = running_checks.check_running_policies(
         {"policies": {kind: now | {"policy": "mine"}}}, settings
     )
     assert (finding.grade, finding.remedy) == (ODD, "restart the keeper")

@@ -6,6 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from typer.testing import CliRunner
@@ -85,7 +86,7 @@ def net(monkeypatch: pytest.MonkeyPatch) -> ClearingEnv:
         view = SimpleNamespace(header=env.snapshot.header)
         return cli.CertifiedState(spec, view, env.snapshot.state, tables, ())  # type: ignore[arg-type]  # only the header of a view is asked
 
-    monkeypatch.setattr(cli, "load_state", state)
+    monkeypatch.setattr(cli, "home_state", AsyncMock(side_effect=state))
     return env
 
 
@@ -132,7 +133,7 @@ def test_propose_sends_only_changes_that_keepers_would_accept(
 ) -> None:
     sent: list[tuple[int, list[BatchCall]]] = []
 
-    def send(settings: Any, chain: int, secret: bytes, sends: list[BatchCall]) -> list[str]:
+    async def send(settings: Any, chain: int, secret: bytes, sends: list[BatchCall]) -> list[str]:
         sent.append((chain, sends))
         return ["0x01"]
 

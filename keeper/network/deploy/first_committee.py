@@ -13,20 +13,19 @@ from itertools import islice, product
 from pathlib import Path
 from typing import Any
 
-import trio
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chain
 from keeper.common.errors import ConfigError, LocalError
+from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.committee import FIRST_EPOCH, committee_of
-from keeper.devnet.batch_sender import BatchSender
 from keeper.network.deploy.contracts import install_committee
-from keeper.network.deploy.network_plan import NetworkPlan
+from keeper.network.deploy.deployer import SessionDeployer
 from keeper.network.epoch.ceremony import terms_of
 from keeper.network.posted_bonds import Bonds, posted_bonds
 from keeper.settings.network import NetworkSpec
+from keeper.transactions.session import Session
 from p2p.frost.transcript import Recovery
 from p2p.identity import peer_id_text
 from p2p.types import Committee, Member
@@ -55,13 +54,12 @@ class FirstCommittee:
             yield f"member {seat}", f"{identity}, bond {bond:f}"
 
 
-def active_bonds(plan: NetworkPlan, spec: NetworkSpec) -> Bonds:
+async def active_bonds(session: Session, spec: NetworkSpec) -> Bonds:
     """Return the keepers whose bond is at stake at the hub's head."""
-    urls = next(chain.rpc for chain in plan.chains if chain.id == spec.hub)
-    return trio.run(with_chain, urls, spec.hub, partial(posted_bonds, spec=spec))
+    return await session.read(spec.hub, partial(posted_bonds, spec=spec))
 
 
-def from_record(plan: NetworkPlan, spec: NetworkSpec, path: Path) -> FirstCommittee:
+async def from_record(session: Session, spec: NetworkSpec, path: Path) -> FirstCommittee:
     """Return the committee of a ceremony's record, which all of its members signed.
 
     Raises:
@@ -89,7 +87,7 @@ def from_record(plan: NetworkPlan, spec: NetworkSpec, path: Path) -> FirstCommit
             f"the record has {len(terms.hosts)} members, and the plan needs {spec.committee_size}",
             where=str(path),
         )
-    bonds = active_bonds(plan, spec)
+    bonds = await active_bonds(session, spec)
     # `terms.hosts` are the members' peer ids. The record has no addresses, so the bonds give them.
     claims = [[Member(k, host) for k in bonds if bonds[k][1] == host] for host in terms.hosts]
     for host, claimants in zip(terms.hosts, claims, strict=True):
@@ -110,13 +108,15 @@ def from_record(plan: NetworkPlan, spec: NetworkSpec, path: Path) -> FirstCommit
     )
 
 
-def from_status(plan: NetworkPlan, spec: NetworkSpec, status: Mapping[str, Any]) -> FirstCommittee:
+async def from_status(
+    session: Session, spec: NetworkSpec, status: Mapping[str, Any]
+) -> FirstCommittee:
     """Return the committee that one keeper's status names; its key cannot be checked.
 
     Raises:
         ConfigError: the members are not bonded, or the config hash is not theirs.
     """
-    bonds = active_bonds(plan, spec)
+    bonds = await active_bonds(session, spec)
     addresses = [bytes.fromhex(member[2:]) for member in status["members"]]
     if unbonded := [to_checksum_address(address) for address in addresses if address not in bonds]:
         raise ConfigError(f"members without an active bond: {', '.join(unbonded)}", where="--http")
@@ -133,26 +133,32 @@ def from_status(plan: NetworkPlan, spec: NetworkSpec, status: Mapping[str, Any])
 
 
 async def register(
-    client: EvmChain, *, spec: NetworkSpec, first: FirstCommittee, secret: bytes, wait_s: float
+    session: Session, place: ChainId, spec: NetworkSpec, first: FirstCommittee, secret: bytes
 ) -> None:
     """Register the key on one chain, unless it is registered there already.
 
     Raises:
         LocalError: the chain has another first key.
     """
-    chain, committee = spec.chain(client.id), first.committee
+    chain, committee = spec.chain(place), first.committee
     data = encode_call("Committee", "group_key", FIRST_EPOCH)
-    raw = await client.call(chain.contract("Committee") or b"", data, (await client.head()).ref)
+
+    async def read(client: EvmChain) -> bytes:
+        return await client.call(
+            chain.contract("Committee") or b"", data, (await client.head()).ref
+        )
+
+    raw = await session.read(place, read)
     registered_key = int.from_bytes(raw, "big")
     if registered_key == first.group_key:
         return
     if registered_key:
         raise LocalError(
-            f"chain {client.id} already has the first key 0x{registered_key:064x}",
+            f"chain {place} already has the first key 0x{registered_key:064x}",
             remedy="give the record of that key, or deploy a new network",
         )
     await install_committee(
-        {client.id: BatchSender(client.endpoints.ranked()[0].rpc, client.id, secret, wait_s)},
+        {place: SessionDeployer(session, place, secret)},
         [chain],
         epoch=FIRST_EPOCH,
         group_key=first.group_key,

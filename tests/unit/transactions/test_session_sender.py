@@ -2,7 +2,9 @@
 
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 from subprocess import PIPE
 from typing import Any, cast
@@ -17,9 +19,11 @@ from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.cli_sender import REPORT_S, CliSender
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.notes import OutcomeUnknown, PendingTransactions
+from keeper.transactions.session_sender import REPORT_S, SessionSender
 from keeper.transactions.signer import Signer, call_of, nonce_of, unsigned_of
+from keeper.transactions.steps import Steps
 
 CHAIN, MINED_S = ChainId(7), 1_000_000_016
 REF = BlockRef(CHAIN, BlockNumber(9), bytes(32))
@@ -48,7 +52,9 @@ class FaultyChain:
         """The first lookups by hash: a fault, or None from a node that lags."""
 
     async def head(self) -> Header:
-        return Header(REF, bytes(32), Timestamp(self.now), bytes(32), bytes(32), Wei(1), 1, 0)
+        """Return a head whose number grows by one each second."""
+        ref = replace(REF, number=BlockNumber(REF.number + int(trio.current_time())))
+        return Header(ref, b"", Timestamp(self.now), b"", b"", Wei(self.base_fee), 30_000_000, 0)
 
     async def block(self, block_hash: bytes) -> Header:
         """Return the block that everything is mined in."""
@@ -58,17 +64,22 @@ class FaultyChain:
     async def fees(self) -> Fees:
         return Fees(Wei(self.base_fee), Wei(1))
 
-    async def balances(self, accounts):
+    async def balances(self, accounts, at=None):
         return (10**18,)
 
+    @property
+    def nonces(self) -> int:
+        """The number of transactions that can be mined, because replacements share a nonce."""
+        return len(set(map(nonce_of, self.pool)))
+
     async def pending_nonce(self, account: bytes) -> int:
-        return len(self.pool)
+        return self.nonces
 
     async def simulate(self, call: Call, at: BlockRef) -> Simulation:
         approved = self.mines and self.pool and call_of(self.pool[-1])[1] == APPROVE.data
         return Simulation(call.data not in self.refused or bool(approved), b"", self.gas)
 
-    async def nonce(self, account: bytes) -> int:
+    async def nonce(self, account: bytes, at=None) -> int:
         return self.mined_nonce
 
     async def submit(self, raw: bytes) -> bytes:
@@ -94,8 +105,8 @@ class FaultyChain:
             self.disagree -= 1
             raise RemoteFault("endpoints", Reason.NO_QUORUM, "one lags")
         mined: set[bytes] = set()
-        for nonce, raw in enumerate(sorted(self.pool, key=nonce_of)):
-            if self.mines and nonce_of(raw) == nonce:  # behind a gap nothing is mined
+        for raw in sorted(self.pool, key=nonce_of):
+            if self.mines and nonce_of(raw) == len(mined):  # behind a gap nothing is mined
                 mined.add(keccak(raw))
         return [Receipt(h, REF, True, 1, Wei(1), ()) if h in mined else None for h in hashes]
 
@@ -106,32 +117,44 @@ def ledger() -> FaultyChain:
 
 
 @pytest.fixture
-def owner(ledger: FaultyChain, tmp_path: Path) -> CliSender:
-    notes = PendingTransactions(tmp_path / "under-way.json")
-    return CliSender(cast(Any, ledger), Signer(b"\x07" * 32), notes, lambda _: None)
+def owner(ledger: FaultyChain, tmp_path: Path) -> SessionSender:
+    notes, steps = PendingTransactions(tmp_path / "under-way.json"), Steps(lambda _: None)
+    steps.answered.add(CHAIN)
+    return SessionSender(cast(Any, ledger), Signer(b"\x07" * 32), notes, lambda _: None, steps)
+
+
+def repeated(owner: SessionSender) -> SessionSender:
+    """Return the sender of the command's next run."""
+    steps = Steps(lambda _: None)
+    steps.answered.add(CHAIN)
+    return replace(owner, steps=steps, mined={})
+
+
+async def hashes_of(owner: SessionSender, *calls: BatchCall) -> list[bytes]:
+    return [receipt.transaction for receipt in await owner.send(calls)]
 
 
 async def test_endpoints_that_differ_briefly_do_not_abort_a_command(
-    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
+    owner: SessionSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.disagree = 3
     assert len(await owner.send([APPROVE, DEPOSIT])) == 2
 
 
 async def test_a_transaction_whose_submission_timed_out_is_not_signed_again(
-    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
+    owner: SessionSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     """The endpoint accepted the transaction, but its response was lost."""
     ledger.arrives = True
-    ledger.faults = [RemoteFault("endpoints", Reason.ENDPOINT_DOWN, "no answer within 10 s")]
+    ledger.faults = [RemoteFault("endpoints", Reason.ENDPOINT_DOWN, "no answer within 10 s")] * 6
     with pytest.raises(RemoteFault):
         await owner.send([DEPOSIT])
-    await owner.send([DEPOSIT])
+    await repeated(owner).send([DEPOSIT])
     assert len(ledger.pool) == 1
 
 
 async def test_after_a_refusal_the_rest_follows_without_a_gap(
-    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
+    owner: SessionSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.faults = [None, RemoteFault("endpoints", Reason.TX_REFUSED, "insufficient funds")]
     with pytest.raises(RemoteFault):
@@ -141,21 +164,21 @@ async def test_after_a_refusal_the_rest_follows_without_a_gap(
 
 
 async def test_a_transaction_that_is_not_mined_yet_is_waited_for(
-    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
+    owner: SessionSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.mines = False
     with pytest.raises(LocalError, match="not mined"):
         await owner.send([DEPOSIT])
     ledger.mines = True
     await owner.send([DEPOSIT])
-    assert len(ledger.pool) == 1
+    assert ledger.nonces == 1
     await owner.send([DEPOSIT])
-    assert len(ledger.pool) == 2, "a repeat after completion is a new transaction"
+    assert ledger.nonces == 2, "a repeat after completion is a new transaction"
 
 
 @pytest.mark.parametrize(("later_s", "sent"), [(60, 2), (REPORT_S - 1, 2), (REPORT_S, 4)])
 async def test_an_interrupted_command_is_reported_for_an_hour_and_then_sent_again(
-    owner: CliSender,
+    owner: SessionSender,
     ledger: FaultyChain,
     autojump_clock: trio.testing.MockClock,
     later_s: int,
@@ -175,7 +198,7 @@ async def test_an_interrupted_command_is_reported_for_an_hour_and_then_sent_agai
 
 
 async def test_an_approval_that_another_command_has_used_is_sent_anew(
-    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
+    owner: SessionSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.mines = False
     with trio.move_on_after(5):
@@ -188,7 +211,7 @@ async def test_an_approval_that_another_command_has_used_is_sent_anew(
 
 
 async def test_a_dependent_call_is_estimated_once_its_approval_is_mined(
-    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
+    owner: SessionSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.mines, ledger.refused, ledger.gas = False, {DEPOSIT.data}, 1_000_000
     async with trio.open_nursery() as nursery:
@@ -200,7 +223,7 @@ async def test_a_dependent_call_is_estimated_once_its_approval_is_mined(
 
 
 async def test_a_nonce_that_a_keeper_took_first_is_read_again(
-    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
+    owner: SessionSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.faults = [RemoteFault("endpoints", Reason.TX_REFUSED, "replacement underpriced")]
     await owner.send([DEPOSIT])
@@ -214,7 +237,7 @@ async def test_a_transaction_that_a_gateway_delivered_and_then_refused_is_not_si
     """The gateway repeated the request, and the node behind it that answers lookups lags."""
     ledger.arrives, ledger.lookups = True, [None] * 2
     ledger.faults = [RemoteFault("endpoints", Reason.TX_REFUSED, error)] * 9
-    assert await owner.send([DEPOSIT]) == ["0x" + keccak(raw).hex() for raw in ledger.pool]
+    assert await hashes_of(owner, DEPOSIT) == list(map(keccak, ledger.pool))
 
 
 @pytest.mark.parametrize("has_receipts", [True, False])
@@ -239,7 +262,7 @@ async def test_a_passing_refusal_is_outlasted_and_a_lasting_one_is_reported(
     with pytest.raises(RemoteFault, match="txpool is full"):
         await owner.send([DEPOSIT])
     assert not owner.notes.calls()
-    await owner.send([DEPOSIT])
+    await repeated(owner).send([DEPOSIT])
     assert (len(ledger.pool), ledger.faults) == (1, [])
 
 
@@ -265,7 +288,7 @@ async def test_a_nonce_gap_ends_the_wait_unless_the_endpoints_lag(
     owner, ledger, autojump_clock, blocks, error
 ):
     await owner.send([APPROVE])
-    before, submit = await ledger.head(), ledger.submit
+    owner, before, submit = repeated(owner), await ledger.head(), ledger.submit
 
     async def head():
         return replace(before, ref=replace(REF, number=REF.number + blocks))
@@ -280,7 +303,7 @@ async def test_a_nonce_gap_ends_the_wait_unless_the_endpoints_lag(
     ledger.submit = submit_during_reorg
     with pytest.raises(LocalError, match=error):
         await owner.send([DEPOSIT])
-    del ledger.submit, ledger.pending_nonce
+    del ledger.submit, ledger.pending_nonce, ledger.head
     ledger.pool = []
     await owner.send([APPROVE])
     await owner.send([DEPOSIT])
@@ -288,15 +311,11 @@ async def test_a_nonce_gap_ends_the_wait_unless_the_endpoints_lag(
 
 
 async def test_a_command_sends_its_own_undone_transaction_again(owner, ledger, autojump_clock):
-    async def head():
-        return replace(before, ref=replace(REF, number=int(trio.current_time())))
-
     async def no_transactions(account):
         return 0
 
-    before, owner.mined = await ledger.head(), {}
     await owner.send([APPROVE])
-    undone, ledger.head, ledger.pending_nonce = ledger.pool.pop(), head, no_transactions
+    undone, ledger.pending_nonce = ledger.pool.pop(), no_transactions
     await owner.send([DEPOSIT])
     assert (nonce_of(ledger.pool[0]), ledger.pool[1:]) == (1, [undone])
 
@@ -313,9 +332,9 @@ async def test_a_refusal_that_cannot_be_confirmed_keeps_the_note(owner, ledger, 
 
 
 async def test_a_transaction_that_a_keeper_replaced_is_reported_and_forgotten(
-    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
+    owner: SessionSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
-    ledger.mines, ledger.mined_nonce, ledger.lookups = False, 1, [None]
+    ledger.mines, ledger.mined_nonce, ledger.lookups = False, 1, [None] * 99
     with pytest.raises(LocalError, match="used nonce 0"):
         await owner.send([DEPOSIT])
     assert owner.notes.calls() == []
@@ -354,12 +373,12 @@ async def test_a_repeat_finds_the_first_attempt_of_a_replaced_transaction(
         nursery.start_soon(owner.send, [DEPOSIT])
         await trio.sleep(5)
         ledger.base_fee = 1_000
-        await trio.sleep(60)
+        await trio.sleep(25)
         nursery.cancel_scope.cancel()
     first, replacement = ledger.pool
     assert (nonce_of(replacement), unsigned_of(replacement).offer.max_fee) == (0, 2_001)
     ledger.mines = True
-    assert await owner.send([DEPOSIT]) == ["0x" + keccak(first).hex()]
+    assert await hashes_of(owner, DEPOSIT) == [keccak(first)]
     assert (len(ledger.pool), owner.notes.calls()) == (2, [])
 
 
@@ -440,7 +459,8 @@ async def test_two_identical_calls_that_start_together_are_sent_once(
 
 
 async def test_the_lock_of_a_killed_process_is_released(owner, ledger, tmp_path):
-    path = tmp_path / f"under-way.{owner._call_key(DEPOSIT)}.lock"
+    with owner.lock([DEPOSIT]):
+        (path,) = tmp_path.glob("*.lock")
     hold = "import fcntl, sys; fcntl.flock(f := open(sys.argv[1], 'w'), 2); print(); input()"
     command = [sys.executable, "-uSc", hold, path]
     process = await trio.lowlevel.open_process(command, stdin=PIPE, stdout=PIPE)
@@ -454,11 +474,60 @@ async def test_the_lock_of_a_killed_process_is_released(owner, ledger, tmp_path)
     assert len(ledger.pool) == 1
 
 
-async def test_an_automatic_repeat_keeps_the_fee_cap(owner, ledger, autojump_clock):
-    ledger.base_fee, ledger.faults = 10**9, [RemoteFault("node", Reason.ENDPOINT_DOWN, "HTTP 503")]
-    with owner.lock([DEPOSIT]):
-        with pytest.raises(RemoteFault):
-            await owner.execute([DEPOSIT])
-        first, ledger.base_fee = owner.unanswered, 500 * 10**9
-        await owner.execute([DEPOSIT])
-    assert ledger.pool == [first]
+async def test_an_outage_in_the_broadcast_is_waited_out_with_the_same_bytes(
+    owner, ledger, autojump_clock
+):
+    ledger.faults = [RemoteFault("node", Reason.ENDPOINT_DOWN, "HTTP 503")] * 5
+    assert await hashes_of(owner, DEPOSIT) == list(map(keccak, ledger.pool))
+    assert trio.current_time() > 60
+
+
+async def test_a_transaction_that_stays_pending_is_replaced_with_its_nonce(
+    owner, ledger, autojump_clock
+):
+    """Its fee is above the base fee, but no block includes it."""
+    ledger.mines, ledger.base_fee = False, 10**9
+    with pytest.raises(LocalError, match="not mined"):
+        await owner.send([DEPOSIT])
+    offers = [unsigned_of(raw).offer.max_fee for raw in ledger.pool]
+    assert len(offers) > 2
+    assert all(later >= 1.125 * earlier for earlier, later in pairwise(offers))
+    assert set(map(nonce_of, ledger.pool)) == {0}
+
+
+@pytest.mark.parametrize("answers", [True, False])
+async def test_a_refusal_in_a_fee_spike_is_signed_again_only_if_nothing_can_be_pending(
+    owner, ledger, autojump_clock, answers
+):
+    async def end_spike():
+        await trio.sleep(20)
+        ledger.base_fee = 1
+
+    ledger.id, ledger.base_fee = ChainId(8453), 10**13
+    ledger.faults = [RemoteFault("node", Reason.ENDPOINT_DOWN, "no answer")] * (not answers)
+    ledger.faults.append(RemoteFault("endpoints", Reason.TX_REFUSED, "insufficient funds"))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(end_spike)
+        with suppress(RemoteFault):
+            await owner.send([DEPOSIT])
+    assert [unsigned_of(raw).offer.max_fee for raw in ledger.pool] == [3] * answers
+
+
+async def test_a_call_is_not_estimated_at_a_head_before_the_commands_last_transaction(
+    owner, ledger, autojump_clock
+):
+    async def lagging_head():
+        return replace(before, ref=replace(REF, number=REF.number - (trio.current_time() < 30)))
+
+    before = await ledger.head()
+    await owner.send([APPROVE])
+    ledger.head = lagging_head
+    await owner.send([DEPOSIT])
+    assert trio.current_time() >= 30
+
+
+async def test_no_more_transactions_are_unmined_than_a_node_accepts(owner, ledger, autojump_clock):
+    ledger.mines = False
+    with trio.move_on_after(10):
+        await owner.send([BatchCall(DEPOSIT.to, bytes([at])) for at in range(20)])
+    assert len(ledger.pool) == MAX_IN_FLIGHT

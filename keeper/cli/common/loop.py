@@ -1,0 +1,53 @@
+"""Run a command in its event loop. All its steps share the loop's connections and pauses."""
+
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from dataclasses import dataclass
+from functools import partial, wraps
+from typing import TYPE_CHECKING, ParamSpec, TypeVar, TypeVarTuple
+
+import trio
+
+from keeper.common.background import background_tasks
+
+if TYPE_CHECKING:
+    from keeper.transactions.session import Session
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
+
+
+@dataclass(slots=True)
+class RunningCommand:
+    """The nursery whose tasks end with a command, and the session on its home's chains."""
+
+    nursery: trio.Nursery
+    home_session: "Session | None" = None
+
+
+running_command = ContextVar[RunningCommand]("running_command")
+
+
+def run_async(work: Callable[[*Arguments], Awaitable[T]], *arguments: *Arguments) -> T:
+    """Return the result of the asynchronous part of a command whose other parts block."""
+
+    async def main() -> T:
+        async with background_tasks() as nursery:
+            token = running_command.set(RunningCommand(nursery))
+            try:
+                return await work(*arguments)
+            finally:
+                running_command.reset(token)
+
+    return trio.run(main)
+
+
+def asynchronous(command: Callable[P, Awaitable[T]]) -> Callable[P, T]:
+    """Make an `async` function a command that Typer can call."""
+
+    @wraps(command)
+    def run(*arguments: P.args, **options: P.kwargs) -> T:
+        return run_async(partial(command, *arguments, **options))
+
+    return run

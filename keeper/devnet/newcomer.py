@@ -1,0 +1,37 @@
+"""Fund a keeper that joins a running devnet."""
+
+from keeper.chain.http import HttpRpc
+from keeper.devnet import control, playground
+from keeper.devnet.batch_sender import BatchSender
+from keeper.devnet.chains import mnemonic_key
+from keeper.devnet.launch import KEEPER_FUNDS_WEI, SENDER_FUNDS_WEI
+from keeper.settings import network
+from keeper.transactions.calls import BatchCall
+from keeper.transactions.key_derivation import role_address
+from keeper.transactions.request import SenderRole
+
+FUNDER = 1
+"""Index of the devnet account that funds joining keepers. Account 0 is busy publishing prices."""
+
+
+async def fund_newcomer(running: control.Control, operator: bytes, admin: bytes) -> None:
+    """Fund the accounts of an operator's key, of which URGENT posts the bond, and its admin."""
+    spec = network.load(running.folder / "network.json")
+    for chain in [chain for chain in spec.chains if not chain.ledger]:
+        rpc = HttpRpc(running.chains[str(chain.id)])
+        sends = [
+            BatchCall(
+                role_address(operator, role),
+                value=KEEPER_FUNDS_WEI if role is SenderRole.URGENT else SENDER_FUNDS_WEI,
+            )
+            for role in SenderRole
+        ]
+        if chain.id == spec.hub:
+            sends.append(BatchCall(admin, value=SENDER_FUNDS_WEI))
+        funder = BatchSender(rpc, chain.id, mnemonic_key(FUNDER))
+        # These calls mint the test tokens with which the keeper fills orders and pays rebates.
+        sends += playground.keeper_calls(spec, chain, funder.address, operator)
+        try:
+            await funder.send(*sends)
+        finally:
+            await rpc.aclose()

@@ -1,0 +1,171 @@
+"""Deploy a plan's contracts on all its chains, so that an interrupted deployment can resume.
+
+Beside the plan file `NAME.toml`, `NAME.begun` holds the measurements on which the addresses depend,
+and `NAME.under-way.json` the transactions that were not seen mined. `NAME.json` replaces both.
+"""
+
+import json
+from collections.abc import Callable, Mapping
+from dataclasses import astuple, fields, replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from keeper.chain.port import Level
+from keeper.common.errors import ConfigError
+from keeper.common.hashing import keccak
+from keeper.common.units import ChainId
+from keeper.network.deploy import plan_capacity, plan_parameters
+from keeper.network.deploy.block_timing import BlockTiming
+from keeper.network.deploy.contracts import deploy_chain
+from keeper.network.deploy.deployer import SessionDeployer
+from keeper.network.deploy.descriptor import (
+    finality_depth,
+    genesis_time_ms,
+    network_id,
+    network_of,
+    with_plan,
+)
+from keeper.network.deploy.network_plan import NetworkPlan
+from keeper.network.verify.tokens import existing_contracts
+from keeper.settings.keys import address_of
+from keeper.settings.network import NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.transactions.notes import PendingTransactions
+from keeper.transactions.session import Session
+
+_NOTES = ".under-way.json"
+
+
+def descriptor_file(path: Path) -> Path:
+    """Return the file that the deployment of a plan file writes last."""
+    return path.with_suffix(".json")
+
+
+def progress_file(path: Path) -> Path:
+    """Return the file that exists while the deployment of a plan file is unfinished."""
+    return path.with_suffix(".begun")
+
+
+def notes_of(path: Path) -> PendingTransactions:
+    """Return the deployer's transactions for a plan file that were not seen mined."""
+    return PendingTransactions(path.with_suffix(_NOTES))
+
+
+def forget_notes(path: Path) -> None:
+    """Delete the file of those transactions, after all of them are mined."""
+    path.with_suffix(_NOTES).unlink(missing_ok=True)
+
+
+def _can_resume(progress: Path, report: Callable[[str], None]) -> bool:
+    """Return whether there is an interrupted deployment that this release can finish.
+
+    Earlier releases saved nonces. They sent other contracts, and `verify` would reject their id.
+    """
+    if not progress.exists():
+        return False
+    if any("nonce" in at for at in json.loads(progress.read_text())["chains"].values()):
+        report("An earlier release began this deployment, so it starts anew.")
+        return False
+    return True
+
+
+def plan_digest(plan: NetworkPlan) -> str:
+    """Return a hash of everything in a plan that the deployment depends on."""
+    chains = tuple(replace(chain, rpc=()) for chain in plan.chains)
+    ledgers = tuple(replace(ledger, rpc=()) for ledger in plan.ledgers)
+    plan = replace(plan, chains=chains, ledgers=ledgers, folder=Path())
+    # Without a `pool_usd`, a deployment that an earlier release began has the same hash.
+    rows = tuple(astuple(chain)[: None if chain.pool_usd else -1] for chain in chains)
+    values = dict(zip((field.name for field in fields(plan)), astuple(plan), strict=True))
+    return keccak(repr(tuple((values | {"chains": rows}).values())).encode()).hex()
+
+
+async def deploy(
+    session: Session,
+    path: Path,
+    plan: NetworkPlan,
+    timings: Mapping[ChainId, BlockTiming],
+    parameters: Parameters,
+    secret: bytes,
+) -> None:
+    """Deploy a checked plan or finish its deployment, and write its descriptor.
+
+    Raises:
+        ConfigError: the interrupted deployment had another plan or key.
+    """
+    progress, report = progress_file(path), session.report
+    deployer = address_of(secret)
+    fingerprint = {"plan": plan_digest(plan), "key": deployer.hex()}
+    if not _can_resume(progress, report):
+        start = await _start_state(session, plan, deployer) | {
+            "parameters": parameters.encode().hex()
+        }
+        progress.write_text(json.dumps(start | fingerprint) + "\n")
+    started = json.loads(progress.read_text())
+    if changed := [name for name, value in fingerprint.items() if started[name] != value]:
+        raise ConfigError(
+            f"the interrupted deployment had another {' and '.join(changed)}",
+            where=str(progress),
+            remedy="restore it, or delete this file to pay for a new deployment",
+        )
+    # The parameters depend on measurements, and sent contracts contain some of them.
+    parameters = Parameters.decode(bytes.fromhex(started["parameters"]))
+    report(f"bond value: {plan_parameters.describe_bond_value(plan, timings, parameters)}")
+    if warning := plan_parameters.bond_value_warning(plan, timings):
+        report(f"WARNING: {warning}")
+    if warning := plan_parameters.feed_warning(plan, timings):
+        report(f"WARNING: {warning}")
+    for label, text in plan_capacity.describe(plan, timings, parameters).items():
+        report(f"{label}: {text}")
+    report("If this is interrupted, repeat the command to continue.")
+    spec = await _deploy_chains(session, plan, timings, parameters, secret, started)
+    descriptor_file(path).write_text(json.dumps(spec.to_json(), indent=2) + "\n")
+    progress.unlink()
+    forget_notes(path)
+
+
+async def _deploy_chains(
+    session: Session,
+    plan: NetworkPlan,
+    timings: Mapping[ChainId, BlockTiming],
+    parameters: Parameters,
+    secret: bytes,
+    started: Mapping[str, Any],
+) -> NetworkSpec:
+    network, specs = bytes.fromhex(started["network"]), []
+    for chain in plan.chains:
+        at = started["chains"][str(chain.id)]
+        session.report(f"chain {chain.id}: deploying; this takes several blocks")
+        existing = await session.read(chain.id, partial(existing_contracts, plan=chain))
+        spec = await deploy_chain(
+            SessionDeployer(session, chain.id, secret),
+            network,
+            parameters,
+            hub=chain.id == plan.hub,
+            venue=bool(chain.markets),
+            markets=chain.new_markets,
+            assets=(),
+            delays=plan.delays,
+            min_bond=plan.min_bond,
+            existing=replace(existing, prices=tuple(at["prices"])),  # addresses depend on them
+            start_block=at["block"],
+            finality_depth=finality_depth(timings[chain.id]),
+            sequencer=chain.sequencer,
+            fill_fee=chain.fill_fee,
+        )
+        specs.append(with_plan(plan, chain, spec))
+        session.report(f"chain {chain.id}: {len(specs[-1].contracts)} contracts are mined")
+    return network_of(plan, network, started["genesis_time_ms"], specs, parameters.encode())
+
+
+async def _start_state(session: Session, plan: NetworkPlan, account: bytes) -> dict[str, Any]:
+    """Return the deployment's id, start blocks and prices, to save before anything is sent."""
+    chains, starts = {}, {}
+    for chain in plan.chains:
+        existing = await session.read(chain.id, partial(existing_contracts, plan=chain))
+        # No reorg may change the id.
+        start = starts[chain.id] = await session.read(chain.id, lambda on: on.head(Level.FINAL))
+        chains[str(chain.id)] = {"block": int(start.ref.number), "prices": existing.prices}
+    network = network_id(plan, account, starts).hex()
+    return {"network": network, "genesis_time_ms": genesis_time_ms(starts), "chains": chains}

@@ -1,0 +1,158 @@
+"""A command waits out an outage within one budget, and does not wait for a wrong endpoint."""
+
+from contextlib import suppress
+from functools import partial
+
+import pytest
+import trio
+
+from keeper.chain.rpc import HttpStatusError, RpcError, unreachable
+from keeper.common.errors import ConfigError, RemoteFault
+from keeper.transactions.session import open_session
+from keeper.transactions.steps import BUDGET_S
+from tests.support.scripted_node import SILENT, ScriptedNode
+
+DOWN, UNKNOWN = HttpStatusError("node", 503), RpcError("node", -1, "E4012")
+NO_CONNECTION = unreachable("node", "connection refused")
+
+
+async def call(chain):
+    return await chain.endpoints.call("eth_call")
+
+
+async def run(node, steps=2):
+    """Make one call in each step, and return the last one's result and the reported lines."""
+    lines, result = [], None
+    async with open_session({1: [node]}, lines.append) as session:
+        for _ in range(steps):
+            result = None
+            with suppress(RemoteFault):
+                result = await session.read(1, call)
+    return result, lines
+
+
+@pytest.mark.parametrize("fault", [None, [], DOWN, UNKNOWN, RpcError("node", 403, "forbidden")])
+async def test_one_failed_request_needs_no_warning(autojump_clock, fault):
+    assert await run(ScriptedNode(fault), steps=1) == ("0x1", [])
+    assert trio.current_time() == pytest.approx(1)
+
+
+@pytest.mark.parametrize(
+    "fault", [DOWN, UNKNOWN, None, NO_CONNECTION, RpcError("node", -1, "header not found")]
+)
+async def test_an_outage_of_a_minute_is_waited_out(autojump_clock, fault):
+    result, lines = await run(ScriptedNode("0x", *[fault] * 5))
+    assert (result, trio.current_time()) == ("0x1", 1 + BUDGET_S)
+    assert lines[0].startswith("warning: Ethereum fails: ")
+    assert lines[0].endswith("; trying again in 2 s")
+
+
+async def test_all_steps_share_one_budget(autojump_clock):
+    node = ScriptedNode("0x", *[DOWN] * 4, "0x", *[DOWN] * 20)
+    assert (await run(node, steps=6))[0] is None
+    assert trio.current_time() == 2 + BUDGET_S
+
+
+async def test_outages_at_the_same_time_spend_the_budget_once(autojump_clock):
+    async def read_twice(chain):
+        await session.read(chain, call)
+        await trio.sleep(chain / 10)
+        await session.read(chain, call)
+
+    nodes = {chain: [ScriptedNode("0x", *[DOWN] * 5)] for chain in (1, 2, 3)}
+    async with open_session(nodes) as session, trio.open_nursery() as nursery:
+        for chain in nodes:
+            nursery.start_soon(read_twice, chain)
+    assert trio.current_time() < 2 + BUDGET_S
+
+
+@pytest.mark.parametrize(
+    "fault", [SILENT, *(RpcError("node", 429, "slow", retry_after_s=s) for s in (None, 10, 30))]
+)
+async def test_slow_failures_count_toward_the_budget(autojump_clock, fault):
+    warned_at = []
+    node = ScriptedNode("0x", *[fault] * 500)
+    async with open_session({1: [node]}, lambda _: warned_at.append(len(node.times))) as session:
+        await session.read(1, call)
+        with pytest.raises(RemoteFault):
+            await session.read(1, call)
+    assert 0 < len(warned_at) <= 4
+    assert trio.current_time() > 60
+
+
+@pytest.mark.parametrize(
+    ("answers", "waited_s"),
+    [
+        ([NO_CONNECTION] * 9, 0),
+        ([RpcError("node", 401, "wrong API key")] * 9, 1),
+        ([DOWN] * 9, 1),
+        (["0x", RpcError("node", 3, "execution reverted")], 0),
+        (["0x", RpcError("node", -32601, "no such method")], 0),
+        (["0x", HttpStatusError("node", 503, retry_after_s=600)], 0),
+    ],
+)
+async def test_a_wrong_endpoint_and_a_final_refusal_cause_no_wait(
+    autojump_clock, answers, waited_s
+):
+    assert await run(ScriptedNode(*answers)) == (None, [])
+    assert trio.current_time() == waited_s
+
+
+async def test_a_chain_that_has_answered_only_its_id_causes_no_wait(autojump_clock):
+    lines, nodes = [], {1: [ScriptedNode()], 10: [ScriptedNode("0xa", *[DOWN] * 20)]}
+    async with open_session(nodes, lines.append) as session:
+        assert await session.check_chain_ids() == []
+        await session.read(1, call)
+        with pytest.raises(RemoteFault):
+            await session.step(partial(call, session.chain(10)))
+    assert lines == []
+
+
+@pytest.mark.parametrize(("fault", "waits"), [(DOWN, 4), (NO_CONNECTION, 0)])
+async def test_a_service_without_a_connection_causes_no_wait(autojump_clock, fault, waits):
+    async def fail():
+        raise fault
+
+    lines = []
+    async with open_session({1: [ScriptedNode()]}, lines.append) as session:
+        await session.read(1, call)
+        with pytest.raises(RemoteFault):
+            await session.step(fail)
+    assert len(lines) == waits
+
+
+@pytest.mark.parametrize(("answers", "requests"), [(["0x"], 1), ([DOWN, "0x"], 2)])
+async def test_a_gap_is_repeated_only_if_a_request_has_failed(autojump_clock, answers, requests):
+    async def search():
+        with suppress(RemoteFault):
+            await call(session.chain(1))
+
+    node = ScriptedNode(*answers)
+    async with open_session({1: [node]}) as session:
+        await session.step(search, lambda _: True)
+    assert len(node.times) == requests
+
+
+async def test_an_enclosing_step_does_not_repeat_one_that_has_given_up(autojump_clock):
+    node = ScriptedNode("0x", *[DOWN] * 9)
+    async with open_session({1: [node]}) as session:
+        await session.read(1, call)
+        inner = partial(session.step, partial(call, session.chain(1)), waits=False)
+        with pytest.raises(RemoteFault):
+            await session.step(inner)
+    assert len(node.times) == 3
+
+
+async def test_a_later_step_obeys_the_pause_that_an_endpoint_has_asked_for(autojump_clock):
+    node = ScriptedNode("0x", HttpStatusError("node", 503, retry_after_s=20))
+    assert (await run(node, steps=3))[0] == "0x1"
+    assert min(node.times[2:]) >= 20
+
+
+async def test_each_endpoint_is_asked_once_for_its_chain(autojump_clock):
+    good, wrong = ScriptedNode(), ScriptedNode()
+    async with open_session({1: [good], 10: [wrong], 5: [ScriptedNode(SILENT)]}) as session:
+        assert await session.check_chain_ids([1, 5]) == [5]
+        with pytest.raises(ConfigError, match=r"serves Ethereum \(1\), not .* \(10\)"):
+            await session.check_chain_ids([1, 10])
+    assert len(good.times) == 1
