@@ -7,7 +7,7 @@ import trio
 from coincurve import PrivateKey
 
 from keeper.common.hashing import keccak
-from keeper.common.merkle import Proofs, merkle_root
+from keeper.common.merkle import MerkleTree
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.leaves import CREDIT_LEAF, seal_message
@@ -41,16 +41,16 @@ async def grant_credits(cluster, actions):
     limits = [(pool_account(cluster.spec, venue.id), pool_funds(len(actions.traders)))]
     limits += [(trader.account, trader.credit) for trader in actions.traders]
     leaves = [CREDIT_LEAF.leaf(cluster.spec.id, 1, venue.id, perps, *it, 1, NEVER) for it in limits]
-    root, proofs = merkle_root(leaves), Proofs(leaves)
-    signature = KEY.sign_schnorr(seal_message(cluster.spec.id, 1, 1, root))
+    tree = MerkleTree(leaves)
+    signature = KEY.sign_schnorr(seal_message(cluster.spec.id, 1, 1, tree.root))
     rx, s = signature[:32], signature[32:]
-    seal = (1, 1, root, int.from_bytes(rx), lift_even(rx), int.from_bytes(s))
+    seal = (1, 1, tree.root, int.from_bytes(rx), lift_even(rx), int.from_bytes(s))
     last = {"to": "0x" + perps.hex()}
     last["data"] = "0x" + encode_call("Perps", "request_nonce", limits[-1][0]).hex()
     while not int(await anvil.rpc.call("eth_call", [last, "latest"]), 16):  # noqa: ASYNC110
         await trio.sleep(0.2)
     calls = [
-        BatchCall(perps, encode_call("Perps", "apply_credit", seal, proofs.of(at), *it, 1, NEVER))
+        BatchCall(perps, encode_call("Perps", "apply_credit", seal, tree.proof(at), *it, 1, NEVER))
         for at, it in enumerate(limits)
     ]
     for part in range(3):

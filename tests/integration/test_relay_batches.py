@@ -225,7 +225,7 @@ async def test_decisions_that_await_finality_are_not_simulated(anvil_binary):  #
         await it.wallet.send(BatchCall(MULTICALL3, batch))
         ahead_s = 0
         rpc, _ = await it.member(lambda: trio.current_time() + ahead_s, me=1, size=2)
-        ahead_s = 5
+        ahead_s = 40
         await until(lambda: rpc.methods["eth_getLogs"])
         await trio.sleep(0.5)
         assert not rpc.methods["eth_estimateGas"]

@@ -10,29 +10,29 @@ from keeper.contracts.records.events import LEAF_USED_TOPIC
 
 
 class LeafLogs:
-    """Stands for a `Watcher` and its chain. It has a block every second, and none is final."""
+    """Stands for a `Watcher` and its chain. None of its blocks is final."""
 
     def __init__(self, chain: ChainId) -> None:
         self.id, self.chain, self.index = chain, self, SimpleNamespace(newest=None)
-        self.requests, self._branch = 0, 0
+        self.requests, self.block_s, self._branch = 0, 1, 0
         self._logs: list[Log] = []
 
     @property
     def time(self) -> int:
-        """The head's number and time."""
+        """The head's time."""
         return int(trio.current_time())
 
     @property
     def head(self) -> BlockRef:
         """The newest block."""
-        return self._block(self.time)
+        return self._block(self.time // self.block_s)
 
     def _block(self, number: int) -> BlockRef:
         return BlockRef(self.id, BlockNumber(number), bytes([self._branch]))
 
     def use(self, contract: bytes, leaf: bytes) -> None:
         """Log a leaf in the next block."""
-        block = self._block(self.time + 1)
+        block = self._block(self.head.number + 1)
         self._logs.append(Log(block, 0, b"", contract, (LEAF_USED_TOPIC, leaf), b""))
 
     def reorganize(self) -> None:

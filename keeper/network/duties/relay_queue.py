@@ -22,6 +22,9 @@ MAX_PAUSE_S = 300.0
 """A member pauses for half of a decision's age between attempts, up to this long."""
 MAX_MINING_S = 30.0
 """A transaction that takes longer is stuck, and shows nothing about the other members."""
+TURN_BLOCKS = 2
+"""A turn also lasts this many blocks, up to `MAX_MINING_S`. A slow chain has none within `TURN_S`,
+and every member would send the same decision into the same block."""
 
 
 class LaneKind(Enum):
@@ -47,6 +50,7 @@ class PendingDecision:
         lane: the lane that relays it next.
         turn: how many members go before this one.
         since: when its turns began.
+        since_block: its chain's head at that time, or None if that is unknown.
         delay_s: the time by which all members' turns are postponed.
         turn_s: the length of its turns.
         due_at: the time of this keeper's next attempt.
@@ -59,12 +63,20 @@ class PendingDecision:
     lane: "RelayLane"
     turn: int
     since: float
+    since_block: int | None
     delay_s: float = 0.0
     turn_s: float = 0.0
     due_at: float = math.inf
     attempts: int = 0
     is_charged: bool = False
     refusal: str = ""
+
+    def lacks_blocks(self, head: int | None, now: float) -> bool:
+        """Return whether the members before this one have had too few blocks for their turns."""
+        if self.attempts or head is None or self.since_block is None:
+            return False
+        is_early = now < self.since + self.turn * MAX_MINING_S
+        return is_early and head < self.since_block + self.turn * TURN_BLOCKS
 
 
 @dataclass(slots=True, eq=False)

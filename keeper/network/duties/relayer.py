@@ -32,7 +32,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
-from keeper.common.round_robin import turn_of
+from keeper.common.round_robin import TURN_S, turn_of
 from keeper.common.units import ChainId
 from keeper.contracts.calls import NEEDS_VOTES
 from keeper.network.duties.authorization import (
@@ -183,13 +183,17 @@ class DecisionRelayer:
             return None
         first = int.from_bytes(decision.leaf[:4], "big")
         turn = self._size if self._me is None else turn_of(self._me, self._size, first)
-        item = PendingDecision(decision, lane, turn, self._clock(), delay_s)
+        item = PendingDecision(decision, lane, turn, self._clock(), self._head(decision), delay_s)
         self._items[_name(decision)] = item
         if not turn:
             lane.own.add(item)
         if used := self._used.get(decision.chain):
             used.expect(decision.leaf)
         return item
+
+    def _head(self, decision: Decision) -> int | None:
+        watcher = self._watchers.get(decision.chain)
+        return watcher.head.number if watcher and watcher.head else None
 
     def _lane_kind(self, decision: Decision) -> LaneKind:
         if decision.kind in BATCHED_KINDS and decision.chain in self._watchers:
@@ -219,7 +223,7 @@ class DecisionRelayer:
             self._headers.on_seal(view)
         for item in self._unsealed.pop(view, ()):
             if not item.attempts and item in item.lane.queue:
-                item.since = self._clock()
+                item.since, item.since_block = self._clock(), self._head(item.decision)
                 self._schedule(item, item.lane.first_attempt_at(item))
 
     def _schedule(self, item: PendingDecision, due_at: float) -> None:
@@ -273,6 +277,8 @@ class DecisionRelayer:
                 self._end_attempt(item)
             elif not item.attempts and (turn_at := lane.first_attempt_at(item)) > now:
                 self._schedule(item, turn_at)  # the backlog has grown
+            elif item.lacks_blocks(self._head(decision), now):
+                self._schedule(item, now + TURN_S)
             elif decision.kind in DAILY_RELAYS and (
                 cause := self._allowance.refusal(decision, now)
             ):
@@ -371,9 +377,8 @@ class DecisionRelayer:
         decision = item.decision
         self._relayed.labels(decision.kind, outcome.status.value).inc()
         self._log_refusal(item, outcome)
-        watcher = self._watchers.get(decision.chain)
-        if outcome.detail.endswith(DECISION_USED) and watcher and watcher.head:
-            self._used[decision.chain].add(decision.contract, decision.leaf, watcher.head.number)
+        if outcome.detail.endswith(DECISION_USED) and (head := self._head(decision)):
+            self._used[decision.chain].add(decision.contract, decision.leaf, head)
 
     def _log_refusal(self, item: PendingDecision, outcome: TaskOutcome) -> None:
         """Log a cause for which a decision failed twice in a row, once per chain and kind."""

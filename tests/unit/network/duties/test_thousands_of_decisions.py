@@ -4,6 +4,7 @@ from collections import Counter
 from dataclasses import replace
 from unittest.mock import AsyncMock
 
+import pytest
 import trio
 
 from keeper.common.hashing import keccak
@@ -108,6 +109,19 @@ async def test_a_backlog_that_awaits_finality_does_not_delay_a_takeover(autojump
     state = replace(keeper.snapshot.state, outstanding=(*executed, new))
     relayer.on_final(replace(keeper.snapshot, state=state))
     await run_for(4.5, relayer)
+    assert keeper.sent == {CHAIN: 1}
+
+
+@pytest.mark.parametrize(("block_s", "takes_over_s"), [(1, 4), (12, 24), (10**6, 32)])
+async def test_a_turn_lasts_two_blocks_unless_the_chain_makes_none(
+    autojump_clock, block_s, takes_over_s
+):
+    keeper = Keeper([void(1)])
+    keeper.watchers[CHAIN].block_s = block_s
+    relayer = keeper.relayer(me=1, size=4)
+    await run_for(takes_over_s - 0.5, relayer)
+    assert not keeper.sent
+    await run_for(1, relayer)
     assert keeper.sent == {CHAIN: 1}
 
 
