@@ -73,7 +73,6 @@ class CreditRule(DecisionRule):
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the credits and heartbeats of this view."""
         engine = context.engine
-        limits = active_limits(context, context.outstanding)
         due_heartbeats = heartbeats(context)
         reserved = shared_reserve(context.rules, "Credit")
         queues = Queues(context, "Credit", MAX_PER_VIEW - len(due_heartbeats), reserved)
@@ -98,6 +97,7 @@ class CreditRule(DecisionRule):
                 if (not request.limit or _is_funded(context, request.account))
                 and (request.chain, request.account) not in revoked
             ]
+        limits = active_limits(context, context.outstanding) if requests else {}
         paying = payments_of(context.outstanding if requests else ())
         in_order = in_service_order(context, requests, attrgetter("account"), attrgetter("limit"))
         for request in in_order[:MAX_EVALUATED]:
@@ -249,7 +249,7 @@ def _open_requests(context: Context, spec: ChainSpec, records: Records) -> list[
     now = clock.at_cut(context, spec.id) if context.rules.ignores_expired_credits else 0
     granted = perps.credit_limits(spec, records, now)  # these are decoded already
     if context.rules.ignores_unfunded_requests:  # without funds, it can only give a credit back
-        with_legs = indexed_accounts(unanswered, context.legs)
+        with_legs = set(indexed_accounts(unanswered, context.legs)).difference(in_flight_count)
         accounts = {account for account in with_legs if _is_funded(context, account)}.union(
             indexed_accounts(unanswered, granted), indexed_accounts(unanswered, in_flight_count)
         )

@@ -93,17 +93,18 @@ class ReleaseRule(DecisionRule):
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the next backoff state and this view's releases."""
         engine = context.engine
-        limits = active_limits(context, context.outstanding)
         queues = Queues(context, "Release", MAX_PER_VIEW)
         backoffs, requests = decode(state), _open_requests(context)
-        in_flight = payments_of(context.outstanding)
+        due = _due(context, queues, requests, backoffs)
+        outstanding = context.outstanding if due else ()  # most views need not read thousands
+        limits, in_flight = active_limits(context, outstanding), payments_of(outstanding)
         decisions: list[Decision] = []
         small = Counter(
             _queue_of(context, decision.chain)
-            for decision in context.outstanding
+            for decision in outstanding
             if decision.kind == "Release" and field_bytes(decision, 0) not in context.legs
         )
-        for name, request in _due(context, queues, requests, backoffs):
+        for name, request in due:
             if not queues.has_room(request.chain):
                 continue
             is_small = context.rules.omits_small_accounts and request.account not in context.legs
@@ -173,7 +174,7 @@ def _small_requests(context: Context, spec: ChainSpec) -> Iterator[WithdrawReque
 
 def _backoff_key(context: Context, request: WithdrawRequest) -> bytes:
     """Return a request's id. An omitted account is appended, so that a view can look it up."""
-    is_small = context.rules.omits_small_accounts and request.account not in context.legs
+    is_small = request.account not in context.legs and context.rules.omits_small_accounts
     return request_id(request) + (request.account if is_small else b"")
 
 
