@@ -12,8 +12,8 @@ from tests.support.clearing_model import USD, A, B, trader
 from tests.support.slow_finality import SlowNetwork, main_parameters
 
 FINAL_S, BASELINE = 960, 3
-REQUESTS = 10_000
-"""More requests of each kind than any queue holds."""
+REQUESTS = 6_000
+"""Requests of each kind: more than the goal, and fewer than the 9,360 that a queue holds."""
 
 
 def _network(rule_set: int, pool_usd: int) -> SlowNetwork:
