@@ -8,7 +8,16 @@ from typing import Annotated, Any
 import msgpack
 import pytest
 
-from keeper.common.codec import BigInt, Codec, Grouped, Inline, OmitDefault, SelfKeyed, Word
+from keeper.common.codec import (
+    BigInt,
+    CacheItems,
+    Codec,
+    Grouped,
+    Inline,
+    OmitDefault,
+    SelfKeyed,
+    Word,
+)
 
 
 class Level(IntEnum):
@@ -103,3 +112,13 @@ def test_the_blank_value_encodes_to_zero_bytes() -> None:
     assert codec.decode(b"") == ()
     with pytest.raises(ValueError, match="not canonical"):
         codec.decode(b"\x90")
+
+
+def test_cached_items_give_the_same_bytes_while_a_queue_changes() -> None:
+    cached = Codec[tuple[Place, ...]](CacheItems[tuple[Place, ...]])
+    plain = Codec[tuple[Place, ...]](tuple[Place, ...])
+    queue: tuple[Place, ...] = ()
+    for view in range(30):  # the items that leave are freed, so new ones can get their ids
+        queue = (*queue[view:], *(Place(view, bytes([at])) for at in range(20)))
+        assert cached.encode(queue) == plain.encode(queue)
+    assert cached.decode(plain.encode(queue)) == queue
