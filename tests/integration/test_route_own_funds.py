@@ -19,11 +19,11 @@ from keeper.bridges.hyperlane.lane import DISPATCH_TOPIC
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.cli.main import app
-from keeper.cli.policy.promote import promote_home
 from keeper.common.errors import StoreError
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber
 from keeper.settings.network import load
+from keeper.settings.promotion import promote_home
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import SenderRole

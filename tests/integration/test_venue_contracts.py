@@ -6,10 +6,10 @@ import pytest
 
 from keeper.chain.rpc import RpcError
 from keeper.chain.trio_web3 import call_getter, plain_web3
-from keeper.cli.venue.contracts import contract_warnings
 from keeper.common.units import ChainId
 from keeper.devnet.chains import AnvilSpec, run_anvil
 from keeper.devnet.contract_harness import ContractHarness
+from keeper.venues.contract_checks import contract_warnings
 from tests.support.anvil import anvil_binary
 
 __all__ = ["anvil_binary"]

@@ -27,7 +27,6 @@ from keeper.cli.guard.options import (
     Target,
     settings_of,
 )
-from keeper.cli.guard.order_copies import read_orders, save_copies, usable_copies
 from keeper.cli.guard.owner_wallet import DEFAULT_PORT, PANEL, Browser, KeyFile, OwnerWallet, Port
 from keeper.common.errors import ConfigError, LocalError, UnreachableError
 from keeper.common.hex_input import parse_address_option
@@ -42,9 +41,10 @@ from keeper.guard.planner import needed_limit
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext, read_status
+from keeper.guard.setup.copies import read_orders, save_copies, usable_copies
 from keeper.guard.setup.drafts import draft_file, forget_draft
 from keeper.guard.setup.grant import grant_orders
-from keeper.guard.setup.plan import AUTO_FUNDS, OrderOptions
+from keeper.guard.setup.plan import AUTO_FUNDS, OPEN_FEE_PPM, OPEN_FIXED_FEE, OrderOptions
 from keeper.guard.setup.renewal import (
     FOR_FUNDS,
     FOR_SALES,
@@ -57,8 +57,6 @@ from keeper.guard.setup.search import plan_orders
 from keeper.guard.status import AccountStatus
 
 ANYONE = "anyone"
-OPEN_FEE_PPM, OPEN_FIXED_FEE = 3_000, 2 * USD
-"""The default fee of an order that others may execute. It pays a rollup's gas on a calm day."""
 _ORDERS = "Orders"
 _ORDER_TERMS = ("total", "fee", "fixed_fee", "days", "executors", "publish")
 """The options that mean nothing without an order for the owner to sign."""

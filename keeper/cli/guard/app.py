@@ -25,7 +25,7 @@ from keeper.cli.common.output import (
     print_rows,
     print_table,
 )
-from keeper.cli.guard import closing, groups, margin, order_copies, orders, report
+from keeper.cli.guard import closing, groups, margin, orders, report
 from keeper.cli.guard.add import add
 from keeper.cli.guard.backtest import backtest
 from keeper.cli.guard.options import Address, OneVenue
@@ -184,7 +184,7 @@ def history(home: Home = Path(), as_json: JsonFlag = False) -> None:
 
 app.command()(orders.remove)
 app.command()(orders.revoke)
-app.command()(order_copies.export)
+app.command()(orders.export)
 app.command()(orders.serve)
 app.command()(margin.key)
 app.command()(groups.pair)

@@ -1,4 +1,4 @@
-"""`keeper guard revoke`, `remove` and `serve`: end an owner's orders, or execute other people's."""
+"""`keeper guard revoke`, `remove`, `export` and `serve`: end, copy or execute signed orders."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -6,6 +6,7 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated
 
+import msgspec
 import trio
 import typer
 from eth_utils.address import to_checksum_address
@@ -15,7 +16,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.cli.common import reload
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import print_progress, session_of
-from keeper.cli.common.output import Home, console, print_rows
+from keeper.cli.common.output import Home, console, print_json, print_rows
 from keeper.cli.guard import groups
 from keeper.cli.guard.options import Address, OneVenue
 from keeper.cli.guard.owner_wallet import (
@@ -36,9 +37,9 @@ from keeper.guard.discovery.search import noting, on_each_chain
 from keeper.guard.loans.protocols import BUILT_IN
 from keeper.guard.market import read_outputs
 from keeper.guard.orders import calls, reads
-from keeper.guard.orders.model import Order, SignedProtectOrder
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.context import GuardContext
+from keeper.guard.setup.copies import exported_accounts, owners_orders
 from keeper.guard.setup.drafts import draft_file, forget_draft
 from keeper.guard.setup.requests import OwnerRequests, by_allowance, unwind_cancel_call
 from keeper.guard.setup.search import Chains
@@ -54,21 +55,6 @@ from keeper.venues.deployments import known_deployments, section_of
 
 REVOCATION_GAS = 100_000
 """About twice the gas of a revocation, because wallets offer more than the current fee."""
-
-
-def owners_orders(
-    store: GuardStore, accounts: Sequence[GuardedAccount]
-) -> list[SignedProtectOrder[Order]]:
-    """Return the orders that the accounts' owners have signed, each once."""
-    stored = store.signed_orders()
-    return list(
-        dict.fromkeys(
-            signed
-            for account in accounts
-            for signed in stored.get(account.key, ())
-            if signed.order.terms.owner == account.owner
-        )
-    )
 
 
 def _chain_of(guard: GuardContext, account: GuardedAccount) -> ChainId:
@@ -396,6 +382,12 @@ def _offer_cancellation(transactions: Sequence[BridgeCall], until: int) -> None:
             for call in transactions
         ],
     )
+
+
+def export(address: Address, home: Home = Path()) -> None:
+    """Print an address's accounts and orders as JSON, for `add --orders` on a second keeper."""
+    guard, owner = GuardContext(home), parse_address_option(address, "ADDRESS")
+    print_json(msgspec.to_builtins(exported_accounts(guard, owner)))
 
 
 def serve(

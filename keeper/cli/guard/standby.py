@@ -12,11 +12,11 @@ from keeper.cli.common.options import AMOUNT, DURATION, HEALTH, PERCENT, amount_
 from keeper.cli.common.output import JsonFlag, console, print_json, print_out, print_rows
 from keeper.cli.common.trader import TokenName, with_client
 from keeper.cli.guard import standby_text
-from keeper.cli.guard.standby_costs import bid_warnings, compare_options, forecast_bids
 from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import gas
 from keeper.flows.client import Client, Release, StandbyQuote, standby
 from keeper.flows.client.connection import USDC
+from keeper.network.standby_costs import bid_warnings, compare_options, forecast_bids
 
 app = typer.Typer(
     no_args_is_help=True,

@@ -217,7 +217,7 @@ def _set_live(home: Path, policy: str) -> None:
     """Check a policy, and make it the home's live policy of its kind."""
     from keeper.cli.policy.app import failed_check  # loads the backtester
     from keeper.cli.policy.options import user_errors
-    from keeper.cli.policy.promote import promote_home
+    from keeper.settings.promotion import promote_home
 
     with user_errors():
         _, target = discovery.resolve(policy)

@@ -32,9 +32,9 @@ from keeper.cli.policy.options import (
     user_errors,
     with_progress,
 )
-from keeper.cli.policy.promote import promote_home
 from keeper.policy_runtime.versions import VersionStore
 from keeper.settings.config import load
+from keeper.settings.promotion import promote_home
 from policies.api import Kind, MarketView
 from policies.authoring import check as checks
 from policies.authoring import sample_views, scaffold

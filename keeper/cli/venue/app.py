@@ -33,7 +33,6 @@ from keeper.cli.common.output import (
     print_table,
 )
 from keeper.cli.venue.borrowers import export_borrowers, import_borrowers, on_chain
-from keeper.cli.venue.contracts import contract_warnings
 from keeper.cli.venue.report import report
 from keeper.cli.venue.speed import Forecast, measure_forecast
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
@@ -47,6 +46,7 @@ from keeper.transactions.calls import BatchCall
 from keeper.transactions.request import SenderRole
 from keeper.venues import close_contract, deployments, scaffold
 from keeper.venues.close_contract import Helper
+from keeper.venues.contract_checks import contract_warnings
 from keeper.venues.kinds import kind_of, names
 from keeper.venues.port import outputs
 from keeper.venues.settings import VenueSpec, open_venue, venues_of

@@ -36,6 +36,8 @@ from keeper.guard.position import Position, TokenPosition, find_token, to_unwind
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.routes import OrderRoute
 
+OPEN_FEE_PPM, OPEN_FIXED_FEE = 3_000, 2 * USD
+"""The default fee of an order that others may execute. It pays a rollup's gas on a calm day."""
 AUTO_FUNDS = "auto"
 TOTAL_DAYS = 3
 """By default an order may use its daily limit this often, and no larger approval is asked for."""

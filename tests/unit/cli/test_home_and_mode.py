@@ -12,12 +12,12 @@ from typer.testing import CliRunner
 from keeper.cli.common import reload as command_side
 from keeper.cli.common.amounts import parse_units
 from keeper.cli.main import app
-from keeper.cli.policy.promote import name_policy
 from keeper.common.errors import ConfigError
 from keeper.node import reload, startup
 from keeper.node.standalone import StandaloneNode
 from keeper.node.supervisor import locked
 from keeper.settings import config, keys
+from keeper.settings.promotion import name_policy
 from tests.support import conditions
 from tests.support.timeouts import fail_after
 

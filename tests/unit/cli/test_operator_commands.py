@@ -12,10 +12,10 @@ from keeper.cli.guard.options import parse_millionths
 from keeper.cli.main import app
 from keeper.cli.network import peers
 from keeper.cli.network.bond import parse_address_option
-from keeper.cli.policy.promote import promote_home
 from keeper.common.errors import ConfigError
 from keeper.flows.certified_state import account_id
 from keeper.settings import config
+from keeper.settings.promotion import promote_home
 from tests.support.clearing_model import NETWORK
 
 FILE = """[node]  # mine

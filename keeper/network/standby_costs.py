@@ -3,7 +3,6 @@
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from keeper.cli.guard.add import OPEN_FEE_PPM, OPEN_FIXED_FEE
 from keeper.common.amounts import dollars
 from keeper.common.chain_facts import GWEI, crash_fee
 from keeper.common.errors import FlowkeeperError
@@ -14,6 +13,7 @@ from keeper.flows.client import StandbyQuote
 from keeper.flows.client.account import prices
 from keeper.flows.client.connection import Connection
 from keeper.guard.loans.balances import ASSUMED_DOLLARS
+from keeper.guard.setup.plan import OPEN_FEE_PPM, OPEN_FIXED_FEE
 from policies.api import Act, Duty, Gas, Holding, MarketView, Price, Wide
 from policies.protection import DAY_MS, Protection
 

@@ -1,4 +1,4 @@
-"""`keeper guard export` and `add --orders`: copy an owner's orders to a second keeper."""
+"""Copy an owner's orders to a second keeper."""
 
 import json
 import time
@@ -9,13 +9,9 @@ from typing import Any
 import msgspec
 from eth_utils.address import to_checksum_address
 
-from keeper.cli.common.output import Home, console, print_json
-from keeper.cli.guard.options import Address
-from keeper.cli.guard.orders import owners_orders
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_text
 from keeper.common.formatting import chain_name
-from keeper.common.hex_input import parse_address_option
 from keeper.guard.discovery.search import known_name
 from keeper.guard.orders.model import Order, ProtectionOrder, SignedProtectOrder
 from keeper.guard.orders.typed_data import digest, dumps, loads
@@ -46,9 +42,27 @@ class ExportedAccount(msgspec.Struct, frozen=True):
         return GuardSettings(self.floor_ppm, self.target_ppm, self.daily_limit_uusd)
 
 
-def export(address: Address, home: Home = Path()) -> None:
-    """Print an address's accounts and orders as JSON, for `add --orders` on a second keeper."""
-    guard, owner = GuardContext(home), parse_address_option(address, "ADDRESS")
+def owners_orders(
+    store: GuardStore, accounts: Sequence[GuardedAccount]
+) -> list[SignedProtectOrder[Order]]:
+    """Return the orders that the accounts' owners have signed, each once."""
+    stored = store.signed_orders()
+    return list(
+        dict.fromkeys(
+            signed
+            for account in accounts
+            for signed in stored.get(account.key, ())
+            if signed.order.terms.owner == account.owner
+        )
+    )
+
+
+def exported_accounts(guard: GuardContext, owner: bytes) -> list[ExportedAccount]:
+    """Return an owner's accounts that have orders.
+
+    Raises:
+        ConfigError: there is none.
+    """
     with guard.open_database() as store:
         orders = {
             account: owners_orders(store, [account])
@@ -72,7 +86,7 @@ def export(address: Address, home: Home = Path()) -> None:
             where="ADDRESS",
             remedy="`keeper guard add ADDRESS --browser` signs them",
         )
-    print_json(msgspec.to_builtins([account for account in exported if account.orders]))
+    return [account for account in exported if account.orders]
 
 
 def read_orders(
@@ -129,7 +143,7 @@ def usable_copies(
     if not usable:
         raise ConfigError(notes[0] if notes else "there is no order", where="--orders")
     for note in notes:
-        console(err=True).print(f"warning: {note}", markup=False)
+        guard.session.report(f"warning: {note}")
     return usable
 
 
