@@ -10,7 +10,6 @@ The node may be running. If a root differs from the cut's, the endpoint's data d
 consensus state, and `differing` lists the chain.
 """
 
-import time
 from collections.abc import Iterable
 from contextlib import closing
 from dataclasses import dataclass
@@ -27,6 +26,7 @@ from keeper.chain.index.successors import merge_successors
 from keeper.chain.index.table import IndexedLog, Table, initial_table
 from keeper.chain.log_ranges import read_logs
 from keeper.chain.port import BlockRef, Log
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, StoreError
 from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.legs import Leg
@@ -83,7 +83,7 @@ class CertifiedState:
     def age_s(self) -> int:
         """The seconds since the view's tick."""
         tick_ms = self.spec.genesis_time_ms + self.view.header.tick * self.spec.tick_ms
-        return max(0, int(time.time() - tick_ms / 1000))
+        return max(0, int(CLOCK.unix() - tick_ms / 1000))
 
     @property
     def staleness_warning(self) -> str:

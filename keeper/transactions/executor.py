@@ -4,7 +4,6 @@ submit ─▶ mode ─▶ simulation, fees and nonce at once ─▶ ledger ─�
 wait   ◀───────────────────────────────────────────── task closed, or mined if that is enough
 """
 
-import time
 from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from dataclasses import replace
@@ -17,6 +16,7 @@ from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call, Chain, Fees, Receipt, Simulation
 from keeper.chain.preflight import Preflight
 from keeper.chain.rate_limit import Priority, priority
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
@@ -74,7 +74,7 @@ class Executor:
         schedules: Mapping[SenderRole, FeeSchedule] = FEE_SCHEDULES,
         metrics: Metrics | None = None,
         poll_s: float = 0.5,
-        clock: Callable[[], float] = time.time,
+        clock: Callable[[], float] = CLOCK.unix,
         native_price: Callable[[ChainId], int] = lambda _: 0,
     ) -> None:
         self.mode, self._chains, self._native_price = mode, chains, native_price

@@ -9,12 +9,12 @@ The thread that commits also reads the changed tasks, so that neither writers no
 thread switch for each task.
 """
 
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 import trio
 
+from keeper.common.clock import CLOCK
 from keeper.common.errors import LocalError
 from keeper.transactions.ledger import (
     LOOKUP_INTERVAL_S,
@@ -50,7 +50,7 @@ class GroupCommit:
         clock: returns unix seconds, for each task's history.
     """
 
-    def __init__(self, ledger: TransactionLedger, clock: Callable[[], float] = time.time) -> None:
+    def __init__(self, ledger: TransactionLedger, clock: Callable[[], float] = CLOCK.unix) -> None:
         self._ledger, self._clock = ledger, clock
         self._queue: list[_Write] = []
         self._work = trio.Event()

@@ -9,12 +9,13 @@ from keeper.chain.port import Call, Chain, Simulation
 from keeper.chain.preflight import Preflight, preflight
 from keeper.chain.sequence import in_sequence
 from keeper.common.errors import RemoteFault
+from keeper.common.schedule import Backoff
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import TransactionRequest
 
 _MAX_CONCURRENT_PREFLIGHTS = 2
 """The limit on one account's concurrent preflights. Later callers queue and share the next one."""
-_FIRST_PAUSE_S, _MAX_PAUSE_S = 0.5, 10.0
+_BACKOFF = Backoff(0.5, 10)
 """From the second failed preflight of a function in a row, its callers get that fault without a
 request for a pause that doubles. A preflight is ten calls or more, and callers retry at once."""
 STALL_S = 15.0
@@ -57,10 +58,14 @@ class _FailedPreflights:
     fault: RemoteFault
     since: float
     last_at: float
-    pause_s: float
+    count: int
+
+    @property
+    def pause_s(self) -> float:
+        return _BACKOFF.pause_s(self.count - 1) if self.count > 1 else 0
 
     def is_recent(self, now: float) -> bool:
-        return now < self.last_at + self.pause_s + _MAX_PAUSE_S
+        return now < self.last_at + self.pause_s + _BACKOFF.max_s
 
 
 class Preparer:
@@ -144,11 +149,8 @@ class Preparer:
         result = await self._in_turn(request, dependents)
         fault = result if isinstance(result, RemoteFault) else result.simulation
         if isinstance(fault, RemoteFault):
-            since, pause_s = now, 0.0
-            if last is not None:
-                since = last.since
-                pause_s = min(max(2 * last.pause_s, _FIRST_PAUSE_S), _MAX_PAUSE_S)
-            self._failures[function] = _FailedPreflights(fault, since, trio.current_time(), pause_s)
+            since, count = (last.since, last.count + 1) if last else (now, 1)
+            self._failures[function] = _FailedPreflights(fault, since, trio.current_time(), count)
         else:
             self._failures.pop(function, None)
         if isinstance(result, RemoteFault):

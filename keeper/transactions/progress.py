@@ -1,6 +1,5 @@
 """Record why a sender's tasks make no progress, for the status, the log and the metrics."""
 
-import math
 import re
 from collections.abc import Mapping
 
@@ -11,6 +10,7 @@ from keeper.chain.port import Fees
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
+from keeper.common.schedule import Backoff, Schedule
 from keeper.common.units import ChainId
 from keeper.transactions import admission
 from keeper.transactions.ledger import LedgerTask
@@ -19,9 +19,9 @@ from keeper.transactions.request import Obstacle, SenderRole, TaskOutcome, TaskS
 
 log = structlog.get_logger(__name__)
 
-_MAX_RETRY_S = 10.0
+ROUND_BACKOFF = Backoff(0, 10, share=1)
 """A failed round, a lost transaction, or a signed task that is too expensive is tried again at
-doubling intervals, and at least this often."""
+doubling intervals."""
 
 
 class SenderMetrics:
@@ -52,8 +52,8 @@ class SenderProgress:
         self.overdue: set[bytes] = set()
         """The tasks whose transactions several blocks have not included."""
         self.last_error, self.has_faulted = "", False
-        self.failing_since = math.inf
-        """Since when every round has had a fault."""
+        self.rounds = Schedule(ROUND_BACKOFF)
+        """A round with any fault counts as failed."""
         self.refusal = ""
         """The cause of failed broadcasts since the last accepted one, with its numbers removed."""
         self._read_error = ""
@@ -90,9 +90,10 @@ class SenderProgress:
         if read_fault is not None:
             self.fault(read_fault)
         if self.has_faulted:
-            self.failing_since = min(self.failing_since, trio.current_time())
+            self.rounds.fail(self.last_error)
         else:
-            self.last_error, self.failing_since = "", math.inf
+            self.rounds.succeed()
+            self.last_error = ""
         self.has_faulted = False
         self._update_stuck()
 
@@ -158,8 +159,3 @@ class SenderProgress:
 def _cause(error: str) -> str:
     """Return an error without its numbers and hashes, which change from block to block."""
     return re.sub(r"0x\w+|\d+", "", error)
-
-
-def retry_s(failing_since: float) -> float:
-    """Return the pause before the next try of something that has failed since a time."""
-    return max(0.0, min(trio.current_time() - failing_since, _MAX_RETRY_S))

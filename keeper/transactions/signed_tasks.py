@@ -1,21 +1,20 @@
 """Follow a sender's signed tasks: resend, replace, cancel or close each as `lifecycle` decides."""
 
-import math
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
-
-import trio
 
 from keeper.chain.port import Call, Header
 from keeper.chain.rejections import Rejection, rejection_of
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.schedule import Schedule
 from keeper.common.units import Wei, ppm_ceil
 from keeper.transactions import admission, fees, lifecycle
 from keeper.transactions.broadcaster import TaskBroadcaster
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import LedgerTask
+from keeper.transactions.progress import ROUND_BACKOFF
 from keeper.transactions.request import TaskState, deadline_passed
 
 _PLAIN_TRANSFER_GAS = 21_000
@@ -32,8 +31,8 @@ class SignedTasks:
         self._address = broadcaster.signer.address
         self.awaits_finality = False
         """Whether every open task is mined."""
-        self.lost_since = math.inf
-        """Since when no node shows an unmined transaction."""
+        self.lookups = Schedule(ROUND_BACKOFF)
+        """A lookup fails while no node shows an unmined transaction."""
 
     async def advance(
         self,
@@ -61,7 +60,7 @@ class SignedTasks:
             task.attempts[-1].hash in pending and not (observation.known or task.released)
             for task, observation in pairs
         )
-        self.lost_since = min(self.lost_since, trio.current_time()) if is_lost else math.inf
+        self.lookups.finish("no node shows the transaction" if is_lost else "")
         actions = self._decide(pairs, None)
         if any(self._needs_balance(*step) for step in actions):
             with suppress(RemoteFault):  # a refusal then shows what the account cannot pay
@@ -169,7 +168,7 @@ class SignedTasks:
                 else:
                     await self._replace(task, lowered, gas, head, cancels=True)
                     if not task.attempts[-1].cancels:  # the submitter may wait for its receipt
-                        self.lost_since = math.inf
+                        self.lookups.succeed()
 
     async def _cancel_gas(self) -> int:
         """Return the gas of a self-transfer; a rollup may charge its data as gas."""

@@ -19,6 +19,7 @@ from keeper.chain.port import BlockRef, Chain, Header
 from keeper.chain.rate_limit import Priority, priority
 from keeper.chain.reads import head_age
 from keeper.common.errors import RemoteFault
+from keeper.common.schedule import Schedule
 from keeper.transactions.broadcaster import TaskBroadcaster
 from keeper.transactions.fees import FeeSchedule
 from keeper.transactions.group_commit import GroupCommit
@@ -26,7 +27,7 @@ from keeper.transactions.ledger import LedgerTask, TransactionLedger
 from keeper.transactions.observer import SenderObserver
 from keeper.transactions.planned_tasks import PlannedTasks, queued_cap
 from keeper.transactions.preparation import Preparer
-from keeper.transactions.progress import SenderMetrics, SenderProgress, retry_s
+from keeper.transactions.progress import ROUND_BACKOFF, SenderMetrics, SenderProgress
 from keeper.transactions.request import SenderRole, TaskState
 from keeper.transactions.signed_tasks import SignedTasks
 from keeper.transactions.signer import Sender
@@ -71,7 +72,7 @@ class SenderWorker:
         self.wake, self.rounds = trio.Event(), 0
         self._reading: trio.CancelScope | None = None
         self._interrupted, self._busy, self._changed_at = False, True, 0.0
-        self._behind_since, self._behind_round_at = math.inf, -math.inf
+        self._whole_rounds = Schedule(ROUND_BACKOFF)
         self._last_handled: tuple[BlockRef, BlockRef, Mapping[bytes, TaskState]] | None = None
         """The head, final block and task states of the last complete round."""
 
@@ -102,8 +103,7 @@ class SenderWorker:
         slow = self._signed.awaits_finality and self.observer.slow_finality
         unchanged_s = trio.current_time() - self._changed_at
         delay_s = min(unchanged_s / 8, _MAX_FINALITY_POLL_S if slow else _MAX_POLL_S)
-        failing_since = min(self.progress.failing_since, self._signed.lost_since)
-        return max(self.poll_s, delay_s, retry_s(failing_since))
+        return max(self.poll_s, delay_s, self.progress.rounds.retry_s, self._signed.lookups.retry_s)
 
     async def _open_tasks(self) -> list[LedgerTask]:
         tasks = await trio.to_thread.run_sync(self.ledger.open_tasks, self.chain.id, self.role)
@@ -120,15 +120,11 @@ class SenderWorker:
         Such a node can show no receipt. Another node behind the same endpoint may, so whole rounds
         still run at growing intervals.
         """
-        now = trio.current_time()
         precedes = all(task.attempts and head.ref.number < task.attempts[0].block for task in tasks)
-        if not (precedes and head_age(self.chain).stale):
-            self._behind_since, self._behind_round_at = math.inf, -math.inf
-            return False
-        if now < self._behind_round_at:
+        stale = head_age(self.chain).stale if precedes else ""
+        if stale and not self._whole_rounds.is_due():
             return True
-        self._behind_since = min(self._behind_since, now)
-        self._behind_round_at = now + retry_s(self._behind_since)
+        self._whole_rounds.finish(stale)
         return False
 
     async def _round(self) -> None:

@@ -710,9 +710,9 @@ async def test_the_cancellation_of_a_lost_transaction_is_followed_without_a_paus
         await sent(at, lost)
         worker = at.executor._workers[CHAIN, lost.role]
         while not at.ledger.task(lost.key).attempts[-1].cancels:
-            lost_since = worker._signed.lost_since
+            failed = worker._signed.lookups.failures
             await at.block()
-        assert worker._signed.lost_since > lost_since
+        assert worker._signed.lookups.failures <= failed, "the count has begun again"
         nursery.cancel_scope.cancel()
 
 

@@ -6,7 +6,6 @@ because burned USDC stays unminted until its attestation (Circle's signature) is
 """
 
 import json
-import time
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -24,6 +23,7 @@ from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import send, session_of
 from keeper.cli.common.options import CHAIN, duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.files import read_json
 from keeper.common.hashing import keccak
@@ -109,7 +109,7 @@ async def send_test_transfer(
             remedy="raise the fee ceiling with `keeper bridge add --fee-ppm`",
         )
     value = {"bridge": name, "from": ends[0], "to": ends[1]} | sent
-    value["seconds"] = round(time.time() - value.pop("began_ms") / 1000, 1)
+    value["seconds"] = round(CLOCK.unix() - value.pop("began_ms") / 1000, 1)
     print_value("The transfer arrived", value, as_json=as_json)
 
 
@@ -167,7 +167,7 @@ async def _send(
     if ask:
         question = f"Send {amount} {asset} for a fee of at most {fee} {asset}, plus gas?"
         typer.confirm(question, abort=True, err=True)
-    began_ms = int(time.time() * 1000)
+    began_ms = CLOCK.unix_ms()
     # One at a time, because the deposit's gas can be estimated only after its approval is mined.
     sent = [(await send(settings, quote.crossing.origin, sender, [call]))[0] for call in calls]
     return {

@@ -14,7 +14,6 @@ import json
 import math
 import secrets
 import threading
-import time
 import webbrowser
 from collections.abc import Callable
 from typing import Any
@@ -25,6 +24,7 @@ import trio
 from keeper.bridges.port import BridgeCall
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.output import console
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, LocalError, RemoteFault
 from keeper.common.formatting import chain_name, sentence
 from keeper.common.units import ChainId
@@ -52,7 +52,7 @@ def poll_interval_s(answered_at: float) -> float:
 def safe_batches(page: WalletPage) -> dict[str, Any]:
     """Return a contract wallet's transactions as files for Safe's Transaction Builder, by chain."""
     batches: dict[str, Any] = {}
-    now_ms = int(time.time() * 1000)
+    now_ms = CLOCK.unix_ms()
     for request in page.requests if page.queued else ():
         if isinstance(call := request.content, BridgeCall):
             meta = {"name": page.title, "createdFromSafeAddress": page.account}

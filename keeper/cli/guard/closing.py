@@ -1,6 +1,5 @@
 """`keeper guard close`. `keeper.guard.margin` defines the terms."""
 
-import time
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any
@@ -19,6 +18,7 @@ from keeper.cli.common.output import (
 )
 from keeper.cli.common.reload import is_running
 from keeper.cli.guard.groups import GroupName, named_group
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ceil_div
 from keeper.guard.formatting import approx_dollars, duration
@@ -60,7 +60,7 @@ def _closing_plan(
             )
     readings = {key: running.hedging.reading(key) for key in accounts}
     limits = {group.id: CostLimit(max_cost, 0)} if max_cost else {}
-    inputs = HedgeInputs(int(time.time()), readings, accounts, cost_limits=limits)
+    inputs = HedgeInputs(CLOCK.unix_s(), readings, accounts, cost_limits=limits)
     _, *sides = priced_sides(group, accounts, inputs)
     legs = [state for side in sides for state in side.legs if state.value]
     for state in (state for side in sides for state in side.legs):
@@ -163,7 +163,7 @@ async def close(
     if starts:
         if guard.settings.node.mode != "live":
             raise ConfigError("the keeper is not in live mode", remedy="keeper mode live")
-        limit = CostLimit(plan["max_cost_uusd"], int(time.time()))
+        limit = CostLimit(plan["max_cost_uusd"], CLOCK.unix_s())
         with guard.open_database() as store:
             MarginStore(store.database).set_slice(group, plan["slice_uusd"], limit)
     if as_json:

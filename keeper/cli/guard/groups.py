@@ -2,7 +2,6 @@
 
 import re
 import secrets
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
@@ -18,6 +17,7 @@ from keeper.cli.common.onchain import session_of
 from keeper.cli.common.options import AMOUNT, PERCENT, duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
 from keeper.cli.guard.options import parse_millionths
+from keeper.common.clock import CLOCK
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import parse_address_option
@@ -321,7 +321,7 @@ async def pair(
     group = HedgeGroup(
         secrets.token_bytes(8), asset, tuple(legs), band_uusd, micro(limit), one_sided=one_sided,
         carry_alert_s=carry_alert, always_wait=always_wait, grace_s=grace_s,
-        counted_s=int(time.time()),
+        counted_s=CLOCK.unix_s(),
     )  # fmt: skip
     _check_loans(group, found)
     with guard.open_database() as store:

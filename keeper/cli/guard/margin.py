@@ -5,7 +5,6 @@ calls a function with a temporary guard that has read all accounts, or none with
 """
 
 import secrets
-import time
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -17,6 +16,7 @@ from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows
 from keeper.cli.guard.options import DEFAULT_DAILY_LIMIT
 from keeper.common import ecdsa
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import parse_address_option, read_bytes
 from keeper.common.units import PPM
@@ -136,7 +136,7 @@ async def key(
         raise ConfigError(
             "a signature needs the printed --nonce, and no --renew", where="--signature"
         )
-    user, nonce = "0x" + owners.pop().hex(), nonce or int(time.time() * 1000)
+    user, nonce = "0x" + owners.pop().hex(), nonce or CLOCK.unix_ms()
 
     async def approve(running: Guard) -> dict[str, Any]:
         exchange = _exchange(running, venue)

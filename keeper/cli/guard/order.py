@@ -4,7 +4,6 @@ To unwind is to repay a loan by selling its own collateral. A hedge order sells 
 health factor, so that the guard can reduce a long together with the short that hedges it.
 """
 
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -28,6 +27,7 @@ from keeper.cli.common.wallet import ask_in_browser
 from keeper.cli.guard.options import parse_millionths
 from keeper.cli.guard.owner_wallet import hex_option
 from keeper.common.abi import calldata
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import title
 from keeper.common.units import PPM, ChainId
@@ -153,7 +153,7 @@ async def order(
         else parse_millionths(below, "--below", "1.001", "2"),
         above_ppm=parse_millionths(above, "--above", "1.01", "20"),
         slip_bps=int(parse_percent(slip, "--slippage", 0, 10) * 10_000),
-        until=until or int(time.time()) + days * 86_400,
+        until=until or CLOCK.unix_s() + days * 86_400,
     )
     draft = draft_file(guard.settings.home, account.owner)
     if inputs.version == CURRENT_VERSION:

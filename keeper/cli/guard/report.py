@@ -5,7 +5,6 @@ loan's own collateral. A source's reserve is the balance that it spends. The row
 released in JSON; some are replaced for display.
 """
 
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -14,6 +13,7 @@ from eth_utils.address import to_checksum_address
 from keeper.cli.common.keeper_api import ask_if_running
 from keeper.cli.common.output import print_json, print_rows
 from keeper.cli.common.reload import is_running
+from keeper.common.clock import CLOCK
 from keeper.common.condition import Remedy
 from keeper.common.units import PPM
 from keeper.guard.drafts import draft_of
@@ -263,6 +263,6 @@ async def rehearse(guard: Guard, account: GuardedAccount) -> list[SourceSimulati
             error = error or ("" if limit_left >= USD else "the daily limit is used up")
         if not error:
             # `draft_of` builds the rescue's record, to which the venue adds its steps.
-            error = await venue.rehearse(draft_of(status, Action(source, amount), int(time.time())))
+            error = await venue.rehearse(draft_of(status, Action(source, amount), CLOCK.unix_s()))
         simulations.append(SourceSimulation(source, amount, error))
     return simulations

@@ -14,7 +14,6 @@ import json
 import os
 import secrets
 import shlex
-import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path
@@ -37,6 +36,7 @@ from keeper.cli.common.output import (
 )
 from keeper.cli.common.wallet import answer_of_length, ask_in_browser
 from keeper.common.amounts import dollars
+from keeper.common.clock import CLOCK
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.files import parse_json, read_text
@@ -311,7 +311,7 @@ def _check_date(
     except ValueError as error:
         return None, str(error)
     date = datetime.fromtimestamp(sealed_at, UTC).isoformat()
-    if max_age_s is not None and time.time() - sealed_at > max_age_s:
+    if max_age_s is not None and CLOCK.unix() - sealed_at > max_age_s:
         return date, f"its margins are from {date}, which is older than --max-age ({max_age_s:,} s)"
     return date, None
 

@@ -1,8 +1,8 @@
 """Connect a trader to a network's endpoints, send transactions, and wait for their results."""
 
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar
@@ -13,20 +13,18 @@ from keeper.chain.evm import codec
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Log
 from keeper.common.abi import calldata
-from keeper.common.errors import ConfigError, LocalError, RemoteFault, UnreachableError
+from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.hashing import keccak
-from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.flows.client.chains import BlockingSession
-from keeper.flows.client.errors import OutcomeUnknownError, RefusedError, StillPendingError, refusal
-from keeper.flows.client.reader import NetworkReader, revert_reason
+from keeper.flows.client.errors import OutcomeUnknownError, RefusedError, StillPendingError
+from keeper.flows.client.key_sender import KeySender
+from keeper.flows.client.reader import NetworkReader
 from keeper.flows.client.reader import find_token as find_token
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.notes import OutcomeUnknown, PendingTransactions
+from keeper.transactions.notes import PendingTransactions
 from keeper.transactions.session import Session
-from keeper.transactions.session_sender import SessionSender, WouldRevert
 from keeper.transactions.signer import Signer
-from keeper.transactions.steps import Steps
 
 hex_of = codec.to_hex
 
@@ -41,9 +39,6 @@ TIMEOUT_S = 3_600.0
 _REPORT_S, _MAX_POLL_S = 15.0, 12.0
 _MINING_S = 90.0
 """A receipt gets this much more time, so that a short timeout does not abandon a transaction."""
-_EXTRA_GAS = 50_000
-"""Covers storage that is written anew because a transaction was mined after the estimate, such as
-an allowance that the previous call has set to 0."""
 _APPROVE = "approve(address,uint256)"
 _APPROVAL_TOPIC = keccak(b"Approval(address,address,uint256)")
 
@@ -92,6 +87,10 @@ class MinedTransaction:
             where=self.transaction,
             remedy="look it up in a block explorer before you repeat the command",
         )
+
+
+def _batch(calls: Sequence[ContractCall]) -> list[BatchCall]:
+    return [BatchCall(call.to, call.data) for call in calls]
 
 
 @dataclass
@@ -201,7 +200,10 @@ class Connection(NetworkReader):
         self.progress(f"chain {chain}: {description}")
         if self.wallet is not None:
             return [self._send_by_wallet(self.wallet, chain, call, description) for call in calls]
-        return self.run(chain, partial(self._send_by_key, calls))
+        return [
+            MinedTransaction(hex_of(receipt.transaction), receipt.block.number, receipt.logs)
+            for receipt in self.run(chain, partial(self.key_sender.send, _batch(calls)))
+        ]
 
     def _is_contract_wallet(self, chain: ChainId) -> bool:
         """Return whether the owner is a contract such as a Safe, whose gas another account pays."""
@@ -218,66 +220,14 @@ class Connection(NetworkReader):
         noted = self.pending.calls() if self.pending and self.signer else ()
         if not any((call.to, call.data) in noted for call in calls):
             return False
-        batch = [BatchCall(call.to, call.data) for call in calls]
+        return self.run(chain, partial(self.key_sender.resumes, _batch(calls)))
 
-        async def ask(client: EvmChain) -> bool:
-            with self._locked_sender(client, batch) as sender:
-                return await sender.resumes(batch)
-
-        return self.run(chain, ask)
-
-    @contextmanager
-    def _locked_sender(
-        self, client: EvmChain, batch: Sequence[BatchCall]
-    ) -> Iterator[SessionSender]:
+    @property
+    def key_sender(self) -> KeySender:
+        """The sender of a connection that has the owner's key."""
         assert self.signer is not None
         assert self.pending is not None
-        # A client may live for months, so each call has its own budget, and its own sender, which
-        # sends no earlier call again after a reorg.
-        steps = Steps(self.progress)
-        steps.answered.add(client.id)
-        sender = SessionSender(
-            client, self.signer, self.pending, self.progress, steps, self.timeout_s, _EXTRA_GAS
-        )
-        try:
-            with sender.lock(batch):
-                yield sender
-        except OutcomeUnknown as error:
-            raise OutcomeUnknownError(str(error), where=f"chain {client.id}") from error
-
-    async def _send_by_key(
-        self, calls: Sequence[ContractCall], client: EvmChain
-    ) -> list[MinedTransaction]:
-        batch = [BatchCall(call.to, call.data) for call in calls]
-        with self._locked_sender(client, batch) as sender:
-            return await self._execute(sender, batch)
-
-    async def _execute(
-        self, sender: SessionSender, batch: list[BatchCall]
-    ) -> list[MinedTransaction]:
-        where = f"chain {sender.chain.id}"
-        try:
-            if await sender.resumes(batch[-1:]):  # it needs no approval that was not sent with it
-                batch = [call for call in batch if sender.is_noted(call)]
-            return [
-                MinedTransaction(hex_of(receipt.transaction), receipt.block.number, receipt.logs)
-                for receipt in await sender.execute(batch)
-            ]
-        except WouldRevert as error:
-            reason = revert_reason({"data": hex_of(error.output), "message": error.reason})
-            raise refusal(reason, sender.chain.id) from error
-        except (LocalError, RemoteFault) as error:
-            is_pending = [sender.is_noted(call) for call in batch]
-            if not is_pending[-1]:  # the earlier calls only prepare the last one
-                if isinstance(error, OutcomeUnknown):
-                    raise
-                if isinstance(error, RemoteFault) and error.reason is Reason.TX_REFUSED:
-                    raise RefusedError(error.detail, where=where) from error
-            if any(is_pending):
-                raise StillPendingError(str(error), where=where) from error
-            if isinstance(error, RemoteFault):
-                raise
-            raise RefusedError(str(error), where=where) from error
+        return KeySender(self.signer, self.pending, self.progress, self.timeout_s)
 
     def _send_by_wallet(
         self, wallet: Wallet, chain: ChainId, call: ContractCall, description: str
@@ -345,7 +295,7 @@ class Connection(NetworkReader):
                     with suppress(OutcomeUnknownError):  # the log shows the outcome
                         if self.resumes(chain, [call]):
                             # This removes the note, so that the same call can be sent again later.
-                            self.run(chain, partial(self._send_by_key, [call]))
+                            self.run(chain, partial(self.key_sender.send, _batch([call])))
                     return self.receipt(chain, transaction)
         return None
 

@@ -5,7 +5,6 @@ A filler delivers a cross-chain order for a fee.
 
 import fcntl
 import secrets
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,6 +13,7 @@ from typing import Any, Literal
 import msgspec
 
 from keeper.common.amounts import dollars
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.files import read_text, replace_file
 
@@ -67,7 +67,7 @@ class TraderIntent(msgspec.Struct):
     detail: str = ""
     index: int = 0
     id: str = msgspec.field(default_factory=lambda: secrets.token_hex(6))
-    created: int = msgspec.field(default_factory=lambda: int(time.time()))
+    created: int = msgspec.field(default_factory=CLOCK.unix_s)
 
     def __str__(self) -> str:
         lines = [f"{self.goal}: {self.state}" + (f" ({self.detail})" if self.detail else "")]

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 
 from keeper.common.amounts import dollars
+from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div, symbol_text
@@ -39,7 +40,7 @@ def monitor(connection: Connection, step: IntentStep, report: Callable[[str], No
             liquidate the account.
     """
     result = step.result
-    result.setdefault("until", int(time.time()) + step.terms["duration_s"])
+    result.setdefault("until", CLOCK.unix_s() + step.terms["duration_s"])
     result.setdefault("deposited_uusd", 0)
     result.setdefault("reductions", 0)
     result.setdefault("unprotected_checks", 0)
@@ -49,7 +50,7 @@ def monitor(connection: Connection, step: IntentStep, report: Callable[[str], No
         doubt = ""
         try:
             last_error, inputs = _round(connection, step, report)
-            if time.time() >= result["until"]:
+            if CLOCK.unix() >= result["until"]:
                 final.forget()
             if not last_error and inputs.state.positions:
                 last_error, doubt = _judge_final(final.read(inputs), step.terms["floor_ppm"])
@@ -66,11 +67,11 @@ def monitor(connection: Connection, step: IntentStep, report: Callable[[str], No
             summary = f"NOT CONFIRMED: {doubt}; {summary}"
         condition = summary if doubt else f"the health is above the level; {summary}"
         report(f"NOT PROTECTED: {last_error}" if last_error else condition)
-        if time.time() >= result["until"]:
+        if CLOCK.unix() >= result["until"]:
             if last_error:
                 raise RefusedError(f"{last_error}; {summary}")
             return summary
-        time.sleep(min(POLL_S, max(0.0, result["until"] - time.time())))
+        time.sleep(min(POLL_S, max(0.0, result["until"] - CLOCK.unix())))
 
 
 def _judge_final(margin: AccountMargin | None, floor: int) -> tuple[str, str]:

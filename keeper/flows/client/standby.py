@@ -4,7 +4,6 @@ quote ─▶ lock ─▶ show ─▶ cancel ─▶ the keepers release the rest
                             └────▶ escape, without them, 7 days after the order's end
 """
 
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -12,6 +11,7 @@ from pathlib import Path
 from keeper.chain.port import Log
 from keeper.common.abi import calldata
 from keeper.common.amounts import dollars, format_units
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
 from keeper.common.formatting import utc_time
 from keeper.common.hashing import keccak
@@ -496,7 +496,7 @@ class Standby:
                 orders.append(replace(order, detail="NOBODY IS ON DUTY: keepers ignore its tokens"))
                 continue
             # The wall clock keeps a chain that has stopped from showing an old duty as current.
-            now = int(time.time())
+            now = CLOCK.unix_s()
             try:
                 head = connection.head(terms.loan_chain)
                 now, stale = max(now, head.timestamp), staleness(terms.loan_chain, head)

@@ -5,7 +5,6 @@ client compares that with all duties of the same account. A keeper's answer list
 """
 
 import json
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -16,6 +15,7 @@ from keeper.chain.reads import read
 from keeper.common.abi import balance_of, calldata
 from keeper.common.amounts import format_units
 from keeper.common.chain_facts import crash_fee
+from keeper.common.clock import CLOCK
 from keeper.common.formatting import count, gas, utc_time
 from keeper.common.hex_input import read_bytes
 from keeper.common.units import symbol_text
@@ -182,7 +182,7 @@ def first_committee(
         epoch, since = json.loads(path.read_text())
         return int(epoch), int(since)
     contract = connection.address(chain, "Committee")
-    first = connection.read_word(chain.id, contract, "current()"), int(time.time())
+    first = connection.read_word(chain.id, contract, "current()"), CLOCK.unix_s()
     with suppress(OSError):
         folder.mkdir(parents=True, exist_ok=True)
         path.write_text(json.dumps(first))

@@ -5,7 +5,6 @@ nothing that moves funds depends on it.
 """
 
 import json
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -15,6 +14,7 @@ from typing import Annotated
 import msgspec
 
 from keeper.chain.head_age import HeadClock
+from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import keeper_name, utc_time
 from keeper.common.hex_input import read_bytes
@@ -102,7 +102,7 @@ class LockedOrder:
 
 def staleness(chain: int, head: Head) -> str:
     """Return why a chain's newest block is too old to describe the present, or ""."""
-    return HeadClock(chain).observe(head.number, head.timestamp, 0, time.time()).stale
+    return HeadClock(chain).observe(head.number, head.timestamp, 0, CLOCK.unix()).stale
 
 
 def find_locks(

@@ -1,7 +1,6 @@
 """Copy an owner's orders to a second keeper."""
 
 import json
-import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -9,6 +8,7 @@ from typing import Any
 import msgspec
 from eth_utils.address import to_checksum_address
 
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_text
 from keeper.common.formatting import chain_name
@@ -131,7 +131,7 @@ def usable_copies(
                 "it does not name this keeper; sign it again on the first keeper with"
                 f" --executor {to_checksum_address(keeper)}"
             )
-        elif terms.until < time.time():
+        elif terms.until < CLOCK.unix():
             causes[number] = f"it expired on {date_text(terms.until)}; sign and export it again"
         elif terms.chain not in guard.settings.endpoints:
             causes[number] = f"this home has no endpoint for {chain_name(terms.chain)}"

@@ -2,7 +2,6 @@
 
 import json
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from typer.testing import CliRunner
@@ -89,7 +88,7 @@ def test_account_show_prints_legs_margin_and_certainty(home: Path) -> None:
 def test_an_old_view_is_shown_with_a_warning(home, monkeypatch, age_s, stale):
     tick = certified_state.load_state(home).view.header.tick
     now = (NETWORK.genesis_time_ms + tick * NETWORK.tick_ms) / 1000 + age_s
-    monkeypatch.setattr(certified_state, "time", SimpleNamespace(time=lambda: now))
+    monkeypatch.setattr("time.time", lambda: now)
     account = ("account", "show", "0x" + ALICE.hex(), "--home", str(home))
     house = ("house", "show", "--home", str(home))
     for value in (json.loads(run(*account, "--json")), json.loads(run(*house, "--json"))[0]):

@@ -89,7 +89,7 @@ def proven(folder: Path, *more: object) -> Path:
 def test_the_reader_checks_holder_challenge_and_age(tmp_path, monkeypatch) -> None:
     clock = SimpleNamespace(id=NETWORK, genesis_time_ms=1_800_000_000_000, tick_ms=1_000)
     monkeypatch.setattr(standing.descriptor, "load", lambda path: clock)
-    monkeypatch.setattr(standing.time, "time", lambda: 1_800_000_000 + VIEW + 7_200)
+    monkeypatch.setattr("time.time", lambda: 1_800_000_000 + VIEW + 7_200)
     file = proven(tmp_path, "--holder", "A Fund", "--challenge", "7f3a")
 
     def verify(*options):

@@ -12,12 +12,13 @@ from keeper.chain.port import Simulation
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.flows.client import OutcomeUnknownError, RefusedError, StillPendingError
-from keeper.flows.client.connection import Connection, ContractCall
+from keeper.flows.client.connection import Connection
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.notes import PendingTransactions
 from keeper.transactions.signer import Signer
 from tests.unit.transactions.test_session_sender import FaultyChain
 
-APPROVE, DEPOSIT = ContractCall(b"\x01" * 20, b"approve"), ContractCall(b"\x02" * 20, b"deposit")
+APPROVE, DEPOSIT = BatchCall(b"\x01" * 20, b"approve"), BatchCall(b"\x02" * 20, b"deposit")
 NO_FUNDS = RemoteFault("endpoints", Reason.TX_REFUSED, "insufficient funds")
 
 
@@ -43,7 +44,7 @@ def connection(notes_file):
 def error_of(chain, connection):
     async def send(*calls):
         with pytest.raises((RefusedError, StillPendingError)) as caught:
-            await connection._send_by_key(calls, chain)
+            await connection.key_sender.send(calls, chain)
         return caught.type
 
     return send
@@ -71,7 +72,7 @@ async def test_a_call_that_is_still_running_is_neither_sent_again_nor_refused(
     if is_repeat:
         assert await error_of(APPROVE, DEPOSIT) is StillPendingError
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(connection._send_by_key, [APPROVE, DEPOSIT], chain)
+        nursery.start_soon(connection.key_sender.send, [APPROVE, DEPOSIT], chain)
         await trio.sleep(5)
         assert await error_of(APPROVE, DEPOSIT) is OutcomeUnknownError
         assert await error_of(DEPOSIT) is OutcomeUnknownError
@@ -89,7 +90,7 @@ async def test_a_repeat_gets_its_receipt_when_no_file_can_be_created(
     chain.mines = True
     with monkeypatch.context() as patch:
         patch.setattr("os.open", read_only)
-        assert len(await connection._send_by_key([DEPOSIT], chain)) == 1
+        assert len(await connection.key_sender.send([DEPOSIT], chain)) == 1
         assert await error_of(APPROVE) is RefusedError
     assert chain.nonces == 1
 
@@ -122,7 +123,7 @@ def test_a_resumed_step_accepts_the_faster_copy_that_it_finds(chain, connection,
     monkeypatch.setattr(Connection, "watch", lambda *_: lambda: [copy])
     monkeypatch.setattr(Connection, "receipt", lambda _self, _chain, transaction: transaction)
     with pytest.raises(StillPendingError):
-        connection.run(chain.id, partial(connection._send_by_key, [DEPOSIT]))
+        connection.run(chain.id, partial(connection.key_sender.send, [DEPOSIT]))
     chain.mined_nonce, chain.lookups = 1, [None] * 99
     assert connection.find_sent(chain.id, [DEPOSIT], bytes(32), 0) == "0xcc"
     assert not connection.pending.calls()
@@ -136,5 +137,5 @@ async def test_the_reason_of_a_refusal_is_the_contracts_own(chain, connection, m
 
     chain.simulate = revert
     with pytest.raises(RefusedError) as caught:
-        await connection._send_by_key([DEPOSIT], chain)
+        await connection.key_sender.send([DEPOSIT], chain)
     assert caught.value.reason == "token: paused"
