@@ -34,7 +34,7 @@ from keeper.transactions import fees, lifecycle
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.noted_task import SCHEDULE, NotedCall
 from keeper.transactions.notes import OutcomeUnknown, PendingTransactions
-from keeper.transactions.signer import Sender, UnsignedTransaction
+from keeper.transactions.signer import Sender, UnsignedTransaction, nonce_of
 from keeper.transactions.steps import Steps
 from keeper.transactions.web3signer import NotSigned
 
@@ -150,6 +150,9 @@ class SessionSender:
                 await self._confirm(sent)
             name = self._name(call)
             raws = self.notes.find(name)
+            if raws and (used := self.mined.get(nonce_of(raws[0]))) and used[0] not in raws:
+                self.notes.drop(name)  # another call of this command was mined with its nonce
+                raws = []
             sent.append(await (self._resume(name, raws) if raws else self._begin(call, sent)))
         receipts = await self._confirm(sent)
         with suppress(LocalError):  # the calls have succeeded, and a note expires by itself

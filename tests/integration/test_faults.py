@@ -94,6 +94,8 @@ def test_the_real_process_agrees_with_virtual_time(story, fault):
         ("full-block", "empty-list@venue@eth_getBlockReceipts@20+60"),
         ("network-verify", "null@hub@eth_call:0f41e0d2@2+60"),
         ("network-verify", "no-answer@hub@eth_chainId@0+0"),
+        ("network-verify", "empty-list@hub@eth_getLogs:28bdbdd3@2+60"),
+        ("network-verify", "lag@hub@eth_getBlockByNumber:finalized@2+0"),
         ("network-doctor", "null@hub@eth_call:0f41e0d2@2+60"),
         ("vault-hand-over", "full-disk@hub@eth_call:79416a39@2+60"),
         ("vault-hand-over", "null@hub@eth_call:0f41e0d2@2+60"),
@@ -134,6 +136,8 @@ def test_a_passing_fault_neither_ends_a_service_nor_multiplies_its_requests(stor
         ("order-renewal", "reorg@base@eth_sendRawTransaction:bdccc3f4@2+0"),
         # The node shows no allowance.
         ("order-revocation", "alternating-nodes@base@eth_sendRawTransaction:b6549f75@2+60"),
+        # The repeated command uses the nonce of a transaction that was never broadcast.
+        ("order-revocation", "kill-before@base@eth_sendRawTransaction:095ea7b3@2+60"),
         ("order-page", "lag@base@eth_getTransactionReceipt@2+60"),
         ("printed-revocation", "http-503@base@eth_getCode@2+0"),
     ],

@@ -17,8 +17,9 @@ from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.rpc import Rpc
 from keeper.common.abi import word
-from keeper.common.errors import ConfigError, LocalError
+from keeper.common.errors import ConfigError, LocalError, RemoteFault
 from keeper.common.hex_input import read_address
+from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, symbol, symbol_text
 from keeper.contracts import artifact, releases
 from keeper.contracts.records.bonds import PEER_TOPIC
@@ -247,7 +248,11 @@ async def committee_changes(hub: EvmChain, spec: NetworkSpec) -> list[str]:
     config, addresses = registered[1], [read_address(member) for member in registered[2:]]
     bonds, head = chain.contract("Bonds") or b"", (await hub.head()).ref
     peers = dict.fromkeys(addresses, b"")
-    for log in await hub.history([bonds], BlockNumber(chain.start_block), head, [PEER_TOPIC]):
+    logs = await hub.history([bonds], BlockNumber(chain.start_block), head, [PEER_TOPIC])
+    if not logs and int(await view(hub.endpoints, "Bonds", bonds, "admin", addresses[0]), 16):
+        detail = f"a member has joined, but they show no such log from block {chain.start_block} on"
+        raise RemoteFault("endpoints", Reason.MISSING_BLOCK, detail)
+    for log in logs:
         if (operator := log.topics[1][12:]) in peers:
             (peers[operator],) = decode(("bytes",), log.data)
             members = tuple(starmap(Member, peers.items()))

@@ -531,3 +531,19 @@ async def test_no_more_transactions_are_unmined_than_a_node_accepts(owner, ledge
     with trio.move_on_after(10):
         await owner.send([BatchCall(DEPOSIT.to, bytes([at])) for at in range(20)])
     assert len(ledger.pool) == MAX_IN_FLIGHT
+
+
+async def test_a_note_whose_nonce_the_repeated_command_has_used_is_signed_anew(
+    owner, ledger, autojump_clock
+):
+    """The first run ended before its broadcast arrived, and the second makes another call first."""
+    ledger.faults = [RemoteFault("node", Reason.ENDPOINT_DOWN, "no answer")] * 6
+    with pytest.raises(RemoteFault):
+        await owner.send([DEPOSIT])
+    second = repeated(owner)
+    await second.send([APPROVE])
+    await second.send([DEPOSIT])
+    assert [(nonce_of(raw), call_of(raw)[1]) for raw in ledger.pool] == [
+        (0, APPROVE.data),
+        (1, DEPOSIT.data),
+    ]
