@@ -12,7 +12,7 @@ parent's columns and cached values.
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, zip_longest
 from typing import Any, TypeVar
@@ -21,6 +21,7 @@ import numpy as np
 
 from keeper.common.hashing import keccak
 from keeper.common.legs import LegKind
+from keeper.common.units import PPM
 from keeper.margin import columns as col
 from keeper.margin.batch import NUMPY, PYTHON, evaluate_book, exposures, leg_values, rates_of
 from keeper.margin.columns import Exact, Margins, sum_by
@@ -68,23 +69,31 @@ class _Margins(Mapping[bytes, AccountMargin]):
         if margin is None:
             if (at := self.index(account)) is None:
                 raise KeyError(account)
-            margin = self.known[account] = self._compared(account, at)
+            margin = self.known[account] = self.engine.margin(self.engine.rows(self.legs[account]))
+            expected = margin.equity, margin.imr, margin.mmr, margin.requirement, margin.health_ppm
+            found = self.columns.amounts(at)
+            self._compare(
+                account, (*found, self.columns.local[at]), (*expected, margin.healthy_local)
+            )
         return margin
 
-    def _compared(self, account: bytes, at: int) -> AccountMargin:
-        rows, columns = self.engine.rows(self.legs[account]), self.columns
-        margin, first = self.engine.margin(rows), self.positions.starts[at]
-        expected = col.clamp(col.account_values(margin, *exposures(rows)))
-        expected += margin.healthy_local, *chain.from_iterable(map(leg_values, rows))
-        found = [*columns.values[:, at].tolist(), bool(columns.local[at])]
-        found += columns.legs[:, first : first + len(rows)].T.ravel().tolist()
+    def check(self, at: int) -> None:
+        """Compare all of an account's entries, also those that its margin does not contain."""
+        account, columns = self.positions.accounts[at], self.columns
+        if self.get(account) is not None:
+            rows, first = self.engine.rows(self.legs[account]), self.positions.starts[at]
+            found = columns.values[col.GROSS :, at].tolist()
+            found += columns.legs[:, first : first + len(rows)].T.ravel().tolist()
+            values = chain.from_iterable(map(leg_values, rows))
+            self._compare(account, found, [*col.clamp([*exposures(rows)]), *values])
+
+    def _compare(self, account: bytes, found: Sequence[int], expected: Sequence[int]) -> None:
         if found != expected and not self.audit.mismatch:
             wrong, right = next((a, b) for a, b in zip_longest(found, expected) if a != b)
             self.audit.mismatch = (
                 f"for account 0x{account.hex()}, numpy {np.__version__} gave {wrong} where the "
                 f"reference engine gave {right}"
             )
-        return margin
 
     def __iter__(self) -> Iterator[bytes]:
         return map(self.positions.accounts.__getitem__, self.columns.priced.nonzero()[0].tolist())
@@ -98,7 +107,7 @@ class Book:
 
     Args:
         marks: the view's prices, funding indices and state ages.
-        legs: the legs of every account, sorted by account.
+        legs: the legs of every account, in any order.
         parent: the book of the previous view, if it is known. This book does not refer to it.
         changed: the accounts whose legs may differ from the parent's; None if any may.
         audit: the record of differences between the engines. It adopts the parent's.
@@ -117,7 +126,7 @@ class Book:
         self.marks, self.legs = marks, legs
         splice = None
         if parent is None or changed is None:
-            positions = build(legs)
+            positions = build({account: legs[account] for account in sorted(legs)})
         elif changed:
             positions, splice = parent.positions.updated(legs, changed)
         else:
@@ -172,8 +181,8 @@ class Book:
     def _sample(self, view: int) -> None:
         step = max(1, min(SAMPLE_ROUND, len(self.accounts) // 2))
         first = int.from_bytes(keccak(view.to_bytes(8, "big"))) % step
-        for account in self.accounts[first::step]:
-            self._margins.get(account)
+        for at in range(first, len(self.accounts), step):
+            self._margins.check(at)
 
     def cached(self, name: str, inputs: tuple[object, ...], make: Callable[[], T]) -> T:
         """Return a value that depends on the columns and on `inputs`, compared by identity."""
@@ -188,10 +197,15 @@ class Book:
         at = self._margins.index(account)
         return None if at is None else self.columns.amounts(at)[0]
 
+    def mmr(self, account: bytes) -> int | None:
+        """Return an account's maintenance margin before netting, or None if it has no margin."""
+        at = self._margins.index(account)
+        return None if at is None else self.columns.amounts(at)[col.MMR]
+
     def is_unhealthy(self, account: bytes) -> bool:
         """Return whether an account has a margin that allows its liquidation."""
-        unhealthy = self.cached("unhealthy", (), lambda: set(self.select(self.columns.unhealthy)))
-        return account in unhealthy
+        at, columns = self._margins.index(account), self.columns
+        return at is not None and not (columns.local[at] and columns.values[col.HEALTH, at] >= PPM)
 
     def without(self, accounts: Iterable[bytes]) -> Bools:
         """Return the mask of all accounts except some."""
@@ -229,8 +243,8 @@ class Book:
     def legs_where(self, test: Callable[[RateKey], bool], owners: Bools | None = None) -> Ints:
         """Return the indices of the legs whose key passes a test, of the accounts of a mask."""
         positions = self.positions
-        chosen = np.array([test(key) for key in positions.keys], np.bool_)[positions.key]
-        return (chosen if owners is None else chosen & owners[positions.owner]).nonzero()[0]
+        chosen = np.array([test(key) for key in positions.keys], np.bool_).take(positions.key)
+        return (chosen if owners is None else chosen & owners.take(positions.owner)).nonzero()[0]
 
     def open_positions(
         self, owners: Bools, test: Callable[[RateKey], bool] = lambda key: True

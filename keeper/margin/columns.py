@@ -115,7 +115,8 @@ class Margins:
 
     def put(self, index: int, margin: AccountMargin, gross: int, direction: int) -> None:
         """Write one account that the reference engine computed."""
-        values = account_values(margin, gross, direction)
+        values = [margin.equity, margin.imr, margin.mmr, margin.requirement, margin.health_ppm]
+        values += gross, direction
         self.values[:, index] = clamped = clamp(values)
         self.local[index] = margin.healthy_local
         if clamped != values:
@@ -140,12 +141,6 @@ class Margins:
 
 
 _LOW = 0xFFFF_FFFF
-
-
-def account_values(margin: AccountMargin, gross: int, direction: int) -> list[int]:
-    """Return an account's exact entries for the rows of `Margins.values`."""
-    amounts = margin.equity, margin.imr, margin.mmr, margin.requirement
-    return [*amounts, margin.health_ppm, gross, direction]
 
 
 def clamp(values: list[int]) -> list[int]:

@@ -192,8 +192,9 @@ def margins(book: Positions, marks: Marks, rates: Sequence[Rate | None]) -> tupl
     firsts = starts.searchsorted(np.arange(0, starts[-1], CHUNK_LEGS)).tolist()
     for first, end in pairwise(dict.fromkeys([*firsts, len(book)])):
         accounts, legs = slice(first, end), slice(starts[first], starts[end])
-        chunk = _Chunk(book.rows[:, legs], book.owner[legs] - first, end - first, keys, model)
-        chunk.write(out.values[:, accounts], out.legs[:, legs])
+        owner = book.owner[legs] - first
+        chunk = _Chunk(book.rows[:, legs], out.legs[:, legs], owner, end - first, keys, model)
+        chunk.write(out.values[:, accounts])
         for venue, share in enumerate(shares):
             if share:
                 out.local[accounts] &= chunk.holds_locally(venue, share)
@@ -202,16 +203,16 @@ def margins(book: Positions, marks: Marks, rates: Sequence[Rate | None]) -> tupl
 
 
 class _Chunk:
-    """Values the legs of consecutive accounts. `wrong` marks the legs outside the guards."""
+    """Values consecutive accounts' `rows` into `legs`. `wrong` marks those outside the guards."""
 
     def __init__(
-        self, rows: Ints, owner: Ints, count: int, keys: _Keys, model: _ParameterArrays
+        self, rows: Ints, legs: Ints, owner: Ints, count: int, keys: _Keys, model: _ParameterArrays
     ) -> None:
         self._owner, self._count, self._keys, self._model = owner, count, keys, model
         self._key = key = rows[0]
-        is_perp = keys.kind[key] == _PERP
-        self.wrong: Bools = (keys.is_outside[key] != 0) | (rows[3] == INT_BOUND)
-        self._legs = np.zeros((col.LEG_FIELDS, len(key)), np.int64)
+        is_perp = keys.kind.take(key) == _PERP
+        self.wrong: Bools = (keys.is_outside.take(key) != 0) | (rows[3] == INT_BOUND)
+        self._legs = legs
         # Per leg: its signed value in the scenarios, its direction, IMR, MMR and cost of closing.
         self._delta, self._direction, self._imr, self._mmr, self._cost = np.zeros(
             (5, len(key)), np.int64
@@ -223,16 +224,20 @@ class _Chunk:
         """Value the collateral and the debts, and set the haircut on each account's debts."""
         keys = self._keys
         key, high, low = rows[:3].take(at, axis=1)
-        price, is_split, is_debt = keys.price[key], keys.is_split[key] != 0, keys.kind[key] == _DEBT
+        price, is_split, is_debt = (
+            keys.price.take(key),
+            keys.is_split.take(key) != 0,
+            keys.kind.take(key) == _DEBT,
+        )
         sign = 1 - 2 * is_debt
         size = np.where(is_split, high, high * SCALE + low) * sign
         extra = mul_floor(low * sign * is_split, price, SCALE)[0] if is_split.any() else None
-        value, _, wrong = mul_floor(size, price, keys.divisor[key], extra)
+        value, _, wrong = mul_floor(size, price, keys.divisor.take(key), extra)
         self.wrong[at] |= (price > 0) & (
             wrong | (high < 0) | ((high >= INT_BOUND // SCALE) & ~is_split)
         )
-        weighted = ppm_floor(value, keys.weight[key])
-        self._legs[col.LEG_VALUE, at], self._legs[col.LEG_EQUITY, at] = value, weighted
+        weighted = ppm_floor(value, keys.weight.take(key))
+        self._legs[col.LEG_VALUE][at], self._legs[col.LEG_EQUITY][at] = value, weighted
         self._direction[at] = weighted
         owed = (is_debt & (value != 0)).nonzero()[0]
         debts, owner = at[owed], self._owner[at[owed]]
@@ -245,19 +250,22 @@ class _Chunk:
         """Value the perps, and return each account's requirement after hedges are netted."""
         keys, cost = self._keys, self._model.parameters.leg_cost
         key, size, quote, funding = rows.take(at, axis=1)
-        value, rest, wrong = mul_floor(size, keys.price[key], keys.divisor[key])
-        accrued, _, too_large = mul_floor(size, funding - keys.funding[key], FUNDING_UNIT)
+        value, rest, wrong = mul_floor(size, keys.price.take(key), keys.divisor.take(key))
+        accrued, _, too_large = mul_floor(size, funding - keys.funding.take(key), FUNDING_UNIT)
         wrong |= too_large | ((np.abs(quote) | np.abs(funding)) >= VALUE_LIMIT)
         notional, magnitude = np.where(size > 0, value + (rest > 0), -value), np.abs(size)
-        added = -(-keys.concentration[key] * sqrt_ceil(magnitude) // CONCENTRATION_UNIT)
-        latency = keys.latency[key]
-        keep = np.maximum(keys.maintenance[key], keys.maintenance_floor[key] + added) + latency
-        initial = np.maximum(keys.initial[key], keys.initial_floor[key] + added) + latency
+        added = -(-keys.concentration.take(key) * sqrt_ceil(magnitude) // CONCENTRATION_UNIT)
+        latency = keys.latency.take(key)
+        keep = (
+            np.maximum(keys.maintenance.take(key), keys.maintenance_floor.take(key) + added)
+            + latency
+        )
+        initial = np.maximum(keys.initial.take(key), keys.initial_floor.take(key) + added) + latency
         self.wrong[at] |= wrong | ((keep | initial) >= RATIO_LIMIT)
         costs = (size != 0) * cost
         legs = self._legs
-        legs[col.LEG_VALUE, at], legs[col.LEG_EQUITY, at] = value, value + quote + accrued
-        legs[col.LEG_NOTIONAL, at], legs[col.LEG_SIZE, at] = notional, magnitude
+        legs[col.LEG_VALUE][at], legs[col.LEG_EQUITY][at] = value, value + quote + accrued
+        legs[col.LEG_NOTIONAL][at], legs[col.LEG_SIZE][at] = notional, magnitude
         self._delta[at] = self._direction[at] = value
         self._imr[at] = ppm_ceil(notional, initial) + costs
         self._mmr[at], self._cost[at] = ppm_ceil(notional, keep) + costs, costs
@@ -272,7 +280,7 @@ class _Chunk:
         across several chains adds the highest surcharge of their bridges.
         """
         keys, basis = self._keys, self._model.basis
-        underlying = keys.underlying[key]
+        underlying = keys.underlying.take(key)
         place = owner * len(basis) + underlying
         order = place.argsort(kind="stable")
         ordered = place[order]
@@ -286,8 +294,8 @@ class _Chunk:
         np.add.at(net, hedge, signed)
         np.add.at(gross, hedge, np.abs(signed))
         np.maximum.at(ratio, hedge, keep)
-        np.maximum.at(surcharge, hedge, keys.surcharge[key])
-        chain = keys.chain[key]
+        np.maximum.at(surcharge, hedge, keys.surcharge.take(key))
+        chain = keys.chain.take(key)
         crosses[hedge[chain != chain[firsts][hedge]]] = 1
         net, divergence = np.abs(net), basis[underlying[firsts]] + surcharge * crosses
         required = ppm_ceil(net, ratio) + ppm_ceil((gross - net) >> 1, divergence)
@@ -315,10 +323,9 @@ class _Chunk:
             gain[large] = (shocks @ high + shocks @ low // PPM).min(axis=0)
         return -gain
 
-    def write(self, values: Ints, legs: Ints) -> None:
-        """Write the accounts' rows of `Margins.values`, and their legs' rows."""
-        owner, group = self._owner, self._keys.group[self._key]
-        legs[:] = self._legs
+    def write(self, values: Ints) -> None:
+        """Write the accounts' rows of `Margins.values`."""
+        owner, legs, group = self._owner, self._legs, self._keys.group.take(self._key)
         values[col.EQUITY] = self._sum(owner, legs[col.LEG_EQUITY])
         values[col.IMR], values[col.MMR] = self._sum(owner, self._imr), self._sum(owner, self._mmr)
         values[col.GROSS] = self._sum(owner, legs[col.LEG_NOTIONAL]) + self._debt
@@ -329,6 +336,6 @@ class _Chunk:
 
     def holds_locally(self, venue: int, share_ppm: int) -> Bools:
         """Return whether each account holds at a venue the given share of its MMR there."""
-        here = (self._keys.venue[self._key] == venue).nonzero()[0]
-        equity = self._sum(self._owner[here], self._legs[col.LEG_EQUITY, here])
+        here = (self._keys.venue.take(self._key) == venue).nonzero()[0]
+        equity = self._sum(self._owner[here], self._legs[col.LEG_EQUITY][here])
         return equity >= ppm_ceil(self._sum(self._owner[here], self._mmr[here]), share_ppm)

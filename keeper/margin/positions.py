@@ -120,7 +120,7 @@ class Positions:
     def updated(self, legs: Legs, changed: Collection[bytes]) -> "tuple[Positions, Splice]":
         """Return the columns of `legs`, in which only the accounts `changed` may differ.
 
-        The accounts of both are sorted. Only the legs of the changed accounts are read.
+        The accounts are sorted here, and stay so. Only the legs of the changed accounts are read.
         """
         old, count = self.accounts, len(self.accounts)
         replaced, places, added = [], [], {}
@@ -145,12 +145,10 @@ class Positions:
         if wide:
             moved = np.flatnonzero(rows[3] == INT_BOUND).tolist()
             wide = {at: wide[int(source[at])] for at in moved}
-        is_same = replaced == places and all(
-            old[at] == account for at, account in zip(places, added, strict=True)
-        )
-        accounts, ids = (
-            (old, self.ids) if is_same else (tuple(legs), spliced(self.ids, new.ids, order))
-        )
+        accounts, ids = old, self.ids
+        if [old[at] for at in replaced] != list(added):
+            ids = spliced(ids, new.ids, order)
+            accounts = ids.view("V32").tolist()
         return Positions(new.keys, accounts, ids, starts, rows, wide), Splice(new, order, source)
 
 

@@ -150,7 +150,7 @@ class Snapshot:
 
     @property
     def legs(self) -> Mapping[bytes, tuple[Leg, ...]]:
-        """The legs of every account, sorted by account."""
+        """The legs of each account, for looking up single accounts."""
         return self.book.legs
 
     @property

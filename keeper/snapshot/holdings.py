@@ -79,9 +79,10 @@ class LegSources:
 def legs_at(
     network: NetworkSpec, current: LegSources, before: tuple[LegSources, Legs] | None
 ) -> tuple[Legs, Collection[bytes] | None]:
-    """Return the legs sorted by account, and the accounts whose legs differ from the parent's.
+    """Return the legs by account, and the accounts whose legs differ from the parent's.
 
-    The second is None if all accounts were read again.
+    The second is None if all accounts were read again. The order of the accounts depends on this
+    keeper's history; the book has them sorted.
 
     Args:
         network: the contents of network.json.
@@ -111,12 +112,13 @@ def legs_at(
     }
     if not differing:
         return old_legs, ()
-    legs = {**old_legs, **differing}
-    has_new = len(legs) > len(old_legs)
+    legs = dict(old_legs)
     for account, account_legs in differing.items():
-        if not account_legs:
+        if account_legs:
+            legs[account] = account_legs
+        else:
             del legs[account]
-    return ({at: legs[at] for at in sorted(legs)} if has_new else legs), differing.keys()
+    return legs, differing.keys()
 
 
 def _adjusted(

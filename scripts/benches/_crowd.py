@@ -21,6 +21,7 @@ from keeper.network.epoch.member import rules
 from keeper.network.runners.auction.bidder import Bidder
 from keeper.network.runners.auction.market_view import desired_bids_of, market_view
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
+from keeper.snapshot.competition.bids import MAX_BIDS
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import MissingInputs, derive, payload_bytes
 from policies import api
@@ -158,6 +159,7 @@ class Crowd(model.ClearingEnv):
             self.policy_view_s = time.process_time() - began
             acts, _ = Liquidation().decide(view, b"")
             wanted = desired_bids_of(acts, {task.target.subject: task for task in state.tasks})
+            del wanted[2 * MAX_BIDS :]  # among more, the revisions' bidders choose differently
         for bidder in self._bidders:
             bodies, _ = bidder.follow(self.number, state)
             for vector in bidder.vectors.values():

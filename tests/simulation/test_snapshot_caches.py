@@ -17,7 +17,7 @@ def both_ways(setting: Any, tables: Any, parent: Any, *more: Any) -> Any:
     anew = derive(setting, tables, bare, *more)
     assert not isinstance(cached, MissingInputs)
     assert not isinstance(anew, MissingInputs)
-    assert list(cached[0].legs.items()) == list(anew[0].legs.items())
+    assert cached[0].legs == anew[0].legs
     assert list(cached[0].margins.items()) == list(anew[0].margins.items())
     assert not cached[0].book.mismatch  # the line above has compared every account
     assert cached[0] == anew[0]

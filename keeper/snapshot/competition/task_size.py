@@ -98,7 +98,7 @@ class TaskSizer:
         context = self.context
         if not context.rules.plans_closes or not context.network.contracts.award_names_bonus:
             return {}
-        rates, margins = dict(self.before.rates), context.margins
+        rates, book = dict(self.before.rates), context.book
         with_several = self._with_several_positions() if awards else set[bytes]()
         for award in awards:
             target = award.task.target
@@ -107,10 +107,10 @@ class TaskSizer:
                 rates[key] = min(rates.get(key, PPM), award.task.bonus_ppm)
         awarded = {award.task.target.account for award in awards}
         kept = sorted(
-            (-margin.mmr, (account, underlying))
+            (-mmr, (account, underlying))
             for account, underlying in rates
-            if (margin := margins.get(account)) is not None
-            and (account in awarded or not margin.healthy)
+            if (mmr := book.mmr(account)) is not None
+            and (account in awarded or book.is_unhealthy(account))
             and self._sides(account)
         )
         return {key: rates[key] for _, key in kept[:MAX_RATES]}

@@ -60,6 +60,7 @@ def test_every_question_has_the_reference_answer(seed, extreme):
         margins, columns = reference(book), book.columns
         assert list(book.accounts) == list(book.legs)
         assert list(book.margins.items()) == list(margins.items())
+        book.check(seed)
         assert not book.mismatch
         assert columns.totals() == tuple(
             sum(getattr(margin, name) for margin in margins.values())
@@ -68,6 +69,7 @@ def test_every_question_has_the_reference_answer(seed, extreme):
         for name in NAMES:
             margin = margins.get(name)
             assert book.equity(name) == (margin and margin.equity)
+            assert book.mmr(name) == (margin and margin.mmr)
             assert book.is_unhealthy(name) == (margin is not None and not margin.healthy)
         priced = columns.priced
         assert list(book.largest(priced)) == sorted(margins, key=lambda at: -margins[at].mmr)
