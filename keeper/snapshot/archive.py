@@ -72,8 +72,8 @@ class Archive:
         self._chunks = ChunkWriter(SELECT_ROOTS)
         self._requested: dict[bytes, int] = {}
         """The final view at the last request of a block's state, by digest, oldest first."""
-        self._newest: tuple[bytes, SnapshotState] | None = None
-        """The digest and the state that were read last. Five components read them at a start."""
+        self._newest: tuple[tuple[bytes, int], SnapshotState] | None = None
+        """The last state read, with its digest and its root. Five components read it at a start."""
 
     def _select(self, where: str, arguments: tuple[object, ...] = ()) -> list[ArchivedView]:
         rows = self._store.read(f"{_SELECT} {where}", arguments)
@@ -96,7 +96,7 @@ class Archive:
                 ),
             )
             row = header.view, digest, store(snapshot.state.chunks())
-            rows.execute("INSERT OR IGNORE INTO states VALUES (?, ?, ?)", row)
+            rows.execute("INSERT OR REPLACE INTO states VALUES (?, ?, ?)", row)
             self._prune_states(rows, header.view, digest)
             index_leaves(rows, header.view, [decision.leaf for decision in snapshot.decisions])
             pruned = rows.execute(f"{_COUNT} WHERE view < ?", (oldest,)).fetchone()
@@ -278,8 +278,8 @@ class Archive:
             if row is None:
                 return None
             view, digest, chunk = row
-            if self._newest is None or self._newest[0] != digest:
-                self._newest = digest, decode_state(read_chunks(rows, chunk))
+            if self._newest is None or self._newest[0] != (digest, chunk):
+                self._newest = (digest, chunk), decode_state(read_chunks(rows, chunk))
             return view, self._newest[1]
 
 
