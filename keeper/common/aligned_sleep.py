@@ -14,7 +14,11 @@ BACKGROUND_SHARE = 0.04
 """The share of the time that a periodic check may take, so that a busy keeper acts first."""
 
 
+def aligned_deadline(seconds: float) -> float:
+    """Return the multiple of `ALIGNMENT_S` that is nearest to `seconds` from now."""
+    return round((trio.current_time() + seconds) / ALIGNMENT_S) * ALIGNMENT_S
+
+
 async def aligned_sleep(seconds: float) -> None:
     """Sleep for about `seconds`, until the nearest multiple of `ALIGNMENT_S`."""
-    intervals = round((trio.current_time() + seconds) / ALIGNMENT_S)
-    await trio.sleep_until(intervals * ALIGNMENT_S)
+    await trio.sleep_until(aligned_deadline(seconds))

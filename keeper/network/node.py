@@ -69,6 +69,15 @@ ADMIT_INTERVAL_S = 1.0
 """The delay until a newly bonded keeper is admitted. Its dials are retried meanwhile."""
 
 
+def native_price(chain: ChainId, market: bytes | None, fed: Iterable[tuple[bytes, int]]) -> int:
+    """Return the price of a chain's native token from any feed, or else its assumed price."""
+    token = CHAINS[chain][1] if chain in CHAINS else "ETH"
+    if market == symbol("ETH-USD"):  # the default, also on chains with another native token
+        market = symbol(f"{token}-USD")
+    fed_price = next((price_e8 for name, price_e8 in fed if name == market), 0)
+    return fed_price or ASSUMED_DOLLARS[token] * int(10**PRICE_DECIMALS)
+
+
 class Node(BaseNode):
     """One keeper of a network."""
 
@@ -255,14 +264,9 @@ class Node(BaseNode):
         return None
 
     def _native_price(self, chain: ChainId) -> int:
-        """Return the price of a chain's native token from any feed, or else its assumed price."""
-        token = CHAINS[chain][1] if chain in CHAINS else "ETH"
-        market = self.config.native_token_markets.get(chain)
-        if market == symbol("ETH-USD"):  # the default, also on chains with another native token
-            market = symbol(f"{token}-USD")
         prices = (price for watcher in self.watchers.values() for price in watcher.prices)
-        fed_price = next((price.price_e8 for price in prices if price.market == market), 0)
-        return fed_price or ASSUMED_DOLLARS[token] * int(10**PRICE_DECIMALS)
+        fed = ((price.market, price.price_e8) for price in prices)
+        return native_price(chain, self.config.native_token_markets.get(chain), fed)
 
     def _on_evidence(self, evidence: Evidence) -> None:
         self.equivocations += 1

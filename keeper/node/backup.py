@@ -17,7 +17,6 @@ import shutil
 import sqlite3
 import tarfile
 import tempfile
-import time
 import zlib
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -27,6 +26,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import IO, cast
 
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
 from keeper.common.text import printable
 from keeper.settings import config
@@ -151,7 +151,7 @@ def restore(source: Path, home: Path) -> None:
     try:
         home.mkdir(parents=True, exist_ok=True, mode=0o700)
         # The markers come first and the settings last, so that a killed restore cannot vote.
-        _write(home / "keys" / RESTORED_FILE, BytesIO(f"{int(time.time())}\n".encode()))
+        _write(home / "keys" / RESTORED_FILE, BytesIO(f"{CLOCK.unix_s()}\n".encode()))
         _write(
             home / "keys" / SIGNED_MARKER_FILE, BytesIO(b"these keys may have signed payments\n")
         )

@@ -17,11 +17,12 @@ from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm.client import connect
 from keeper.chain.rpc import Rpc, malformed
 from keeper.common.errors import ConfigError
+from keeper.common.schedule import Backoff, Schedule
 from keeper.common.units import ChainId
 
 log = structlog.get_logger(__name__)
 
-PAUSE_S, MAX_PAUSE_S = 0.5, 5.0
+RETRY = Backoff(0.5, 5, share=0.5)
 """The pause between two checks is half of the time waited so far, within these limits."""
 TIMEOUT_S = 3.0
 """Startup waits this long for all chains, to reject a wrong endpoint before any work is done."""
@@ -88,7 +89,7 @@ async def until_reached(
             )
 
     endpoints, last_error = Endpoints([connect(url) for url in urls]), ""
-    began, needed = trio.current_time(), 1 if failover else endpoints.quorum
+    checks, needed = Schedule(RETRY), 1 if failover else endpoints.quorum
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(endpoints.run)
@@ -108,9 +109,9 @@ async def until_reached(
                     )
                 if len(answers) >= needed:
                     break
-                report_wait(f"{len(answers)} of {len(urls)} endpoints answer: {last_error}")
-                waited_s = trio.current_time() - began
-                await trio.sleep(min(max(PAUSE_S, waited_s / 2), MAX_PAUSE_S))
+                checks.fail(f"{len(answers)} of {len(urls)} endpoints answer: {last_error}")
+                report_wait(checks.failure)
+                await trio.sleep(checks.retry_s)
             nursery.cancel_scope.cancel()
     finally:
         await endpoints.aclose()

@@ -126,8 +126,7 @@ def list_only(shop: DashboardFixture, accounts: Sequence[bytes]) -> None:
 
 async def test_the_account_list_follows_accounts_that_close_and_open(tmp_path: Path) -> None:
     shop = DashboardFixture(tmp_path, traders=20)
-    fall = {"fall_ppm": 100_000, "health_ppm": 0, "state": "act", "then": "liquidated"}
-    shop.dashboard.accounts._after_price_falls = lambda legs: [fall]
+    shop.report()
     shop.poll()
     ranked = [bytes.fromhex(account[2:]) for account in shop.dashboard.accounts.find("")]
 

@@ -130,7 +130,7 @@ class DashboardFixture:
         )
         self.work.session = SimpleNamespace(missing_votes=dict, last_error="")
         self.work.auction = SimpleNamespace(
-            policy=SimpleNamespace(host=SimpleNamespace(faults={})), recent=[]
+            policy=SimpleNamespace(host=SimpleNamespace(faults={})), recent=[], unfunded=0
         )
         self.parts = cast(
             NodeComponents,
@@ -168,11 +168,11 @@ class DashboardFixture:
             chains=dict.fromkeys((A, B), ChainSection(("http://127.0.0.1:1",))),
         )
         balances = {chain: {"urgent": GasBalance(ME, 10**18, 900)} for chain in (A, B)}
-        gas, clock = Mock(GasBalanceMonitor, balances=balances), _PageClock(self)
+        self.gas, clock = Mock(GasBalanceMonitor, balances=balances), _PageClock(self)
         checks = NetworkConditions(self.parts, self.epochs, self.status, clock)
         self.monitor = Monitor((checks, ConsensusConditions(self.parts, self.epochs, clock)), clock)
         self.dashboard = NetworkDashboard(
-            self.parts, self.epochs, self.status, config, self.event_log, gas
+            self.parts, self.epochs, self.status, config, self.event_log, self.gas
         )
         self.overview = Overview(
             self.dashboard.name,

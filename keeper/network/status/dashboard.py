@@ -90,7 +90,7 @@ class NetworkDashboard:
             status,
             config.native_token_markets,
         )
-        self._config = config
+        self._config, self._gas, self._unfunded = config, gas, 0
         self._consensus_log = StoreLog(parts.store)
         self._view_samples: deque[tuple[float, int]] = deque(maxlen=VIEW_SAMPLES)
         self._earnings = Earnings(
@@ -118,8 +118,11 @@ class NetworkDashboard:
         self._events.poll()
         self._income.poll(now)
         self._routing.poll()
-        if self._epochs.work is not None:
-            self._view_samples.append((now, self._epochs.work.state.view))
+        if (work := self._epochs.work) is not None:
+            self._view_samples.append((now, work.state.view))
+            if work.auction.unfunded > self._unfunded:
+                self._gas.doubt()
+            self._unfunded = work.auction.unfunded
 
     def _marks(self) -> Marks | None:
         """Return the prices and funding indices of the latest risk report."""

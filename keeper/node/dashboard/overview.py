@@ -28,6 +28,7 @@ from keeper.common.condition import Condition, Remedy
 from keeper.common.formatting import chain_name, sentence
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
+from keeper.common.schedule import Schedule
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.objects import (
     HistorySection,
@@ -158,9 +159,7 @@ class Overview:
         """By key, the labels of the alerts in the gauge. Several alerts can share their labels."""
         self._tracker = AlertTracker(event_log.announced_alerts())
         self._setup, self._conditions = setup, conditions
-        self._polled, self._has_polled = trio.Event(), False
-        self._loop_polled_at = math.inf
-        """When `run` last completed a poll."""
+        self._polled, self._polls = trio.Event(), Schedule(clock=clock)
         self._clients = 0
         self._sections: dict[str, bytes] = {}
 
@@ -175,14 +174,13 @@ class Overview:
                 nursery.start_soon(self._notifier.run)
             while True:
                 self.poll(self._clock.now())
-                self._loop_polled_at = self._clock.now()
                 await aligned_sleep(POLL_S)
 
     def poll(self, now: float) -> None:
         """Poll every source once."""
         for source in self.sources:
             source.poll(now)
-        changes, self._has_polled = self._tracker.step(now, self._conditions()), True
+        changes = self._tracker.step(now, self._conditions())
         for change in changes:
             self._add_to_history(change)
         if changes:
@@ -192,6 +190,7 @@ class Overview:
         # Publishing comes after storing, so a failed write delays a notification but loses none.
         for change in changes:
             self._publish(change)
+        self._polls.succeed()
         if self._clients:
             self._sections = self._server_sent_events(now)
         self._polled.set()
@@ -229,9 +228,9 @@ class Overview:
     def verdict(self, now: float) -> AlertVerdict:
         """Return the overall status. It is never fine without a recent poll."""
         active = self._tracker.active(now)
-        if not self._has_polled:
+        if (age_s := self._polls.age_s) == math.inf:
             active.append(Alert("starting", "", "its components have not been checked yet"))
-        elif (age_s := now - self._loop_polled_at) > MAX_POLL_AGE_S:
+        elif age_s > MAX_POLL_AGE_S:
             cause = f"the dashboard has not checked the keeper for {age_s:.0f} s"
             active.insert(0, Alert("component", "dashboard", cause))
         return overall_status(active, self._status_sentence(), self._setup())

@@ -11,9 +11,10 @@ from dataclasses import dataclass
 
 import structlog
 
-from keeper.common.clock import CLOCK, NEVER, Clock
+from keeper.common.clock import CLOCK, Clock
 from keeper.common.condition import Condition, Remedy, Reporter, State, bad
 from keeper.common.errors import LocalError
+from keeper.common.schedule import Schedule
 from keeper.node.api.status import Health
 from keeper.node.monitoring.alerts import AlertKind, Readiness
 from keeper.node.monitoring.kinds import ALERT_KINDS
@@ -114,15 +115,13 @@ class Monitor:
     """
 
     def __init__(self, reporters: Iterable[Reporter] = (), clock: Clock = CLOCK) -> None:
-        self.reporters, self._clock = list(reporters), clock
+        self.reporters, self._rounds = list(reporters), Schedule(clock=clock)
         self._latest: Sequence[Condition] = ()
-        self._collected_at = NEVER
 
     def conditions(self, max_age_s: float = 0) -> Sequence[Condition]:
         """Return all conditions. The previous result serves if it is younger than `max_age_s`."""
-        if self._clock.age_s(self._collected_at) >= max_age_s:
+        if self._rounds.start_if_due(max_age_s):
             self._latest = [one for reporter in self.reporters for one in self._ask(reporter)]
-            self._collected_at = self._clock.now()
         return self._latest
 
     def health(self, max_age_s: float = 0) -> Health:

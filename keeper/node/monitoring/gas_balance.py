@@ -10,7 +10,7 @@ import trio
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Chain, Fees
 from keeper.chain.reads import ReadResults, read
-from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.aligned_sleep import aligned_deadline, aligned_sleep
 from keeper.common.chain_facts import crash_fee
 from keeper.common.clock import CLOCK, NEVER, Clock, Instant
 from keeper.common.condition import Condition, Remedy, bad, graded, ok, unknown
@@ -107,6 +107,7 @@ class GasBalanceMonitor:
         self._senders, self._unused, self._clock = senders, unused, clock
         self._signer_errors = signer_errors
         self._fees: dict[ChainId, tuple[Instant, Fees]] = {}
+        self._doubted = trio.Event()
         retry = Backoff(ALERT_POLL_S, 2 * ALERT_POLL_S if senders else every_s)
         self._readings = {
             at: Observed(
@@ -134,6 +135,11 @@ class GasBalanceMonitor:
             return ""
         return f"the gas balance or the fees cannot be read: {observed.problem}"
 
+    def doubt(self) -> None:
+        """Read the balances early, because the keeper has left out work that it cannot pay for."""
+        self._doubted.set()
+        self._doubted = trio.Event()
+
     async def run(self) -> None:
         """Poll until cancelled."""
         async with trio.open_nursery() as nursery:
@@ -148,10 +154,16 @@ class GasBalanceMonitor:
                 await trio.sleep(max(observed.schedule.wait_s(), ALERT_POLL_S))
             elif reading.has_alert:
                 lasted_s = self._clock.age_s(healthy_at)
-                await aligned_sleep(min(self._every_s, max(ALERT_POLL_S, lasted_s / 4)))
+                await self._pause(observed, min(self._every_s, max(ALERT_POLL_S, lasted_s / 4)))
             else:
-                await aligned_sleep(self._every_s)
+                await self._pause(observed, self._every_s)
                 healthy_at = self._clock.now()
+
+    async def _pause(self, observed: Observed[_Reading], seconds: float) -> None:
+        """Sleep. After a doubt, the reading may get only as old as a liquidator's."""
+        with trio.move_on_at(aligned_deadline(seconds)):
+            await self._doubted.wait()
+            await aligned_sleep(LIQUIDATOR_POLL_S - observed.age_s)
 
     async def _read(self, chain: Chain) -> _Reading:
         results = await read(chain, (), balances=tuple(self._senders.values()))

@@ -39,7 +39,6 @@ class HeartbeatSender:
 
     def __init__(self, url: str, health: Callable[[], Health]) -> None:
         self._url, self._health, self._requests = url, health, Schedule()
-        self._failing_since = math.inf
 
     async def run(self) -> None:
         """Send until cancelled."""
@@ -57,18 +56,15 @@ class HeartbeatSender:
         answered, error = await _send_heartbeat(self._url)
         if error:
             log.warning("heartbeat_failed", error=error)
-            self._failing_since = min(self._failing_since, CLOCK.now())
-            if CLOCK.now() - self._failing_since >= REPORT_AFTER_S:
-                self._requests.fail(error)
+            self._requests.fail(error)
         else:
-            self._failing_since = math.inf
             self._requests.succeed()
         return answered
 
     def conditions(self) -> list[Condition]:
         """Report a heartbeat URL that keeps failing."""
-        if error := self._requests.failure:
-            cause = f"requests to the heartbeat URL keep failing ({error})"
+        if self._requests.failure and self._requests.failing_s >= REPORT_AFTER_S:
+            cause = f"requests to the heartbeat URL keep failing ({self._requests.failure})"
             step = Remedy("Check heartbeat under [notify] in keeper.toml.")
             return [bad("notify", "", cause, step)]
         is_untried = self._url and self._requests.age_s == math.inf

@@ -3,7 +3,6 @@
 import json
 from contextlib import closing
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 import trio
@@ -11,7 +10,7 @@ import trio.testing
 
 from keeper.common.units import symbol
 from keeper.guard.rescue import GuardedAccount, GuardSettings
-from keeper.network.node import Node
+from keeper.network.node import Node, native_price
 from keeper.settings import config, home, network
 from keeper.settings.parameters import Parameters
 from p2p.frost.keyfile import TEST_KDF_COST
@@ -52,9 +51,5 @@ async def test_a_guarded_account_that_cannot_be_read_fails_the_readiness(tmp_pat
 )
 def test_a_fee_cap_is_converted_at_the_price_of_the_chains_own_token(chain, coin, dollars):
     feeds = {"ETH-USD": 2_000, "AVAX-USD": 20, "WPOL": 2}
-    prices = [SimpleNamespace(market=symbol(name), price_e8=feeds[name] * 10**8) for name in feeds]
-    node = SimpleNamespace(
-        config=SimpleNamespace(native_token_markets={chain: symbol(coin)}),
-        watchers={chain: SimpleNamespace(prices=prices)},
-    )
-    assert Node._native_price(node, chain) == dollars * 10**8
+    prices = [(symbol(name), feeds[name] * 10**8) for name in feeds]
+    assert native_price(chain, symbol(coin), prices) == dollars * 10**8

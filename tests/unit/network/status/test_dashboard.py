@@ -45,7 +45,17 @@ async def test_the_verdict_is_not_fine_without_a_recent_poll(tmp_path, autojump_
     assert page.overview.verdict(page.now).state == "unknown"
     with trio.move_on_after(1):
         await page.overview.run()
-    assert [page.overview.verdict(page.now + age).state for age in (0, 25)] == ["fine", "act"]
+    assert page.overview.verdict(page.now).state == "fine"
+    page.now += 25
+    assert page.overview.verdict(page.now).state == "act"
+
+
+def test_a_bid_that_is_left_out_has_the_gas_balances_read_again(tmp_path):
+    page = DashboardFixture(tmp_path)
+    for unfunded in (0, 1, 1):
+        page.work.auction.unfunded = unfunded
+        page.poll()
+    page.gas.doubt.assert_called_once()
 
 
 @pytest.mark.parametrize(

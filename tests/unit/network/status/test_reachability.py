@@ -1,10 +1,12 @@
 """Dial-back answers are compared with the announced address, and addresses are read as typed."""
 
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+import trio
 
 from keeper.common.errors import LocalError
+from keeper.network.status import reachability
 from keeper.network.status.reachability import Reach, ReachabilityMonitor, evaluate
 from p2p.transport.dialback import DialBack
 from p2p.transport.multiaddrs import public_address
@@ -33,14 +35,17 @@ def test_a_new_address_needs_two_peers_that_reached_it(answers, state, confirmed
     assert (result.state, result.confirmed) == (state, confirmed)
 
 
-def test_a_confirmed_address_is_announced_first_until_the_configured_one_works_again():
-    host = Mock(addresses=(ANNOUNCED,))
-    monitor = ReachabilityMonitor(host, (ANNOUNCED,))
-    monitor._apply(judged((NEW, True), (NEW, True)))
-    host.announce.assert_called_once_with((MOVED, ANNOUNCED))
-    host.addresses = (MOVED, ANNOUNCED)
-    monitor._apply(judged((OLD, True)))
-    host.announce.assert_called_with((ANNOUNCED,))
+async def test_a_confirmed_address_is_announced_first_until_the_configured_one_works_again(
+    monkeypatch, autojump_clock
+):
+    results = [judged((NEW, True), (NEW, True)), judged((OLD, True))]
+    monkeypatch.setattr(reachability, "check", AsyncMock(side_effect=results))
+    host = Mock(addresses=(ANNOUNCED,), peers=lambda: [Mock(connected=True)])
+    host.announce.side_effect = lambda addresses: setattr(host, "addresses", addresses)
+    with trio.move_on_after(reachability.FIRST_CHECK_S + 3 * reachability.RECHECK_S):
+        await ReachabilityMonitor(host, (ANNOUNCED,)).run()
+    announced = [one.args[0] for one in host.announce.call_args_list]
+    assert announced == [(MOVED, ANNOUNCED), (ANNOUNCED,)]
 
 
 @pytest.mark.parametrize(

@@ -6,12 +6,15 @@ from keeper.common.store import Store
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.overview import Overview
 from keeper.node.monitoring.conditions import Alert
+from tests.support.manual_clock import ManualClock
 
 
 def test_an_address_stays_in_the_metric_until_all_its_accounts_are_safe():
     alerts = [Condition("floor", "0x22", State.BAD, "it is so", (), at) for at in ("gmx", "okx")]
     metrics, log = Metrics(), EventLog(Store(":memory:"))
-    overview = Overview(str, b"", log, lambda: alerts, (), (), str, metrics=metrics)
+    overview = Overview(
+        str, b"", log, lambda: alerts, (), (), str, metrics=metrics, clock=ManualClock()
+    )
     labels, values = {"kind": "floor", "about": "0x22"}, []
     for start in (0, 90, 180):
         for now in range(start, start + 90, 3):

@@ -162,3 +162,28 @@ async def test_a_balance_counts_only_while_it_can_be_read(autojump_clock):
         await trio.sleep(11)
         assert (conditions.health(monitor).ready, gas_state()) == (True, State.OK)
         nursery.cancel_scope.cancel()
+
+
+async def test_a_doubted_balance_is_read_within_15_s_and_no_more_often(autojump_clock):
+    class Counted(Chain):
+        reads = 0
+
+        async def balances(self, accounts):
+            self.reads += 1
+            return await super().balances(accounts)
+
+    chain = Counted(10**18)
+    monitor = GasBalanceMonitor({BASE: chain}, {"urgent": b"\1" * 20})
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(monitor.run)
+        await trio.sleep(121)
+        assert chain.reads == 3
+        for _ in range(20):
+            monitor.doubt()
+            await trio.sleep(3)
+        assert chain.reads == 7
+        chain.wei = 0
+        monitor.doubt()
+        await trio.sleep(15)
+        assert not conditions.health(monitor).ready
+        nursery.cancel_scope.cancel()
