@@ -179,7 +179,7 @@
       "severity": "warning"
      },
      "annotations": {
-      "summary": "A cancelled order is valid again.",
+      "summary": "A cancellation is undone.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Repeat the renewal, `keeper guard remove` or `keeper guard revoke` that cancelled it. The keeper's dashboard shows the cause."
      }
     },
@@ -659,7 +659,7 @@
       "severity": "warning"
      },
      "annotations": {
-      "summary": "The margin engines disagree.",
+      "summary": "Margin engines disagree.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Reinstall numpy, test the machine's memory, and restart the keeper. Report it if it returns. The keeper's dashboard shows the cause."
      }
     },

@@ -102,7 +102,7 @@ _GUARD = {
         raise_after_s=NEVER_S,
     ),
     "cancellation": AlertKind(
-        SOON, NOTE, "cancellation", "A cancelled order is valid again.", "The order has ended",
+        SOON, NOTE, "cancellation", "A cancellation is undone.", "The order has ended",
         "A reorg has undone the cancellation of a protection order or a bridge order.",
         "Repeat the renewal, `keeper guard remove` or `keeper guard revoke` that cancelled it.",
     ),
@@ -394,7 +394,7 @@ _NETWORK = {
         "Report it with the output of `keeper status --json`.",
     ),
     "margin_engine": AlertKind(
-        SOON, NOTE, "margin_engine", "The margin engines disagree.", "The margin engines agree",
+        SOON, NOTE, "margin_engine", "Margin engines disagree.", "The margin engines agree",
         "The vectorised engine computed another margin than the reference engine. The keeper uses"
         " only the reference engine, which is about ten times slower.",
         "Reinstall numpy, test the machine's memory, and restart the keeper. Report it if it"
