@@ -84,10 +84,13 @@ def test_idle_winners_hold_only_their_unbacked_awards(seed, members, outsiders, 
 def test_many_small_bonds_hold_no_more_than_a_chains_unbacked_awards(monkeypatch):
     monkeypatch.setattr(turns, "MAX_UNBACKED", 5)
     network = crash(5, outsiders=6)
-    for _ in range(80):
-        network.step()
-    assert sum(not at.is_backed for at in network.competition.awards) == 5
-    assert len(network.liquidated) >= ACCOUNTS - 5
+    for strategy, seconds in ((lambda _: [], 8), (None, 45)):  # the members begin to bid late
+        for member in network.addresses:
+            network.add_keeper(member, 250_000, strategy)
+        for _ in range(seconds):
+            network.step()
+        assert sum(not at.is_backed for at in network.competition.awards) == 5
+    assert len(network.liquidated) == ACCOUNTS - 5
 
 
 def test_an_idle_winner_pays_every_price_however_many_penalties_wait(monkeypatch):
