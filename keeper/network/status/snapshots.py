@@ -60,7 +60,7 @@ class SnapshotRoutes:
     @property
     def engine_mismatch(self) -> str:
         """The first difference between this keeper's margin engines, or no text."""
-        return self._setting.audit.mismatch
+        return self.setting.audit.mismatch
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Store the newest final snapshot."""
