@@ -4,7 +4,7 @@ Every trader has dollars on one chain and a position in ETH or BTC on the other,
 request and expired credit with which it opened that position. A third have a second position on
 the first chain, and a fifth also hold ether. Three in ten are liquidated by a fall of 12 %.
 
-The baseline runs this module too (_baseline.py), so it uses rule set 3.
+The baseline runs this module too (_baseline.py), so the default is rule set 3.
 """
 
 import hashlib
@@ -67,8 +67,8 @@ class Crowd(model.ClearingEnv):
     policy, and `payloads` is the hash of all agreed bytes.
     """
 
-    def __init__(self, traders: int) -> None:
-        super().__init__(rule_set=3, rules=rules())
+    def __init__(self, traders: int, rule_set: int = 3) -> None:
+        super().__init__(rule_set=rule_set, rules=rules())
         self._chains = {chain: _Chain(chain) for chain in (A, B)}
         self.chains = dict(self._chains)
         self._random, self._funding, self._waiting = random.Random(1), 0, list[Decision]()

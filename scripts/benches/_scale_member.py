@@ -1,7 +1,8 @@
 """Measure the CPU time of one member's view by its kind, beside the baseline's in the same run.
 
-Both revisions derive the same views in turn, and must agree on every byte. Every second view nets
-transfers, so a sample is the mean of two views. A figure is the median of its samples.
+Both revisions derive the same views of rule set 3 in turn, and must agree on every byte. A third
+process runs the newest rule set. Every second view nets transfers, so a sample is the mean of two
+views. A figure is the median of its samples.
 """
 
 import time
@@ -26,8 +27,8 @@ one for the tree, and 0.8 for its margin in compiled code. At 0.385 µs each, th
 class Member(Crowd):
     """A member that has derived its first views."""
 
-    def __init__(self, traders: int) -> None:
-        super().__init__(traders)
+    def __init__(self, traders: int, rule_set: int = 3) -> None:
+        super().__init__(traders, rule_set)
         self.step()
         self._cold_s = self.derive_s
         for _ in range(3):
@@ -83,10 +84,18 @@ def _compare(name: str, old_s: float, new_s: float, goal: float = 0) -> None:
 
 def many_accounts() -> None:
     """Print each kind of view with 20,000 accounts."""
-    with started(Member, ACCOUNTS, baseline=True) as old, started(Member, ACCOUNTS) as new:
+    from keeper.settings.rules import RULE_SETS  # the baseline imports this module, and lacks it
+
+    with (
+        started(Member, ACCOUNTS, baseline=True) as old,
+        started(Member, ACCOUNTS) as new,
+        started(Member, ACCOUNTS, RULE_SETS[-1]) as newest,
+    ):
         for kind, goal in SPEEDUPS.items():
-            old_s, new_s = _medians((old, new), kind, 9 if kind == "quiet" else 5 if goal else 1)
+            samples = 9 if kind == "quiet" else 5 if goal else 1
+            old_s, new_s, newest_s = _medians((old, new, newest), kind, samples)
             _compare(f"scale.view.{kind}", old_s, new_s, goal)
+            figure(f"scale.view.{kind}.newest_rules", newest_s * 1_000, "ms")
             if kind == "price":
                 figure("scale.view.price.limit", (limit_s := _limit_s()) * 1_000, "ms")
                 at_most("scale.view.price.over_limit", new_s / limit_s, "x", 2.5)

@@ -11,7 +11,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import leaves
 from keeper.contracts.records.escrow import SIDE_BITS, Flow, FlowLeg
 from keeper.contracts.records.perps import reserved_credit
-from keeper.snapshot.clearing.outstanding import active_limits
+from keeper.snapshot.clearing.outstanding import ActiveLimits
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
 from tests.contracts.test_flow_reductions import (
     Deal,
@@ -119,9 +119,8 @@ def test_rule_set_3_commits_no_flow_because_of_a_forgery(
 def clearing_context(net: Net) -> Any:
     """Return the context that the clearing rules read: the network, its tables and clocks."""
     clocks = {ChainId(env.chain): env.now for env in net.envs}
-    live = SimpleNamespace(cached=lambda name, given, make: make())
     tables = net.records()
-    return SimpleNamespace(network=net.spec, tables=tables, clocks=clocks, cut={}, book=live)
+    return SimpleNamespace(network=net.spec, tables=tables, clocks=clocks)
 
 
 def double_price(net: Net) -> None:
@@ -211,9 +210,9 @@ def test_the_agreed_state_counts_reserved_credit_after_the_credit_expires(net: N
     net.settle_down()
     place = (ChainId(FIRST), net.envs[0].at["Perps"])
     account = account_id(net.envs[0].actor("alice"))
-    assert active_limits(clearing_context(net), ())[account][place] == credit_reserved(net, 0) > 0
+    assert ActiveLimits(clearing_context(net), ())[account][place] == credit_reserved(net, 0) > 0
     deal.finish()
-    assert account not in active_limits(clearing_context(net), ())
+    assert account not in ActiveLimits(clearing_context(net), ())
 
 
 def test_an_escaped_leg_gives_its_credit_back(net: Net) -> None:

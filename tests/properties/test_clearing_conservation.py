@@ -247,7 +247,7 @@ def _finds_a_fault(still: bool) -> bool:
 
 def test_control_ignoring_credits_in_flight_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (credit, release):
-        monkeypatch.setattr(module, "active_limits", lambda context, decisions: {})
+        monkeypatch.setattr(module, "ActiveLimits", lambda context, decisions: {})
     assert _finds_a_fault(still=True)
 
 

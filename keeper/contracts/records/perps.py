@@ -13,10 +13,10 @@ Funding(market, index)                             cumulative µUSD per size uni
 `Perps` is the network's own perpetual futures contract. A perp leg is a position.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
-from itertools import takewhile
 
 from keeper.common.hashing import type_hash
 from keeper.common.legs import Leg, LegKind
@@ -95,19 +95,39 @@ def credit_request_index(spec: ChainSpec, records: Records) -> AccountRecords[Cr
     return _requests_at(spec.id, venue)(records.pieces(venue, CREDIT_REQUESTED_TOPIC))
 
 
-def credit_limits(spec: ChainSpec, records: Records, now: int = 0) -> dict[bytes, CreditLimit]:
-    """Return account → its limit, sorted, without reading those that are 0 or expired by `now`."""
-    venue = spec.contract("Perps")
-    if venue is None:
-        return {}
-    pieces = _limits_at(spec.id, venue)(records.pieces(venue, CREDIT_SET_TOPIC))
-    active = {
-        credit.account: credit
-        for piece in pieces
-        if piece[0].expiry >= now
-        for credit in takewhile(lambda credit: credit.expiry >= now, piece)
-    }
-    return dict(sorted(active.items()))
+@dataclass(frozen=True, slots=True)
+class CreditsInForce(Mapping[bytes, CreditLimit]):
+    """Account → its credit at a chain's venue, unless that is 0 or has expired by `now`.
+
+    A lookup reads one record. The accounts are in no particular order.
+    """
+
+    spec: ChainSpec
+    records: Records
+    now: int
+
+    def __getitem__(self, account: bytes) -> CreditLimit:
+        credit = credit_limit(self.spec, self.records, account)
+        if not credit.limit or credit.expiry < self.now:
+            raise KeyError(account)
+        return credit
+
+    def __iter__(self) -> Iterator[bytes]:
+        return (credit.account for piece, count in self._pieces() for credit in piece[:count])
+
+    def __len__(self) -> int:
+        return sum(count for _, count in self._pieces())
+
+    def _pieces(self) -> list[tuple[list[CreditLimit], int]]:
+        """Return each piece with a credit in force, and their number. They come first in it."""
+        venue = self.spec.contract("Perps") or b""
+        return [
+            (piece, bisect_right(piece, -self.now, key=lambda credit: -credit.expiry))
+            for piece in _limits_at(self.spec.id, venue)(
+                self.records.pieces(venue, CREDIT_SET_TOPIC)
+            )
+            if piece[0].expiry >= self.now
+        ]
 
 
 def unanswered_credit_requests(spec: ChainSpec, records: Records) -> Mapping[bytes, CreditRequest]:

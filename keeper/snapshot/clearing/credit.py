@@ -45,7 +45,7 @@ from keeper.snapshot.bounds import (
 from keeper.snapshot.breaker_levels import reliable_legs, slowed, stopped
 from keeper.snapshot.clearing.heartbeat import heartbeats
 from keeper.snapshot.clearing.outstanding import (
-    active_limits,
+    ActiveLimits,
     field_bytes,
     field_int,
     free_collateral,
@@ -97,7 +97,7 @@ class CreditRule(DecisionRule):
                 if (not request.limit or _is_funded(context, request.account))
                 and (request.chain, request.account) not in revoked
             ]
-        limits = active_limits(context, context.outstanding) if requests else {}
+        limits = ActiveLimits(context, context.outstanding if requests else ())
         paying = payments_of(context.outstanding if requests else ())
         in_order = in_service_order(context, requests, attrgetter("account"), attrgetter("limit"))
         for request in in_order[:MAX_EVALUATED]:
@@ -132,9 +132,9 @@ class CreditRule(DecisionRule):
                 continue
             if is_exiting(context, request.account):
                 continue
-            limits[request.account] = account_limits
             queues.take(request.chain)
             decisions.append(_decision(context, request))
+            limits.add(decisions[-1])
         decisions += due_heartbeats
         return _FORGED_CODEC.encode(forged), tuple(
             sorted(decisions, key=lambda decision: decision.order)
@@ -184,11 +184,20 @@ def _revocations(context: Context, forged: Forged) -> list[Decision]:
         for decision in context.outstanding
         if decision.kind == CREDIT_LEAF.name
     }
-    decisions, system = [], system_accounts(context.network)
+    decisions, system, book = [], system_accounts(context.network), context.book
+    most = -context.parameters.clearing.transfer_minimum
+    indebted = book.select(book.columns.priced & (book.columns.equity <= most))
     for spec, records in context.chains_at_cut():
         now, requests = clock.at_cut(context, spec.id), perps.credit_request_index(spec, records)
         latest = latest_expiry(context, spec.id, context.parameters.clearing.credit_blocks)
-        for account, credit in perps.credit_limits(spec, records, now).items():
+        granted = perps.CreditsInForce(spec, records, now)
+        suspects = {
+            *perps.CreditsInForce(spec, records, max(now, latest + 1)),
+            *(account for chain, account in forged if chain == spec.id),
+            *indebted,
+        }
+        for account in sorted(indexed_accounts(granted, suspects) if suspects else ()):
+            credit = granted[account]
             place = (spec.id, account)
             if account in system or place in in_flight:
                 continue
@@ -247,7 +256,7 @@ def _open_requests(context: Context, spec: ChainSpec, records: Records) -> list[
         return []
     accounts: Collection[bytes] = unanswered
     now = clock.at_cut(context, spec.id) if context.rules.ignores_expired_credits else 0
-    granted = perps.credit_limits(spec, records, now)  # these are decoded already
+    granted = perps.CreditsInForce(spec, records, now)
     if context.rules.ignores_unfunded_requests:  # without funds, it can only give a credit back
         with_legs = set(indexed_accounts(unanswered, context.legs)).difference(in_flight_count)
         accounts = {account for account in with_legs if _is_funded(context, account)}.union(
@@ -257,7 +266,7 @@ def _open_requests(context: Context, spec: ChainSpec, records: Records) -> list[
         request = unanswered[account]
         if (account, request.nonce) in in_flight or in_flight_count[account] >= MAX_PER_ACCOUNT:
             continue
-        credit = granted.get(account) or perps.credit_limit(spec, records, account)
+        credit = perps.credit_limit(spec, records, account)
         if request.limit or account in in_flight_count or credit.limit:
             requests.append(request)
     return requests

@@ -22,7 +22,7 @@ from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import reliable_legs
-from keeper.snapshot.clearing.outstanding import Place, active_limits
+from keeper.snapshot.clearing.outstanding import ActiveLimits, Place
 from keeper.snapshot.clearing.write_off import collateral_value
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
@@ -49,7 +49,7 @@ class ExitChallengeRule(DecisionRule):
         # `outstanding` decisions are sealed, and neither executed nor expired.
         in_flight = {decision.key for decision in context.outstanding if decision.kind == KIND}
         # These are each account's credits by (chain, venue), including those in flight.
-        limits = active_limits(context, context.outstanding)
+        limits = ActiveLimits(context, context.outstanding)
         # Anyone can start exits of empty accounts. Only one with legs or a credit can owe anything.
         all_owe = not context.parameters.clearing.transfer_minimum  # a loss of 0 then counts
         challenges = [

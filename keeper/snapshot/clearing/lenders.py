@@ -42,8 +42,8 @@ from keeper.snapshot.breaker_levels import reliable_legs, stopped
 from keeper.snapshot.clearing.balances import VaultBalances, paying_value
 from keeper.snapshot.clearing.credit import is_exiting
 from keeper.snapshot.clearing.outstanding import (
+    ActiveLimits,
     Limits,
-    active_limits,
     free_collateral,
     is_fresh,
 )
@@ -221,7 +221,7 @@ class Lenders:
     @cached_property
     def _credit_limits(self) -> Mapping[bytes, Limits]:
         """Each account's active credit limits, by chain and venue."""
-        return active_limits(self.context, self.context.outstanding)
+        return ActiveLimits(self.context, self.context.outstanding)
 
     def _has_open_request(self, account: bytes) -> bool:
         """Return whether an account has an open request for a credit or a withdrawal.

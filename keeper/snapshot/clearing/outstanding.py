@@ -23,7 +23,7 @@ each other: a rule adds those that it has just made to the decisions that it pas
 cut, and its `clocks` the contracts' time there. `engine.rows` pairs legs with their valuation.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from keeper.common.legs import Leg, LegKind
@@ -145,50 +145,52 @@ def asset_of(spec: ChainSpec, token: bytes) -> bytes:
 Limits = Mapping[Place, int]
 
 
-def active_limits(
-    context: Context, decisions: Iterable[Decision], *, with_reserved: bool = True
-) -> dict[bytes, Limits]:
-    """Return account → (chain, venue) → the largest limit that is, or may still come, in force.
+class ActiveLimits(Mapping[bytes, Limits]):
+    """Account → (chain, venue) → the largest limit that is, or may still come, in force.
 
-    `with_reserved` includes the credit that flows' legs have reserved, which does not expire.
+    Only the accounts that are looked up are read. `with_reserved` includes the credit that flows'
+    legs have reserved, which does not expire.
     """
-    cache_key = context.tables, context.cut
-    limits = dict(
-        context.book.cached(
-            f"limits {with_reserved}", cache_key, lambda: _limits_in_force(context, with_reserved)
-        )
-    )
-    for decision in decisions:
-        # Field 0 of a credit is its account, and field 1 its limit.
-        if decision.kind == "Credit":
-            account, place = field_bytes(decision, 0), (decision.chain, decision.contract)
-            account_limits = limits.get(account, {})
-            limits[account] = {
-                **account_limits,
-                place: max(field_int(decision, 1), account_limits.get(place, 0)),
-            }
-    return limits
 
+    def __init__(
+        self, context: Context, decisions: Iterable[Decision], *, with_reserved: bool = True
+    ) -> None:
+        self._venues: list[tuple[Place, perps.CreditsInForce, Mapping[bytes, int]]] = []
+        clocks = context.clocks
+        for spec in context.network.chains:
+            records, now = context.tables.get(spec.id), clocks.get(spec.id)
+            if records is not None and now is not None and (venue := spec.contract("Perps")):
+                reserved = perps.reserved_credit(spec, records) if with_reserved else {}
+                granted = perps.CreditsInForce(spec, records, now)
+                self._venues.append(((spec.id, venue), granted, reserved))
+        self._coming: dict[bytes, list[Decision]] = {}
+        for decision in decisions:
+            self.add(decision)
 
-def _limits_in_force(context: Context, with_reserved: bool) -> Mapping[bytes, Limits]:
-    """Return the limits that are in force on the chains."""
-    by_account: dict[bytes, dict[Place, int]] = {}
+    def add(self, decision: Decision) -> None:
+        """Count a decision in flight, if it is a credit."""
+        if decision.kind == "Credit":  # field 0 is its account, and field 1 its limit
+            self._coming.setdefault(field_bytes(decision, 0), []).append(decision)
 
-    def count(account: bytes, place: Place, limit: int) -> None:
-        limits = by_account.setdefault(account, {})
-        limits[place] = max(limit, limits.get(place, 0))
+    def __getitem__(self, account: bytes) -> Limits:
+        limits: dict[Place, int] = {}
+        for place, granted, reserved in self._venues:
+            credit = granted.get(account)
+            if limit := max(credit.limit if credit else 0, reserved.get(account, 0)):
+                limits[place] = limit
+        for decision in self._coming.get(account, ()):
+            place = decision.chain, decision.contract
+            limits[place] = max(field_int(decision, 1), limits.get(place, 0))
+        if not limits:
+            raise KeyError(account)
+        return limits
 
-    clocks = context.clocks
-    for spec in context.network.chains:
-        records, now = context.tables.get(spec.id), clocks.get(spec.id)
-        if records is None or now is None:
-            continue
-        for account, credit in perps.credit_limits(spec, records, now).items():
-            count(account, (spec.id, credit.venue), credit.limit)
-        reserved = perps.reserved_credit(spec, records) if with_reserved else {}
-        for account, amount in reserved.items():
-            count(account, (spec.id, spec.contract("Perps") or b""), amount)
-    return by_account
+    def __iter__(self) -> Iterator[bytes]:
+        groups = (group for _, *both in self._venues for group in both)
+        return iter(sorted(set(self._coming).union(*groups)))
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
 
 
 def _largest_positions(engine: Engine, place: Place, limit: int) -> list[Leg]:

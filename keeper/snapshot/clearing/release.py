@@ -56,8 +56,8 @@ from keeper.snapshot.clearing.backoff import (
 from keeper.snapshot.clearing.exit_challenge import without_exiting_collateral
 from keeper.snapshot.clearing.outflow import token_scope
 from keeper.snapshot.clearing.outstanding import (
+    ActiveLimits,
     Place,
-    active_limits,
     asset_of,
     field_bytes,
     field_int,
@@ -97,7 +97,7 @@ class ReleaseRule(DecisionRule):
         backoffs, requests = decode(state), _open_requests(context)
         due = _due(context, queues, requests, backoffs)
         outstanding = context.outstanding if due else ()  # most views need not read thousands
-        limits, in_flight = active_limits(context, outstanding), payments_of(outstanding)
+        limits, in_flight = ActiveLimits(context, outstanding), payments_of(outstanding)
         decisions: list[Decision] = []
         small = Counter(
             _queue_of(context, decision.chain)

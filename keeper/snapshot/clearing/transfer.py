@@ -53,7 +53,7 @@ from keeper.snapshot.clearing.balances import (
     paying_amount,
     paying_value,
 )
-from keeper.snapshot.clearing.outstanding import Limits, active_limits, reserved_tokens
+from keeper.snapshot.clearing.outstanding import ActiveLimits, Limits, reserved_tokens
 from keeper.snapshot.clearing.recovery import pot_entries, recovery_entries
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
@@ -316,7 +316,7 @@ class VenueClearing:
         ever, with a deposit in a token that refuses the refund.
         """
         context = self.context
-        return active_limits(
+        return ActiveLimits(
             context, context.outstanding, with_reserved=not context.rules.writes_off_despite_flows
         )
 

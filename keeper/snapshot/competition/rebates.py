@@ -32,8 +32,8 @@ from keeper.snapshot.clearing.balances import (
 from keeper.snapshot.clearing.exit_challenge import without_exiting_collateral
 from keeper.snapshot.clearing.outstanding import (
     REBATE_KEY,
+    ActiveLimits,
     Limits,
-    active_limits,
     free_collateral,
     is_fresh,
     legs_after_releases,
@@ -75,7 +75,7 @@ class RebatePayer:
 
     @cached_property
     def _limits(self) -> dict[bytes, Limits]:
-        return active_limits(self.context, self.context.outstanding)
+        return ActiveLimits(self.context, self.context.outstanding)
 
     def _sources(self, account: bytes) -> list[VaultBalance]:
         """Return an account's balances in settlement assets, on chains with intact finality."""
