@@ -6,13 +6,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from keeper.cli.doctor import check_status
 from keeper.contracts.records.committee import committee_of
 from keeper.margin.breaker import DESCRIPTIONS, TripRule
 from keeper.network.epoch.waits import Wait
 from keeper.network.status.consensus_checks import CATCH_UP_S, SEAL_GAP, STALE_VIEWS_S
 from keeper.network.status.reachability import Reach, Reachability
 from keeper.node.doctor.finding import Grade
+from keeper.node.doctor.running import check_status
 from keeper.node.monitoring.alerts import NEVER_S
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.rotation import Rotation
