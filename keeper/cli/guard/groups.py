@@ -352,13 +352,16 @@ async def pair(
         net = size_text(group.target_delta, asset)
         warning = f"the sides differ by {net}, and the guard keeps their ratio"
         typer.echo(f"warning: {warning}; name further legs, or state --target-delta", err=True)
-    pairs(home, as_json)
+    await _print_groups(home, as_json)
 
 
 @asynchronous
 async def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """List the hedged groups with their open delta: the value by which the two sides differ."""
+    await _print_groups(home, as_json)
 
+
+async def _print_groups(home: Path, as_json: bool) -> None:
     async def rows_of(running: Guard) -> list[dict[str, Any]]:
         rows = []
         for status in running.hedging.statuses:
