@@ -33,7 +33,6 @@ from keeper.snapshot.clearing.exit_challenge import without_exiting_collateral
 from keeper.snapshot.clearing.outstanding import (
     REBATE_KEY,
     ActiveLimits,
-    Limits,
     free_collateral,
     is_fresh,
     legs_after_releases,
@@ -74,7 +73,7 @@ class RebatePayer:
         return Queues(self.context, "Transfer", MAX_PER_VIEW)
 
     @cached_property
-    def _limits(self) -> dict[bytes, Limits]:
+    def _limits(self) -> ActiveLimits:
         return ActiveLimits(self.context, self.context.outstanding)
 
     def _sources(self, account: bytes) -> list[VaultBalance]:
