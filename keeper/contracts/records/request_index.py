@@ -16,23 +16,29 @@ from keeper.contracts.records.events import Piece
 Request = TypeVar("Request")
 Result = TypeVar("Result")
 
-CACHED_PIECES, CACHED_VERSIONS = 4_096, 4
-"""Cache sizes per contract: about 250,000 requests, and the versions that open views read."""
+CACHED_VERSIONS = 4
+"""The versions of one event's records that open views read. No older piece stays in memory."""
 
 
 def per_piece(decode: Callable[[Piece], Result]) -> Callable[[Iterable[Piece]], list[Result]]:
     """Return a function that decodes each piece once, and gives the results that are not empty."""
-    decoded = memoize_by_identity(decode, CACHED_PIECES)
-    last: dict[int, tuple[Piece, Result]] = {}  # an entry keeps its piece, so the id stays unique
+    # An entry keeps its piece, so the id stays unique.
+    versions: tuple[dict[int, tuple[Piece, Result]], ...] = ({},)
     newest: tuple[tuple[Piece, ...], list[Result]] = (), []
 
+    def changed(piece: Piece) -> tuple[Piece, Result]:
+        known = (version[id(piece)] for version in versions if id(piece) in version)
+        return next(known, None) or (piece, decode(piece))
+
     def results(pieces: Iterable[Piece]) -> list[Result]:
-        nonlocal last, newest
+        nonlocal versions, newest
         pieces, (newest_pieces, found) = tuple(pieces), newest
         if pieces is not newest_pieces:
-            known = map(last.get, map(id, pieces))
-            entries = [hit or (at, decoded(at)) for hit, at in zip(known, pieces, strict=True)]
-            last = dict(zip(map(id, pieces), entries, strict=True))
+            known = map(versions[0].get, map(id, pieces))
+            entries = [hit or changed(at) for hit, at in zip(known, pieces, strict=True)]
+            current = dict(zip(map(id, pieces), entries, strict=True))
+            older = (version for version in versions if version.keys() != current.keys())
+            versions = (current, *older)[:CACHED_VERSIONS]
             found = [result for _, result in entries if result]
             newest = pieces, found
         return found.copy()

@@ -1,8 +1,11 @@
 """The unanswered credit requests follow the records, whichever version was read before."""
 
 import random
+import weakref
+from itertools import pairwise
 
 from keeper.contracts.records import perps
+from keeper.contracts.records.request_index import CACHED_VERSIONS, per_piece
 from tests.support.clearing_model import NETWORK, B, ModelChain, trader
 
 REQUESTED = "CreditRequested(bytes32,uint256,uint64)"
@@ -26,3 +29,23 @@ def test_every_version_gives_the_requests_whose_nonce_is_above_the_last_credit()
     for table, expected in [*versions, *draw.sample(versions, len(versions))]:
         found = perps.unanswered_credit_requests(NETWORK.chain(B), table)
         assert [(account, request.nonce) for account, request in found.items()] == expected
+
+
+def test_recent_versions_are_decoded_once_and_older_ones_leave_memory():
+    class Decoded:
+        pass
+
+    alive, decoded = weakref.WeakSet(), []
+
+    def decode(piece):
+        decoded.append(piece[0])
+        alive.add(result := Decoded())
+        return result
+
+    results, unchanged = per_piece(decode), ["unchanged"]
+    versions = [(unchanged, [number]) for number in range(100)]
+    for older, newer in pairwise(versions):
+        for version in (older, newer, older):
+            results(version)
+    assert decoded == ["unchanged", *range(100)]
+    assert len(alive) == 1 + CACHED_VERSIONS
