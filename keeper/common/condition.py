@@ -9,8 +9,9 @@ check whose subjects exist only while they fail, such as tripped breakers, there
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import StrEnum
+from functools import lru_cache
 from typing import Protocol
 
 
@@ -62,6 +63,7 @@ class Reporter(Protocol):
         ...
 
 
+@lru_cache(maxsize=1_024)  # an idle keeper reports the same ones every few seconds
 def ok(kind: str, subject: str = "") -> Condition:
     """Return the condition of a check that has passed on current evidence."""
     return Condition(kind, subject, State.OK)
@@ -105,4 +107,4 @@ def graded(kinds: Sequence[str], found: Condition) -> Iterator[Condition]:
             yield found
             state = State.UNKNOWN if found.state is State.BAD else state
         else:
-            yield replace(found, kind=kind, state=state, cause="", remedies=())
+            yield (ok if state is State.OK else unknown)(kind, found.subject)
