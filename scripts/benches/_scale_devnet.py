@@ -69,15 +69,14 @@ class _CrowdRun:
         """Record the peak memory of each kind of process, and show the progress."""
         while True:
             await trio.sleep(10)
-            kinds = {
+            kinds: dict[str, list[trio.Process | None]] = {
                 "member": [keeper.process for keeper in cluster.keepers],
                 "newcomer": [newcomer.process],
                 "chain": [anvil.process for anvil in cluster.chains.values()],
             }
             used = []
             for kind, processes in kinds.items():
-                for process in filter(lambda it: it and it.poll() is None, processes):
-                    assert process is not None
+                for process in (it for it in processes if it and it.poll() is None):
                     self.peak_mb[kind] = max(self.peak_mb.get(kind, 0), peak_mb(process.pid))
                     used.append(f"{cpu_s(process.pid):.0f} s/{resident_mb(process.pid):.0f} MB")
             if "final_view" in (status := await cluster.keepers[0].status() or {}):
@@ -87,11 +86,11 @@ class _CrowdRun:
         """Start a keeper without a state at the fall, and wait until it has a newer view."""
         await self._fell.wait()
         statuses = await cluster.wait("a status", lambda _: True, 60, cluster.keepers[:1])
-        self.fall_view = statuses[0]["final_view"]
+        fall_view = statuses[0]["final_view"]
         await newcomer.start()
         await cluster.wait(
             "the new keeper's state",
-            lambda seen: seen[newcomer.index].get("final_view", 0) > self.fall_view,
+            lambda seen: seen[newcomer.index].get("final_view", 0) > fall_view,
             900,
             [newcomer],
         )
@@ -102,7 +101,7 @@ class _CrowdRun:
         """Skip finality once the claims are final. Payouts and withdrawals need five more waits."""
         await self._fell.wait()
         first = cluster.keepers[:1]
-        await cluster.wait("an award", lambda seen: seen[0].get("awards"), 900, first)
+        await cluster.wait("an award", lambda seen: seen[0].get("awards", 0) > 0, 900, first)
         for event, keys in (("liquidated", ("unhealthy", "awards")), ("claimed", ("unsettled",))):
 
             def is_done(seen: liquidation.KeeperStatuses, keys: tuple[str, ...] = keys) -> bool:

@@ -8,6 +8,7 @@ Certified means sealed by the committee. A result is cleared when vault transfer
 profit or loss.
 """
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
@@ -52,7 +53,7 @@ class Options:
 
     def timeout_s(self, seconds: float) -> float:
         """Return a timeout for 60 traders, scaled to this run's traders and finality."""
-        return (seconds + 10 * self.final_s) * max(1.0, self.traders / 60) ** 0.5
+        return (seconds + 10 * self.final_s) * math.sqrt(max(1.0, self.traders / 60))
 
 
 async def run(cluster: Cluster, options: Options, announce: Announce) -> dict[str, Any]:
