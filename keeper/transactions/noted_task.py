@@ -77,22 +77,23 @@ class NotedCall:
             self.fee_cap = max(_MAX_FEE_FACTOR * offered, _SMALL_FEE_WEI)
 
     def observe(
-        self, head: Header, market: Fees, used: int, known: Sequence[bool], balance: int
+        self, head: Header, used: int, known: Sequence[bool]
     ) -> tuple[LedgerTask, ChainObservation]:
         """Record a check that has found no receipt, and return the arguments of `decide`.
 
+        Only a replacement needs the balance and the market's tip, so the observation lacks them.
+
         Args:
             head: the newest block.
-            market: the current fees.
             used: the number of the account's mined transactions.
             known: for each attempt, whether some node has it.
-            balance: the account's balance.
         """
         # A missing receipt is one observation, so the attempts must be unknown too.
         lost, self.used_nonces = 0 if any(known) else min(used, self.used_nonces), used
+        market = Fees(head.base_fee, Wei(0))
         observed = ChainObservation(
             head.ref.number, head.timestamp, final=0, nonce=used, nonce_final=lost, receipt=None,
-            known=known[-1], market=market, block_ms=_SLOWEST_BLOCK_MS, spendable=balance,
+            known=known[-1], market=market, block_ms=_SLOWEST_BLOCK_MS,
         )  # fmt: skip
         if self.signed_at is None:  # only an offer below the base fee is replaced at once
             self.signed_at = 0 if self.newest.offer.max_fee < market.base else head.ref.number

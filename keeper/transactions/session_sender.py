@@ -41,8 +41,8 @@ from keeper.transactions.web3signer import NotSigned
 T = TypeVar("T")
 WAIT_S = 90.0
 """The time to wait for receipts: seven blocks of the slowest chain."""
-POLL_S, _MAX_POLL_S = 1.0, 8.0
-"""The time between polls for receipts is half of the wait so far, within these bounds."""
+POLL_S, _MAX_POLL_S = 1.0, 10.0
+"""The time between polls for receipts is the wait so far, within these bounds."""
 REPORT_S = 3600
 """For this long after a transaction was mined, repeating its command only reports it."""
 _CHECK_S = 20.0
@@ -412,7 +412,7 @@ class SessionSender:
                     if trio.current_time() >= check_at:
                         check_at = trio.current_time() + _CHECK_S
                         await self._check(unmined)
-                await trio.sleep(min(max(POLL_S, (trio.current_time() - began) / 2), _MAX_POLL_S))
+                await trio.sleep(min(max(POLL_S, trio.current_time() - began), _MAX_POLL_S))
         raise LocalError(
             f"sent, and not mined in {limit_s:g} s",
             where=", ".join(noted.label for noted in calls),
@@ -425,15 +425,18 @@ class SessionSender:
         Without `sends`, a replacement is only signed and noted.
         """
         chain, account = self.chain, self.signer.address
-        head, market = await chain.head(), await chain.fees()
+        head = await chain.head()
         used = await chain.nonce(account, head.ref)
-        (balance,) = await chain.balances([account], head.ref)
         first = min(calls, key=lambda noted: noted.newest.nonce)
         if sends and used < first.newest.nonce and head.ref.number > (first.signed_at or 0):
             await self._raise_if_nonce_gap(first)  # endpoints that lag show a gap too
         for noted in calls:
             known = await chain.known(noted.hashes)
-            task, observed = noted.observe(head, market, used, known, balance)
+            task, observed = noted.observe(head, used, known)
+            if isinstance(lifecycle.decide(task, observed, SCHEDULE), lifecycle.Replace):
+                (balance,) = await chain.balances([account], head.ref)
+                market = fees.cautious_fees(await chain.fees(), head.base_fee)
+                observed = replace(observed, market=market, spendable=balance)
             match lifecycle.decide(task, observed, SCHEDULE):
                 case lifecycle.RecordChange():
                     self._raise_nonce_taken(noted)

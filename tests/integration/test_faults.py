@@ -129,6 +129,7 @@ def test_a_passing_fault_neither_ends_a_service_nor_multiplies_its_requests(stor
         ("order-commands", "lag@base@eth_sendRawTransaction:1d86c1b1@2+60"),
         ("order-commands", "kill-after@base@eth_call:many-9ed5@2+0"),
         ("order-removal", "http-503@base@eth_sendRawTransaction:bdccc3f4@2+0"),
+        ("order-removal", "dropped@base@eth_sendRawTransaction:bdccc3f4@2+60"),
         # The deployment is pending.
         ("order-commands", "crash-fees@base@eth_getTransactionReceipt@2+0"),
         # A repeated command finds one loan, or a reorg has undone its cancellation.

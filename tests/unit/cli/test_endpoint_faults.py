@@ -68,7 +68,7 @@ def test_swapped_endpoints_are_named(init, tmp_path, words, failover):
         swap(tmp_path, a=f'{base}", "{arbitrum}' if failover else arbitrum, b=base)
         error = CliRunner().invoke(app, [*words, "aave_v3@base"]).exception
     assert isinstance(error, ConfigError)
-    assert "serves arbitrum (42161), not base (8453)" in str(error)
+    assert "serves Arbitrum One (42161), not Base (8453)" in str(error)
     assert "[chains.8453]" in error.where
 
 
@@ -76,8 +76,8 @@ def test_init_refuses_swapped_endpoints_and_accepts_a_failing_one(init, tmp_path
     with endpoint(8453) as base, endpoint(42161) as arbitrum, endpoint(None) as failing:
         rpc = f"--rpc=base={arbitrum}", f"--rpc=arbitrum={base}"
         error = CliRunner().invoke(app, ["init", "--standalone", *rpc]).exception
-        assert "serves arbitrum (42161), not base (8453)" in str(error)
-        assert "serves base (8453), not arbitrum (42161)" in str(error)
+        assert "serves Arbitrum One (42161), not Base (8453)" in str(error)
+        assert "serves Base (8453), not Arbitrum One (42161)" in str(error)
         assert (error.where, (tmp_path / "home").exists()) == ("--rpc", False)
         init(base, failing)
 
@@ -90,9 +90,9 @@ def test_init_and_join_check_the_endpoints_of_a_network(tmp_path):
     arguments += [f"--rpc={chain.id}=http://127.0.0.1:1/b" for chain in others]
     with endpoint(8453) as base:
         error = CliRunner().invoke(app, [*arguments, f"--rpc={first.id}={base}"]).exception
-        assert "serves base (8453), not" in str(error)
+        assert "serves Base (8453), not" in str(error)
         offline = CliRunner().invoke(app, [*arguments, f"--rpc={first.id}=http://127.0.0.1:1/a"])
         assert offline.exit_code == 0
         swap(tmp_path, a=base)
         join = ["join", str(file), f"--home={tmp_path / 'home'}", "--bond=1", f"--admin={BORROWER}"]
-        assert "serves base (8453), not" in str(CliRunner().invoke(app, join).exception)
+        assert "serves Base (8453), not" in str(CliRunner().invoke(app, join).exception)
