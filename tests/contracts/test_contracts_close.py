@@ -334,7 +334,7 @@ def test_a_swap_is_called_only_by_the_sandbox(scene: Scene) -> None:
     router, close = (
         bytes.fromhex(contract.address[2:]) for contract in (scene.router, scene.close)
     )
-    messages = list(calls_of(scene.close._computation))
+    messages = list(calls_of(scene.close.call_trace().computation))
     callers = {"0x" + message.sender.hex() for message in messages if message.to == router}
     assert callers == {sandbox_of(scene, scene.me)}
     run_as_close = {m.code_address for m in messages if m.storage_address == close}
@@ -368,8 +368,10 @@ def test_swaps_cannot_reach_the_own_funds_that_close_holds(scene: Scene) -> None
     ):
         with pytest.raises(boa.BoaError):
             run(data)
-        to_close = [m for m in calls_of(close._computation) if bytes(m.data) == data]
-        assert list(calls_of(close._computation))[-1] is to_close[-1], "it failed at its entry"
+        to_close = [m for m in calls_of(close.call_trace().computation) if bytes(m.data) == data]
+        assert list(calls_of(close.call_trace().computation))[-1] is to_close[-1], (
+            "it failed at its entry"
+        )
     assert run(version) == 25 * USD, "the control"
     assert debt.balanceOf(scene.me) == 1_025 * USD
 

@@ -85,8 +85,7 @@ async def found_by_record(hub, spec, outcome, monkeypatch):
     path.write_bytes(Ceremonies(3, 4).run().recovery().encode())
     arguments = (*outcome, "--record", str(path), "--yes")
     assert "not of epoch 1 of" in await invoke(*arguments, code=1)
-    net.terms = terms_of(committee)
-    net.members = [net._member(seat) for seat in range(4)]
+    net.agree_on(terms_of(committee))
     record = net.run().recovery()
     path.write_bytes(replace(record, confirms=record.confirms[::-1]).encode())
     assert "is missing" in await invoke(*arguments, code=1)

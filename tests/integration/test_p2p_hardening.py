@@ -20,7 +20,6 @@ from libp2p.abc import INetConn, INetwork
 from libp2p.crypto.ed25519 import create_new_key_pair
 from libp2p.custom_types import TProtocol
 from libp2p.host.basic_host import BasicHost
-from libp2p.io.trio import TrioTCPStream
 from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.network.exceptions import SwarmException
 from libp2p.network.swarm import Swarm
@@ -84,6 +83,16 @@ def crashes(network: Libp2pNetwork) -> float:
     text = network._metrics.exposition().decode()
     (line,) = [row for row in text.splitlines() if row.startswith("keeper_p2p_restarts_total ")]
     return float(line.split(" ")[1])
+
+
+async def swarm_of(network: Libp2pNetwork, attacker: Attacker) -> Swarm:
+    """Return the victim's swarm, which libp2p hands out with each of its connections."""
+    probe = await attacker.connect()
+    await eventually(lambda: network.is_connected(attacker.me))
+    connection: Any = network.connections(attacker.me)[0]
+    await probe.close()
+    await eventually(lambda: not network.is_connected(attacker.me))
+    return connection.swarm
 
 
 def drops(network: Libp2pNetwork) -> dict[Reason, int]:
@@ -218,13 +227,13 @@ async def test_3_a_closed_socket_is_detected_at_once(monkeypatch: pytest.MonkeyP
         await receive(self)
 
     monkeypatch.setattr(Socket, "_receive", counted)
-    local_socket, remote_socket = trio.socket.socketpair()
-    remote_socket.shutdown(trio.socket.SHUT_WR)  # and hears us
-    async with hardened() as (network, _):
-        assert network._host is not None
-        stream = TrioTCPStream(trio.SocketStream(local_socket))
-        await network._host.get_network()._handle_inbound_connection(stream, address)
-    remote_socket.close()
+    async with hardened() as (_, attacker):
+        port = int(attacker.address.rpartition("/")[2])
+        async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
+            await stream.send_eof()  # and hears us
+            with fail_after(TIMEOUT_S):
+                while await stream.receive_some():
+                    pass
     assert len(reads) == 1
     ended = Ended()
     async with stock() as (host, _, _pubsub):
@@ -322,14 +331,12 @@ async def test_5_streams_are_bounded() -> None:
     async with hardened() as (network, attacker):
         await attacker.connect()
         await eventually(lambda: network.is_connected(attacker.me))
-        assert network._host is not None
-        (connection,) = network._host.get_network().get_connections(ID(attacker.me))
+        (connection,) = network.connections(attacker.me)
         muxer = connection.muxed_conn
         assert isinstance(muxer, Muxer)
         attacker_muxer = attacker.connections()[0].muxed_conn
         opened = [await attacker_muxer.open_stream() for _ in range(STREAMS_INBOUND + 8)]
-        await eventually(lambda: sum(stream.reset_received for stream in opened) >= 8)
-        assert muxer._inbound <= STREAMS_INBOUND
+        await eventually(lambda: sum(not one.reset_received for one in opened) <= STREAMS_INBOUND)
 
 
 async def test_5_connections_of_a_peer_are_bounded() -> None:
@@ -580,13 +587,12 @@ async def comes_back_while_closed(
 async def test_12_a_peer_that_reconnects_during_a_disconnect_is_kept() -> None:
     peer = id_of(ATTACKER)
     async with hardened() as (network, attacker):
-        assert network._host is not None
-        swarm = network._host.get_network()
+        swarm = await swarm_of(network, attacker)
         connections = network.connections
         known = await comes_back_while_closed(swarm, attacker, lambda: _close(connections(peer)))
         assert known == 1
         assert network.is_connected(peer)
-        network._disconnect(peer)
+        network.close_soon(connections(peer))
         assert await attacker.cut_off()
     async with stock() as (host, address, _), attacked(address) as attacker:
         swarm = host.get_network()
@@ -629,12 +635,12 @@ async def test_13_addresses_from_untrusted_peers_are_not_dialled() -> None:
         listeners = await nursery.start(partial(trio.serve_tcp, trap, 0, host="127.0.0.1"))
         trap_address = f"/ip4/127.0.0.1/tcp/{listeners[0].socket.getsockname()[1]}"
         async with hardened() as (network, attacker):
+            swarm = await swarm_of(network, attacker)
             await announce_addresses(attacker, trap_address)
             await eventually(lambda: drops(network).get(Reason.OVERSIZE))
-            assert network._host is not None
-            known = set(network._host.get_peerstore().peer_ids())
+            known = set(swarm.peerstore.peer_ids())
             assert known == {ID(network.me)}
-            assert isinstance(network._host.get_network().auto_connector, NoDialler)
+            assert isinstance(swarm.auto_connector, NoDialler)
         assert not dialled.is_set()
         async with stock() as (host, address, _), attacked(address) as attacker:
             await announce_addresses(attacker, trap_address)
@@ -654,6 +660,7 @@ async def prunes(attacker: Attacker, topics: int) -> None:
 
 async def test_14_data_from_untrusted_peers_is_not_stored() -> None:
     async with hardened() as (network, attacker):
+        swarm = await swarm_of(network, attacker)
         await prunes(attacker, 50)
         await eventually(lambda: network.gate.traffic(attacker.me).received_bytes > 50 * 20)
         router = next(
@@ -661,7 +668,7 @@ async def test_14_data_from_untrusted_peers_is_not_stored() -> None:
             for live_object in gc.get_objects()
             if isinstance(live_object, LeanGossipSub)
             and live_object.pubsub
-            and live_object.pubsub.host is network._host
+            and live_object.pubsub.host.get_network() is swarm
         )
         assert set(router.back_off) <= TOPICS
         assert not router.graft_flood_tracking

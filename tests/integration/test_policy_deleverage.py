@@ -2,7 +2,6 @@
 
 from pathlib import Path
 
-import msgspec
 import pytest
 import trio
 
@@ -77,28 +76,3 @@ async def check_reduction(keeper: OwnKeeper, home: Path) -> None:
     size = {leg.market: leg.size for leg in before.legs[account] if leg.size and leg.chain == VENUE}
     left = {leg.market: leg.size for leg in after.legs[account] if leg.size and leg.chain == VENUE}
     assert 0 < left[ETH] < size[ETH]
-    check_refused_steps(own, before, account)
-
-
-def check_refused_steps(own: DeleverageRunner, snapshot: Snapshot, account: bytes) -> None:
-    """Check the steps that the runner refuses from any policy."""
-    venue = own._venues[VENUE]
-    assert venue is not None
-    step = api.PlanStep(
-        "r", VENUE, "reduce", venue, (("size", api.Wide(1)),),
-        (("account", account), ("market", ETH)),
-    )  # fmt: skip
-    change = msgspec.structs.replace
-    assert not isinstance(own._validate(step, snapshot), str)
-    bad = [
-        (change(step, blobs=(("account", b"\x01" * 32), ("market", ETH))), "does not belong"),
-        (change(step, kind="open"), "is not a reduction"),
-        (change(step, venue=b"\x01" * 20), "is not a reduction"),
-        (change(step, numbers=(("size", api.Wide(10**30)),)), "cannot close"),
-        (change(step, numbers=(("size", api.Wide(-1)),)), "cannot close"),
-        (change(step, blobs=(("account", account), ("market", b"x" * 32))), "has no position"),
-    ]
-    for bad_act, expected in bad:
-        refusal = own._validate(bad_act, snapshot)
-        assert isinstance(refusal, str)
-        assert expected in refusal

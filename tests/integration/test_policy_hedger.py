@@ -2,7 +2,6 @@
 
 from pathlib import Path
 
-import msgspec
 import pytest
 import trio
 
@@ -61,23 +60,3 @@ async def check_hedging(keeper: OwnKeeper, home: Path) -> None:
     assert 0 < net <= BAND * 600_001 // 1_000_000
     (trade,) = hedger.status()["trades"]
     assert "short on chain" in trade["why"]
-    check_refused_steps(hedger, show(after))
-
-
-def check_refused_steps(hedger: Hedger, view: api.MarketView) -> None:
-    """Check the steps that the hedger refuses from any policy."""
-    assert hedger._last_view is not None
-    row = next(venue for venue in hedger._last_view.venues if venue.chain == HUB)
-    view = msgspec.structs.replace(view, venues=(row,))
-
-    def fault(kind: api.StepName, size: int, **blobs: bytes) -> str:
-        names = {"account": row.account, "market": row.market} | blobs
-        numbers = (("size", api.Wide(size)),)
-        step = api.PlanStep("x", row.chain, kind, row.venue, numbers, tuple(names.items()))
-        return str(hedger._validate(view, step))
-
-    assert "does not name an account" in fault("open", -1, account=b"\x09" * 32)
-    assert "more than the credit allows" in fault("open", -units(10**6 * USD))
-    assert "against a position" in fault("open", units(10 * USD))
-    assert "cannot close" in fault("reduce", units(10**6 * USD))
-    assert "is not a trade" in fault("swap", 1)

@@ -33,6 +33,13 @@ BASE, ARBITRUM, ATTESTER = 8453, 42161, 7
 OUTSIDE = "0x" + "12" * 20
 
 
+class Withheld(dict):
+    """Attestations that the service records but does not serve."""
+
+    def get(self, _transaction):
+        return None
+
+
 @pytest.fixture
 def run(tmp_path, monkeypatch):
     """Return a function that runs a command in the default home."""
@@ -113,10 +120,9 @@ async def test_usdc_is_bridged_withdrawn_and_its_key_exported(
         assert "has 1000 USDC there, not 2000" in await run(*test, "--amount", "2,000")
         assert await usdc[ARBITRUM].call("balanceOf", guard) == 1_000 * USD
 
-        attest, circle._attest = circle._attest, (delayed := []).extend
+        circle.attested = Withheld(circle.attested)
         assert "has not arrived after 1 s" in await run(*test, "--timeout", "1")
-        circle._attest = attest
-        attest(delayed)
+        circle.attested = dict(circle.attested)
         assert (await run(*test, "--json"))["amount"] == "1"
         assert await usdc[ARBITRUM].call("balanceOf", guard) == 999 * USD, "it was sent once"
         assert await usdc[BASE].call("balanceOf", guard) == USD - 100

@@ -3,6 +3,7 @@
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -39,12 +40,12 @@ class Daemon:
         return txid in self.waiting
 
     async def is_spent(self, coin: Outpoint) -> bool:
-        return coin not in self.env.ledger._utxos
+        return coin not in self.env.unspent
 
     async def submit(self, raw: bytes) -> bytes:
         transaction, txid, _ = read_transaction(Reader(raw))
-        held = self.env.ledger._utxos
-        spent = [held[tx_input.outpoint].coin for tx_input in transaction.inputs]
+        held = self.env.unspent
+        spent = [held[tx_input.outpoint][1] for tx_input in transaction.inputs]
         taken = {tx_input.outpoint for other in self.waiting.values() for tx_input in other.inputs}
         if txid not in self.waiting and taken & {
             tx_input.outpoint for tx_input in transaction.inputs
@@ -153,9 +154,14 @@ async def test_a_view_without_payments_on_one_chain_releases_no_lock_on_another(
     members: Members,
 ) -> None:
     other = ChainId(3)
-    payer, net = members.payers[0], members.env.net
-    payer._network = replace(net, chains=(*net.chains, replace(net.chains[0], id=other)))
-    payer._chains = {CHAIN: members.daemon, other: members.daemon}
+    net, home = members.env.net, members.folder / "0"
+    net = replace(net, chains=(*net.chains, replace(net.chains[0], id=other)))
+    lock, (committee, shares) = (
+        BitcoinLock(Store(home / "node.db"), home / "keys"),
+        members.seats[0],
+    )
+    chains = {CHAIN: members.daemon, other: members.daemon}
+    payer = BitcoinPayer(net, chains, lock, Mock(), [(committee, shares[0])], seeded("nonces"))
     members.env.view()
     tables = {CHAIN: members.env.table, other: initial_table(folds=False)}
     for state in (members.env.state, b""):  # a view with a payment, then one without
@@ -165,11 +171,9 @@ async def test_a_view_without_payments_on_one_chain_releases_no_lock_on_another(
                 cache=SimpleNamespace(sources=SimpleNamespace(tables=tables)),
             )
         )
-    unspent = payer._unspent(tables)
+    unspent = frozenset(coin.encode() for coin in members.env.unspent)
     assert len(unspent) == 2
-    assert payer._lock.acquire([Claim(LEAF, tuple(unspent), b"another payout")], unspent) == (
-        False,
-    )
+    assert lock.acquire([Claim(LEAF, tuple(unspent), b"another payout")], unspent) == (False,)
 
 
 async def test_the_next_member_leads_if_the_first_is_silent(

@@ -1,5 +1,7 @@
 """Consensus recovery: catching up, restarts, a lost log, pruned history and the end of an epoch."""
 
+from unittest.mock import patch
+
 import pytest
 
 from p2p.consensus.effects import Broadcast, Finalized, Jumped, Persist
@@ -133,9 +135,10 @@ def test_an_epoch_ends_at_a_final_view() -> None:
             and e.message.kind is Kind.FINALIZE
             for e in effects
         )
-    signed = {keeper.index: dict(keeper.log._votes) for keeper in cluster.keepers}
-    cluster.run(6.0)
-    assert {keeper.index: dict(keeper.log._votes) for keeper in cluster.keepers} == signed
+    with patch.object(MemoryLog, "write", autospec=True, side_effect=MemoryLog.write) as write:
+        cluster.run(6.0)
+    written = [record for call in write.call_args_list for record in call.args[1]]
+    assert not [record for record in written if isinstance(record, Vote)]
     answers = cluster.keepers[0].core.receive(1, Need(3), cluster.now)
     assert answers, "requests of late members are still answered"
 

@@ -1,19 +1,32 @@
 """What a sender counts: unreadable simulations, and closed tasks."""
 
 import trio
+from prometheus_client.parser import text_string_to_metric_families
 
 from keeper.common.errors import RemoteFault
+from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import Wei
-from keeper.transactions.request import SenderRole, TaskState
-from tests.simulation.test_executor_senders import CHAIN, make_request, rig
+from keeper.transactions.request import TaskState
+from tests.simulation.test_executor_senders import make_request, rig
+
+
+def counted(metrics, label):
+    """Return the exported counts that have a label and are not zero, by that label."""
+    return {
+        sample.labels[label]: sample.value
+        for family in text_string_to_metric_families(metrics.exposition().decode())
+        for sample in family.samples
+        if sample.name.endswith("_total") and label in sample.labels and sample.value
+    }
 
 
 async def test_a_waiting_task_survives_a_simulation_that_cannot_be_read(monkeypatch):
     async def unreadable(*_, **__):
         raise RemoteFault("endpoints", Reason.NO_QUORUM)
 
-    async with rig() as at, trio.open_nursery() as nursery:
+    metrics = Metrics()
+    async with rig(metrics=metrics) as at, trio.open_nursery() as nursery:
         at.chain.base_fee = Wei(10**12)
         request = make_request(1, fee_cap=Wei(10**15))
         nursery.start_soon(at.executor.submit, request)
@@ -24,23 +37,17 @@ async def test_a_waiting_task_survives_a_simulation_that_cannot_be_read(monkeypa
             patch.setattr(at.chain, "simulate", unreadable)
             at.chain.base_fee = Wei(10**9)
             await at.block()
-        (counter,) = at.executor._workers[
-            CHAIN, SenderRole.URGENT
-        ].progress.metrics.faults.collect()
-        faults = {sample.labels["reason"] for sample in counter.samples if sample.value}
+        faults = set(counted(metrics, "reason"))
         assert (at.state(request), faults) == (TaskState.PLANNED, {Reason.NO_QUORUM.value})
         await at.block(4)
         assert (await at.executor.wait(request.key)).succeeded
 
 
 async def test_a_task_is_counted_as_closed_once():
-    async with rig() as at, trio.open_nursery() as nursery:
+    metrics = Metrics()
+    async with rig(metrics=metrics) as at, trio.open_nursery() as nursery:
         request = make_request(2)
         nursery.start_soon(at.executor.submit, request)
         while at.state(request) is not TaskState.FINAL:
             await at.block()
-        (counter,) = at.executor._workers[
-            CHAIN, SenderRole.URGENT
-        ].progress.metrics.closed.collect()
-        totals = [sample for sample in counter.samples if sample.name.endswith("_total")]
-        assert {sample.labels["status"]: sample.value for sample in totals} == {"succeeded": 1}
+        assert counted(metrics, "status") == {"succeeded": 1}

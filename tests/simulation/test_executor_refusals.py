@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 import trio
 
+from keeper.chain.port import Call
 from keeper.chain.rejections import Rejection, rejection_of
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -25,9 +26,9 @@ URGENT = SIGNERS[SenderRole.URGENT]
 async def fund(at, gwei):
     """Leave the account enough for one transaction at this fee, and return that balance."""
     request = make_request(0)
-    call = at.executor._workers[CHAIN, SenderRole.URGENT].preparer._call(request)
+    call = Call(request.to, request.data, URGENT.address, request.value)
     balance = (await at.chain.simulate(call)).gas * 5 // 4 * gwei * GWEI
-    at.chain._blocks[-1].state.balances[URGENT.address] = balance
+    at.chain.state.balances[URGENT.address] = balance
     return balance
 
 
@@ -131,7 +132,7 @@ async def test_the_cap_of_a_fill_pays_for_the_tasks_that_block_it(count, balance
     fill = make_request(0, fee_cap=100 * unit, urgent=True, min_gas=FILL_GAS)
     trades = [make_request(1 + n, fee_cap=10 * unit, min_gas=FILL_GAS) for n in range(count)]
     async with rig() as at:
-        at.chain._blocks[-1].state.balances[URGENT.address] = balance_gwei * unit
+        at.chain.state.balances[URGENT.address] = balance_gwei * unit
         at.ledger.apply(map(NewTask, trades), 0)
         await sent(at, trades[-1])
         at.chain.base_fee = 50 * GWEI

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from typing import Any
 
 import pytest
 import trio
@@ -74,7 +75,10 @@ class Rig:
 
 
 @asynccontextmanager
-async def rig(mode: Mode = Mode.LIVE, store: Store | None = None) -> AsyncIterator[Rig]:
+async def rig(
+    mode: Mode = Mode.LIVE, store: Store | None = None, **options: Any
+) -> AsyncIterator[Rig]:
+    """Run an executor, which takes the `options`."""
     own = store or Store(":memory:")
     chain = SimulatedChain(
         CHAIN,
@@ -84,7 +88,7 @@ async def rig(mode: Mode = Mode.LIVE, store: Store | None = None) -> AsyncIterat
     )
     chain.mine(2)
     keys = {(CHAIN, role): (lambda i=i: mnemonic_key(i)) for i, role in enumerate(SenderRole)}
-    executor = Executor(TransactionLedger(own), {CHAIN: chain}, mode, keys, poll_s=60)
+    executor = Executor(TransactionLedger(own), {CHAIN: chain}, mode, keys, poll_s=60, **options)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(executor.run)
         with trio.fail_after(20):
@@ -208,8 +212,7 @@ def fused_now() -> bytes:
 
 async def test_a_fee_cap_in_dollars_follows_the_gas_token_price() -> None:
     """A fixed cap of 0.05 tokens would pay for nothing if the token is worth 20 cents."""
-    async with rig() as at, trio.open_nursery() as nursery:
-        at.executor._native_price = lambda _: 20_000_000
+    async with rig(native_price=lambda _: 20_000_000) as at, trio.open_nursery() as nursery:
         request = make_request(17, fee_cap=Wei(1), cap_usd=3)
         nursery.start_soon(at.executor.submit, request)
         while at.state(request) is not TaskState.SENT:

@@ -9,12 +9,13 @@ from p2p.frost.aggregate import Signature, aggregate, verify
 from p2p.frost.ceremony import MAX_RESTARTS, Ceremony
 from p2p.frost.dkg import CeremonyFault
 from p2p.frost.keys import KeyShare
+from p2p.frost.reshare import ReshareParticipant
 from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SigningPackage, SigningSession, sign
-from p2p.frost.suite import SUITES
+from p2p.frost.suite import SUITES, Identifier
 from p2p.frost.transcript import CeremonyMessage, MessageKind, Recovery, pack, pack_package, unpack
 from tests.support.frost import seeded
-from tests.support.frost_ceremony import Ceremonies, Wire
+from tests.support.frost_ceremony import TIMING, Ceremonies, Wire
 
 
 def check_key_works(shares: Sequence[KeyShare]) -> None:
@@ -135,7 +136,7 @@ def test_thirteen_members_on_an_overloaded_machine_generate_a_key() -> None:
             self.now = before
 
     net = Starved(9, 13)
-    assert 2 * net.members[0]._timing.step_s < 1.4 * 12
+    assert 2 * TIMING.step_s < 1.4 * 12
     assert len(net.run(400.0).shares()) == 13
 
 
@@ -156,7 +157,7 @@ def altered(kind: MessageKind, change: object, only_to: int | None = None) -> ob
             body = change(net, message.body)  # type: ignore[operator]  # a test's function
             if body is None:
                 return ()
-            forged[message.body] = net.forge(1, message, body)
+            forged[message.body] = net.sign(1, kind, body)
             forged[forged[message.body].body] = forged[message.body]
         net.byzantine_members = {1}
         if only_to is None:
@@ -183,7 +184,7 @@ def lower_threshold(net: Ceremonies, body: bytes) -> bytes:
 
 def rogue_key(net: Ceremonies, body: bytes) -> bytes | None:
     """Wait for another member's commitment, and send a copy of it with that member's proof."""
-    commit = net.members[1]._messages.get((MessageKind.COMMIT, 0))
+    commit = net.broadcasts.get((MessageKind.COMMIT, 0))
     return commit.body if commit is not None else None
 
 
@@ -279,9 +280,9 @@ def test_a_false_accuser_is_blamed() -> None:
         net: Ceremonies, sender: int, receiver: int, message: CeremonyMessage
     ) -> Sequence[CeremonyMessage]:
         if sender == 1 and message.kind is MessageKind.CONFIRM:
-            body = net.members[1]._dealer_messages(2)
-            session = net.members[1]._session
-            return (CeremonyMessage.make(session, MessageKind.COMPLAINT, body, net.seeds[1]),)
+            dealt = (net.broadcasts[kind, 2] for kind in (MessageKind.COMMIT, MessageKind.DEAL))
+            fields = (part for one in dealt for part in (int(one.kind), one.body, one.signature))
+            return (net.sign(1, MessageKind.COMPLAINT, pack([2, *fields])),)
         return (message,)
 
     Ceremonies(3, 4, wire=wire).run().blamed(1, CeremonyFault.FALSE_COMPLAINT)
@@ -292,10 +293,9 @@ def test_a_member_that_presents_forged_evidence_is_blamed() -> None:
         net: Ceremonies, sender: int, receiver: int, message: CeremonyMessage
     ) -> Sequence[CeremonyMessage]:
         if sender == 1 and message.kind is MessageKind.CONFIRM:
-            shown = net.members[1]._messages[MessageKind.COMMIT, 2]
+            shown = net.broadcasts[MessageKind.COMMIT, 2]
             body = pack([2, 1, raise_threshold(net, shown.body), shown.signature])
-            session = net.members[1]._session
-            return (CeremonyMessage.make(session, MessageKind.EXPOSE, body, net.seeds[1]),)
+            return (net.sign(1, MessageKind.EXPOSE, body),)
         return (message,)
 
     Ceremonies(3, 4, wire=wire).run().blamed(1, CeremonyFault.BAD_MESSAGE)
@@ -315,8 +315,6 @@ def test_a_flipped_byte_in_a_signed_body_blames_only_its_author(
     }[kind]
     for at in range(0, size, 11):
         net = Ceremonies(3, 4, wire=altered(kind, flip(at)))  # type: ignore[arg-type]  # a wire
-        if kind is MessageKind.HELLO:
-            net.members[1]._session = bytes(32)
         net.run(60.0)
         # A Hello ends with a 32-byte nonce, and every nonce is valid.
         in_nonce = kind is MessageKind.HELLO and at >= size - 32
@@ -327,9 +325,9 @@ def test_a_flipped_byte_in_a_signed_body_blames_only_its_author(
 
 def test_a_message_not_signed_by_its_sender_is_ignored() -> None:
     net = Ceremonies(3, 4)
-    for member in net.members:
-        member.start(0.0)  # type: ignore[arg-type]  # an Instant
-    hello = net.members[2]._messages[MessageKind.HELLO, 2]
+    for at, member in enumerate(net.members):
+        net.perform(at, member.start(Instant(0.0)))
+    hello = net.broadcasts[MessageKind.HELLO, 2]
     assert net.members[0].receive(1, hello) == ()
     assert net.members[0].receive(7, hello) == ()
     assert 1 in net.members[0].missing
@@ -389,19 +387,17 @@ def test_a_dealer_that_reshares_the_wrong_share_is_blamed() -> None:
     """A member that deals a share it does not hold cannot match its old verifying share."""
     old = old_shares()
     strange = Ceremonies(3, 4, seed=7).run().shares()
-    net = Ceremonies(3, 4, seed=6, old=old, dealers=(0, 1, 2))
-    other = Ceremonies(3, 4, seed=6, old=strange, dealers=(0, 1, 2))
-    package = pack_package(other.members[1]._new_participant().round1())
 
-    def wire(
-        _: Ceremonies, sender: int, receiver: int, message: CeremonyMessage
-    ) -> Sequence[CeremonyMessage]:
-        if sender == 1 and message.kind is MessageKind.COMMIT:
-            net.members[1]._messages[MessageKind.COMMIT, 1] = net.forge(1, message, package)
-            return (net.members[1]._messages[MessageKind.COMMIT, 1],)
-        return (message,)
+    def wrong_commit(net: Ceremonies, _: bytes) -> bytes:
+        me, terms = Identifier(2), net.terms
+        dealers, members = terms.identifiers[:3], terms.identifiers
+        dealer = ReshareParticipant(
+            strange[1].group, strange[1], me, dealers, members, 3, seeded("dealer"), net.session
+        )
+        return pack_package(dealer.round1())
 
-    net.wire, net.byzantine_members = wire, {1}
+    wire = altered(MessageKind.COMMIT, wrong_commit)
+    net = Ceremonies(3, 4, seed=6, old=old, dealers=(0, 1, 2), wire=wire)  # type: ignore[arg-type]  # a wire
     net.run().blamed(1, CeremonyFault.BAD_PROOF)
 
 

@@ -22,7 +22,7 @@ from typer.testing import CliRunner
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.bridges.statistics import LaneTraffic
-from keeper.chain.port import Chain
+from keeper.chain.port import Chain, Level
 from keeper.chain.simulated import Reverted
 from keeper.cli.route.app import app
 from keeper.common.abi import calldata
@@ -147,17 +147,17 @@ class Node:
     async def settle(self) -> None:
         """Run the executor until nothing more can happen before the next block."""
         with trio.fail_after(20):
-            while not self.quiet():
-                for lane in self.executor._workers.values():
-                    lane.wake.set()
+            while not await self.quiet():
+                for chain in self.env.chains:
+                    self.executor.poke(chain)
                 await trio.lowlevel.checkpoint()
 
-    def quiet(self) -> bool:
+    async def quiet(self) -> bool:
         for chain in self.env.chains.values():
-            mined = {name: one for block in chain._blocks for name, one in block.receipts.items()}
-            final = len(chain._blocks) - 1 - 2
+            final = (await chain.head(Level.FINAL)).ref.number
             for task in self.ledger.open_tasks(chain.id, SenderRole.SETTLEMENT):
-                found = [mined[each.hash] for each in task.attempts if each.hash in mined]
+                receipts = await chain.receipts([each.hash for each in task.attempts])
+                found = [receipt for receipt in receipts if receipt]
                 seen = task.state is Task.MINED and found and found[0].block.number > final
                 if not (seen or (task.state is Task.SENT and not found)):
                     return False
@@ -351,7 +351,8 @@ async def test_a_transfer_undone_by_a_source_chain_reorg_is_not_in_flight(tmp_pa
         home = env.chains[HOME]
         while not await env.dispatched(HOME):
             await node.round(clock)
-        home.contracts[ENDS[HOME].router] = _closed(home.contracts[ENDS[HOME].router])
+        router = home.contracts[ENDS[HOME].router]
+        home.contracts[ENDS[HOME].router] = _closed(router)
         home.reorg(1)
         home.forget()
         assert await env.dispatched(HOME) == []
@@ -366,7 +367,7 @@ async def test_a_transfer_undone_by_a_source_chain_reorg_is_not_in_flight(tmp_pa
             (HOME, -FLOOR),
             (HOME, FLOOR),
         ]
-        home.contracts[ENDS[HOME].router] = env._router(ENDS[HOME])
+        home.contracts[ENDS[HOME].router] = router
         clock.now += 60
         await ended(node, clock)
         assert [one.state for one in node.shipments][-1] is ShipmentState.ARRIVED
@@ -511,7 +512,6 @@ async def test_an_unreachable_chain_stops_transfers_and_keeps_shipments_open(
         for _ in range(6):
             await node.round(clock)
         ports[AWAY] = UnreachableChain()
-        node.router._chains = node.router.tracker._chains = ports
         await node.round(clock)
         seen = node.policy.views[-1]
         assert (seen.bridges, [row.chain for row in seen.inventory]) == ((), [HOME])

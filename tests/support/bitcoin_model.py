@@ -94,9 +94,15 @@ class CoinEnv:
             topics = (EPOCH_INSTALLED, number.to_bytes(32))
             self.hub = self.hub.apply([IndexedLog(COMMITTEE, topics, data)])
 
+    @property
+    def unspent(self) -> dict[Outpoint, tuple[bytes, VaultUtxo]]:
+        """The vault's coins with their accounts, as the index shows them to a keeper."""
+        rows = self.table.records(VAULT, COINS_TOPIC)
+        return {coin.outpoint: (key[0], coin) for key, data in rows for coin in decode_coins(data)}
+
     def at(self, coin: VaultUtxo) -> tuple[VaultUtxo, VaultAddress]:
         """Return a coin and where it lies."""
-        account = self.ledger._utxos[coin.outpoint].account
+        account, _ = self.unspent[coin.outpoint]
         return coin, vault_address(self.network, coin.committee, account, coin.owner)
 
     def pay(self, *outputs: tuple[int, int], committee: int = 0) -> Transaction:

@@ -372,7 +372,11 @@ class ClearingEnv:
     def request_withdraw(
         self, account: bytes, chain: ChainId, amount: int, asset: bytes = USDC
     ) -> None:
-        model, token = self.chains[chain], self.token(chain, asset)
+        self.request_token(account, chain, amount, self.token(chain, asset))
+
+    def request_token(self, account: bytes, chain: ChainId, amount: int, token: bytes) -> None:
+        """Request a withdrawal of any token, also of one that the descriptor does not name."""
+        model = self.chains[chain]
         model.nonce += 1
         model.requests[account, token] = (amount, account[:20], model.nonce)
         self._log_request(model, account, token, amount, account[:20], model.nonce)

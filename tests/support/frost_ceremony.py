@@ -13,11 +13,19 @@ from p2p.frost.dkg import CeremonyFault
 from p2p.frost.keys import KeyShare
 from p2p.frost.secret import Secret
 from p2p.frost.suite import TAPROOT_SUITE, Suite
-from p2p.frost.transcript import CeremonyMessage, CeremonyTerms, Recovery
+from p2p.frost.transcript import (
+    NO_SESSION,
+    CeremonyMessage,
+    CeremonyTerms,
+    MessageKind,
+    Recovery,
+    session_of,
+)
 from tests.support.frost import seeded
 
 Wire = Callable[["Ceremonies", int, int, CeremonyMessage], Sequence[CeremonyMessage]]
 """(net, from, to, message) → the messages that are delivered."""
+TIMING = CeremonyTiming(join_s=20.0, step_s=6.0, linger_s=4.0)
 
 
 def honest(
@@ -53,13 +61,20 @@ class Ceremonies:
             Secret(bytes(seeded((self.seed, "host", i))(32))) for i in range(self.max_signers)
         ]
         hosts = tuple(identity.peer_id_of(seed.reveal()) for seed in self.seeds)
-        self.terms = CeremonyTerms(
+        terms = CeremonyTerms(
             *(self.suite, self.min_signers, hosts, b"\x07" * 32, 1, b"\x01" * 32),
             old=self.old[0].group if self.old else None,
             dealers=self.dealers,
         )
         self.queue: list[tuple[float, int, int, int, bytes]] = []
         self.outcomes: dict[int, ceremony.Completed | ceremony.Failed] = {}
+        self.broadcasts: dict[tuple[MessageKind, int], CeremonyMessage] = {}
+        """Each member's first broadcast of a kind, before the wire changes it."""
+        self.agree_on(terms)
+
+    def agree_on(self, terms: CeremonyTerms) -> None:
+        """Create all members anew, for a ceremony of the same hosts under these terms."""
+        self.terms = terms
         self.members = [self._member(i) for i in range(self.max_signers)]
 
     def _member(self, index: int) -> Ceremony:
@@ -67,13 +82,12 @@ class Ceremonies:
         terms = replace(self.terms, config=config)
         share = self.old[index] if index in self.dealers else None
         draw = seeded((self.seed, "ceremony", index))
-        timing = CeremonyTiming(join_s=20.0, step_s=6.0, linger_s=4.0)
         seed = self.seeds[index]
         return Ceremony(
             terms,
             seed,
             random_bytes=draw,
-            timing=timing,
+            timing=TIMING,
             share=share,
             hello_number=self.hello_number,
         )
@@ -83,6 +97,7 @@ class Ceremonies:
         for effect in effects:
             match effect:
                 case ceremony.Broadcast(message):
+                    self.broadcasts.setdefault((message.kind, member), message)
                     for other in range(self.max_signers):
                         if other != member:
                             self.post(member, other, message)
@@ -131,11 +146,16 @@ class Ceremonies:
                 _, i = min(due)
                 self.perform(i, self.members[i].tick(Instant(self.now)))
 
-    def forge(self, member: int, message: CeremonyMessage, body: bytes) -> CeremonyMessage:
-        """Return a message with another body, properly signed by its author."""
-        return CeremonyMessage.make(
-            self.members[member]._session, message.kind, body, self.seeds[member]
-        )
+    @property
+    def session(self) -> bytes:
+        """The ceremony's first session, which exists once every member has sent its hello."""
+        hellos = [self.broadcasts[MessageKind.HELLO, i] for i in range(self.max_signers)]
+        return session_of(self.terms, hellos)
+
+    def sign(self, member: int, kind: MessageKind, body: bytes) -> CeremonyMessage:
+        """Return any message, properly signed by a member."""
+        session = NO_SESSION if kind is MessageKind.HELLO else self.session
+        return CeremonyMessage.make(session, kind, body, self.seeds[member])
 
     def shares(self) -> list[KeyShare]:
         """Return all key shares of a ceremony that every member completed."""

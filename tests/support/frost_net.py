@@ -175,12 +175,11 @@ class Net:
         for view in range(1, int((stall_s + after_s) / view_s) + 1):
             self.final(view, view.to_bytes(32, "big"))
             self.run(self.now + view_s)
-            for member in self.signers.values():
-                if not any(recent in member._seals for recent in (view, view - 1)):
+            for member in self.signers:
+                sealed = self.sealed(member)
+                if not any(recent in sealed for recent in (view, view - 1)):
                     behind_at = self.now
-                if not all(
-                    old in member._seals for old in range(max(1, view - signer.VIEW_WINDOW), view)
-                ):
+                if not all(old in sealed for old in range(max(1, view - signer.VIEW_WINDOW), view)):
                     incomplete_at = self.now
         return Recovery(behind_at - ends, incomplete_at - ends, len(self.sent) - sent)
 

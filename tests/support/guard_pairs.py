@@ -97,6 +97,7 @@ class PairEnv:
         self.section: Mapping[str, Any] = {"testnet": True}
         self.home = Path()
         self.others: list[StandInAccount] = []
+        self.guard_clock = TrioClock()
 
     def exchange_venue(
         self, exchange: StandInAccount, *, live: bool = True, **more: object
@@ -169,7 +170,12 @@ class PairEnv:
             other.kind: self.exchange_venue(other, live=mode is Mode.LIVE) for other in self.others
         }
         guard = Guard(
-            self.store, Venues(venue, others), mode, Metrics(), clock=TrioClock(), blocking=_at_once
+            self.store,
+            Venues(venue, others),
+            mode,
+            Metrics(),
+            clock=self.guard_clock,
+            blocking=_at_once,
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(guard.run)

@@ -146,14 +146,24 @@ async def test_a_late_failure_restores_the_settings_but_no_higher_mode(home, aut
     assert runs == [("live", True), ("shadow", False), ("shadow", True)]
 
 
-def test_a_reload_with_a_misspelt_policy_is_refused(home, monkeypatch):
+async def test_a_reload_with_a_misspelt_policy_is_refused(home, monkeypatch, autojump_clock):
     monkeypatch.setattr(reload, "venues_of", lambda *_: [SimpleNamespace(liquidate=True)])
-    running = config.load(home)
-    name_policy(home, "liquidation", "closer")
-    assert reload._load_validated(running).policies["liquidation"] == "closer"
-    name_policy(home, "liquidation", "closr")
-    with pytest.raises(ConfigError, match="no policy 'closr'"):
-        reload._load_validated(running)
+    policies = []
+
+    async def run(settings):
+        reload.report_start()
+        policies.append(settings.policies.get("liquidation"))
+        await trio.sleep_forever()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(reload.run_reloading, config.load(home), run)
+        for name in ("closer", "closr"):
+            name_policy(home, "liquidation", name)
+            request = reload.request(home)
+            await trio.sleep(10 * reload.POLL_S)
+        assert policies[1:] == ["closer"]
+        assert "no policy 'closr'" in request.read_text()
+        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize(

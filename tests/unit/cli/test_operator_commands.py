@@ -124,21 +124,21 @@ def test_a_password_is_the_same_however_it_is_given(
 def test_a_terminal_user_is_asked_for_the_password_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (tmp_path / "keeper.toml").write_text(FILE)
     monkeypatch.delenv("KEEPER_PASSWORD", raising=False)
     monkeypatch.delenv("CREDENTIALS_DIRECTORY", raising=False)
     prompts: list[str] = []
     monkeypatch.setattr(config, "getpass", lambda text: prompts.append(text) or "open sesame")
     for there in (False, True):
-        config._prompt_password.cache_clear()
+        home = tmp_path / str(there)  # the answer is remembered for each home
+        home.mkdir()
+        (home / "keeper.toml").write_text(FILE)
         monkeypatch.setattr(config.sys, "stdin", SimpleNamespace(isatty=lambda there=there: there))
         if there:
-            assert [config.load(tmp_path).password() for _ in range(2)] == ["open sesame"] * 2
+            assert [config.load(home).password() for _ in range(2)] == ["open sesame"] * 2
         else:
             with pytest.raises(ConfigError, match="no password to open the keys"):
-                config.load(tmp_path).password()
-    assert prompts == [f"Password for {tmp_path / 'keys'}: "]
-    config._prompt_password.cache_clear()
+                config.load(home).password()
+    assert prompts == [f"Password for {home / 'keys'}: "]
 
 
 def test_peer_ids_stay_distinct_in_a_narrow_terminal(

@@ -114,10 +114,10 @@ class Estimator:
 
 async def test_a_batch_has_gas_margins_and_ends_before_the_first_call_that_reverts():
     call, reverting = BatchCall(b"\x02" * 20), BatchCall(b"\x02" * 20, value=1)
-    ready = await BatchSender(Estimator(), 1, b"\x01" * 32)._estimate_independent(
-        [call, call, reverting, call]
-    )
-    assert [estimated.gas for estimated in ready] == [125_000, 200_000]
+    sender = BatchSender(Node(), 1, KEY)
+    assert [fields_of(raw)["gas"] for raw in await sender.sign([call, call])] == [125_000, 200_000]
+    with pytest.raises(LocalError, match="the gas of call 3 before"):
+        await sender.sign([call, call, reverting, call])
 
 
 class Node(Estimator):

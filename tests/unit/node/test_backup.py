@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
 from keeper.network.epoch.session import ConsensusSession
@@ -109,14 +110,14 @@ def test_a_restored_member_never_treats_a_possibly_known_epoch_as_new(
 def test_a_home_made_of_a_backup_can_be_saved_and_restored_again(
     home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(backup.time, "time", lambda: 100.0)
+    monkeypatch.setattr(CLOCK, "unix", lambda: 100.0)
     save(home, home / "keeper.tar.gz")
     restore(home / "keeper.tar.gz", tmp_path / "second")
     old = tmp_path / "old.tar.gz"
     with tarfile.open(old, "w:gz") as archive:  # older releases packed the marker too
         archive.add(tmp_path / "second" / "keeper.toml", "keeper.toml")
         archive.add(tmp_path / "second" / "keys" / "restored", "keys/restored")
-    monkeypatch.setattr(backup.time, "time", lambda: 200.0)
+    monkeypatch.setattr(CLOCK, "unix", lambda: 200.0)
     save(tmp_path / "second", tmp_path / "new.tar.gz")
     for number, file in enumerate((old, tmp_path / "new.tar.gz")):
         third = tmp_path / f"third{number}"

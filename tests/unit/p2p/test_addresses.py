@@ -83,8 +83,7 @@ def test_fields_of_a_record_are_exact() -> None:
 def test_our_record_supersedes_that_of_an_earlier_run() -> None:
     now, before = ("/ip4/127.0.0.1/tcp/1",), ("/ip4/127.0.0.1/tcp/2",)
     network = Libp2pNetwork(SEED, now[0])
-    network.addresses = now
-    network._sign_own_record()
+    network.announce(now)
     network._learn_addresses(OTHER, pack_records([make_record(SEED, PEER, 1 << 63, before)]))
     (stored,) = network.address_book.records()
     assert (stored.addresses, stored.counter) == (now, (1 << 63) + 1)

@@ -81,9 +81,10 @@ async def test_a_slow_disk_loses_entries_and_the_next_view_includes_its_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     metrics, gate, append = Metrics(), threading.Event(), RecordFolder.append
-    writer = recorder(tmp_path, metrics)
+    writer, taken = recorder(tmp_path, metrics), []
 
     def slow(self: RecordFolder, entry: Any) -> None:
+        taken.append(entry)
         gate.wait(10)
         append(self, entry)
 
@@ -92,14 +93,14 @@ async def test_a_slow_disk_loses_entries_and_the_next_view_includes_its_state(
         nursery.start_soon(writer.run)
         writer.put(Viewed(market_view(1, accounts=1), "", b"one"))
         with trio.fail_after(5):
-            while writer._queue.statistics().current_buffer_used:
+            while not taken:
                 await trio.lowlevel.checkpoint()
         for number in range(MAX_QUEUED + 3):
             writer.put(bid(number))
         assert lost(metrics) == 3
         gate.set()
         with trio.fail_after(5):
-            while writer._queue.statistics().current_buffer_used:
+            while len(taken) <= MAX_QUEUED:
                 await trio.lowlevel.checkpoint()
         writer.put(Viewed(market_view(2, accounts=1), "", b"two"))
         nursery.cancel_scope.cancel()

@@ -6,7 +6,7 @@ import pytest
 
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Fees
-from keeper.venues.block_reader import BlockReader
+from keeper.venues.indexed import MAINTENANCE_INTERVAL_S
 from tests.unit.venues.aave_v3.test_venue import aave, venue_of
 
 __all__ = ["aave"]
@@ -18,5 +18,5 @@ async def test_the_assumed_gas_is_scaled_once(aave, monkeypatch, amsterdam):
     monkeypatch.setattr(aave.chain, "fees", fees)
     venue = await venue_of(aave)
     for _ in range(2):
-        await venue._read_fees_and_terms(BlockReader(aave.chain, aave.chain.mine()))
+        await venue.maintain(aave.chain.mine(MAINTENANCE_INTERVAL_S))
         assert venue.gas.units == pytest.approx(CallKind.LIQUIDATION.measured(amsterdam), rel=0.025)

@@ -140,15 +140,25 @@ def test_early_frames_and_stored_messages_are_bounded() -> None:
     member = signer(KEYS[0])
     for number in range(MAX_EARLY_FRAMES + 5):
         assert member.receive(frame_of(KEYS[1], keccak(message(number)))) is None
-    assert sum(map(len, member._early.values())) == MAX_EARLY_FRAMES
+    oldest_kept, dropped = (frame_of(KEYS[1], keccak(message(number))) for number in (5, 4))
+    assert (member.receive(oldest_kept), member.receive(dropped)) == (Reason.DUPLICATE, None)
     for number in range(MAX_WAITING + 3):
         member.process_logs([sent_log(message(number))], [])
     pending_ids = [transfer.id for _, transfer in member.undelivered()]
     assert pending_ids == [keccak(message(number)) for number in range(3, MAX_WAITING + 3)]
-    assert member._early[address_of(KEYS[1])] == []
-    for number in range(MAX_ARRIVED + 9):
-        member.mark_arrived(number.to_bytes(32, "big"))
-    assert len(member._arrived) == MAX_ARRIVED
+    names = [number.to_bytes(32, "big") for number in range(MAX_ARRIVED + 9)]
+    for name in names:
+        member.mark_arrived(name)
+    assert [member.receive(frame_of(KEYS[1], name)) for name in names[8:10]] == [None, Reason.STALE]
+
+
+def test_a_frame_that_has_been_counted_leaves_room_for_another_early_frame() -> None:
+    member = signer(KEYS[0])
+    frames = [frame_of(KEYS[1], keccak(message(at))) for at in range(MAX_EARLY_FRAMES + 1)]
+    for frame in frames[:-1]:
+        member.receive(frame)
+    member.process_logs([sent_log(message(1))], [])
+    assert (member.receive(frames[-1]), member.receive(frames[0])) == (None, Reason.DUPLICATE)
 
 
 class Env:

@@ -179,13 +179,9 @@ def test_early_frames_and_waiting_messages_are_bounded() -> None:
     assert len(member.messages()) == MAX_WAITING
     assert message(0).encode() not in member.messages()
     hoarder = validator(1)
-    chatty = validator(2)
-    for nonce in range(MAX_EARLY_FRAMES + 20):
-        chatty.on_dispatch(message(nonce).encode())
-        frame = chatty.on_insert(message(nonce).id, nonce)
-        assert frame is not None
-        assert hoarder.receive(frame) is None
-    assert len(hoarder._early[VALIDATORS[2]]) == MAX_EARLY_FRAMES
+    _, frames = validator_after(2, MAX_EARLY_FRAMES + 20)
+    assert {hoarder.receive(frame) for frame in frames} == {None}
+    assert (hoarder.receive(frames[20]), hoarder.receive(frames[19])) == (Reason.DUPLICATE, None)
 
 
 # --- the port

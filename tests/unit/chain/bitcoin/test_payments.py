@@ -133,10 +133,10 @@ def test_no_decision_is_paid_twice_whatever_is_mined(seed: int) -> None:
             env.block(asked=[NewKey(epoch, KEYS[epoch - 1])])
         for payment in env.view():
             known |= {one.transaction.txid: one.transaction for one in env.spends(payment)}
-        mined = []
+        mined, unspent = [], env.unspent.keys()
         for transaction in draw.sample(sorted(known.values(), key=lambda t: t.txid), len(known)):
             coins = {one.outpoint for one in transaction.inputs}
-            there = all(one in env.ledger._utxos for one in coins)
+            there = coins <= unspent
             if there and not coins & spent and draw.random() < 0.2:
                 mined.append(transaction)
                 spent |= coins

@@ -280,4 +280,7 @@ async def test_a_command_reads_past_a_block_with_too_many_logs() -> None:
     node = CrowdedNode(20)
     query = codec.log_filter([VAULT], [b"\x07" * 32])
     logs: list[Any] = await read_logs(EvmChain(CHAIN, [node]).endpoints, query, 1, LAST, list)
-    assert logs == [node._log(10), node.crowded]
+    usual = await Node([10]).call(
+        "eth_getLogs", [query | {"fromBlock": "0x1", "toBlock": hex(LAST)}]
+    )
+    assert logs == [*usual, node.crowded]

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -74,7 +75,6 @@ class Chain(SimulatedChain):
 
 async def roots(watcher: Watcher, chain: Chain, last: int, step: int) -> dict[int, bytes]:
     """Mine blocks, and return the root at every block that the watcher indexed."""
-    totals = {}
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watcher.run)
         with trio.fail_after(20):
@@ -82,10 +82,9 @@ async def roots(watcher: Watcher, chain: Chain, last: int, step: int) -> dict[in
                 if (await chain.head()).ref.number <= last:
                     chain.mine(step)
                 await trio.sleep(0.01)
-        for number in range(last + 1):
-            block = watcher.index._find(number)
-            if block is not None:
-                totals[number] = block.root
+        with patch("keeper.chain.index.accounts.HEADS_PER_CHAIN", 100):
+            heads = watcher.index.recent()
+        totals = {head.number: head.account_root for head in heads if head.number <= last}
         nursery.cancel_scope.cancel()
     return totals
 
@@ -108,17 +107,17 @@ async def test_roots_do_not_depend_on_the_read_batch_size(step: int, tmp_path: P
 
 async def test_each_unit_is_counted_in_one_vault() -> None:
     watcher = Watcher(SPEC, Chain())
-    await roots(watcher, watcher.chain, 11, 1)  # type: ignore[arg-type]
+    root_at = await roots(watcher, watcher.chain, 11, 1)  # type: ignore[arg-type]
     want = {5: {ALICE: 50, BOB: 30}, 6: {ALICE: 50, BOB: 37}, 8: {ALICE: 50, BOB: 37}}
     for number, owned in want.items():
-        block = watcher.index._find(number)
-        assert block is not None
+        table = watcher.index.at(number, watcher.index.hash_at(number), root_at[number])
+        assert table is not None
         found: dict[bytes, int] = {}
-        for vault in vaults(SPEC, block.table):
-            for account, _, amount in balances(vault, block.table):
+        for vault in vaults(SPEC, table):
+            for account, _, amount in balances(vault, table):
                 found[account] = found.get(account, 0) + amount
         assert found == owned
-        assert totals(SPEC, block.table) == {TOKEN: sum(owned.values())}
+        assert totals(SPEC, table) == {TOKEN: sum(owned.values())}
     newest = watcher.index.newest
     assert newest is not None
     assert [vault.vault for vault in vaults(SPEC, newest.table)] == [OLD, NEXT, LAST]

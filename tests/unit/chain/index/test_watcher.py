@@ -17,7 +17,7 @@ from keeper.chain.finality import DepthFinality
 from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice, decode
 from keeper.chain.index.price_feeds import DECIMALS_SELECTOR, LATEST_ROUND
 from keeper.chain.index.store import IndexStore
-from keeper.chain.index.watcher import Watcher
+from keeper.chain.index.watcher import PolledChain, Watcher
 from keeper.chain.port import BlockRef, Call, Header, Log, Simulation
 from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
 from keeper.common.errors import RemoteFault
@@ -351,4 +351,6 @@ async def test_an_endpoint_without_old_state_is_audited_once_a_minute(autojump_c
 
 def test_creating_a_watcher_does_not_query_the_rate_limiter(monkeypatch):
     monkeypatch.setattr(Endpoints, "bottlenecks", lambda _: pytest.fail("it needs trio's clock"))
-    assert Watcher(SPEC, EvmChain(CHAIN, ["http://127.0.0.1:1"]))._polled is not None
+    chain = EvmChain(CHAIN, ["http://127.0.0.1:1"])
+    assert isinstance(chain, PolledChain)
+    assert Watcher(SPEC, chain).behind == ""

@@ -11,6 +11,7 @@ from typer.testing import CliRunner
 
 from keeper.cli.devnet import app as devnet
 from keeper.cli.main import app
+from keeper.common.errors import ConfigError
 from keeper.devnet import control
 from keeper.devnet.cluster import KeeperProcess
 from keeper.settings.network import ChainSpec
@@ -27,7 +28,8 @@ def guard_runs(monkeypatch, tmp_path):
 
     async def run(*arguments):
         runs.append(arguments)
-        assert control._is_running(arguments[0])
+        with pytest.raises(ConfigError, match="a devnet is running"), control.running(arguments[0]):
+            pass
         return report
 
     monkeypatch.setattr(devnet.guard, "run", run)

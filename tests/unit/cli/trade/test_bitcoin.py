@@ -83,9 +83,11 @@ def test_an_invalid_key_is_not_registered(sent: list[tuple[object, ...]]) -> Non
     assert sent == []
 
 
-def test_a_network_without_a_utxo_chain_is_reported(sent: list[tuple[object, ...]]) -> None:
+def test_a_network_without_a_utxo_chain_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    network = NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB,))
+    monkeypatch.setattr(coins, "connect", lambda *_: Connection(network, {}, bytes(20), None))
     with pytest.raises(ConfigError, match="no such Bitcoin chain"):
-        coins._utxo_chain(NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB,)), 0)
+        coins.ask("1", _payee(), Path("eth.key"))
 
 
 def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:

@@ -196,6 +196,9 @@ def test_the_reader_sees_what_was_not_checked(tmp_path) -> None:
     assert "None" not in shown.stdout
 
 
-def test_an_accent_matches_in_either_unicode_form() -> None:
-    assert standing._same_text("Soci\u00e9t\u00e9", "Socie\u0301te\u0301")
-    assert not standing._same_text("Soci\u00e9t\u00e9", "Societe")
+@pytest.mark.usefixtures("node")
+def test_an_accent_matches_in_either_unicode_form(tmp_path) -> None:
+    file = proven(tmp_path, "--holder", "Soci\u00e9t\u00e9", "--challenge", "one")
+    arguments = ("verify", file, "--group-key", KEY, "--holder")
+    assert run(*arguments, "Socie\u0301te\u0301").exit_code == 0
+    assert "its holder is" in run(*arguments, "Societe").stderr

@@ -279,7 +279,7 @@ async def test_a_jump_of_the_clock_does_not_make_the_planner_give_up_a_deposit(a
     venue.look_up = AsyncMock(return_value=RescueProgress(draft, Phase.IN_TRANSIT, True))
     async with env.running(venue=venue) as guard:
         await trio.sleep(5)
-        guard._clock = lambda: now() + 3_600
+        env.guard_clock.start_s += 3_600
         for seconds, incoming in ((30, draft.amount), (100, 0)):
             await trio.sleep(seconds)
             assert guard.status_of(key).planned.usage.incoming == incoming

@@ -73,8 +73,8 @@ class UpkeepFixture:
             VetoRule().initial() if decided_leaf is None else _CODEC.encode((decided_leaf,))
         )
         agreed = SimpleNamespace(prices=prices, outstanding=(), rules={"stop": veto_state})
-        final: Any = SimpleNamespace(state=agreed)
-        self.tender.on_final(final)
+        self.final: Any = SimpleNamespace(state=agreed)
+        self.tender.on_final(self.final)
 
     async def begun(self, at: float) -> int:
         """Return the number of calls that this member has submitted by time `at`."""
@@ -135,5 +135,6 @@ async def test_the_transfer_minimum_follows_governance() -> None:
     fixture = UpkeepFixture(0, holding(bytes(31) + b"\1"))
     initial = Parameters.devnet([ChainId(A), ChainId(B)])
     raised = replace(initial, clearing=replace(initial.clearing, transfer_minimum=6 * USD))
-    fixture.tender._snapshot.state.rules[STATE_KEY] = GovernanceState(raised.encode()).encode()
+    fixture.final.state.rules[STATE_KEY] = GovernanceState(raised.encode()).encode()
+    fixture.tender.on_final(fixture.final)
     assert await fixture.begun(10**6) == 0

@@ -44,9 +44,10 @@ def first_candidate(tables: MemoryTables, *blocks: int) -> Candidate:
 async def with_derivation_thread(
     tables: MemoryTables,
     play: Callable[[SnapshotApplication, Callable[[], Awaitable[None]]], Awaitable[None]],
+    thread: DerivationThread | None = None,
 ) -> set[int]:
     """Run `play` with a derivation thread, and return the ids of the threads that derived."""
-    thread, rule = DerivationThread(), Threads()
+    thread, rule = thread or DerivationThread(), Threads()
     derived, done = trio.open_memory_channel[None](9)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(thread.run, lambda: derived.send(None))
@@ -75,7 +76,7 @@ async def test_results_are_asynchronous_and_unchanged() -> None:
         assert app.propose(candidate) == NotYet("")
         await derived()
         assert app.propose(candidate) == right
-        other = SnapshotApplication(app.setting, app.tables, worker=app._worker)
+        other = SnapshotApplication(app.setting, app.tables, worker=thread)
         assert other.validate(block) == NotYet("")
         await derived()
         assert other.validate(block) == Valid(right.root)
@@ -84,7 +85,8 @@ async def test_results_are_asynchronous_and_unchanged() -> None:
         assert isinstance(judged, Wrong)
         assert judged.reason is Reason.MALFORMED
 
-    seen = await with_derivation_thread(tables, play)
+    thread = DerivationThread()
+    seen = await with_derivation_thread(tables, play, thread)
     assert seen
     assert get_ident() not in seen
 

@@ -2,10 +2,11 @@
 
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
+from keeper.common.encrypted_file import PRODUCTION_KDF_COST
 from keeper.contracts.records.committee import committee_of
 from keeper.network.epoch import manager, waits
 from keeper.network.epoch.ceremony import terms_of
@@ -22,19 +23,17 @@ def test_a_key_made_from_cards_is_kept_while_all_its_members_are_bonded(tmp_path
     net = Ceremonies(3, 4)
     descending = (bytes([number]) * 20 for number in (4, 3, 2, 1))
     members = tuple(map(Member, descending, net.terms.hosts))
-    net.terms = terms_of(committee_of(SPEC, 1, members, SPEC.rule_set))
-    net.members = [net._member(seat) for seat in range(4)]
+    net.agree_on(terms_of(committee_of(SPEC, 1, members, SPEC.rule_set)))
     bonds = {member.address: (1, member.peer_id) for member in members}
     monkeypatch.setattr(manager, "bonded", lambda *_: bonds)
-    monkeypatch.setattr(manager, "candidates", lambda *_: "the largest bonds")
-    epochs = EpochManager.__new__(EpochManager)
-    epochs.parts, epochs.registry = SimpleNamespace(network=SPEC), Mock()
-    epochs._config = SimpleNamespace(keys=tmp_path)
-    assert epochs._first_members() == "the largest bonds"
+    monkeypatch.setattr(manager, "candidates", lambda *_: (Member(bytes(20), b"largest bond"),))
+    epochs = EpochManager(MagicMock(network=SPEC), Mock(keys=tmp_path), PRODUCTION_KDF_COST)
+    epochs.registry = Mock(newest=lambda: None)
+    assert epochs.member_peers() == {b"largest bond"}
     (tmp_path / "recovery-1.bin").write_bytes(net.run().recovery().encode())
-    assert epochs._first_members() == members
+    assert epochs.member_peers() == set(net.terms.hosts)
     del bonds[members[2].address]
-    assert epochs._first_members() == "the largest bonds"
+    assert epochs.member_peers() == {b"largest bond"}
 
 
 @pytest.mark.parametrize(

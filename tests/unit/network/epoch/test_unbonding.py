@@ -1,11 +1,13 @@
 """A leaving keeper reads the end of unbonding once, and shows it."""
 
 from types import SimpleNamespace
+from unittest.mock import MagicMock, Mock
 
 import trio
 from eth_abi import encode
 from trio.testing import wait_all_tasks_blocked
 
+from keeper.common.encrypted_file import PRODUCTION_KDF_COST
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.schedule import BACKGROUND
@@ -64,18 +66,18 @@ def test_the_unbonding_date_is_shown_until_it_has_passed():
     assert unbonding(None, END).until is None
 
 
-async def test_an_undecodable_reply_is_reported_and_does_not_end_the_epoch(autojump_clock):
-    async def undecodable():
+async def test_an_undecodable_reply_is_reported_and_does_not_end_the_epoch(
+    autojump_clock, monkeypatch, tmp_path
+):
+    async def undecodable(_):
         decode_result("Bonds", "stake", b"")
 
-    async def run_epoch(_):
-        await trio.sleep_forever()
-
-    epochs = EpochManager.__new__(EpochManager)
-    epochs.parts = SimpleNamespace(restarter=Restarter())
-    epochs.keygen = SimpleNamespace(run=trio.sleep_forever)
-    epochs._unbonding = SimpleNamespace(run=undecodable)
-    epochs._next_epoch, epochs._run_epoch = lambda: 1, run_epoch
+    monkeypatch.setattr(UnbondingEnd, "run", undecodable)
+    monkeypatch.setattr("keeper.network.epoch.manager.candidates", lambda *_: None)
+    epochs = EpochManager(
+        MagicMock(restarter=Restarter()), Mock(keys=tmp_path), PRODUCTION_KDF_COST
+    )
+    epochs.registry, epochs.keygen = Mock(newest=lambda: None), Mock(run=trio.sleep_forever)
     with trio.move_on_after(1) as running:
         await epochs.run()
     assert running.cancelled_caught

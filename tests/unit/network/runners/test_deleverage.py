@@ -1,21 +1,23 @@
-"""The deleverage runner bounds its memory of tasks, and repeats a cancelled reduction."""
+"""The deleverage runner checks steps, bounds its memory, and repeats a cancelled reduction."""
 
 from types import SimpleNamespace
-from typing import Any, cast
 from unittest.mock import AsyncMock, Mock
 
-import trio
+import pytest
+from msgspec.structs import replace
+from structlog.testing import capture_logs
 
-from keeper.common.errors import RemoteFault
 from keeper.common.legs import Leg, LegKind
-from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.network.runners import deleverage
 from keeper.network.runners.deleverage import MAX_TASKS, DeleverageRunner
 from keeper.network.runners.orders import OrderOutcome
-from keeper.settings.parameters import Parameters
+from keeper.settings.keys import address_of
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from policies.api import Act, PlanStep, Wide
+from tests.support.clearing_model import USD, A, ClearingEnv
+from tests.support.scripted_policy import ScriptedPolicy, complete_round
+from tests.support.stub_lenders import StubChain
 
 CHAIN, VENUE, MARKET, ACCOUNT = ChainId(7), b"\x70" * 20, b"ETH-USD".ljust(32, b"\0"), b"\x11" * 32
 SPEC = SimpleNamespace(id=CHAIN, contract=lambda _name: VENUE)
@@ -23,81 +25,80 @@ NETWORK = SimpleNamespace(chains=(SPEC,), account=lambda _owner, at: bytes([0x11
 LEG = Leg(CHAIN, VENUE, MARKET, LegKind.PERP, 100, 0, 0)
 
 
-class Silent:
-    """A chain whose every request fails."""
-
-    async def head(self) -> None:
-        raise RemoteFault("chain 7", Reason.ENDPOINT_DOWN)
-
-    async def calls(self, *_: object) -> None:
-        await self.head()
+SNAPSHOT = SimpleNamespace(legs={ACCOUNT: (LEG,)}, margins={}, cut={})
+BLOBS = (("account", ACCOUNT), ("market", MARKET))
+STEP = PlanStep("only", CHAIN, "reduce", VENUE, (("size", Wide(10)),), BLOBS)
 
 
-def remembered(mode: Mode, acts: int) -> int:
-    async def main() -> int:
-        executor = SimpleNamespace(mode=mode)
-        snapshot = SimpleNamespace(legs={ACCOUNT: (LEG,)}, margins={}, cut={})
-        work = DeleverageRunner(
-            cast(Any, NETWORK), b"\x22" * 20, cast(Any, None), cast(Any, executor),
-            {CHAIN: cast(Any, Silent())}, cast(Any, None),
-        )  # fmt: skip
-        blobs = (("account", ACCOUNT), ("market", MARKET))
-        step = PlanStep("only", CHAIN, "reduce", VENUE, (("size", Wide(10)),), blobs)
-        for number in range(acts):
-            act = Act(number.to_bytes(32, "big"), 0, Wide(10), 5_000, "", 0, (step,))
-            work._busy[act.task] = (ChainId(0), 0)
-            await work._act(act, cast(Any, snapshot))
-        return len(work._busy) + len(work._tries)
+class Rig:
+    """A runner whose executor records the key of each request, and answers with one status."""
 
-    return trio.run(main)
+    def __init__(self, monkeypatch, status, mode=Mode.LIVE, fill_fee=None):
+        monkeypatch.setattr(deleverage, "fill_fee", AsyncMock(return_value=fill_fee))
+        self.mode, self.status, self.keys, self.policy = mode, status, [], ScriptedPolicy()
+        chains = {CHAIN: StubChain()}
+        self.runner = DeleverageRunner(NETWORK, b"\x22" * 20, self.policy, self, chains, Mock())
+
+    async def submit(self, request, *, wait_for_finality):
+        self.keys.append(request.key)
+        return TaskOutcome(request.key, self.status, block=5)
+
+    async def act(self, task, step=STEP):
+        """Let the policy decide on one act, and return the keys of the requests that follow."""
+        self.policy.decisions = (Act(task.to_bytes(32), 0, Wide(10), 5_000, "", 0, (step,)),)
+        self.keys = []
+        await complete_round(self.runner, SNAPSHOT)
+        return self.keys
 
 
-def test_tasks_invented_by_a_policy_use_no_memory() -> None:
-    assert remembered(Mode.SHADOW, 3) == remembered(Mode.LIVE, 3) == 3
-    assert (
-        remembered(Mode.SHADOW, 3 * MAX_TASKS) == remembered(Mode.LIVE, 3 * MAX_TASKS) == MAX_TASKS
-    )
+@pytest.mark.parametrize(
+    ("mode", "status"), [(Mode.SHADOW, Status.RECORDED), (Mode.LIVE, Status.REFUSED)]
+)
+async def test_only_the_newest_tasks_of_a_policy_are_remembered(monkeypatch, mode, status):
+    """A remembered task is not reported twice in shadow mode, and gets a new key in live mode."""
+    rig = Rig(monkeypatch, status, mode)
+    first = [await rig.act(task) for task in range(MAX_TASKS + 1)]
+    assert all(first)
+    assert await rig.act(1) != first[1]
+    assert await rig.act(0) == first[0]
 
 
 async def test_a_reduction_that_the_venue_cancelled_is_ordered_again_under_a_new_key(monkeypatch):
-    keys = []
-
-    async def submit(intent, *, wait_for_finality):
-        keys.append(intent.key)
-        return TaskOutcome(intent.key, Status.SUCCEEDED, block=5)
-
     cancelled = OrderOutcome(6, "perps: stale price")
-    monkeypatch.setattr(deleverage, "fill_fee", AsyncMock(return_value=1))
     monkeypatch.setattr(deleverage, "wait_for_order", AsyncMock(return_value=cancelled))
-    chain = SimpleNamespace(head=AsyncMock(return_value=SimpleNamespace(timestamp=0)))
-    executor = SimpleNamespace(mode=Mode.LIVE, submit=submit)
-    runner = DeleverageRunner(NETWORK, b"\x22" * 20, None, executor, {CHAIN: chain}, None)
-    blobs = (("account", ACCOUNT), ("market", MARKET))
-    step = PlanStep("only", CHAIN, "reduce", VENUE, (("size", Wide(10)),), blobs)
-    act = Act(bytes(32), 0, Wide(10), 5_000, "", 0, (step,))
-    for _ in range(2):
-        runner._busy[act.task] = (ChainId(0), 0)
-        await runner._act(act, SimpleNamespace(legs={ACCOUNT: (LEG,)}))
-    assert (len(set(keys)), runner.reduced) == (2, 0)
+    rig = Rig(monkeypatch, Status.SUCCEEDED, fill_fee=1)
+    keys = {*await rig.act(0), *await rig.act(0)}
+    assert (len(keys), rig.runner.reduced) == (2, 0)
 
 
-def test_the_policy_sees_all_own_accounts_above_the_near_threshold(monkeypatch) -> None:
-    monkeypatch.setattr(deleverage, "configured_policy", Mock())
-    network = SimpleNamespace(
-        chains=(), account=lambda _owner, at=0: bytes([at]) * 32, genesis_time_ms=0, tick_ms=1
-    )
-    node = Mock(network=network, keys=Mock(operator=b"\1" * 32), watchers={})
+@pytest.mark.parametrize(
+    ("changes", "error"),
+    [
+        ({"blobs": (("account", b"\x01" * 32), ("market", MARKET))}, "does not belong"),
+        ({"kind": "open"}, "is not a reduction"),
+        ({"venue": b"\x01" * 20}, "is not a reduction"),
+        ({"numbers": (("size", Wide(10**30)),)}, "cannot close"),
+        ({"numbers": (("size", Wide(-1)),)}, "cannot close"),
+        ({"blobs": (("account", ACCOUNT), ("market", b"x" * 32))}, "has no position"),
+    ],
+)
+async def test_a_step_that_does_not_reduce_an_own_position_is_refused(monkeypatch, changes, error):
+    rig = Rig(monkeypatch, Status.SUCCEEDED)
+    with capture_logs() as logged:
+        assert await rig.act(0, replace(STEP, **changes)) == []
+    assert error in logged[0]["error"]
+    assert await rig.act(0), "the unchanged step is sent"
+
+
+async def test_the_policy_sees_all_own_accounts_above_the_near_threshold(monkeypatch) -> None:
+    policy = ScriptedPolicy()
+    monkeypatch.setattr(deleverage, "configured_policy", Mock(return_value=policy))
+    env, secret = ClearingEnv(), b"\1" * 32
+    accounts = [env.network.account(address_of(secret), at) for at in range(9)]
+    for account in accounts:
+        env.deposit(account, A, 1_000 * USD)
+    node = Mock(network=env.network, keys=Mock(operator=secret), watchers={})
     config = Mock(policies={"deleverage": "deleverage"}, mode_of=lambda _kind: "shadow")
-    accounts = [bytes([at]) * 32 for at in range(9)]
-    margin = SimpleNamespace(equity=29, imr=20, mmr=10, requirement=10, health_ppm=2_900_000)
-    snapshot = SimpleNamespace(
-        parameters=lambda _setting: Parameters.devnet(),
-        margins=dict.fromkeys(accounts, margin),
-        legs={},
-        root=bytes(32),
-        header=SimpleNamespace(view=1, tick=1, cut=()),
-        state=SimpleNamespace(prices={}, rules={}),
-    )
-    runner = deleverage.deleverage_runner(node, config, Mock(network=network), Mock())
-    assert runner is not None
-    assert [seen.account for seen in runner._build_view(snapshot).accounts] == accounts[:8]
+    costs = Mock(gas=lambda _: (), bonuses={})
+    await complete_round(deleverage.deleverage_runner(node, config, env.setting, costs), env.view())
+    assert [seen.account for seen in policy.views[0].accounts] == sorted(accounts[:8])

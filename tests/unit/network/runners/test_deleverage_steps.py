@@ -3,21 +3,24 @@
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
-from keeper.network.runners.deleverage import DeleverageRunner, DeleverageStep
+from keeper.network.runners.deleverage import DeleverageRunner
 from keeper.transactions.ledger import NewTask, TransactionLedger
 from keeper.transactions.request import Mode, Status, TaskOutcome, TransactionRequest
-from policies.api import Act, Wide
+from policies.api import Act, PlanStep, Wide
 from tests.support.clearing_model import NETWORK, B
+from tests.support.scripted_policy import ScriptedPolicy, complete_round
 
 ETH = symbol("ETH-USD")
 
 
 async def test_a_position_that_grew_back_is_reduced_again(tmp_path: Path) -> None:
-    ledger, venue = TransactionLedger(Store(tmp_path / "keeper.db")), b"\x07" * 20
+    ledger = TransactionLedger(Store(tmp_path / "keeper.db"))
+    venue, account = NETWORK.chain(B).contract("Perps"), NETWORK.account(b"\1" * 20)
 
     class Chain:
         id, now = ChainId(B), 1_800_000_000
@@ -44,12 +47,15 @@ async def test_a_position_that_grew_back_is_reduced_again(tmp_path: Path) -> Non
     def own() -> DeleverageRunner:
         chains = cast(Any, {B: Chain()})
         return DeleverageRunner(
-            NETWORK, b"\1" * 20, cast(Any, None), cast(Any, Executor()), chains, cast(Any, None)
+            NETWORK, b"\1" * 20, ScriptedPolicy((act,)), cast(Any, Executor()), chains, Mock()
         )
 
-    act = Act(b"t" * 32, 0, Wide(1), 5_000, "why", 0, ())
+    blobs = (("account", account), ("market", ETH))
+    step = PlanStep("only", B, "reduce", venue, (("size", Wide(100)),), blobs)
+    act = Act(b"t" * 32, 0, Wide(1), 5_000, "why", 0, (step,))
     first = Leg(ChainId(B), venue, ETH, LegKind.PERP, 1_000, -2_000_000, 5)
     grown = Leg(ChainId(B), venue, ETH, LegKind.PERP, 1_000, -2_100_000, 9)
     for leg, sent in ((first, 1), (first, 1), (grown, 2)):
-        await own()._reduce(act, DeleverageStep(0, leg, 100))  # a new life each time
+        snapshot = SimpleNamespace(legs={account: (leg,)}, margins={}, cut={})
+        await complete_round(own(), snapshot)  # a new life each time
         assert len(ledger.recent()) == sent

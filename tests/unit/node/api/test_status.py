@@ -2,14 +2,15 @@
 
 import json
 from dataclasses import dataclass, replace
-from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
+
+import pytest
 
 from keeper.common.metrics import Metrics
 from keeper.contracts.records.committee import committee_of
+from keeper.network.epoch import follower
 from keeper.network.epoch.final_state import ViewGauges
-from keeper.network.epoch.follower import FollowerWork
 from keeper.network.epoch.rule_versions import unsupported_rules_text, unsupported_upgrade_text
 from keeper.node.api.status import Health, StatusRoutes
 from keeper.settings.rules import RULE_SETS
@@ -73,18 +74,23 @@ def test_a_missing_rule_set_is_reported_before_and_after_its_date():
     assert f"rule set {next_}, which this release does not have" in message
 
 
-def test_a_follower_exports_its_final_and_sealed_views() -> None:
+def test_a_follower_exports_its_final_and_sealed_views(monkeypatch: pytest.MonkeyPatch) -> None:
     """The gauges of a keeper that lost its seat must keep advancing."""
     metrics = Metrics()
     gauges = ViewGauges(metrics)
     gauges.final.set(3)  # from its epoch as a member
-    follower: Any = FollowerWork.__new__(FollowerWork)
-    follower.parts = follower._keygen = follower.snapshots = Mock()
-    follower.auction = follower.award_runner = follower.routing = Mock()
-    follower.decision_relayer = follower.setting = Mock()
-    follower._gauges = ViewGauges(metrics)
-    follower.state = SimpleNamespace(sealed_view=8, payloads=())
-    follower._on_final(SimpleNamespace(header=SimpleNamespace(view=9)))
-    follower._on_seal(8)
+    for name in (
+        *("TAPROOT_SUITE", "setting_of", "SnapshotRoutes", "SnapshotApplication", "StoreLog"),
+        *("EpochCatchUp", "AuctionRunner", "control_of", "build_filler", "add_standby"),
+        *("build_routing_runner", "connect_routing", "Authorizations", "DecisionRelayer"),
+        "AwardRunner",
+    ):
+        monkeypatch.setattr(follower, name, MagicMock())
+    monkeypatch.setattr(follower, "FinalState", state := Mock(return_value=Mock(sealed_view=8)))
+    parts, config = MagicMock(metrics=metrics), Mock(mode_of=lambda _: "live")
+    follower.FollowerWork(parts, config, Mock(), Mock(group_key=1), (), Mock(), Mock())
+    *_, on_final, on_seal = state.call_args.args
+    on_final(Mock(header=Mock(view=9)))
+    on_seal(8)
     lines = metrics.exposition().decode().splitlines()
     assert {"keeper_final_view 9.0", "keeper_sealed_view 8.0"} <= set(lines)

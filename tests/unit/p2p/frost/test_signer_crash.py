@@ -55,7 +55,7 @@ class Life:
     killed: bool = False
 
 
-def run_child(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]], out: int) -> None:
+def run_child(database: Path, at: int, talk: Callable[[Nonces], list[bytes]], out: int) -> None:
     """In the child: run the signer; every frame that leaves is written to `out` at once."""
     killer = Killer(at)
     store = Store(database)
@@ -77,8 +77,11 @@ def run_child(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]]
                 os.write(out, len(raw).to_bytes(4, "big") + raw)
             killer.step("after an effect")
 
-    perform(member.start(Instant(0.0)))
-    for raw in talk(member):
+    started = member.start(Instant(0.0))
+    perform(started)
+    sent = (one for one in started if isinstance(one, signer.Send) and one.member == COORDINATOR)
+    (published,) = (one.message for one in sent if isinstance(one.message, Nonces))
+    for raw in talk(published):
         root, frame = raw[:32], raw[32:]
         if frame:
             request = messages.decode(TAPROOT_SUITE, frame)
@@ -88,7 +91,7 @@ def run_child(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]]
             perform(member.on_final_view(Instant(1.0), VIEW, root))
 
 
-def run(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]]) -> Life:
+def run(database: Path, at: int, talk: Callable[[Nonces], list[bytes]]) -> Life:
     """Fork one run of the signer and collect its frames."""
     read, write = os.pipe()
     child = os.fork()
@@ -113,13 +116,6 @@ def run(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]]) -> L
     return life
 
 
-def nonces_of(member: SealSigner) -> Nonces:
-    """Return the nonces reserved for the coordinator, read from the child's pool."""
-    pairs = member._pool._pairs[Identifier(COORDINATOR + 1)]
-    points = tuple((n.commitments.hiding, n.commitments.binding) for n in pairs.values())
-    return Nonces(1, member._pool.boot, min(pairs), points)
-
-
 def request_for(root: bytes, nonces: Nonces, attempt: int, skip: int = 0) -> SignRequest:
     """Build a request with the `skip`-th published nonce pair and two other signers' points."""
     book = CommitmentStore()
@@ -137,11 +133,10 @@ def request_for(root: bytes, nonces: Nonces, attempt: int, skip: int = 0) -> Sig
     return SignRequest(1, VIEW, root, attempt, tuple(entries))
 
 
-def asking(root: bytes, earlier: Nonces | None = None) -> Callable[[SealSigner], list[bytes]]:
+def asking(root: bytes, earlier: Nonces | None = None) -> Callable[[Nonces], list[bytes]]:
     """A coordinator that requests with nonces of an earlier run, then twice with fresh ones."""
 
-    def talk(member: SealSigner) -> list[bytes]:
-        own = nonces_of(member)
+    def talk(own: Nonces) -> list[bytes]:
         requests = [request_for(root, own, 0), request_for(root, own, 1, skip=1)]
         if earlier is not None:
             requests.insert(0, request_for(root, earlier, 2))

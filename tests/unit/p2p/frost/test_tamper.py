@@ -29,9 +29,10 @@ from p2p.frost.nonces import NonceHandle
 from p2p.frost.round1 import SigningNonces, generate_nonces, sorted_commitments
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sign
 from p2p.frost.secret import Secret
+from p2p.frost.signer import seal_digest
 from p2p.frost.suite import ED25519, SECP256K1, SUITES, TAPROOT_SUITE, Identifier, Suite
 from tests.support.frost import deal, seeded
-from tests.support.frost_net import Net
+from tests.support.frost_net import NETWORK, Net
 
 ROOT = b"\x0a" * 32
 NOW = Instant(1.0)
@@ -197,7 +198,7 @@ def test_every_flipped_byte_of_every_message_is_survived() -> None:
             decoded += 1
             for effect in net.signers[2].receive(1, altered, NOW):
                 if isinstance(effect, signer.PersistLock):
-                    assert effect.digest == net.signers[2]._views[1].digest
+                    assert effect.digest == seal_digest(NETWORK, 1, 1, ROOT)
                 if isinstance(effect, signer.ShareRefused):
                     assert effect.member == 1
                 assert not isinstance(effect, signer.RootSigned)

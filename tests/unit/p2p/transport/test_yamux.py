@@ -3,6 +3,8 @@
 The other end is a list of bytes; nothing of libp2p runs.
 """
 
+import gc
+import weakref
 from typing import Any
 
 import pytest
@@ -109,14 +111,18 @@ async def test_a_frame_that_never_ends_ends_the_connection(
 
 
 async def test_a_request_releases_its_stream_even_if_the_peer_never_closes_it(end: End) -> None:
+    streams = weakref.WeakSet[Any]()
     for number in range(2, 42, 2):
         end.wire.send(WINDOW, ACK, number, 0)
         end.wire.send(DATA, 0, number, 7, b"\0" + (2).to_bytes(4, "big") + b"ok")
         stream = await end.muxer.open_stream()
+        streams.add(stream)
         assert await send_request(stream, PEER, b"question", 1000) == b"ok"  # type: ignore[arg-type]  # enough of a stream
         end.wire.send(DATA, 0, number, 1000, bytes(1000))
         await settled()
-    assert end.muxer._streams == {}
+    del stream
+    gc.collect()
+    assert not streams
 
 
 async def test_a_peer_that_does_not_read_is_disconnected(
@@ -189,7 +195,9 @@ async def test_a_closed_stream_frees_its_slot(end: End, autojump_clock: MockCloc
         await end.muxer.accept_stream()
         end.wire.send(WINDOW, RST, number, 0)
     await settled()
-    assert end.muxer._inbound == 0
+    for more in range(STREAMS_INBOUND):  # every slot is free
+        end.wire.send(WINDOW, SYN, number + 2 + 2 * more, 0)
+        await end.muxer.accept_stream()
     assert not [frame for frame in end.wire.said if frame[:2] == (WINDOW, RST)]
 
 
@@ -254,13 +262,13 @@ async def test_an_incomplete_request_times_out(autojump_clock: MockClock) -> Non
     async def handle(stream: Any) -> None:
         await answerer.handle(StreamProtocol.SYNC, stream)
 
-    question = PartialRequest()
-    began = trio.current_time()
-    await isolate_exceptions(handle, lambda _peer, reason: faults.append(reason))(question)  # type: ignore[arg-type]
-    assert trio.current_time() - began == pytest.approx(limits.request_read_s)
-    assert question.was_reset
+    for _ in range(limits.requests_at_once + 1):  # each request frees its handler
+        question = PartialRequest()
+        began = trio.current_time()
+        await isolate_exceptions(handle, lambda _peer, reason: faults.append(reason))(question)  # type: ignore[arg-type]
+        assert trio.current_time() - began == pytest.approx(limits.request_read_s)
+        assert question.was_reset
     assert faults == [], "a slow network is nobody's fault"
-    assert not answerer._running
 
 
 async def test_followers_together_hold_few_handlers(autojump_clock: MockClock) -> None:

@@ -166,7 +166,10 @@ def test_the_exposure_to_bridges_is_the_collateral_and_not_the_positions():
         name = "reader"
 
         def derive(self, context, state):
-            seen.append(sum(readings._collateral_by_bridge_class(context)))
+            found = readings.readings_of(context, readings.sample(context, {}, 0))
+            seen.extend(
+                sum(one.classes) for one in found if isinstance(one, readings.ExposureReading)
+            )
             return b"", ()
 
     env = ClearingEnv(rules=(*ClearingEnv().rules, Reader()))

@@ -21,8 +21,7 @@ def ask(env: ClearingEnv, account: bytes, token: bytes, amount: int = 1) -> None
     """Let an account hold one unit of a token and ask for it."""
     model = env.chains[A]
     model.set_balance(account, token, max(amount, USD))  # not a dust account
-    model.requests[account, token] = (amount, account[:20], 1)
-    env._log_request(model, account, token, amount, account[:20], 1)
+    env.request_token(account, A, amount, token)
 
 
 def answered(env: ClearingEnv, views: int, accounts: list[bytes]) -> set[bytes]:

@@ -64,10 +64,11 @@ async def deployment(aave):
     return await read_reserves(aave.chain, calls.AaveDeployment(CHAIN, POOL, DATA, ORACLE))
 
 
-async def venue_of(aave, *, helper=True, own_usdc=0, shares_ppm=None):
+async def venue_of(aave, *, helper=True, own_usdc=0, shares_ppm=None, sales=None):
     aave.chain.on(close_contract.helper_address(), "version()", 2 if helper else None)
     aave.chain.tokens[USDC_TOKEN].balances[KEEPER] = own_usdc * 10**6
-    return AaveVenue(aave.chain, await deployment(aave), Sales(DEX), KEEPER, WETH, BLUE, shares_ppm)
+    sales = sales or Sales(DEX)
+    return AaveVenue(aave.chain, await deployment(aave), sales, KEEPER, WETH, BLUE, shares_ppm)
 
 
 async def read(aave, user=ALICE, *, verify=False):
@@ -540,14 +541,15 @@ async def test_a_debt_in_any_reserve_is_read_from_that_reserves_debt_token(aave)
     ids=["a failing route", "one old quote", "lost races", "the pool's refusal"],
 )
 async def test_a_route_rests_only_for_failures_of_its_own(aave, blocks, reason, simulated, rests):
-    venue = await venue_of(aave)
+    venue = await venue_of(aave, sales=(sales := Sales(DEX)))
     await venue.view([ALICE], aave.chain.header)
     sale = step(StepKind.SWAP, ROUTER, asset_in=WETH, asset_out=USDC, amount=WAD)
     for block in blocks:
         venue.tasks.note_failure(
             [liquidation(1_000), sale], block, reason, reverted=True, simulated=simulated
         )
-    assert bool(venue._sales._pairs[WETH, USDC].resting) is rests
+    quotes = sales.cached({(WETH, USDC): WAD}, aave.chain.header.timestamp)
+    assert (quotes is None) is rests, "the quotes of a resting route are withdrawn"
 
 
 async def test_a_position_whose_confirmation_is_empty_is_listed_with_that_reason(aave):

@@ -93,10 +93,9 @@ async def test_all_collateral_is_seized_only_if_the_debt_exceeds_it(
     cover_ppm: int, collateral: bool
 ) -> None:
     """Morpho rejects a repayment of more debt shares than the borrower has."""
-    probe = venue_of(Chain(PRICE_SCALE))
-    await probe.view([MARKET + WHO], HEAD)
-    (borrower,) = probe._borrowers.values()
-    due = OWED * (PPM + borrower.market.params.bonus_ppm) // PPM * cover_ppm // PPM
+    probe = venue_of(Chain(OWED * PRICE_SCALE // COLLATERAL))
+    (task,) = (await probe.view([MARKET + WHO], HEAD)).tasks
+    due = OWED * (PPM + task.terms[0].bonus_ppm) // PPM * cover_ppm // PPM
     venue = venue_of(Chain(due * PRICE_SCALE // COLLATERAL))
     view = await venue.view([MARKET + WHO], HEAD)
     size = min(OWED, OWED * cover_ppm // PPM)

@@ -50,9 +50,9 @@ def morpho():
     return blue
 
 
-def venue_of(morpho, **options):
+def venue_of(morpho, sales=None, **options):
     contracts = MorphoContracts(BLUE, ORACLE, WETH_TOKEN, USDC_TOKEN, DEX, **options)
-    return MorphoVenue(morpho.chain, contracts, Sales(DEX))
+    return MorphoVenue(morpho.chain, contracts, sales or Sales(DEX))
 
 
 async def test_a_position_is_valued_at_its_markets_oracle(morpho):
@@ -208,25 +208,27 @@ def test_the_bonus_grows_as_the_threshold_falls_up_to_15_percent(percent, bonus_
 
 
 def test_the_native_token_has_no_price_before_the_first_reading(morpho):
-    assert venue_of(morpho)._native_price == 0
+    assert venue_of(morpho).coins[morpho.chain.id, NATIVE].price_e8 == 0
 
 
 @pytest.mark.parametrize(
-    ("responses", "shadow", "sandbox"),
+    ("versions", "shadow", "sandbox"),
     [
-        ((b"2", b""), False, True),
-        ((b"", b""), False, False),
-        ((b"", b""), True, True),
-        ((b"", b"1"), True, False),
+        ((2, None), False, True),
+        ((None, None), False, False),
+        ((None, None), True, True),
+        ((None, 1), True, False),
     ],
 )
-def test_other_routes_need_the_current_helper_or_a_shadow_run_without_one(
-    morpho, responses, shadow, sandbox
+async def test_other_routes_need_the_current_helper_or_a_shadow_run_without_one(
+    morpho, versions, shadow, sandbox
 ):
-    venue = venue_of(morpho)
+    venue = venue_of(morpho, sales := Sales(DEX))
     venue.shadow = shadow
-    venue._set_helper(responses)
-    assert venue._sales.sandbox is sandbox
+    for read, version in zip(close_contract.Helper.reads(), versions, strict=True):
+        morpho.chain.on(read.to, "version()", version)
+    await venue.view([FIRST + ALICE], morpho.chain.header)
+    assert sales.sandbox is sandbox
 
 
 async def test_a_row_holds_the_health_factor_and_legs_but_no_margin(morpho):

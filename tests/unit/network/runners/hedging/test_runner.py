@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 import trio
 from eth_abi import encode
+from structlog.testing import capture_logs
 
 from keeper.chain.port import Call, Simulation
 from keeper.common.abi import balance_of
@@ -17,9 +18,22 @@ from keeper.contracts import artifact, encode_call, topic
 from keeper.network.runners.hedging.runner import Hedger
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, Token
 from keeper.transactions.request import Mode, Status, TaskOutcome
-from policies.api import PERP, Account, Gas, Leg, MarketView, Price, Skip, pack_legs
+from policies.api import (
+    PERP,
+    Account,
+    Act,
+    Gas,
+    Leg,
+    MarketView,
+    PlanStep,
+    Price,
+    Skip,
+    Wide,
+    pack_legs,
+)
 from policies.data.initial_state import ETH
 from policies.hedging import Hedging, HedgingConfig, task_of
+from tests.support.scripted_policy import ScriptedPolicy, complete_round
 
 NOW, USD, UNIT = 1_700_000_000, 10**6, 10**8
 FIRST, SECOND = ChainId(1), ChainId(2)
@@ -107,9 +121,9 @@ def _type(output: dict[str, Any]) -> str:
 class InlinePolicy:
     """The built-in policy, without a process of its own."""
 
-    def __init__(self) -> None:
+    def __init__(self, config: HedgingConfig | None = None) -> None:
         self.views: list[MarketView] = []
-        self._policy = Hedging(HedgingConfig(band=1_000 * USD, max_cost_ppm=100_000))
+        self._policy = Hedging(config or HedgingConfig(band=1_000 * USD, max_cost_ppm=100_000))
 
     async def run(self) -> None:
         await trio.sleep_forever()
@@ -163,10 +177,10 @@ def view_of(seen: Any) -> MarketView:
 
 
 def hedger(
-    credit: int = 0, network: NetworkSpec = NETWORK
+    credit: int = 0, network: NetworkSpec = NETWORK, policy: Any = None
 ) -> tuple[Hedger, dict[ChainId, Venue], Executor, InlinePolicy]:
     chains = {chain: Venue(chain) for chain in (FIRST, SECOND)}
-    executor, policy = Executor(chains), InlinePolicy()
+    executor, policy = Executor(chains), policy or InlinePolicy()
     untyped: Any = Hedger
     return (
         untyped(network, OWNER, FUNDS_ACCOUNT, policy, executor, chains, view_of, credit),
@@ -269,9 +283,9 @@ async def run_round(runner: Hedger, nursery: trio.Nursery) -> None:
 
 @pytest.mark.parametrize("outage", [{"silent": True}, {"delay_s": 60}])
 async def test_funds_on_an_unreadable_chain_still_count(autojump_clock, nursery, outage):
-    runner, chains, executor, policy = hedger(network=WITH_TOKENS)
+    policy = InlinePolicy(HedgingConfig())  # the exposure is within the default band
+    runner, chains, executor, _ = hedger(network=WITH_TOKENS, policy=policy)
     chains[SECOND].balance = UNIT // 10
-    policy._policy = Hedging(HedgingConfig())  # the exposure is within the default band
     await run_round(runner, nursery)
     vars(chains[SECOND]).update(outage)
     await run_round(runner, nursery)
@@ -308,8 +322,28 @@ async def test_a_cancelled_order_shows_its_cause_and_is_replaced(autojump_clock,
 
 
 async def test_decisions_are_matched_to_assets_by_task_and_not_by_order(autojump_clock, nursery):
-    runner, _, _, policy = hedger()
-    decisions = [Skip(bytes(32), "another asset"), Skip(task_of(ETH), "ether")]
-    policy._policy = SimpleNamespace(decide=lambda view, state: (decisions, state))
+    decisions = (Skip(bytes(32), "another asset"), Skip(task_of(ETH), "ether"))
+    runner, *_ = hedger(policy=ScriptedPolicy(decisions))
     await run_round(runner, nursery)
     assert [coin["coin"][:3] for coin in runner.status()["coins"]] == ["tas", "ETH"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "size", "account", "error"),
+    [
+        ("open", -1, b"\x09" * 32, "does not name an account"),
+        ("open", -500 * UNIT, ACCOUNT, "more than the credit allows"),
+        ("open", UNIT // 200, ACCOUNT, "against a position"),
+        ("reduce", 500 * UNIT, ACCOUNT, "cannot close"),
+        ("swap", 1, ACCOUNT, "is not a trade"),
+    ],
+)
+async def test_an_invalid_step_of_any_policy_is_refused(kind, size, account, error):
+    blobs = (("account", account), ("market", ETH))
+    step = PlanStep("x", SECOND, kind, bytes([SECOND]) * 20, (("size", Wide(size)),), blobs)
+    act = Act(task_of(ETH), 0, Wide(1), 5_000, "", 0, (step,))
+    runner, _, executor, _ = hedger(policy=ScriptedPolicy((act,)))
+    with capture_logs() as logged:
+        await complete_round(runner, snapshot())
+    assert orders(executor) == []
+    assert error in logged[-1]["error"]

@@ -39,6 +39,7 @@ from keeper.network.status.standby import StandbyReport
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.status_text import rows
 from keeper.node.monitoring.restarts import Restarter
+from keeper.policy_runtime.control import control_of
 from keeper.settings.config import Config
 from keeper.settings.sections import Http, NodeSection
 from keeper.transactions import fees
@@ -118,6 +119,7 @@ class Rig:
         """Create what a new process has."""
         env, config = self.env, self.config
         store, self.metrics, self.reservations = Store(":memory:"), Metrics(), Reservations()
+        self.store = store
         self.service = StandbyService(
             env.network, config, self.watchers, self, store, self.me, ACCOUNT
         )
@@ -487,7 +489,7 @@ async def test_a_vault_is_no_longer_accepted_once_the_policys_settings_change(au
         await trio.sleep(POLL_S)
         assert other in rig.service.chains[B].orders
         running = Mock(policies={}, settings_of=lambda _: {"vaults": []})
-        rig.service._control.as_running = lambda _: running
+        control_of(rig.store).as_running = lambda _: running
         await trio.sleep(POLL_S)
         rig.price = CRASH
         await trio.sleep(60)
@@ -563,7 +565,7 @@ async def test_a_payout_is_expected_from_the_send_until_the_chain_closes_the_loc
         assert payouts.is_expected(order, ACCOUNT)
         rig.service.known.book.get = lambda _: None  # as while the index catches up
         for rig.is_closed in (False, True):
-            await payouts._check(A)
+            await trio.sleep(CHECK_S + 1)
             assert payouts.is_expected(order, ACCOUNT) != rig.is_closed
 
 
