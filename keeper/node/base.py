@@ -82,7 +82,7 @@ class BaseNode(ABC):
         self.monitor = Monitor()
         # The dashboard's last poll is recent enough for the heartbeat, which saves CPU time.
         self.heartbeat = HeartbeatSender(
-            config.notify.heartbeat, partial(self.monitor.health, POLL_S)
+            config.notify.heartbeat, partial(self.monitor.health, POLL_S + 1)
         )
         self.store = Store(config.store_file)
         try:

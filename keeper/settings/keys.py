@@ -9,6 +9,7 @@ keys/share-E.key    the share of epoch E's threshold key (FROST), written by p2p
 import secrets
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -34,7 +35,7 @@ MAX_KDF_MEMORY = 2**30
 OPERATOR_KEY_FILE, IDENTITY_KEY_FILE = "operator.key", "identity.key"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Keys:
     """The decrypted keys. Secrets are excluded from `repr`."""
 
@@ -43,7 +44,7 @@ class Keys:
     signer: SignerSection = field(default_factory=SignerSection)
     """The accounts whose keys are held by a remote signer."""
 
-    @property
+    @cached_property  # each derivation is a multiplication on the curve
     def address(self) -> bytes:
         """The 20-byte operator address."""
         return address_of(self.operator)

@@ -180,7 +180,7 @@
      },
      "annotations": {
       "summary": "A cancellation is undone.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Repeat the renewal, `keeper guard remove` or `keeper guard revoke` that cancelled it. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Repeat the command that renewed, removed or revoked the order. The keeper's dashboard shows the cause."
      }
     },
     {

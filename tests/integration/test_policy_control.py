@@ -104,7 +104,7 @@ class Keeper:
             await trio.sleep(0.05)
 
     def alerts(self):
-        return [one.cause for one in conditions.alerts(self.page) if one.kind.startswith("policy")]
+        return [one.cause for one in conditions.alerts(self.page) if one.kind != "starting"]
 
     async def command(self, *arguments):
         """Run a command while views keep arriving."""

@@ -104,7 +104,7 @@ _GUARD = {
     "cancellation": AlertKind(
         SOON, NOTE, "cancellation", "A cancellation is undone.", "The order has ended",
         "A reorg has undone the cancellation of a protection order or a bridge order.",
-        "Repeat the renewal, `keeper guard remove` or `keeper guard revoke` that cancelled it.",
+        "Repeat the command that renewed, removed or revoked the order.",
     ),
     "guard_gas": _note(
         "guard",
