@@ -1,7 +1,7 @@
 """Compute what is left of a daily limit. No I/O."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,10 +26,12 @@ class DailyBudget:
 
     def after(self, amount: int) -> "DailyBudget":
         """Return the budget after a further amount is spent."""
-        return replace(self, spent=self.spent + amount)
+        return DailyBudget(self.limit, self.spent + amount, self.retries) if amount else self
 
     def retrying(self, *source_ids: str) -> "DailyBudget":
         """Return the budget of a rescue that may retry the reverted ones of some sources."""
+        if not self.retries:
+            return self
         freed = sum(self.retries.get(source_id, 0) for source_id in source_ids)
         held = {key: amount for key, amount in self.retries.items() if key not in source_ids}
         return DailyBudget(self.limit, self.spent - freed, held)

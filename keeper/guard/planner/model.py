@@ -38,12 +38,13 @@ class PlannedAccount:
     sources: Sequence[FundingSource]
     usage: Usage = field(default_factory=Usage)
     warnings: Sequence[str] = ()
+    budget: DailyBudget = field(init=False)
+    """Its daily limit, after its earlier rescues."""
 
-    @property
-    def budget(self) -> DailyBudget:
-        """Its daily limit, after its earlier rescues."""
+    def __post_init__(self) -> None:
         retries = {source_id: amount for source_id, (_, amount) in self.usage.retries.items()}
-        return DailyBudget(self.settings.daily_limit, self.usage.spent, retries)
+        budget = DailyBudget(self.settings.daily_limit, self.usage.spent, retries)
+        object.__setattr__(self, "budget", budget)
 
 
 @dataclass(frozen=True, slots=True)

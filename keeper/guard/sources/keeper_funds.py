@@ -101,7 +101,7 @@ def for_debt(offer: SourceOffer, debt: TokenPosition) -> SourceOffer:
     """Limit an offer for any debt in a token to one such debt."""
     capacity = min(offer.terms.capacity, debt.value)
     terms = replace(offer.terms, capacity=capacity, repays=debt.token, asset=debt.symbol)
-    return replace(offer, terms=terms)
+    return SourceOffer(terms, offer.reserve, offer.keeper_token, offer.steps, offer.origin_gas)
 
 
 def keep_for(balances: Balances, loan: GuardedLoan, offers: Sequence[SourceOffer]) -> None:
