@@ -9,6 +9,7 @@ import trio
 
 from keeper.common.clock import CLOCK, Clock, Instant
 from keeper.common.errors import StoreBlockedError
+from keeper.common.schedule import URGENT, Schedule
 from keeper.guard.history import DAY_S
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueState
@@ -41,8 +42,7 @@ class RescueJournal:
         self._instants: dict[bytes, dict[int, Instant]] = {}
         """By rescue id, the instant of each of its stored times."""
         self._writing = trio.StrictFIFOLock()
-        self.error = ""
-        """Why the last write failed, or an empty string."""
+        self.writes = Schedule(URGENT, clock)
 
     def open(self) -> list[Rescue]:
         """Return the rescues whose outcome is not final."""
@@ -101,22 +101,25 @@ class RescueJournal:
             await self.save(priced, now_s)
 
     async def save(self, rescues: Sequence[Rescue], now_s: int) -> None:
-        """Record new or changed rescues, and write everything that is not on disk yet."""
+        """Record new or changed rescues, and write everything that is not on disk yet.
+
+        Without any, a failed write is repeated only after its backoff. A reading waits for it.
+        """
         for rescue in rescues:
             self.rescues[rescue.id] = self._unsaved[rescue.id] = rescue
             self._instants_of(rescue)
-        if not self._unsaved:
+        if not (rescues or (self._unsaved and self.writes.is_due())):
             return
         async with self._writing:
             batch, expired = list(self._unsaved.values()), self._expired(now_s)
             try:
                 await self._run_blocking(partial(self._store.save, batch, expired))
             except StoreBlockedError as error:
-                if not self.error:
+                if not self.writes.failures:
                     log.warning("guard_not_stored", error=str(error))
-                self.error = str(error)
+                self.writes.fail(str(error))
                 return
-            self.error = ""
+            self.writes.succeed()
             for rescue in batch:
                 if self._unsaved.get(rescue.id) is rescue:
                     del self._unsaved[rescue.id]
@@ -130,7 +133,7 @@ class RescueJournal:
         Only its record limits a withdrawal, so a restart would repeat one that has none.
         """
         await self.save(rescues, now_s)
-        result = f"nothing was withdrawn, because it could not be recorded: {self.error}"
+        result = f"nothing was withdrawn, because it could not be recorded: {self.writes.failure}"
         ended = [
             rescue.ended(RescueState.FAILED, now_s, result)
             for rescue in rescues

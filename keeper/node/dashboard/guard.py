@@ -217,7 +217,7 @@ class GuardDashboard:
         yield from carry_conditions(guard)
         if lending := lending_of(guard.venues):
             yield from lending.conditions()
-        error = guard.journal.error
+        error = guard.journal.writes.failure
         yield check("unwritten", "guard.db", error and f"rescues are not stored: {error}")
         for need in self._gas_needs() if guard.live else ():
             subject = f"{address[:6]}… on {chain_name(need.chain)}"

@@ -134,6 +134,21 @@ async def test_a_full_disk_stops_only_a_withdrawal_of_profit(monkeypatch, is_ful
     assert ("the disk is full" in saved.result) == (state is RescueState.FAILED)
 
 
+async def test_a_failed_write_is_repeated_after_a_pause_but_a_new_rescue_at_once():
+    async def write(save):
+        attempts.append(clock.elapsed_s)
+        if clock.elapsed_s < 9:
+            raise StoreBlockedError("the database is locked")
+        save()
+
+    clock, store, attempts = ManualClock(NOW), GuardStore(Store(":memory:")), []
+    book = journal.RescueJournal(store, write, clock)
+    for clock.elapsed_s in range(20):
+        is_new = clock.elapsed_s in (0, 4)
+        await book.save([rescue(REPAY, None, 0, bytes(clock.elapsed_s + 1))[0]] * is_new, NOW)
+    assert (attempts, len(store.rescues()), book.writes.failure) == ([0, 1, 3, 4, 8, 12], 2, "")
+
+
 def test_records_keep_the_field_names_of_the_released_format():
     account = GuardedAccount(b"o", "aave", GuardSettings(1, 2, 3))
     assert msgspec.to_builtins(account)["wish"] == {"floor_ppm": 1, "target_ppm": 2, "most": 3}
