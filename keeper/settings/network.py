@@ -17,6 +17,7 @@ different releases therefore compute the same digest, which allows rolling upgra
 
 import json
 from dataclasses import dataclass, fields, replace
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -393,6 +394,7 @@ def load(path: Path) -> NetworkSpec:
     return from_json(value, str(path))
 
 
+@lru_cache(maxsize=256)  # every view names the pools and the other system accounts
 def account_id(network: bytes, owner: bytes, index: int = 0) -> bytes:
     """Return the id of an owner's account."""
     return abi_hash(("bytes32", "address", "uint256"), (network, owner, index))

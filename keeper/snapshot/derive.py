@@ -262,7 +262,8 @@ def _decide(
     if missing_bodies:
         return MissingInputs(bodies=missing_bodies)
     attachments = {digest: bodies[digest] for digest in sorted(required)}
-    context = replace(context, attachments=attachments)
+    if attachments:
+        context = replace(context, attachments=attachments)
     new_decisions, failures, repeats = list[Decision](), list[str](), decisions_to_repeat(context)
     for rule in setting.rules:
         states[rule.name], decisions = _run(rule, context, before[rule.name], failures)

@@ -109,7 +109,7 @@ def few_accounts() -> None:
     """Print each kind of view with 60 accounts, relative to the baseline."""
     with started(Member, 60, baseline=True) as old, started(Member, 60) as new:
         for kind in SPEEDUPS:
-            old_s, new_s = _medians((old, new), kind, 5 if kind == "liquidating" else 21)
+            old_s, new_s = _medians((old, new), kind, 5 if kind == "liquidating" else 61)
             figure(f"scale.view.60.{kind}", new_s * 1_000, "ms")
             at_most(f"scale.view.60.{kind}.over_baseline", new_s / old_s, "x", 1.1)
         is_same = old.call("results")[0] == new.call("results")[0]

@@ -186,7 +186,11 @@ def _revocations(context: Context, forged: Forged) -> list[Decision]:
     }
     decisions, system, book = [], system_accounts(context.network), context.book
     most = -context.parameters.clearing.transfer_minimum
-    indebted = book.select(book.columns.priced & (book.columns.equity <= most))
+    indebted = book.cached(
+        "indebted",
+        (context.parameters,),
+        lambda: book.select(book.columns.priced & (book.columns.equity <= most)),
+    )
     for spec, records in context.chains_at_cut():
         now, requests = clock.at_cut(context, spec.id), perps.credit_request_index(spec, records)
         latest = latest_expiry(context, spec.id, context.parameters.clearing.credit_blocks)

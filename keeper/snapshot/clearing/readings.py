@@ -16,8 +16,10 @@ that are neither executed nor expired. System accounts, such as the insurance fu
 trader.
 """
 
+from bisect import bisect_right
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from operator import itemgetter
 
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId
@@ -163,9 +165,8 @@ def sample(context: Context, samples: Samples, now: int) -> Samples:
     """Return the agreed fresh prices of the last five minutes, at most one every few seconds."""
     after = dict(samples)
     for market, price in sorted(context.prices.items()):
-        history = tuple(
-            sample for sample in samples.get(market, ()) if sample[0] > now - MEAN_WINDOW_S
-        )
+        history = samples.get(market, ())
+        history = history[bisect_right(history, now - MEAN_WINDOW_S, key=itemgetter(0)) :]
         too_soon = history and now - history[-1][0] < MEAN_WINDOW_S // MAX_SAMPLES
         if not price.stale and not too_soon:
             history = (*history, (now, price.price_e8))
@@ -195,7 +196,7 @@ def _oracle_reading(
     if not history:
         return OracleReading(price.market, price.price_e8, MEAN_WINDOW_S, price.price_e8)
     age = now - history[-1][0] if price.stale else 0
-    mean = sum(value for _, value in history) // len(history)
+    mean = sum(map(itemgetter(1), history)) // len(history)
     trimmed = answers[faults : len(answers) - faults]
     spread = (trimmed[-1] - trimmed[0]) * PPM // max(1, trimmed[0]) if trimmed else 0
     return OracleReading(price.market, price.price_e8, age, mean, spread)

@@ -176,7 +176,10 @@ def required_closes(
         briefly_stale: the markets whose stale price still counts as fresh.
     """
     book = context.book
-    liquidatable = book.columns.unhealthy & book.without(system_accounts(context.network))
+    system = system_accounts(context.network)
+    liquidatable = book.cached(
+        "liquidatable", (system,), lambda: book.columns.unhealthy & book.without(system)
+    )
     if not liquidatable.any():  # the usual case, which needs no breaker lookups
         return []
     markets = _liquidatable_markets(context, briefly_stale)
