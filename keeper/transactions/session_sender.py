@@ -237,7 +237,7 @@ class SessionSender:
         market = fees.cautious_fees(await self._step(self.chain.fees), head.base_fee)
         offer, account = fees.first_offer(SCHEDULE, market), self.signer.address
         # If even the base fee is too much, the node's refusal names the missing amount.
-        (balance,) = await self._step(partial(self.chain.balances, [account]))
+        (balance,) = await self._step(partial(self.chain.balances, [account], head.ref))
         offer = fees.within_balance(offer, gas, balance - call.value, market) or offer
         used = [*self.mined, *(noted.newest.nonce for noted in earlier)]
         pending = await self._step(partial(self.chain.pending_nonce, account))

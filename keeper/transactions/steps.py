@@ -30,6 +30,7 @@ PAUSES_S = (2, 8, 20, 32)
 BUDGET_S = float(sum(PAUSES_S))
 _FIRST_REPEAT_S = 1.0
 """Gateways fail a request now and then, so the first repeat needs no warning and no budget."""
+_NO_RESPONSE = (Failure.UNREACHABLE, Failure.UNANSWERED)
 _VERDICTS = (Reason.REVERTED, Reason.TX_REFUSED)
 """The chain has judged the call or the transaction, so the service has not failed."""
 
@@ -60,6 +61,8 @@ class Steps:
     def __init__(self, report: Callable[[str], None]) -> None:
         self.answered: set[ChainId] = set()
         """The chains that have served a request. A gateway serves `eth_chainId` without a node."""
+        self.needs_every_chain = False
+        """Whether a chain's error response counts as an answer, once another chain has served."""
         self._silent: set[ChainId] = set()
         """The chains that have served nothing, although a step has asked them twice."""
         self._report, self._left_s, self._waited_until = report, BUDGET_S, -math.inf
@@ -91,7 +94,7 @@ class Steps:
             if fault and (fault.retry_after_s or 0) > BUDGET_S:
                 return False
             failed.update(requests.failed_chains if chain is None else [chain])
-            has_answered = bool(self.answered & failed)
+            has_answered = bool(self.answered & failed) or self._has_responded(fault)
             is_hopeless = bool(failed & self._silent) or (
                 fault is not None and fault.failure is Failure.UNREACHABLE
             )
@@ -145,6 +148,10 @@ class Steps:
             return True
 
         return wait
+
+    def _has_responded(self, fault: RemoteFault | None) -> bool:
+        is_response = fault is not None and fault.failure not in _NO_RESPONSE
+        return self.needs_every_chain and is_response and bool(self.answered)
 
     @property
     def _is_spent(self) -> bool:

@@ -122,6 +122,7 @@ def test_a_passing_fault_neither_ends_a_service_nor_multiplies_its_requests(stor
         ("safe-orders", "lag@base@eth_call:many-259f@2+60"),
         ("order-signature", "lag@base@eth_call:many-5bdb@2+60"),
         ("absent-safe", "http-429@base@eth_call:many-c050@2+60"),
+        ("absent-safe", "null@arbitrum@*@-3+60"),
         ("unwind-commands", "alternating-nodes@base@eth_call:many-694a@2+0"),
         ("hyperliquid-commands", "fee-spike-extreme@arbitrum@eth_call:many-0a1c@2+60"),
         # The publication fails, or the node lacks the contract.

@@ -45,6 +45,13 @@ def session_of(settings: config.Config) -> Session:
     return command.home_session
 
 
+def whole_session_of(settings: config.Config) -> Session:
+    """Return it for a command that must otherwise be repeated if it misses one chain."""
+    session = session_of(settings)
+    session.steps.needs_every_chain = True
+    return session
+
+
 def read_secret(path: Path) -> bytes:
     """Return the private key in a file, and prompt for the password if it is a keystore.
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from keeper.bridges.known import chain_name
 from keeper.cli.common.amounts import parse_number
 from keeper.cli.common.loop import asynchronous
-from keeper.cli.common.onchain import print_progress, session_of
+from keeper.cli.common.onchain import print_progress, whole_session_of
 from keeper.cli.common.options import AMOUNT, amount_option, duration_option, percent_option
 from keeper.cli.common.output import Home, JsonFlag, console
 from keeper.cli.guard import margin, report
@@ -193,7 +193,7 @@ async def add(
         source = context.get_parameter_source(name)
         return source is None or source.name != "DEFAULT"
 
-    guard, owner = GuardContext(home, session_of), parse_address_option(address, "ADDRESS")
+    guard, owner = GuardContext(home, whole_session_of), parse_address_option(address, "ADDRESS")
     wallet = OwnerWallet.of(owner, browser, port, key, signatures or ())
     funds = funds or ([AUTO_FUNDS] if wallet.is_present and not (sell or stop_loss) else [])
     signs = bool(funds or sell or stop_loss)

@@ -20,7 +20,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call
 from keeper.cli.common.amounts import parse_percent, parse_units
 from keeper.cli.common.loop import asynchronous
-from keeper.cli.common.onchain import send, session_of
+from keeper.cli.common.onchain import send, whole_session_of
 from keeper.cli.common.options import AMOUNT, HEALTH, PERCENT, duration_option
 from keeper.cli.common.output import Home, console, print_json, print_rows
 from keeper.cli.common.wallet import ask_in_browser
@@ -134,7 +134,7 @@ async def order(
             where=f"--{explicit[0]}",
             remedy="leave out --below and --above, or --hedge",
         )
-    guard = GuardContext(home, session_of)
+    guard = GuardContext(home, whole_session_of)
     account, previous = _account(guard, address, venue)
     pool, position = guard.pool(account.venue), await guard.position(account)
     chain = ChainId(int(guard.venue(account.venue)["chain"]))
@@ -360,7 +360,7 @@ async def deploy_helper(
 
     The operator account pays the gas, or the guard account if it holds more.
     """
-    guard = GuardContext(home, session_of)
+    guard = GuardContext(home, whole_session_of)
     name = guard.propose_section(venue)
     row = guard.settings.venues[name]
     chain = ChainId(int(row["chain"]))

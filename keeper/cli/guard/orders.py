@@ -15,7 +15,7 @@ from keeper.bridges.port import BridgeCall
 from keeper.chain.evm.client import EvmChain
 from keeper.cli.common import reload
 from keeper.cli.common.loop import asynchronous
-from keeper.cli.common.onchain import print_progress, session_of
+from keeper.cli.common.onchain import print_progress, whole_session_of
 from keeper.cli.common.output import Home, console, print_json, print_rows
 from keeper.cli.guard import groups
 from keeper.cli.guard.options import Address, OneVenue
@@ -119,7 +119,7 @@ async def revoke(
     It also cancels orders that this keeper does not have, so every run revokes anew. Without
     --browser or --key, the transactions are printed. The accounts stay under guard.
     """
-    guard, owner = GuardContext(home, session_of), parse_address_option(address, "ADDRESS")
+    guard, owner = GuardContext(home, whole_session_of), parse_address_option(address, "ADDRESS")
     wallet, failures = OwnerWallet.of(owner, browser, port, key), dict[str, str]()
     session = guard.session
     covered, allowances = set(guard.settings.endpoints), dict[str, str]()
@@ -254,7 +254,7 @@ async def remove(
     Its orders stay valid until they are cancelled on chain. With --browser or --key, the command
     does that first; otherwise it prints the transactions.
     """
-    guard, owner = GuardContext(home, session_of), parse_address_option(address, "ADDRESS")
+    guard, owner = GuardContext(home, whole_session_of), parse_address_option(address, "ADDRESS")
     with guard.open_database() as store:
         if _was_removed(guard, store, owner, guard.section(venue)):
             wallet = OwnerWallet.of(owner, browser, port, key)

@@ -108,6 +108,19 @@ async def test_a_chain_that_has_answered_only_its_id_causes_no_wait(autojump_clo
     assert lines == []
 
 
+@pytest.mark.parametrize(("fault", "waits"), [(DOWN, 4), (None, 4), (NO_CONNECTION, 0)])
+async def test_a_command_that_needs_every_chain_waits_for_one_that_responds(
+    autojump_clock, fault, waits
+):
+    lines, nodes = [], {1: [ScriptedNode()], 10: [ScriptedNode(*[fault] * 20)]}
+    async with open_session(nodes, lines.append) as session:
+        session.steps.needs_every_chain = True
+        await session.read(1, call)
+        with pytest.raises(RemoteFault):
+            await session.read(10, call)
+    assert len(lines) == waits
+
+
 @pytest.mark.parametrize(("fault", "waits"), [(DOWN, 4), (NO_CONNECTION, 0)])
 async def test_a_service_without_a_connection_causes_no_wait(autojump_clock, fault, waits):
     async def fail():
