@@ -202,31 +202,39 @@ class LightClientService:
             await trio.sleep(self._poll_s)
 
     async def step(self, fetch_header: FetchHeader) -> None:
-        """Poll the beacon node once, and fetch the finalized execution header if necessary."""
-        before, self.fault = self.last_error, UpdateVerdict()
-        try:
-            with trio.fail_after(POLL_TIMEOUT_S):
-                await self._advance()
-        except RemoteFault as fault:
-            self.fault = UpdateVerdict(fault.reason, f"{fault.culprit}: {fault.detail}")
-        except trio.TooSlowError:
-            self.fault = UpdateVerdict(Reason.ENDPOINT_DOWN, f"{self._source.name} does not answer")
-        await self._fetch_anchor(fetch_header)
+        """Poll the beacon node once, and fetch the finalized execution header if necessary.
+
+        The previous poll's fault stays until this one has ended.
+        """
+        before, polled = self.last_error, await self._poll()
+        if polled.reason:
+            self.fault = polled
+        fetched = await self._fetch_anchor(fetch_header)
+        self.fault = polled if polled.reason else fetched
         if self.last_error != before:
             log.warning("light_client", chain=self.chain, trouble=self.last_error)
 
-    async def _fetch_anchor(self, fetch_header: FetchHeader) -> None:
+    async def _poll(self) -> UpdateVerdict:
+        try:
+            with trio.fail_after(POLL_TIMEOUT_S):
+                return await self._advance()
+        except RemoteFault as fault:
+            return UpdateVerdict(fault.reason, f"{fault.culprit}: {fault.detail}")
+        except trio.TooSlowError:
+            return UpdateVerdict(Reason.ENDPOINT_DOWN, f"{self._source.name} does not answer")
+
+    async def _fetch_anchor(self, fetch_header: FetchHeader) -> UpdateVerdict:
         """Fetch the header of a finalized block whose hash alone is proven.
 
         The previous anchor stays in force until the header arrives.
         """
         if self.client is None:
-            return
+            return UpdateVerdict()
         final = self.client.finalized
         if isinstance(final.execution, ExecutionHeader):
             self._final_header = self._header(final.execution)
         if self._final_header is not None and self._final_header.ref.hash == final.block_hash:
-            return
+            return UpdateVerdict()
         header, cause = None, "no RPC endpoint has it"
         try:
             with trio.fail_after(POLL_TIMEOUT_S):
@@ -237,18 +245,17 @@ class LightClientService:
             cause = f"the RPC endpoints did not answer within {POLL_TIMEOUT_S:.0f} s"
         if header is not None and header.ref.hash == final.block_hash:
             self._final_header = header
-        elif self.fault.reason is None:
-            detail = f"cannot fetch the finalized block 0x{final.block_hash.hex()}: {cause}"
-            self.fault = UpdateVerdict(Reason.ENDPOINT_DOWN, detail)
+            return UpdateVerdict()
+        detail = f"cannot fetch the finalized block 0x{final.block_hash.hex()}: {cause}"
+        return UpdateVerdict(Reason.ENDPOINT_DOWN, detail)
 
-    async def _advance(self) -> None:
+    async def _advance(self) -> UpdateVerdict:
         committee_size = self.spec.committee_size
         if self.client is None:
             try:
                 self.client = await self._start_client()
             except ForbiddenUpdate as refused:
-                self.fault = UpdateVerdict(refused.reason, refused.detail)
-                return
+                return UpdateVerdict(refused.reason, refused.detail)
         client = self.client
         while client.next is None or self.spec.period(self._now()) > client.period + 1:
             before = client.period, client.next
@@ -266,6 +273,7 @@ class LightClientService:
                 None if early else update
             )  # retry it: the local clock may be slow
         await self._save(client.trusted)
+        return UpdateVerdict()
 
     async def _start_client(self) -> LightClient:
         """Return a client that starts from the stored state, or else from the trusted root.

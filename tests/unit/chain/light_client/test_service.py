@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+import trio
 
 from keeper.chain.evm.codec import header
 from keeper.chain.finality import LightClientFinality
@@ -148,6 +149,22 @@ class Switch:
 
     def __getattr__(self, name: str) -> object:
         return getattr(self.node, name)
+
+
+async def test_a_silent_node_stays_reported_during_the_next_poll(
+    env: BeaconEnv, autojump_clock: object
+) -> None:
+    async def silence(*_: object) -> None:
+        await trio.sleep_forever()
+
+    source = Switch(env)
+    service = _service(env, source=source)
+    await service.step(env.header)
+    source.updates = source.finality_update = silence
+    await service.step(env.header)
+    with trio.move_on_after(1):
+        await service.step(env.header)
+    assert "does not answer" in service.last_error
 
 
 async def test_a_dead_node_is_reported_until_it_answers_again(env: BeaconEnv) -> None:
