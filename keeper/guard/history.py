@@ -4,7 +4,7 @@ Everything that left the keeper counts against the daily limit until it is known
 unspent. A rescue whose progress is unknown counts as pending. One that reverted counts until that
 is final, because a reorg can let it succeed. A retry shares its approval, so they count once.
 
-The times of the rescues come from `RescueJournal.timeline`, so a step of the clock changes no age.
+The times of the rescues come from `RescueJournal.timeline`, which allows for steps of the clock.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from decimal import Decimal
 from functools import partial
+from typing import NamedTuple
 
 import structlog
 import trio
@@ -25,6 +26,13 @@ Blocking = Callable[[Callable[[], None]], Awaitable[None]]
 """Runs a function that waits for the disk."""
 
 
+class _Sighting(NamedTuple):
+    """When this process first saw a stored time, and its instant by the system clock then."""
+
+    seen: Instant
+    estimated: Instant
+
+
 class RescueJournal:
     """All rescues by id, oldest first.
 
@@ -39,8 +47,8 @@ class RescueJournal:
         self._store, self._run_blocking, self._clock = store, blocking, clock
         self.rescues = {rescue.id: rescue for rescue in store.rescues()}
         self._unsaved: dict[bytes, Rescue] = {}
-        self._instants: dict[bytes, dict[int, Instant]] = {}
-        """By rescue id, the instant of each of its stored times."""
+        self._sightings: dict[bytes, dict[int, _Sighting]] = {}
+        """By rescue id and stored time."""
         self._writing = trio.StrictFIFOLock()
         self.writes = Schedule(URGENT, clock)
 
@@ -49,32 +57,33 @@ class RescueJournal:
         return [rescue for rescue in self.rescues.values() if rescue.state is RescueState.OPEN]
 
     def timeline(self) -> list[Rescue]:
-        """Return all rescues, with their times as the system clock would show them now.
+        """Return all rescues, with times from which the present system time gives their ages.
 
-        Each stored time becomes an instant when it is first seen. After a step of the clock, the
-        rescues therefore keep their ages. The stored records do not change.
+        A rescue is at least as old as this process has known it, so a clock that is set back
+        prolongs nothing. Otherwise a closed one has its stored age: a clock that jumps ahead may
+        have been corrected, or its machine may have slept. An open one ages only as far as the
+        monotonic clock agrees, so a jump does not make it late. The stored records do not change.
         """
         offset_s = self._clock.unix() - self._clock.now()
         return [self._on_clock(rescue, offset_s) for rescue in self.rescues.values()]
 
     def _on_clock(self, rescue: Rescue, offset_s: float) -> Rescue:
-        began, ended = self._instants_of(rescue)
-        early_s = round(began + offset_s) - rescue.began_s
-        late_s = round(ended + offset_s) - (rescue.ended_s or rescue.began_s)
-        if abs(early_s) <= ROUNDING_S and abs(late_s) <= ROUNDING_S:
+        began, ended = self._sightings_of(rescue)
+        began_s = min(rescue.began_s, round(began.seen + offset_s))
+        if rescue.state is RescueState.OPEN:
+            began_s = max(began_s, round(began.estimated + offset_s))
+        ended_s = min(rescue.ended_s, round(ended.seen + offset_s))
+        if max(abs(began_s - rescue.began_s), rescue.ended_s - ended_s) <= ROUNDING_S:
             return rescue
-        return rescue.changed(
-            began_s=rescue.began_s + early_s,
-            arrived_s=rescue.arrived_s and rescue.arrived_s + early_s,
-            ended_s=rescue.ended_s and rescue.ended_s + late_s,
-        )
+        arrived_s = rescue.arrived_s and rescue.arrived_s + began_s - rescue.began_s
+        return rescue.changed(began_s=began_s, arrived_s=arrived_s, ended_s=ended_s)
 
-    def _instants_of(self, rescue: Rescue) -> tuple[Instant, Instant]:
-        """Return when a rescue began and ended. An open one has its beginning for both."""
-        known, ended_s = self._instants.setdefault(rescue.id, {}), rescue.ended_s or rescue.began_s
+    def _sightings_of(self, rescue: Rescue) -> tuple[_Sighting, _Sighting]:
+        """Return those of a rescue's beginning and end. An open one has its beginning for both."""
+        known, ended_s = self._sightings.setdefault(rescue.id, {}), rescue.ended_s or rescue.began_s
         for stored_s in (rescue.began_s, ended_s):
             if stored_s not in known:
-                known[stored_s] = self._clock.instant_of(stored_s)
+                known[stored_s] = _Sighting(self._clock.now(), self._clock.instant_of(stored_s))
         return known[rescue.began_s], known[ended_s]
 
     def changes(self, progress: Mapping[bytes, RescueProgress], now_s: int) -> list[Rescue]:
@@ -107,7 +116,7 @@ class RescueJournal:
         """
         for rescue in rescues:
             self.rescues[rescue.id] = self._unsaved[rescue.id] = rescue
-            self._instants_of(rescue)
+            self._sightings_of(rescue)
         if not (rescues or (self._unsaved and self.writes.is_due())):
             return
         async with self._writing:
@@ -125,7 +134,7 @@ class RescueJournal:
                     del self._unsaved[rescue.id]
             for rescue_id in expired:
                 del self.rescues[rescue_id]
-                self._instants.pop(rescue_id, None)
+                self._sightings.pop(rescue_id, None)
 
     async def save_new(self, rescues: Sequence[Rescue], now_s: int) -> list[Rescue]:
         """Record rescues before they are sent, and return them with unstored withdrawals ended.

@@ -6,7 +6,7 @@ import pytest
 from keeper.common.errors import StoreBlockedError
 from keeper.common.store import Store
 from keeper.guard import journal
-from keeper.guard.history import DAY_S, Usage, paused_sources, route_health, usage_of
+from keeper.guard.history import DAY_S, Usage, due_s, paused_sources, route_health, usage_of
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
@@ -88,12 +88,18 @@ def test_a_slow_route_whose_transaction_reverted_is_tried_again_soon():
     assert not paused_sources([reverted.changed(seconds=1_200)], progress, NOW)
 
 
-@pytest.mark.parametrize("step_s", [-DAY_S, -600, 0, 600, 2 * DAY_S])
-async def test_a_step_of_the_clock_changes_neither_the_spending_nor_a_pause(step_s):
-    clock, store = ManualClock(NOW), GuardStore(Store(":memory:"))
-    paid, _ = rescue(REPAY, Phase.DONE, 60, b"paid")
-    store.save([paid], [])
+def journal_with(stored, clock):
+    store = GuardStore(Store(":memory:"))
+    store.save([stored], [])
     book = journal.RescueJournal(store, clock=clock)
+    book.timeline()
+    return book
+
+
+@pytest.mark.parametrize("step_s", [-DAY_S, -600, 0])
+async def test_a_clock_that_is_set_back_prolongs_neither_the_spending_nor_a_pause(step_s):
+    clock, (paid, _) = ManualClock(NOW), rescue(REPAY, Phase.DONE, 60, b"paid")
+    book = journal_with(paid, clock)
     await book.save([rescue(REPAY, Phase.FAILED, 0, b"failed")[0]], NOW)
     assert book.timeline() == list(book.rescues.values())
     clock.start_s += step_s
@@ -101,7 +107,27 @@ async def test_a_step_of_the_clock_changes_neither_the_spending_nor_a_pause(step
         rescues, now_s = book.timeline(), clock.unix_s()
         assert bool(paused_sources(rescues, {}, now_s)) == is_paused
         assert usage_of(rescues, {}, now_s).spent == paid.amount * is_spent
-    assert store.rescues()[0] == paid
+    assert book.rescues[paid.id] == paid
+
+
+@pytest.mark.parametrize(
+    ("age_s", "wrong_s", "is_spent"),
+    [(3 * DAY_S, -3 * DAY_S, False), (300, 2 * DAY_S, True)],
+    ids=["the clock was behind, or the machine slept", "the clock was ahead"],
+)
+def test_the_daily_limit_follows_a_clock_that_is_corrected_later(age_s, wrong_s, is_spent):
+    clock, (paid, _) = ManualClock(NOW + wrong_s), rescue(REPAY, Phase.DONE, age_s)
+    book, clock.start_s, clock.elapsed_s = journal_with(paid, clock), NOW, 20
+    assert usage_of(book.timeline(), {}, clock.unix_s()).spent == paid.amount * is_spent
+
+
+@pytest.mark.parametrize(("wrong_s", "step_s"), [(0, 3_600), (0, -3_600), (DAY_S, -DAY_S)])
+def test_a_step_of_the_clock_neither_hastens_nor_prevents_a_transfers_lateness(wrong_s, step_s):
+    clock, (sent, progress) = ManualClock(NOW + wrong_s), rescue(TRANSFER, Phase.IN_TRANSIT, 0)
+    book, allowed_s = journal_with(sent, clock), due_s(sent) - sent.began_s
+    clock.start_s += step_s
+    for clock.elapsed_s, incoming in ((allowed_s, sent.amount), (allowed_s + 1, 0)):
+        assert usage_of(book.timeline(), progress, clock.unix_s()).incoming == incoming
 
 
 async def test_pruning_keeps_every_rescue_that_counts_against_a_limit(monkeypatch):
