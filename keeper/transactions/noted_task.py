@@ -44,7 +44,7 @@ class NotedCall:
         fee_cap: the most that a replacement may offer, in wei. A user who repeats a command accepts
             the current fee, so a call of an earlier run has no cap at first.
         may_be_sent: whether a broadcast has had no clear result, so that a node may hold it.
-        used_nonces: the account's mined transactions at the last check.
+        used_nonces: the number of the account's transactions at the last check.
     """
 
     name: str

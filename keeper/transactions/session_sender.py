@@ -201,9 +201,10 @@ class SessionSender:
 
     async def _begin(self, call: BatchCall, earlier: Sequence[NotedCall]) -> NotedCall:
         """Sign and broadcast a call, and again if a refusal has certainly left it unsent."""
-        wait, clashes = self.steps.waiter(), 0
+        wait, clashes, least_nonce = self.steps.waiter(), 0, 0
         while True:
             unsigned, head = await self._prepare(call, earlier)
+            unsigned = replace(unsigned, nonce=max(unsigned.nonce, least_nonce))
             noted = NotedCall(self._name(call), self.signer.address, [], head.ref.number)
             try:
                 await self._sign(noted, unsigned)
@@ -215,6 +216,7 @@ class SessionSender:
                 self.report(f"sent: {noted.label}")
                 return noted
             rejection = rejection_of(refusal.detail)
+            least_nonce = noted.used_nonces  # a node that lags would offer a used one again
             if rejection in _NONCE_CLASH and (clashes := clashes + 1) < _NONCE_TRIES:
                 continue
             is_dear = rejection in _TOO_DEAR and not noted.may_be_sent
@@ -303,6 +305,7 @@ class SessionSender:
             if rejection is Rejection.OTHER and await wait(f"it was refused: {refusal.detail}"):
                 continue
             if await self._arrives_despite(refusal, noted):
+                noted.used_nonces = 0  # the count has included pending transactions
                 return None
             self.notes.drop(noted.name)
             return refusal
@@ -321,7 +324,7 @@ class SessionSender:
         if rejection in (Rejection.NO_FUNDS, Rejection.GAS_TOO_LOW):
             return False
         is_used = rejection is Rejection.NONCE_USED
-        lags = is_used and not await self._wait_until_used(noted.newest.nonce)
+        lags = is_used and not await self._wait_until_used(noted)
         doubt = ""
         for after_s in _LOOKUPS_AFTER_S:
             await trio.sleep(after_s)
@@ -343,7 +346,7 @@ class SessionSender:
             raise RemoteFault(refusal.culprit, Reason.ENDPOINT_DOWN, detail)
         return False
 
-    async def _wait_until_used(self, nonce: int) -> bool:
+    async def _wait_until_used(self, noted: NotedCall) -> bool:
         """Wait up to `WAIT_S` for the endpoints to count a used nonce; return whether they do.
 
         Until then, they can neither tell which transaction used it nor give the next nonce.
@@ -351,7 +354,8 @@ class SessionSender:
         deadline = trio.current_time() + WAIT_S
         while trio.current_time() < deadline:
             with suppress(RemoteFault):
-                if await self.chain.pending_nonce(self.signer.address) > nonce:
+                noted.used_nonces = await self.chain.pending_nonce(self.signer.address)
+                if noted.used_nonces > noted.newest.nonce:
                     return True
             await trio.sleep(_MAX_POLL_S)
         return False

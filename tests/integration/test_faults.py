@@ -86,6 +86,7 @@ def test_the_real_process_agrees_with_virtual_time(story, fault):
         ("swap-order", "approval-withdrawn@base@eth_sendRawTransaction:b62da0b0@20+0"),
         ("swap-order", "http-429@base-2@eth_getTransactionReceipt@20+60"),
         ("trader", "full-disk@venue@eth_chainId@20+60"),
+        ("trader", "alternating-nodes@hub@eth_getBalance@20+60"),
         ("standby", "empty-list@arbitrum@eth_getLogs:4faf5bdc@20+60"),
         ("standby", "clock-behind@*@*@19+0"),
         ("duty", "sequencer-outage@venue@eth_call:many-88ed@0+60"),
