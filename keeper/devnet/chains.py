@@ -348,6 +348,13 @@ async def _mined_here(anvil: Anvil) -> AsyncIterator[None]:
     transfer = {"from": _OTHER_SENDER, "to": _OTHER_SENDER, "gas": hex(21_000)}
     transfer |= {name: hex(wei) for name, wei in anvil.market_fees().items()}
 
+    # After Ctrl-C, the keepers need blocks until their open auctions have ended.
+    mining = trio.CancelScope(shield=True)
+
+    async def mine_until_exit() -> None:
+        with mining:
+            await mine()
+
     async def mine() -> None:
         due = trio.current_time()
         for block in count():
@@ -364,9 +371,11 @@ async def _mined_here(anvil: Anvil) -> AsyncIterator[None]:
 
     try:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(mine)
-            yield
-            nursery.cancel_scope.cancel()
+            nursery.start_soon(mine_until_exit)
+            try:
+                yield
+            finally:
+                mining.cancel()
     except BaseExceptionGroup as group:  # the caller's error is raised as it is on any other chain
         if len(group.exceptions) > 1:
             raise

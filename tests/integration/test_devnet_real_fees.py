@@ -43,3 +43,13 @@ async def test_a_chain_with_a_short_history_keeps_no_older_states(anvil_binary):
             await trio.sleep(0.05)
         with pytest.raises(RemoteFault):
             await anvil.rpc.call("eth_getBalance", ["0x" + "01" * 20, hex(5)])
+
+
+async def test_a_chain_makes_blocks_until_a_cancelled_devnet_has_stopped(anvil_binary):  # noqa: F811
+    with trio.CancelScope() as devnet:
+        async with chain_of(anvil_binary, block_time_s=1, history=4) as anvil:
+            devnet.cancel()
+            with trio.fail_after(120, shield=True):
+                first = await anvil.rpc.call("eth_blockNumber")
+                while await anvil.rpc.call("eth_blockNumber") == first:  # noqa: ASYNC110
+                    await trio.sleep(0.05)
