@@ -31,6 +31,7 @@ from keeper.network.verify.contracts import (
     guard_changes,
 )
 from keeper.settings import network
+from keeper.settings.keys import address_of
 from keeper.settings.parameters import Parameters
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.session import read_chain
@@ -111,7 +112,7 @@ async def found_by_record(hub, spec, outcome, monkeypatch):
     assert "already has the first key" in await invoke(*outcome, code=1)
 
 
-async def deploy_with_an_interruption(file, key, monkeypatch):
+async def deploy_with_an_interruption(hub, venue, file, key, monkeypatch):
     text, deploy, real = (
         file.read_text().replace('# max_penalty = "200"', 'max_penalty = "50"'),
         ("deploy", str(file), "--key", str(key), "--quorum-can-take-bitcoin"),
@@ -127,6 +128,16 @@ async def deploy_with_an_interruption(file, key, monkeypatch):
         if wallet.chain != HUB:
             raise LocalError("interrupted")
         return await real(wallet, *args, **options)
+
+    async def with_reorg(wallet, *args, **options):
+        before = await venue.rpc.call("evm_snapshot")
+        spec = await real(wallet, *args, **options)
+        if wallet.chain == VENUE:
+            await venue.rpc.call("evm_revert", [before])
+        return spec
+
+    async def sent_on(anvil):
+        return await anvil.rpc.call("eth_getTransactionCount", [founder, "latest"])
 
     async def state(code):
         arguments = ["network", "verify", str(file), "--strict", "--json"]
@@ -145,8 +156,17 @@ async def deploy_with_an_interruption(file, key, monkeypatch):
     file.write_text(edited)
     assert "had another plan" in await invoke(*deploy, code=1)
     file.write_text(text)
-    await invoke(*deploy)
+    founder = "0x" + address_of(bytes.fromhex(key.read_text().strip().removeprefix("0x"))).hex()
+    on_hub, undeployed = await sent_on(hub), await venue.rpc.call("evm_snapshot")
+    with monkeypatch.context() as patch:
+        patch.setattr(deployment, "deploy_chain", with_reorg)
+        assert "so it is sent again" in await invoke(*deploy)
+    assert await sent_on(hub) == on_hub, "a finished chain gets no further call"
     assert await state(1) == "complete", "no chain has a committee yet"
+    await venue.rpc.call("evm_revert", [undeployed])  # a reorg after the command has ended
+    assert "repeats `keeper network deploy`" in await invoke("verify", str(file), code=1)
+    assert "deployed again" in await invoke(*deploy)
+    assert await state(1) == "complete"
     file.write_text(edited)
     assert "min_bond is 1.0, not 5.0; payout_s is 86400, not 60" in (changed := await state(1))
     assert f"max_penalty_uusd of chain {HUB}" in changed
@@ -261,7 +281,7 @@ async def test_a_network_is_deployed_from_one_file(
         file.write_text(text)
         assert "final after" in await invoke("verify", str(file))
         assert "is not deployed" in await invoke("found", str(file), "--key", str(key), code=1)
-        await deploy_with_an_interruption(file, key, monkeypatch)
+        await deploy_with_an_interruption(hub, venue, file, key, monkeypatch)
         spec = network.load(tmp_path / "mine.json")
         assert (spec.hub, [one.id for one in spec.chains]) == (HUB, [900, HUB, VENUE])
         assert [feed.market for feed in spec.chain(HUB).feeds] == [symbol("BTC"), symbol("USDC")]

@@ -162,7 +162,12 @@ async def deploy(
     limits. It also registers the first committee, and has no other role.
     """
     plan, descriptor_file = network_plan.read(path), deployment.descriptor_file(path)
+    session = _session(path, plan)
     if descriptor_file.exists():
+        spec = descriptor.load(descriptor_file)
+        if await deployment.repair(session, path, spec, read_secret(key)):
+            typer.echo(f"{descriptor_file}: its missing parts are deployed again")
+            return
         raise ConfigError(
             "the network is already deployed",
             where=str(descriptor_file),
@@ -177,7 +182,6 @@ async def deploy(
             where=str(path),
             remedy="remove the chain, or accept this risk with --quorum-can-take-bitcoin",
         )
-    session = _session(path, plan)
     timings, parameters, _ = await check_plan(session, plan)
     await deployment.deploy(session, path, plan, timings, parameters, read_secret(key))
     typer.echo(f"{descriptor_file}: give it to keepers (keeper init --network) and traders")

@@ -10,9 +10,12 @@ from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
 from keeper.bridges.known import native_symbol
+from keeper.chain.evm.codec import to_hex
 from keeper.chain.rpc import Rpc
+from keeper.common.abi import word
 from keeper.common.errors import LocalError
 from keeper.common.units import ChainId, symbol
+from keeper.contracts import encode_call
 from keeper.contracts.releases import CURRENT_VERSION
 from keeper.network.deploy.contract_calls import creation, transaction
 from keeper.network.deploy.creation import (
@@ -28,7 +31,7 @@ from keeper.network.deploy.creation import (
     successor_creations,
 )
 from keeper.network.deploy.provenance import RpcCall, has_code, vault_rules
-from keeper.settings.network import ChainSpec, Feed, Token
+from keeper.settings.network import ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.transactions.calls import BatchCall, MinedCall, contract_address
 from keeper.venues.close_contract import CREATE2_DEPLOYER, SALT
@@ -44,6 +47,7 @@ __all__ = [
     "deploy_successor",
     "install_committee",
     "listed_chain",
+    "missing_calls",
     "wrapped_native",
 ]
 _DEVNET_DELAYS = Delays()
@@ -162,10 +166,38 @@ async def deploy_chain(
     chain = listed_chain(wallet.chain, existing, finality_depth, arguments.publish())
     made = chain_creations(network, parameters, chain, hub=hub, receivers=receivers)
     chain = replace(chain, contracts=made.listed())
-    calls += await _unsent(wallet, made)
-    sent = await wallet.send(*calls, *breaker_limits(chain, parameters, arguments))
-    first_block = min(call.block for call in sent)
-    return replace(chain, start_block=first_block if start_block is None else start_block)
+    sent = await wallet.send(*calls, *await _missing(wallet, chain, parameters, made))
+    if start_block is None:
+        start_block = min(call.block for call in sent)
+    return replace(chain, start_block=start_block)
+
+
+async def missing_calls(wallet: Deployer, spec: NetworkSpec) -> list[BatchCall]:
+    """Return the calls of a deployment that the wallet's chain does not show, as after a reorg."""
+    chain, parameters = spec.chain(wallet.chain), Parameters.decode(spec.parameters)
+    made = chain_creations(spec.id, parameters, chain, hub=chain.id == spec.hub)
+    if made.listed() != chain.contracts:
+        return []  # another release has deployed it
+    return await _missing(wallet, chain, parameters, made)
+
+
+async def _missing(
+    wallet: Deployer, chain: ChainSpec, parameters: Parameters, made: Creations
+) -> list[BatchCall]:
+    creations = await _unsent(wallet, made)
+    limits = breaker_limits(chain, parameters, Arguments.of(chain))
+    breaker = made.by_name["Breaker"]
+    if BatchCall(made.factory, breaker.call_data) in creations:
+        return creations + limits
+    # Each call of `breaker_limits` sets the first result of one of these, which begins as 0.
+    getters: list[tuple[Any, ...]] = [("guards", chain.vault)]
+    for token in chain.tokens:
+        getters += [("lanes", word(token.address), False), ("outflows", word(token.address))]
+    for call, getter in zip(limits, getters, strict=True):
+        message = {"to": to_hex(breaker.address), "data": to_hex(encode_call("Breaker", *getter))}
+        if not int((await wallet.rpc.call("eth_call", [message, "latest"]))[2:66] or "0", 16):
+            creations.append(call)
+    return creations
 
 
 async def deploy_successor(wallet: Deployer, chain: ChainSpec, vault: bytes) -> bytes:

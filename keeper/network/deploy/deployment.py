@@ -1,6 +1,6 @@
 """Deploy a plan's contracts on all its chains, so that an interrupted deployment can resume.
 
-Beside the plan file `NAME.toml`, `NAME.begun` holds the measurements on which the addresses depend,
+Beside the plan file `NAME.toml`, `NAME.begun` holds the progress and what the addresses depend on,
 and `NAME.under-way.json` the transactions that were not seen mined. `NAME.json` replaces both.
 """
 
@@ -11,13 +11,18 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import trio
+
 from keeper.chain.port import Level
 from keeper.common.errors import ConfigError
+from keeper.common.files import replace_file
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.network.deploy import plan_capacity, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
-from keeper.network.deploy.contracts import deploy_chain
+from keeper.network.deploy.contract_calls import view
+from keeper.network.deploy.contracts import deploy_chain, missing_calls
+from keeper.network.deploy.creation import Arguments
 from keeper.network.deploy.deployer import SessionDeployer
 from keeper.network.deploy.descriptor import (
     finality_depth,
@@ -35,6 +40,9 @@ from keeper.transactions.notes import PendingTransactions
 from keeper.transactions.session import Session
 
 _NOTES = ".under-way.json"
+_SETTLE_BLOCKS = 6
+"""The deployment is checked again after the time of so many blocks, which outlasts usual reorgs.
+After a deeper one, `repair` completes it."""
 
 
 def descriptor_file(path: Path) -> Path:
@@ -119,10 +127,38 @@ async def deploy(
     for label, text in plan_capacity.describe(plan, timings, parameters).items():
         report(f"{label}: {text}")
     report("If this is interrupted, repeat the command to continue.")
-    spec = await _deploy_chains(session, plan, timings, parameters, secret, started)
+    spec = await _deploy_chains(session, plan, timings, parameters, secret, started, progress)
+    report("checking that the chains keep the contracts")
+    await trio.sleep(_SETTLE_BLOCKS * max(timing.block_ms for timing in timings.values()) / 1000)
+    for chain in plan.chains:
+        await _complete(SessionDeployer(session, chain.id, secret), spec)
     descriptor_file(path).write_text(json.dumps(spec.to_json(), indent=2) + "\n")
     progress.unlink()
     forget_notes(path)
+
+
+async def repair(session: Session, path: Path, spec: NetworkSpec, secret: bytes) -> bool:
+    """Send what a reorg has undone of a finished deployment, and return whether there was any.
+
+    A chain that has a committee is left alone, because its limits may have been changed on purpose.
+    """
+    has_sent = False
+    for chain in spec.chains:
+        if chain.ledger or not chain.arguments or Arguments.of(chain).founder != address_of(secret):
+            continue
+        deployer = SessionDeployer(session, chain.id, secret)
+        rpc, committee = deployer.rpc, chain.contract("Committee") or b""
+        exists = await rpc.call("eth_getCode", [f"0x{committee.hex()}", "latest"]) != "0x"
+        if not (exists and await view(rpc, "Committee", committee, "current")):
+            has_sent |= await _complete(deployer, spec)
+    if has_sent:
+        forget_notes(path)
+    return has_sent
+
+
+async def _complete(deployer: SessionDeployer, spec: NetworkSpec) -> bool:
+    await deployer.settle()
+    return bool(await deployer.send(*await missing_calls(deployer, spec)))
 
 
 async def _deploy_chains(
@@ -132,14 +168,22 @@ async def _deploy_chains(
     parameters: Parameters,
     secret: bytes,
     started: Mapping[str, Any],
+    progress: Path,
 ) -> NetworkSpec:
+    def record(at: dict[str, Any], block: int) -> None:
+        at["mined"] = block
+        replace_file(progress, json.dumps(started).encode() + b"\n")
+
     network, specs = bytes.fromhex(started["network"]), []
     for chain in plan.chains:
         at = started["chains"][str(chain.id)]
         session.report(f"chain {chain.id}: deploying; this takes several blocks")
         existing = await session.read(chain.id, partial(existing_contracts, plan=chain))
+        deployer = SessionDeployer(session, chain.id, secret, partial(record, at))
+        if "mined" in at:
+            await deployer.wait_for_block(at["mined"])
         spec = await deploy_chain(
-            SessionDeployer(session, chain.id, secret),
+            deployer,
             network,
             parameters,
             hub=chain.id == plan.hub,

@@ -76,10 +76,15 @@ async def contract_versions(rpc: Rpc, spec: NetworkSpec, chain: ChainSpec) -> di
 
     eth, where = plain_web3(rpc).eth, f"chain {chain.id}"
     addresses = {name: to_checksum_address(address) for name, address in chain.contracts}
-    detected = {
-        name: release_of(name, await eth.get_code(address)) for name, address in addresses.items()
-    }
+    codes = {name: await eth.get_code(address) for name, address in addresses.items()}
+    detected = {name: release_of(name, code) for name, code in codes.items()}
     versions = {name: version for name, version in detected.items() if version is not None}
+    if absent := sorted(name for name, code in codes.items() if not code):
+        raise LocalError(
+            f"there is no code at the address of {', '.join(absent)} on {where}",
+            remedy="check the descriptor and the endpoints; if a reorg has undone a part of the"
+            " deployment, the founder repeats `keeper network deploy`",
+        )
     if unknown := sorted(detected.keys() - versions.keys()):
         raise LocalError(
             f"the code of {', '.join(f'{name} on {where}' for name in unknown)} belongs to no"
