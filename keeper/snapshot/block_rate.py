@@ -50,7 +50,16 @@ def blocks_in(context: Context, chain: ChainId, seconds: int) -> int:
 
 def seconds_for(context: Context, chain: ChainId, blocks: int) -> int:
     """Return the seconds that some blocks take, rounded up; 0 if the rate is unknown."""
-    block, pair = context.cut[chain], _samples(context.block_rates).get(chain)
+    return _seconds(context.block_rates, context.cut[chain], blocks)
+
+
+def block_ms(state: bytes, block: CutBlock) -> int:
+    """Return the time between blocks at a cut, given this module's state; 0 if it is unknown."""
+    return _seconds(state, block, 1_000)
+
+
+def _seconds(state: bytes, block: CutBlock, blocks: int) -> int:
+    pair = _samples(state).get(block.chain)
     number, timestamp = pair[0] if pair else (block.number, block.timestamp)
     elapsed, produced = block.timestamp - timestamp, block.number - number
     return 0 if elapsed < MIN_SPAN_S or not produced else ceil_div(blocks * elapsed, produced)

@@ -10,6 +10,7 @@ Finality takes longer than these runs, so no view can see that the winners do no
 
 from collections import Counter
 from dataclasses import replace
+from fractions import Fraction
 from random import Random
 
 import pytest
@@ -18,7 +19,8 @@ from keeper.common.codec import Codec
 from keeper.network.runners.auction.bidder import DesiredBid
 from keeper.snapshot.competition import award, turns
 from keeper.snapshot.competition.state import AwardState
-from tests.support.clearing_model import USD, A, B
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
+from tests.support.clearing_model import ETH, UNIT, USD, A, B, ClearingEnv, trader
 from tests.support.slow_finality import SlowNetwork, main_parameters
 
 FINAL_S, OPEN_AWARDS, ACCOUNTS = 120, 12, 150
@@ -79,6 +81,71 @@ def test_idle_winners_hold_only_their_unbacked_awards(seed, members, outsiders, 
     assert len(network.liquidated) == ACCOUNTS - held
     # A keeper that restarts reads the same state as the one that kept it in memory.
     assert Codec(AwardState).decode(network.snapshot.state.rules["award"]) == network.competition
+
+
+@pytest.mark.parametrize("outsiders", [1, 4])
+def test_outsiders_cannot_hold_the_tasks_that_the_members_have_yet_to_reach(outsiders):
+    network = SlowNetwork(FINAL_S, pool_usd=10**9)
+    network.idle = {bytes([at]) * 20 for at in range(1, outsiders + 1)}
+    for number, keeper in enumerate(sorted(network.idle)):
+
+        def least_profitable(tasks, number=number):
+            bids = [DesiredBid(at.target.subject, at.reserve, at.value, -at.bonus) for at in tasks]
+            return bids[number::outsiders]
+
+        network.add_keeper(keeper, 10_000, least_profitable)
+    network.open_longs(400, 400)
+    network.settle_in()
+    network.fall()
+    for _ in range(50):
+        network.step()
+    assert len(network.liquidated) == 400
+
+
+def test_an_outsider_wins_what_the_members_do_not_want_once_their_backlog_is_gone():
+    network = SlowNetwork(FINAL_S, pool_usd=10**9)
+    unwanted = sorted(network.open_longs(60, 60))[:5]
+
+    def bids_for(wants):
+        return lambda tasks: [
+            DesiredBid(at.target.subject, at.reserve, at.value)
+            for at in tasks
+            if (at.target.account in unwanted) is wants
+        ]
+
+    for keeper in (*network.addresses, bytes([1]) * 20):
+        network.add_keeper(keeper, 250_000, bids_for(keeper not in network.addresses))
+    network.settle_in()
+    network.fall()
+    for _ in range(25):
+        network.step()
+    assert len(network.liquidated) == 60
+
+
+@pytest.mark.parametrize(("block_s", "wins"), [(12, 2 * MAX_IN_FLIGHT), (2, 4 * MAX_IN_FLIGHT)])
+def test_a_keeper_wins_no_more_than_it_can_send_in_its_turn(block_s, wins):
+    env, keeper = ClearingEnv(rule_set=4), bytes([1]) * 20
+    env.bond(keeper, 10**24)
+    for chain in env.chains.values():
+        chain.a_second = Fraction(1, block_s)
+    for _ in range(20):
+        env.view()
+    for number in range(100):
+        env.deposit(trader(number), B, 60 * USD)
+        env.chains[B].set_position(trader(number), ETH, UNIT, -2_000 * USD)
+    env.view()
+    for _ in range(5):  # no time passes
+        bids = {at.target.subject: at.reserve for at in env.competition.tasks[:32]}
+        vector = env.commit(keeper, bids)
+        while not env.competition.revealing:
+            env.view(mine=False)
+            env.tick -= 1
+        env.reveal(vector)
+        env.view(mine=False)
+        env.tick -= 1
+    awards = env.competition.awards
+    assert len(awards) == wins
+    assert turns.chains_at_sending_limit(awards, {B: 1_000 * block_s}, awards[0].start) == {B}
 
 
 def test_many_small_bonds_hold_no_more_than_a_chains_unbacked_awards(monkeypatch):

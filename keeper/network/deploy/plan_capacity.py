@@ -17,6 +17,7 @@ from keeper.snapshot import clock
 from keeper.snapshot.bounds import shared_reserve
 from keeper.snapshot.clearing import credit, release
 from keeper.snapshot.competition.bids import MAX_BIDS
+from keeper.snapshot.competition.turns import sends_in_turn
 
 
 def per_hour(
@@ -31,10 +32,11 @@ def per_hour(
     )
     # A decision is mined in the next block, and an award once its winner's turn has begun.
     in_flight_s = timing.final_s + competition.start_blocks + ceil_div(timing.block_ms, 1000)
-    held_s = in_flight_s
+    held, held_s = competition.open_awards, in_flight_s
     if rules.counts_awards_in_turn:
+        held = min(held, sends_in_turn(turn_s, timing.block_ms))
         held_s = min(held_s, competition.start_blocks + turn_s)
-    by_keepers = plan.committee_size * competition.open_awards * HOUR_S // held_s
+    by_keepers = plan.committee_size * held * HOUR_S // held_s
     by_views = {
         "Award": min(
             MAX_BIDS * views, by_keepers

@@ -162,24 +162,37 @@ class CompetitionStep:
         if self.context.rules.secures_rebates:  # they count against this rule's share of a view
             most -= max(0, len(self.decisions) - MAX_VOIDS_PER_VIEW)
         queues = Queues(self.context, "Award", most)
-        remaining: list[LiquidationTask] = []
         won: list[OpenAward] = []
-        for task in tasks:
-            chain = task.target.chain
-            award = self._auction(task, bids, free_bonds, held) if queues.has_room(chain) else None
-            if award is None:
-                remaining.append(task)
-                continue
-            won.append(award)
-            queues.take(chain)
-            held.add([award])
-            free_bonds.lock(award.ranks[0], award.lock)
-            self.recent.append(award.ranks[0])
-            self.sizer.add_to_window(task)
-        return remaining, won
+
+        def auction(open_tasks: list[LiquidationTask], *, must_back: bool) -> list[LiquidationTask]:
+            remaining = []
+            for task in open_tasks:
+                chain, award = task.target.chain, None
+                if queues.has_room(chain):
+                    award = self._auction(task, bids, free_bonds, held, must_back=must_back)
+                if award is None:
+                    remaining.append(task)
+                    continue
+                won.append(award)
+                queues.take(chain)
+                held.add([award])
+                free_bonds.lock(award.ranks[0], award.lock)
+                self.recent.append(award.ranks[0])
+                self.sizer.add_to_window(task)
+            return remaining
+
+        if self.context.rules.counts_awards_in_turn:
+            tasks = auction(tasks, must_back=True)
+        return (tasks if held.members_are_busy else auction(tasks, must_back=False)), won
 
     def _auction(
-        self, task: LiquidationTask, bids: RevealedBids, free_bonds: FreeBonds, held: HeldAwards
+        self,
+        task: LiquidationTask,
+        bids: RevealedBids,
+        free_bonds: FreeBonds,
+        held: HeldAwards,
+        *,
+        must_back: bool,
     ) -> OpenAward | None:
         chain, limit = task.target.chain, task.value * max_bonus_ppm(self.context, task) // PPM
         standing = range(task.bonus * MIN_STANDING_PPM // PPM, limit + 1)
@@ -193,6 +206,8 @@ class CompetitionStep:
             if price <= limit
         ]
         backers = self._backers(task, valid)
+        if must_back and not backers:
+            return None
         offers = {  # a keeper's newest bid counts
             bid.bidder: bid
             for bid in valid

@@ -7,22 +7,36 @@ is honest, and executes it in the winner's place.
     every award          counts during its winner's turn
     an unbacked award    also counts until it is final, against further unbacked ones on its chain
 
+In a fall, the members' bids cover only some tasks in each round. The other tasks wait for them,
+because an outsider could otherwise take those unbacked. A keeper also wins no more on a chain than
+it can send in its turn.
+
 Before rule set 4, every award counts until it is final.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from keeper.common.units import ChainId
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.checks import MAX_RANKS
 from keeper.settings.rules import Rules
-from keeper.snapshot import clock
+from keeper.snapshot import block_rate, clock
 from keeper.snapshot.competition.state import OpenAward
 from keeper.snapshot.decisions import Context
 
 MAX_UNBACKED = 512
 """Unbacked awards on one chain, so that many small bonds cannot hold all of its positions."""
+BUSY_AWARDS = 16
+"""With this many backed awards in their turn, the members are working off a backlog. It is half of
+one round's bids, so outsiders still step in when the members make little progress."""
+SENDS_PER_BLOCK = 16
+"""The unmined transactions that one sending account may have."""
+
+
+def sends_in_turn(turn_s: int, block_ms: int) -> int:
+    """Return the awards that a keeper can execute in its turn, although it misses one block."""
+    return SENDS_PER_BLOCK * (max(clock.TURN_BLOCKS, 1_000 * turn_s // max(1, block_ms)) - 1)
 
 
 def backers_needed(faults: int) -> int:
@@ -55,7 +69,10 @@ class HeldAwards:
         self._by_turn = context.rules.counts_awards_in_turn
         self._now = {chain: clock.now_on(context, chain) for chain in context.cut if self._by_turn}
         self._held, self._unbacked = Counter[bytes](), Counter[tuple[ChainId, bytes]]()
-        self._unbacked_on = Counter[ChainId]()
+        self._unbacked_on, self._backed = Counter[ChainId](), 0
+        self._in_turn = Counter[tuple[ChainId, bytes]]()
+        self._at_sending_limit: set[tuple[ChainId, bytes]] = set()
+        self._context = context
         self.add(awards)
 
     def add(self, awards: Iterable[OpenAward]) -> None:
@@ -64,22 +81,38 @@ class HeldAwards:
             chain = award.task.target.chain
             if not self._by_turn or self._now.get(chain, 0) < award.turn_end:
                 self._held[award.ranks[0]] += 1
+                if self._by_turn:
+                    self._add_to_turn(award)
             if self._by_turn and not award.is_backed:
                 self._unbacked[chain, award.ranks[0]] += 1
                 self._unbacked_on[chain] += 1
 
+    def _add_to_turn(self, award: OpenAward) -> None:
+        context, place = self._context, (award.task.target.chain, award.ranks[0])
+        self._backed += award.is_backed
+        self._in_turn[place] += 1
+        block_ms = 1_000  # on the clock of contracts that count blocks
+        if context.network.contracts.counts_seconds:
+            block_ms = block_rate.block_ms(context.block_rates, context.cut[place[0]])
+        if self._in_turn[place] >= sends_in_turn(award.exclusive, block_ms):
+            self._at_sending_limit.add(place)
+
+    @property
+    def members_are_busy(self) -> bool:
+        """Whether tasks without backers wait, because the members have yet to reach them."""
+        return self._backed >= min(BUSY_AWARDS, self._limit)
+
     def is_at_limit(self, keeper: bytes) -> bool:
-        """Return whether a keeper may win no award now."""
-        return self._held[keeper] >= self._limit
+        """Return whether a keeper must wait for a turn to end, on one chain or on all."""
+        is_sending = any(sender == keeper for _, sender in self._at_sending_limit)
+        return is_sending or self._held[keeper] >= self._limit
 
     def may_win(self, keeper: bytes, chain: ChainId, *, is_backed: bool) -> bool:
         """Return whether a keeper may win another award on a chain."""
-        return not self.is_at_limit(keeper) and (
-            is_backed
-            or (
-                self._unbacked[chain, keeper] < self._limit
-                and self._unbacked_on[chain] < MAX_UNBACKED
-            )
+        if self._held[keeper] >= self._limit or (chain, keeper) in self._at_sending_limit:
+            return False
+        return is_backed or (
+            self._unbacked[chain, keeper] < self._limit and self._unbacked_on[chain] < MAX_UNBACKED
         )
 
 
@@ -94,3 +127,17 @@ def keepers_at_limit(
     )
     counts = (*held.items(), *((keeper, count) for (_, keeper), count in unbacked.items()))
     return {keeper for keeper, count in counts if count >= parameters.competition.open_awards}
+
+
+def chains_at_sending_limit(
+    awards: Iterable[OpenAward], block_ms: Mapping[ChainId, int], now_s: int
+) -> set[ChainId]:
+    """Return the chains on which a keeper has won all that it can send in its turn."""
+    held, chains = Counter[tuple[ChainId, bytes]](), set()
+    for award in awards:
+        if now_s < award.turn_end:
+            chain = award.task.target.chain
+            held[chain, award.ranks[0]] += 1
+            if held[chain, award.ranks[0]] >= sends_in_turn(award.exclusive, block_ms[chain]):
+                chains.add(chain)
+    return chains
