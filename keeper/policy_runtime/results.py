@@ -7,7 +7,8 @@ auction takes. Decisions in a mode below live, or during a pause, are not bids.
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
-from enum import StrEnum
+
+import structlog
 
 from keeper.common.errors import StoreBlockedError
 from keeper.common.metrics import Metrics
@@ -15,15 +16,16 @@ from keeper.common.store import Store
 from policies.api import Act, Kind
 from policies.records.auction import AuctionRecord
 from policies.records.format import (
-    NO_GAS_MESSAGE,
-    UNFUNDED_MESSAGE,
     Decided,
     Entry,
     ReceiptEntry,
     UncertifiedBid,
 )
+from policies.records.losses import Loss, loss_before, loss_in
 from policies.sandbox.process import BUSY
 from policies.views import DEFINITIONS
+
+log = structlog.get_logger(__name__)
 
 MAX_OPEN = 25_000
 """Tasks whose outcome is awaited: as many as one view can hold."""
@@ -31,18 +33,6 @@ HOUR_S, KEPT_HOURS = 3_600, 30 * 24
 BIDS, WON, PREDICTED, REALISED = "bids", "won", "predicted", "realised"
 _BIDDING_KINDS = Kind.LIQUIDATION, Kind.FILLING, Kind.PROTECTION
 _KIND_OF_LABEL = {view.label: kind for kind, view in DEFINITIONS.items() if kind != Kind.OBSERVER}
-
-
-class Loss(StrEnum):
-    """Why a task went to another keeper, or to none. The values are metric labels."""
-
-    OUTBID = "outbid"
-    LATE = "late"
-    NOT_CERTIFIED = "not_certified"
-    NO_FUNDS = "no_funds"
-    POLICY_FAULT = "policy_fault"
-    SLOW_MACHINE = "slow_machine"
-    REVERTED = "reverted"
 
 
 class PolicyResults:
@@ -95,8 +85,7 @@ class PolicyResults:
             case Decided():
                 self._on_decided(entry)
             case UncertifiedBid():
-                unfunded = entry.cause in (UNFUNDED_MESSAGE, NO_GAS_MESSAGE)
-                self._set_cause(entry.task, Loss.NO_FUNDS if unfunded else Loss.NOT_CERTIFIED)
+                self._set_cause(entry.task, loss_before(entry))
             case AuctionRecord():
                 self._on_award(entry)
             case ReceiptEntry():
@@ -133,8 +122,10 @@ class PolicyResults:
         pending = self._open.pop(award.task, None)
         if award.winner == self._me:
             self._end(kind, None)
-        elif self._me in award.ranks or award.bid_of(self._me):
-            self._end(kind, Loss.OUTBID)
+            price = f"{award.price / 10**6:.2f}"
+            log.info("auction_won", kind=str(kind), task=award.task.hex()[:12], price_usd=price)
+        elif loss := loss_in(award, self._me):
+            self._end(kind, loss)
         elif pending is not None:
             self._end(kind, pending[0])
 

@@ -78,16 +78,16 @@ class {title}{parent}:
 
 _SHORT = {
     Kind.LIQUIDATION: '''\
-from policies.api import PPM, USD, LiquidationPolicy, MarketView, TaskQuote, setting
+from policies.api import PPM, LiquidationPolicy, MarketView, TaskQuote, setting
 
 
 class {title}(LiquidationPolicy):
-    """Keeps one dollar of a liquidation's expected profit, and bids a share of the rest."""
+    """Bids a share of a liquidation's expected profit."""
 
     share_ppm = setting(990_000, "Share of the profit to bid.", ge=0, le=PPM)
 
     def bid(self, quote: TaskQuote, view: MarketView) -> int:
-        return (quote.profit - USD) * self.share_ppm // PPM
+        return quote.profit * self.share_ppm // PPM
 ''',
     Kind.FILLING: '''\
 from policies.api import PPM, FillingPolicy, MarketView, OrderQuote, setting

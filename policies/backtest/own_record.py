@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from policies.backtest.auction_replay import ReplayedAuction
-from policies.backtest.recorded import play, require_decisions
+from policies.backtest.recorded import missing_views, play, require_decisions
 from policies.backtest.recorded_score import score_for
-from policies.records.format import Entry, entries_in
+from policies.records.format import Entry, RecordError, entries_in
 from policies.records.older_auctions import keeper_of
 from policies.sandbox.process import PolicySpec
 from policies.sandbox.session import open_session
@@ -56,12 +56,15 @@ async def shadow(spec: PolicySpec, entries: Iterable[Entry], keeper: bytes) -> S
 
     Raises:
         PolicyFault: the policy crashed, timed out or gave an invalid answer.
+        RecordError: the keeper records no views for this kind of policy.
     """
     result = Shadow()
     async with open_session(spec) as session:
         accounting = score_for(spec.name, keeper, DEFINITIONS[session.ready.kind].label)
         accounting.on_replayed = result.count
         await play(session, entries, accounting)
+    if not accounting.score.ticks and result.awarded and (lack := missing_views(accounting.desk)):
+        raise RecordError(f"the record {lack}")
     result.views, result.bids = accounting.score.ticks, len(accounting.bid_on)
     return result
 

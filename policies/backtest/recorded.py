@@ -21,8 +21,11 @@ from policies.backtest.score import MAX_POINTS, Score
 from policies.backtest.worker import PolicyCaller
 from policies.records.auction import AuctionRecord, OwnBids
 from policies.records.format import (
+    DUTIES,
+    ORDERS,
     Decided,
     Entry,
+    ReceiptEntry,
     RecordError,
     StartingBook,
     UncertifiedBid,
@@ -83,8 +86,19 @@ def length_of(path: Path | str, venue: str) -> tuple[int, int]:
         )
     if not views:
         known = ", ".join(sorted(repr(other) for other in venues))
-        raise RecordError(f"{path}: has no views of venue {venue!r}; it has {known}")
+        lack = missing_views(venue) or f"has no views of venue {venue!r}; it has {known}"
+        raise RecordError(f"{path}: {lack}")
     return views, entries
+
+
+def missing_views(desk: str) -> str:
+    """Return why a record has no views of orders or of duties; nothing for another desk."""
+    if kind := {ORDERS: "filling", DUTIES: "protection"}.get(desk):
+        return (
+            f"has no views of {desk}, because only a keeper with a {kind} policy records them;"
+            f" run one with `keeper policy promote {kind} --to shadow`, and restart the keeper"
+        )
+    return ""
 
 
 class _LocalSession:
@@ -133,6 +147,8 @@ async def play(
                 accounting.on_auction(entry)
             case Decided() if entry.desk == desk:
                 accounting.replay.on_entry(entry)
+            case ReceiptEntry() if not desk:
+                accounting.on_receipt(entry)
             case OwnBids() | UncertifiedBid():
                 accounting.replay.on_entry(entry)
             case _:

@@ -17,7 +17,7 @@ from policies.lib import sizing
 from policies.lib.duties import rebate_of
 from policies.lib.view_index import ViewIndex
 from policies.records.auction import AuctionRecord
-from policies.records.format import DUTIES, ORDERS
+from policies.records.format import DUTIES, ORDERS, ReceiptEntry
 
 
 def max_profit_of(view: MarketView, account: Account | None, task: Task) -> int:
@@ -58,6 +58,7 @@ class RecordedScore:
         self._tasks: dict[bytes, Task] = {}
         self._max_profits: dict[bytes, int] = {}
         self._earned: dict[bytes, int] = {}
+        self._live = Counter[str]()
 
     def on_view(self, view: MarketView, decisions: tuple[Decision, ...]) -> None:
         """Take a view and the policy's decisions on it."""
@@ -92,6 +93,10 @@ class RecordedScore:
             self.score.lost += 1
         self._end(auction.task)
 
+    def on_receipt(self, receipt: ReceiptEntry) -> None:
+        """Take what the keeper's own execution of a liquidation earned."""
+        self._live.update(predicted=receipt.predicted, realised=receipt.realised)
+
     def sample(self) -> None:
         """Add a point to the score's time series, in the order of `score.CURVES`."""
         score = self.score
@@ -109,6 +114,12 @@ class RecordedScore:
             f" They count as {'won, being ties' if won else 'lost'}."
             for won, count in self._uncertain.items()
         )
+        if predicted := self._live["predicted"]:
+            score.caveats.append(
+                "On a record, a win counts the profit that the policy predicted. The keeper's own"
+                f" executions were predicted to earn {predicted / PPM:,.2f} USD, and earned"
+                f" {self._live['realised'] / PPM:,.2f}."
+            )
         score.conclude()
         return score
 

@@ -6,7 +6,8 @@ from pathlib import Path
 from policies.api import Act, Decision
 from policies.backtest.recorded import require_decisions
 from policies.records.auction import AuctionRecord
-from policies.records.format import Decided, ReceiptEntry
+from policies.records.format import Decided, ReceiptEntry, UncertifiedBid
+from policies.records.losses import Loss, loss_before, loss_in
 from policies.records.older_auctions import entries_with_auctions, keeper_of
 from policies.records.replay import describe_decision
 
@@ -34,6 +35,8 @@ class TaskSummary:
     """The highest bid of another keeper."""
     lacks: str = ""
     """What the record of the auction lacks."""
+    lost: Loss | None = None
+    """Why the keeper's bid did not win."""
 
     def add_decision(self, decision: Decision) -> None:
         """Count a decision."""
@@ -48,6 +51,8 @@ class TaskSummary:
         self.rival_bid, self.lacks = max(rivals, default=None), auction.lacks
         if auction.id and (own := auction.bid_of(keeper)):
             self.bid, self.has_bid = own.price, True
+        absent = (self.lost or Loss.LATE) if self.has_bid and auction.id else None
+        self.lost = None if self.won else loss_in(auction, keeper) or absent
 
 
 def tasks_of(path: Path) -> list[TaskSummary]:
@@ -80,6 +85,8 @@ def tasks_of(path: Path) -> list[TaskSummary]:
             awarded[entry.task] = entry.view, waiting.pop(entry.task)
             if keeper in entry.ranks or entry.task not in executable:
                 executable[entry.task] = row
+        elif isinstance(entry, UncertifiedBid) and entry.task in waiting:
+            waiting[entry.task].lost = loss_before(entry)
         elif isinstance(entry, ReceiptEntry) and entry.realised:
             row = executable.get(entry.task) or waiting.get(entry.task)
             if row is not None:

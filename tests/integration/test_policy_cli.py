@@ -97,7 +97,7 @@ def test_check_fails_with_status_1(tmp_path: Path) -> None:
     text = (tmp_path / "x" / "bad" / "bad.py").read_text()
     for old, new in (
         ("from policies.api ", "import time\n\nfrom policies.api "),
-        ("return (quote.profit - USD) * self.share_ppm // PPM", "return str(time.time_ns())"),
+        ("return quote.profit * self.share_ppm // PPM", "return str(time.time_ns())"),
     ):
         assert old in text
         text = text.replace(old, new)

@@ -67,7 +67,7 @@ def status(folder: Folder = None, directory: Directory = None, as_json: JsonFlag
     rows, faults = dict[str, dict[str, Any] | None](), list[UnreachableError]()
     for name, port in ports.items():
         try:
-            rows[name] = fetch("127.0.0.1", port)
+            rows[name] = fetch("127.0.0.1", port, home=running.folder / f"keeper-{name}")
         except UnreachableError as error:
             rows[name] = None
             faults += [error] if name in own else []  # its operator may stop a keeper that joined

@@ -49,9 +49,10 @@ from policies.data.sources import as_record
 from policies.records import replay
 from policies.records.auction import AuctionRecord
 from policies.records.format import Decided, Entry, RecordReader, files_in
+from policies.records.losses import LOSS_LABELS, loss_in
 from policies.records.older_auctions import keeper_of
 from policies.records.pretty import readable, views_in
-from policies.records.tasks import tasks_of
+from policies.records.tasks import TaskSummary, tasks_of
 from policies.sandbox import discovery
 from policies.sandbox.host import PolicySpec
 from policies.views import DEFINITIONS
@@ -186,12 +187,12 @@ def shadow(
         return
     rows = [
         ("views seen", comparison.views),
-        ("tasks it would bid on", comparison.bids),
-        ("awards given", comparison.awarded),
+        ("positions or orders it would bid on", comparison.bids),
+        ("auctions", comparison.awarded),
         ("it would have won", comparison.would_win),
         ("it would have lost", comparison.would_lose),
         ("it did not bid on", comparison.unseen),
-        ("profit of those it would have won", f"{report.format_usd(comparison.profit)} USD"),
+        ("predicted profit of its wins", f"{report.format_usd(comparison.profit)} USD"),
     ]
     if comparison.undecided:
         rows.insert(-2, ("the record cannot tell", comparison.undecided))
@@ -391,6 +392,8 @@ def _auction_lines(auction: AuctionRecord, keeper: bytes) -> Iterator[str]:
     for bid in auction.bids:
         remark = "" if bid.counted else ", which the rules set aside"
         yield f"  Bid of {name(bid.bidder)}: {report.format_usd(bid.price)} USD{remark}"
+    if loss := loss_in(auction, keeper):
+        yield f"  This keeper lost. {LOSS_LABELS[loss]}."
     if auction.lacks:
         yield f"  The record is incomplete: {auction.lacks}"
 
@@ -422,7 +425,7 @@ def tasks(
                 usd(listing.bid if listing.has_bid else None),
                 usd(listing.rival_bid),
                 usd(listing.price),
-                "-" if listing.winner is None else "yes" if listing.won else "no",
+                "-" if listing.winner is None else "yes" if listing.won else _lost_text(listing),
                 usd(listing.realised),
             )
             for listing in listings
@@ -430,6 +433,10 @@ def tasks(
         "money in USD",
     )
     _print_lacks(listing.lacks for listing in listings)
+
+
+def _lost_text(listing: TaskSummary) -> str:
+    return "no" if listing.lost is None else f"no: {listing.lost.replace('_', ' ')}"
 
 
 def view(

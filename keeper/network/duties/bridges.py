@@ -73,9 +73,9 @@ class BridgeRelayers:
             parts,
             config_path,
         )
-        not_signing = [bridge for bridge in bridges if parts.keys.address not in signers_of(bridge)]
-        if not_signing:
-            skipped = f"this keeper signs for {len(bridges) - len(not_signing)} of {len(bridges)}"
+        signs = [parts.keys.address in signers for signers in map(signers_of, bridges) if signers]
+        if not all(signs):
+            skipped = f"this keeper signs for {sum(signs)} of {len(signs)}"
             log.warning("bridge", skipped=skipped, where=config_path)
         self.traffic = LaneTraffic()
         # An origin is this keeper's signing state for the bridge messages that leave one chain.

@@ -20,8 +20,9 @@ from keeper.node.dashboard.objects import InventoryRow, LossRow, PoliciesSection
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.reload import refusal
 from keeper.policy_runtime.control import KindControl, control_of
-from keeper.policy_runtime.results import BIDS, PREDICTED, REALISED, WON, Loss, PolicyResults
+from keeper.policy_runtime.results import BIDS, PREDICTED, REALISED, WON, PolicyResults
 from keeper.settings.config import Config
+from policies.records.losses import LOSS_LABELS, Loss
 from policies.sandbox.host import PolicyHost
 
 NOT_READY_S = 10.0
@@ -29,15 +30,6 @@ NOT_READY_S = 10.0
 STARVED_S = 60.0
 """How long the alert about a slow machine lasts after a policy has lost a view to it."""
 MAX_HOLDINGS = 20
-LOSS_LABELS = {
-    Loss.OUTBID: "Another keeper bid more",
-    Loss.LATE: "Decided too late for the auction",
-    Loss.NOT_CERTIFIED: "Bid not certified: this machine or its connection was too slow",
-    Loss.NO_FUNDS: "Not enough free bond",
-    Loss.POLICY_FAULT: "The policy had failed",
-    Loss.SLOW_MACHINE: "This machine was too slow to run the policy",
-    Loss.REVERTED: "The transaction reverted",
-}
 _URGENCIES = {"failing": Urgency.SOON, "starting": Urgency.UNKNOWN, "paused": Urgency.INFO}
 
 

@@ -21,6 +21,11 @@ LOST = AuctionRecord(b"a", TASK, 3, 0, (RIVAL,), 5)
 OUTBID = AuctionRecord(b"a", TASK, 3, 0, (RIVAL,), 5, (AuctionBid(ME, 1, 1),))
 
 
+def higher_bid(price=9, counted=True, **more):
+    bids = AuctionBid(ME, price, 1, counted), AuctionBid(RIVAL, 8, 1)
+    return AuctionRecord(b"a", TASK, 3, 0, (RIVAL,), 5, bids, max_bid=10, **more)
+
+
 def decided(decision=None, fault="", desk=""):
     decisions = (decision or Act(TASK, 1, Wide(1), 1, ""),)
     return Decided(1, "mine", "mine", decisions, b"", fault, desk=desk)
@@ -40,6 +45,11 @@ def receipt(status, predicted, realised):
             [decided(), UncertifiedBid(1, TASK, 1, UNFUNDED_MESSAGE), LOST],
             {"bids": 1, "no_funds": 1},
         ),
+        ([decided(), higher_bid(8)], {"bids": 1, "outbid": 1}),
+        ([decided(), higher_bid()], {"bids": 1, "share_limit": 1}),
+        ([decided(), higher_bid(in_cooldown=(ME,))], {"bids": 1, "missed_turn": 1}),
+        ([decided(), higher_bid(counted=False)], {"bids": 1, "set_aside": 1}),
+        ([decided(), higher_bid(11, counted=False)], {"bids": 1, "above_maximum": 1}),
         ([decided(Skip(TASK, ""), "exception: x"), LOST], {"policy_fault": 1}),
         ([decided(Skip(TASK, ""), "busy: x"), LOST], {"slow_machine": 1}),
         ([decided(Skip(TASK, "")), LOST], {}),

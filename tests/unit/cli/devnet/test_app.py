@@ -137,7 +137,7 @@ def test_down_stops_a_guard_devnet(guard_devnet, monkeypatch):
 
 def test_status_shows_why_a_standalone_keeper_is_not_ready(guard_devnet, monkeypatch):
     status = {"health": {"ready": False, "reasons": [["gas", "no gas"]]}}
-    monkeypatch.setattr("keeper.cli.devnet.control.fetch", lambda *_: status)
+    monkeypatch.setattr("keeper.cli.devnet.control.fetch", lambda *_, **__: status)
     output = CliRunner().invoke(app, ["devnet", "status", guard_devnet]).output
     assert "no gas" in output
     assert "sealed" not in output

@@ -19,11 +19,13 @@ from policies.backtest.sweep import sweep
 from policies.data.initial_state import ETH, PRICE_UNIT, generate_view
 from policies.lib.view_index import is_lending
 from policies.liquidation import Liquidation
+from policies.records.auction import AuctionRecord
 from policies.records.folder import RecordFolder
 from policies.records.format import (
     ORDERS,
     Awarded,
     Decided,
+    ReceiptEntry,
     RecordedBid,
     RecordError,
     RecordReader,
@@ -324,3 +326,19 @@ def test_a_lending_task_is_bounded_by_the_debt_that_may_be_repaid():
     for task in loans:
         (debt,) = (leg.size for leg in legs_of(accounts[task.account]) if leg.kind == DEBT)
         assert task.max_size == (debt + 1) // 2
+
+
+async def test_a_backtest_on_a_record_says_what_the_keepers_wins_really_earned(tmp_path):
+    view = market_view(1, accounts=1)
+    receipt = ReceiptEntry(ours(view)[0].task, "execute", 1, b"h", 1, 1, 1, 2_000_000, 9_000_000)
+    score = await rerun_policy(SPEC, written(tmp_path / "a.fkrec", Viewed(view), receipt), 1)
+    assert "predicted to earn 2.00 USD, and earned 9.00" in score.caveats[-1]
+
+
+async def test_a_record_without_views_of_orders_is_refused_with_the_remedy(tmp_path):
+    auction = AuctionRecord(b"a", b"o" * 32, 3, 0, (RIVAL,), 5, desk=ORDERS)
+    path = written(tmp_path / "a.fkrec", Viewed(market_view(1, accounts=1)), auction)
+    with pytest.raises(RecordError, match="promote filling --to shadow"):
+        length_of(path, ORDERS)
+    with pytest.raises(RecordError, match="promote filling --to shadow"):
+        await shadow(PolicySpec("filling", "policies.filling:Filling"), RecordReader(path), ME)

@@ -1,0 +1,58 @@
+"""Name the cause for which a keeper lost a task. The status, `tasks` and `explain` all use it."""
+
+from enum import StrEnum
+
+from policies.records.auction import AuctionRecord
+from policies.records.format import NO_GAS_MESSAGE, UNFUNDED_MESSAGE, UncertifiedBid
+
+
+class Loss(StrEnum):
+    """Why a task went to another keeper, or to none. The values are metric labels."""
+
+    OUTBID = "outbid"
+    SHARE_LIMIT = "share_limit"
+    MISSED_TURN = "missed_turn"
+    ABOVE_MAXIMUM = "above_maximum"
+    SET_ASIDE = "set_aside"
+    LATE = "late"
+    NOT_CERTIFIED = "not_certified"
+    NO_FUNDS = "no_funds"
+    POLICY_FAULT = "policy_fault"
+    SLOW_MACHINE = "slow_machine"
+    REVERTED = "reverted"
+
+
+LOSS_LABELS = {
+    Loss.OUTBID: "Another keeper bid more",
+    Loss.SHARE_LIMIT: "It had more than its share of recent wins, and a rival's bid was close",
+    Loss.MISSED_TURN: "It ranked last, because it had missed a turn",
+    Loss.ABOVE_MAXIMUM: "The bid was above the task's bonus",
+    Loss.SET_ASIDE: "The rules set the bid aside: too little free bond, or too many open awards",
+    Loss.LATE: "Decided too late for the auction",
+    Loss.NOT_CERTIFIED: "Bid not certified: this machine or its connection was too slow",
+    Loss.NO_FUNDS: "Not enough free bond",
+    Loss.POLICY_FAULT: "The policy had failed",
+    Loss.SLOW_MACHINE: "This machine was too slow to run the policy",
+    Loss.REVERTED: "The transaction reverted",
+}
+
+
+def loss_in(auction: AuctionRecord, keeper: bytes) -> Loss | None:
+    """Return why a keeper's bid did not win an auction, or None if it won or had no bid in it."""
+    own, best = auction.bid_of(keeper), auction.bid_of(auction.winner)
+    if keeper == auction.winner or (own is None and keeper not in auction.ranks):
+        return None
+    if own is None or best is None or not auction.id:  # an older record lacks the rules
+        return Loss.OUTBID
+    if own.price > auction.max_bid and not auction.desk:
+        return Loss.ABOVE_MAXIMUM
+    if min(own.price, auction.max_bid) <= best.price:
+        return Loss.OUTBID
+    if not own.counted:
+        return Loss.SET_ASIDE
+    return Loss.MISSED_TURN if keeper in auction.in_cooldown else Loss.SHARE_LIMIT
+
+
+def loss_before(bid: UncertifiedBid) -> Loss:
+    """Return why a bid did not enter its auction."""
+    return Loss.NO_FUNDS if bid.cause in (UNFUNDED_MESSAGE, NO_GAS_MESSAGE) else Loss.NOT_CERTIFIED
