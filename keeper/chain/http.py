@@ -19,7 +19,8 @@ import trio
 from keeper.chain import rpc
 from keeper.chain.rpc import Request
 from keeper.common import endpoint_url
-from keeper.web.pause import Pause, retry_after_s
+from keeper.common.errors import Failure
+from keeper.web.pause import Pause, binding_s, retry_after_s
 
 _JSON = "application/json"
 _MAX_CONNECTIONS = 64
@@ -167,7 +168,9 @@ class HttpRpc:
             else:
                 await trio.aclose_forcefully(stream)
         if answer.retry_after_s and answer.status >= 400:
-            self.pause.begin(answer.retry_after_s, f"it answered HTTP {answer.status}")
+            is_limit = Failure.of_status(answer.status) is Failure.PAUSED
+            pause_s = binding_s(answer.retry_after_s, is_limit=is_limit)
+            self.pause.begin(pause_s, f"it answered HTTP {answer.status}")
         return answer
 
     async def _round_trip(

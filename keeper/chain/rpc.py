@@ -18,6 +18,7 @@ from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, EndpointRefusal, r
 from keeper.common.errors import Failure, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
+from keeper.web.pause import binding_s
 
 Request = tuple[str, Sequence[Any]]
 
@@ -64,10 +65,11 @@ class RpcError(RemoteFault):
         reason = Reason.REVERTED if reverted else Reason.RPC_ERROR
         refusal = None if reverted else refusal_of(code, message, status)
         prefix = f"{refusal.value}: " if refusal else ""
+        is_limit = refusal in (EndpointRefusal.RATE, EndpointRefusal.QUOTA)
         super().__init__(
             endpoint, reason, f"{prefix}{code}: {message}",
             failure=Failure.REFUSED if reverted else _failure_of(code, refusal),
-            retry_after_s=retry_after_s,
+            retry_after_s=retry_after_s and binding_s(retry_after_s, is_limit=is_limit),
         )  # fmt: skip
         self.code, self.message, self.data, self.status = code, message, data, status
         self.refusal: EndpointRefusal | None = refusal
@@ -89,9 +91,11 @@ class HttpStatusError(RemoteFault):
     def __init__(
         self, endpoint: str, status: int, detail: str = "", retry_after_s: float | None = None
     ) -> None:
+        failure = Failure.of_status(status)
+        pause_s = retry_after_s and binding_s(retry_after_s, is_limit=failure is Failure.PAUSED)
         super().__init__(
             endpoint, Reason.ENDPOINT_DOWN, f"HTTP status {status}{detail}",
-            failure=Failure.of_status(status), retry_after_s=retry_after_s,
+            failure=failure, retry_after_s=pause_s,
         )  # fmt: skip
         self.status = status
 

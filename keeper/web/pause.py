@@ -14,6 +14,9 @@ from keeper.common.reasons import Reason
 from keeper.common.schedule import Backoff
 
 RATE_LIMITED = "its rate limit was reached"
+LONGEST_OUTAGE_S = 60.0
+"""After an error other than a rate limit, a service is asked again within this time. Such a
+`Retry-After` is only an estimate, and asking earlier risks no ban."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +85,11 @@ class Pause:
     def _extend(self, seconds: float, cause: str, refusals: int) -> None:
         if (end := trio.current_time() + min(seconds, self.longest_s)) > self.end:
             _records.set(_records.get({}) | {self.key: _PauseRecord(end, cause, refusals)})
+
+
+def binding_s(asked_s: float, *, is_limit: bool) -> float:
+    """Return how much of a `Retry-After` is obeyed. `is_limit` means a rate limit or a quota."""
+    return asked_s if is_limit else min(asked_s, LONGEST_OUTAGE_S)
 
 
 def retry_after_s(headers: Iterable[tuple[bytes, bytes]]) -> float | None:

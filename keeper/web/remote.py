@@ -20,14 +20,10 @@ from keeper.common.reasons import Reason
 from keeper.common.schedule import Backoff
 from keeper.common.text import printable
 from keeper.web import transport as http
-from keeper.web.pause import Pause
+from keeper.web.pause import Pause, binding_s
 from keeper.web.transport import HttpRequest, HttpResponse, Transport
 
 T = TypeVar("T")
-
-LONGEST_OUTAGE_S = 60.0
-"""After an error other than a rate limit, a service is asked again within this time. Such a
-`Retry-After` is only an estimate, and asking earlier risks no ban."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +165,9 @@ class Remote:
         if response.failure is Failure.PAUSED:
             self.rate_limited(response)
         elif response.status >= 400 and (asked_s := response.retry_after_s):
-            self._pause.begin(min(asked_s, LONGEST_OUTAGE_S), f"it answered HTTP {response.status}")
+            self._pause.begin(
+                binding_s(asked_s, is_limit=False), f"it answered HTTP {response.status}"
+            )
 
     def _target(self, path: str, params: Mapping[str, str | int]) -> str:
         base, _, own_query = self.url.target.partition("?")

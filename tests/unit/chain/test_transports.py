@@ -177,6 +177,18 @@ async def test_retry_after_is_parsed(after: bytes) -> None:
     assert rest is None if after in ODD else rest is not None and rest >= 7
 
 
+@pytest.mark.parametrize(("status", "pause_s"), [("503 x", 60), ("403 x", 60), ("429 x", 3_600)])
+async def test_only_a_limit_pauses_an_endpoint_for_more_than_a_minute(status, pause_s) -> None:
+    async def busy(stream: trio.abc.Stream) -> None:
+        await read_request(stream)
+        await stream.send_all(response(b"<html></html>", status, b"Retry-After: 3600\r\n"))
+
+    async with served(busy) as port, client(port) as rpc:
+        with pytest.raises(RemoteFault) as caught:
+            await AdaptiveBatcher(rpc).call("eth_x")
+        assert pause_s / 2 < rpc.pause.left_s <= caught.value.retry_after_s == pause_s
+
+
 async def test_bytes_may_come_one_by_one() -> None:
     async def drip(stream: trio.abc.Stream) -> None:
         request = await read_request(stream)

@@ -88,7 +88,7 @@ async def test_slow_failures_count_toward_the_budget(autojump_clock, fault):
         ([DOWN] * 9, 1),
         (["0x", RpcError("node", 3, "execution reverted")], 0),
         (["0x", RpcError("node", -32601, "no such method")], 0),
-        (["0x", HttpStatusError("node", 503, retry_after_s=600)], 0),
+        (["0x", RpcError("node", 429, "quota", retry_after_s=600)], 0),
     ],
 )
 async def test_a_wrong_endpoint_and_a_final_refusal_cause_no_wait(
