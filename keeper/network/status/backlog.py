@@ -15,10 +15,11 @@ from keeper.margin import columns
 from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction, levels_on_chain
 from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.settings.rules import rules_of
+from keeper.snapshot import block_rate
 from keeper.snapshot.bounds import full_queues
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.state import decode as decode_awards
-from keeper.snapshot.competition.turns import keepers_at_limit
+from keeper.snapshot.competition.turns import chains_at_sending_limit, keepers_at_limit
 from keeper.snapshot.derive import EpochSetting, Snapshot
 
 MAX_WAIT_S = 60.0
@@ -119,6 +120,15 @@ def _cause(setting: EpochSetting, snapshot: Snapshot, account: bytes) -> tuple[s
             and (found := _limit(setting, snapshot, leg, now_s))
         ):
             return found
+    rates = snapshot.state.rules.get(block_rate.STATE_KEY, b"")
+    block_ms = {block.chain: block_rate.block_ms(rates, block) for block in snapshot.header.cut}
+    if now_s and rules_of(setting.rule_set).counts_awards_in_turn:
+        for chain in sorted(chains_at_sending_limit(state.awards, block_ms, now_s)):
+            if any(
+                leg.chain == chain and leg.kind is LegKind.PERP for leg in snapshot.legs[account]
+            ):
+                text = f"keepers have won all that they can send on {chain_name(chain)} in a turn"
+                return text, Remedy("If this recurs, the network needs more bidding members.")
     if full := keepers_at_limit(state.awards, parameters, rules_of(setting.rule_set), now_s):
         limit = parameters.competition.open_awards
         text = f"{count(len(full), 'keeper')} at the limit of {limit} open awards"

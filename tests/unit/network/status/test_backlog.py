@@ -9,6 +9,7 @@ from keeper.common.condition import State
 from keeper.common.formatting import chain_name
 from keeper.network.status.backlog import MAX_WAIT_S, BacklogConditions
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT, queue_size
+from keeper.snapshot import block_rate
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import USD, B
 from tests.support.manual_clock import ManualClock
@@ -87,3 +88,20 @@ def test_a_full_queue_is_named_until_it_has_room(rule_set):
 
 def test_nothing_is_known_between_epochs():
     assert {one.state for one in BacklogConditions(lambda: None).conditions()} == {State.UNKNOWN}
+
+
+def test_the_alert_names_a_chain_whose_blocks_are_too_slow_for_more_awards():
+    network = SlowNetwork(FINAL_S, pool_usd=10**9)
+    network.open_longs(160, at_risk=160)
+    network.settle_in()
+    state, cut = network.snapshot.state, network.snapshot.cut[B]
+    earlier = replace(cut, number=cut.number - 1_000, timestamp=cut.timestamp - 12_000)
+    rules = {**state.rules, block_rate.STATE_KEY: block_rate.advance(b"", {B: earlier})}
+    network.snapshot = replace(network.snapshot, state=replace(state, rules=rules))
+    network.fall()
+    for _ in range(10):
+        network.step()
+    assert len(network.competition.awards) == 4 * 32
+    conditions = watched(network)
+    conditions()
+    assert "all that they can send" in conditions(MAX_WAIT_S + 1)["liquidations"].cause
