@@ -233,7 +233,8 @@ async def deploy(
         parameters = replace(parameters, breakers=replace(parameters.breakers, step_delay_s=1))
     markets = [NewMarket(symbol("ETH-USD"), 3_000 * 10**8)]
     wallets = {
-        chain: BatchSender(anvil.rpc, chain, anvil.key(0)) for chain, anvil in anvils.items()
+        chain: BatchSender(anvil.rpc, chain, anvil.key(0), size.receipt_timeout_s)
+        for chain, anvil in anvils.items()
     }
     hub = min(anvils)
     deployments = [

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from keeper.common.units import ChainId, ceil_div, symbol
+from keeper.devnet.batch_sender import RECEIPT_TIMEOUT_S
 from keeper.devnet.chains import AnvilSpec
 from keeper.margin.latency import latency_haircut, time_to_act
 from keeper.network.deploy.block_timing import BlockTiming
@@ -68,6 +69,11 @@ class DevnetSize:
     def block_s(self) -> int:
         """The block time."""
         return _LARGE_BLOCK_S if self.factor > 1 else 1
+
+    @property
+    def receipt_timeout_s(self) -> float:
+        """How long a transaction may take. A crowd's blocks take long on a busy machine."""
+        return RECEIPT_TIMEOUT_S * (10 if self.traders > KEYED_TRADERS else 1)
 
     @property
     def final_blocks(self) -> int:

@@ -185,6 +185,14 @@ async def test_a_batch_saves_a_third_of_a_transfers_gas(anvil_binary):  # noqa: 
     assert gas[0] >= 1.5 * gas[1]
 
 
+async def test_later_batches_need_no_estimate(anvil_binary):  # noqa: F811
+    async with stage(anvil_binary) as it:
+        it.seal(list(map(it.transfer, range(10 * MAX_CALLS))))
+        rpc, _ = await it.member()
+        assert len(await it.executed(10 * MAX_CALLS)) == 10
+        assert rpc.methods["eth_estimateGas"] < 10
+
+
 async def test_decisions_go_alone_if_another_contract_has_the_address(anvil_binary):  # noqa: F811
     async with stage(anvil_binary, has_multicall=False) as it:
         await it.anvil.rpc.call("anvil_setCode", ["0x" + MULTICALL3.hex(), "0x5f5ffd"])

@@ -1,20 +1,23 @@
 """Send several sealed decisions in one transaction, through the public contract Multicall3.
 
-    simulate, no call may fail ─┬─ no output ─▶ the chain has no Multicall3
-                                ├─ reverts ───▶ find the calls that fail, leave them out, again
-                                └─ gas ───────▶ send, each call may fail ─▶ the receipt's leaves
+    run the batch ─┬─ no output ─▶ the chain has no Multicall3
+                   └─ leave out the calls that fail ─▶ send, each may fail ─▶ the receipt's leaves
 
 The contracts take the kinds in `BATCHED_KINDS` from any sender and pay the sender nothing. They
 catch no failure of an inner call, so a call that runs out of gas leaves its decision unused. The
-transaction then still succeeds, and a node would estimate too little gas for it. The gas limit
-therefore comes from the same batch in which no call may fail.
+transaction then still succeeds, and a node would estimate too little gas for it. The estimate is
+therefore for the same batch in which no call may fail. It takes a node up to twenty runs, so later
+batches only check that the same gas for each call is enough.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from typing import Protocol, runtime_checkable
+
+import trio
 
 from keeper.chain.evm.multicall import MULTICALL3
-from keeper.chain.port import Call, Chain
+from keeper.chain.port import BlockRef, Call, Chain, Simulation
 from keeper.chain.rate_limit import Priority, priority
 from keeper.common.abi import decode_output
 from keeper.common.hashing import keccak
@@ -23,6 +26,8 @@ from keeper.common.units import ppm_ceil
 from keeper.contracts.port import Call as ContractCall
 from keeper.network.duties.used_leaves import leaves_in
 from keeper.transactions.executor import Executor
+from keeper.transactions.fees import MAX_GAS
+from keeper.transactions.preparation import PreparedTransaction
 from keeper.transactions.profiles import SETTLEMENT_PROFILE
 from keeper.transactions.request import TaskOutcome
 
@@ -30,8 +35,11 @@ BATCHED_KINDS = frozenset({"Credit", "Release", "Transfer"})
 """The kinds that come in thousands, except awards: their rank follows from the sender."""
 MAX_CALLS = 32
 """Calls in one batch: about 2 million gas and 25 kB. More would save less than 1 % of the gas."""
-GAS_PPM = 1_500_000
-"""The gas limit as a share of the estimate. A payment costs more if it has to be queued by then."""
+GAS_PPM = 1_250_000
+"""The gas limit as a share of what was enough. A payment costs more if it is queued by then."""
+_RESERVE_PPM, _ESTIMATE_S = 1_200_000, 60.0
+"""The gas that is tried for a call as a share of its estimate, and how long that estimate is used.
+A rollup's estimate includes the fee for its data, which changes."""
 LIFETIME_S = 120
 """A batch that is not mined in this time is made again, without the calls that are done."""
 _AGGREGATE3 = keccak(b"aggregate3((address,bool,bytes)[])")[:4]
@@ -85,46 +93,78 @@ def _reason(data: bytes) -> str:
     return f"execution reverted: {printable(text.decode(errors='replace'))}"
 
 
-async def send_batch(
-    chain: Chain, executor: Executor, calls: Sequence[ContractCall]
-) -> SentBatch | None:
-    """Send the calls that would succeed, and wait until they are mined.
+@runtime_checkable
+class LimitedCalls(Protocol):
+    """A chain that can run a call with a gas limit."""
 
-    Return None if the chain has no Multicall3, or if this keeper is not live.
+    async def call_within(self, call: Call, at: BlockRef, gas: int) -> Simulation:
+        """Run one call at a block, as a transaction with this gas limit would."""
+        ...
 
-    Raises:
-        RemoteFault: the chain cannot be read.
-    """
-    sender = executor.address(chain.id, SETTLEMENT_PROFILE.role)
-    if sender is None:  # the keeper is not live
-        return None
-    refusals: dict[int, str] = {}
-    with priority(Priority.EXECUTOR):
-        head = await chain.head()
-        strict = Call(MULTICALL3, aggregate3(calls, may_fail=False), sender)
-        simulation = await chain.simulate(strict, head.ref)
-        if not simulation.ok:
-            lenient = replace(strict, data=aggregate3(calls, may_fail=True))
-            output = (await chain.simulate(lenient, head.ref)).output
-            refusals = _refusals(output, len(calls)) or {}
-            calls = [call for at, call in enumerate(calls) if at not in refusals]
-            if not (calls and refusals):
+
+class ChainBatches:
+    """Sends the batches of one chain."""
+
+    def __init__(self, chain: Chain, executor: Executor) -> None:
+        self._chain, self._executor = chain, executor
+        self._gas_per_call: dict[frozenset[bytes], tuple[int, float]] = {}
+        """The functions of a batch → the gas for each of its calls, and until when it is tried."""
+
+    async def send(self, calls: Sequence[ContractCall]) -> SentBatch | None:
+        """Send the calls that would succeed, and wait until they are mined.
+
+        Return None if the chain has no Multicall3, or if this keeper is not live.
+
+        Raises:
+            RemoteFault: the chain cannot be read.
+        """
+        chain, role = self._chain, SETTLEMENT_PROFILE.role
+        sender = self._executor.address(chain.id, role)
+        with priority(Priority.EXECUTOR):
+            state = await self._executor.signing_state(chain.id, role)
+            if sender is None or state is None or not isinstance(chain, LimitedCalls):
+                return None
+            functions, head = frozenset(call.data[:4] for call in calls), state.head.ref
+            batch = Call(MULTICALL3, aggregate3(calls, may_fail=True), sender)
+            per_call, until = self._gas_per_call.get(functions, (0, 0.0))
+            per_call *= trio.current_time() < until
+            for gas in filter(None, (per_call * len(calls), MAX_GAS)):
+                ran = await chain.call_within(batch, head, gas)
+                refusals = _refusals(ran.output, len(calls)) if ran.ok else None
+                if refusals is not None and all(refusals.values()):
+                    break  # no call has run out of gas, which gives no reason
+            if refusals is None:
+                return None if ran.ok else SentBatch({})
+            if not (calls := [call for at, call in enumerate(calls) if at not in refusals]):
                 return SentBatch(refusals)
-            strict = replace(strict, data=aggregate3(calls, may_fail=False))
-            simulation = await chain.simulate(strict, head.ref)
-    if not simulation.ok:
-        return SentBatch(refusals)
-    if _refusals(simulation.output, len(calls)) != {}:
-        return None
-    call = ContractCall(chain.id, MULTICALL3, aggregate3(calls, may_fail=True))
-    deadline = head.timestamp + LIFETIME_S
-    key = keccak(b"batch" + _words(chain.id, deadline) + call.data)
-    profile = replace(SETTLEMENT_PROFILE, cap_usd=SETTLEMENT_PROFILE.cap_usd * len(calls))
-    request = profile.request(key, call, deadline, f"relay {len(calls)} decisions")
-    request = replace(request, min_gas=ppm_ceil(simulation.gas, GAS_PPM))
-    outcome = await executor.submit(request, wait_for_finality=False)
-    receipt = None
-    if outcome.succeeded:
-        receipt = executor.mined_receipt(key) or await chain.receipt(outcome.transaction)
-    used = frozenset(leaf for _, leaf in leaves_in(receipt.logs if receipt else ()))
-    return SentBatch(refusals, outcome, used)
+            if gas == MAX_GAS:
+                strict = replace(batch, data=aggregate3(calls, may_fail=False))
+                if not (estimate := await chain.simulate(strict, head)).ok:
+                    return SentBatch(refusals)
+                gas = ppm_ceil(estimate.gas, _RESERVE_PPM)
+                self._gas_per_call[functions] = gas // len(calls), trio.current_time() + _ESTIMATE_S
+        simulation = Simulation(ok=True, output=b"", gas=gas)
+        prepared = PreparedTransaction(state, simulation, done=False, at=trio.current_time())
+        return await self._submit(calls, prepared, ppm_ceil(gas, GAS_PPM), refusals)
+
+    async def _submit(
+        self,
+        calls: Sequence[ContractCall],
+        prepared: PreparedTransaction,
+        gas: int,
+        refusals: dict[int, str],
+    ) -> SentBatch:
+        chain, executor = self._chain, self._executor
+        call = ContractCall(chain.id, MULTICALL3, aggregate3(calls, may_fail=True))
+        deadline = prepared.state.head.timestamp + LIFETIME_S
+        key = keccak(b"batch" + _words(chain.id, deadline) + call.data)
+        profile = replace(SETTLEMENT_PROFILE, cap_usd=SETTLEMENT_PROFILE.cap_usd * len(calls))
+        request = profile.request(key, call, deadline, f"relay {len(calls)} decisions")
+        outcome = await executor.submit(
+            replace(request, min_gas=gas), wait_for_finality=False, assumed=prepared
+        )
+        receipt = None
+        if outcome.succeeded:
+            receipt = executor.mined_receipt(key) or await chain.receipt(outcome.transaction)
+        used = frozenset(leaf for _, leaf in leaves_in(receipt.logs if receipt else ()))
+        return SentBatch(refusals, outcome, used)

@@ -43,7 +43,7 @@ from keeper.network.duties.authorization import (
     submission_id,
     time_s,
 )
-from keeper.network.duties.batches import BATCHED_KINDS, SentBatch, send_batch
+from keeper.network.duties.batches import BATCHED_KINDS, ChainBatches, SentBatch
 from keeper.network.duties.headers import HeaderLog, HeaderPoster
 from keeper.network.duties.relay_queue import LaneKind, PendingDecision, RelayLane, changes
 from keeper.network.duties.standby_allowance import DAILY_RELAYS, StandbyAllowance
@@ -131,6 +131,7 @@ class DecisionRelayer:
             for spec in chains
             if spec.id in self._watchers
         }
+        self._batches = {at: ChainBatches(it.chain, executor) for at, it in self._watchers.items()}
         self._unbatched_until: dict[ChainId, float] = {}
         self._allowance = allowance or StandbyAllowance()
         self._final_s = 0
@@ -326,7 +327,7 @@ class DecisionRelayer:
         calls = [build_decision_call(self._network, item.decision, view) for item, view in batch]
         sent: SentBatch | None = SentBatch({})
         if calls:
-            sent = await send_batch(self._watchers[chain].chain, self._executor, calls)
+            sent = await self._batches[chain].send(calls)
         items.clear()
         for item, view in ready:
             if sent is None or view.votes is not None:
