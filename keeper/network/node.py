@@ -163,7 +163,7 @@ class Node(BaseNode):
         standby = StandbyService(
             network, config, self.watchers, self.executor, self.store, keys.address, account
         )
-        self._backlog = BacklogConditions(lambda: self.epochs.snapshots)
+        self._backlog = BacklogConditions(lambda: self.epochs.snapshots, watchers=self.watchers)
         self._standby_report = StandbyReport(standby, self._events, self.metrics)
         self.parts = NodeComponents(
             config.home,
@@ -311,6 +311,7 @@ class Node(BaseNode):
                 nursery.start_soon(self.executor.run)
                 nursery.start_soon(self.recorder.run)
                 nursery.start_soon(restarting, "slasher", self.slasher.run)
+                nursery.start_soon(self._backlog.run)
                 nursery.start_soon(restarting, "gas monitor", self.gas.run)
                 nursery.start_soon(restarting, "dashboard", self.overview.run)
                 nursery.start_soon(self.venues.run)

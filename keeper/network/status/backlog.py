@@ -1,29 +1,48 @@
 """Report work that the network has not got to, with the limit that holds it back.
 
-A backlog is either of unhealthy accounts without an award, or of decisions whose queue is full.
+A backlog is either of unhealthy accounts, or of decisions whose queue is full. An account waits
+until a chain's head shows an execution that restores its health. An award alone does not count.
 """
 
-from collections.abc import Callable, Iterator
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from contextlib import suppress
+from itertools import filterfalse, islice
 
+import trio
+
+from keeper.chain.index.watcher import Watcher
+from keeper.chain.port import Call
+from keeper.chain.reads import read
 from keeper.common.clock import CLOCK, Clock, Instant
 from keeper.common.condition import Condition, Remedy, bad, ok, unknown
+from keeper.common.errors import RemoteFault
 from keeper.common.formatting import chain_name, count, truncated_dollars
 from keeper.common.legs import Leg, LegKind
+from keeper.common.schedule import keep_running
 from keeper.common.units import PPM, ChainId, symbol_text
+from keeper.contracts import selector
 from keeper.contracts.records.positions import system_accounts
 from keeper.margin import columns
 from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction, levels_on_chain
+from keeper.margin.engine import Engine
 from keeper.network.status.snapshots import SnapshotRoutes
+from keeper.settings.network import ChainSpec
 from keeper.settings.rules import rules_of
 from keeper.snapshot import block_rate
 from keeper.snapshot.bounds import full_queues
 from keeper.snapshot.clearing import breakers
+from keeper.snapshot.competition.close_plan import after_close
 from keeper.snapshot.competition.state import decode as decode_awards
+from keeper.snapshot.competition.task import Target
 from keeper.snapshot.competition.turns import chains_at_sending_limit, keepers_at_limit
 from keeper.snapshot.derive import EpochSetting, Snapshot
 
 MAX_WAIT_S = 60.0
-"""An unhealthy account that has no award after this time is a backlog."""
+"""An unhealthy account that still waits after this time is a backlog."""
+CHECK_S, MAX_EVALUATED = 10.0, 256
+"""The time between two checks, and the liquidated accounts of lowest health that one evaluates."""
 MIN_MARGIN_UUSD = 100 * PPM
 """Accounts with a smaller maintenance margin do not count: their bonus may not pay for its gas."""
 _QUEUES = {
@@ -45,12 +64,41 @@ class BacklogConditions:
     """Reports the backlogs of the newest view. `snapshots` returns None between epochs."""
 
     def __init__(
-        self, snapshots: Callable[[], SnapshotRoutes | None], clock: Clock = CLOCK
+        self,
+        snapshots: Callable[[], SnapshotRoutes | None],
+        clock: Clock = CLOCK,
+        watchers: Mapping[ChainId, Watcher] | None = None,
     ) -> None:
-        self._snapshots, self._clock = snapshots, clock
+        self._snapshots, self._clock, self._watchers = snapshots, clock, watchers or {}
         self._waiting: dict[bytes, Instant] = {}
-        """Unhealthy account without an award → when it was first seen so, the oldest first."""
-        self._view = -1
+        """Account that waits for a liquidation → when it was first seen so, the oldest first."""
+        self._done: set[bytes] = set()
+        """The tasks of open awards that a chain's head shows as executed or voided."""
+        self._checked_at = -math.inf
+
+    async def run(self) -> None:
+        """Follow the executions of open awards until cancelled."""
+        await keep_running("backlog", self.read_executions)
+
+    async def read_executions(self) -> float:
+        """Ask each chain about its open awards that are not known as done. Return the pause."""
+        if (snapshots := self._snapshots()) is not None and snapshots.newest is not None:
+            awards = decode_awards(snapshots.newest.state.rules["award"]).awards
+            self._done &= {award.task.id for award in awards}
+            async with trio.open_nursery() as nursery:
+                for spec in snapshots.setting.network.chains:
+                    tasks = (it.task.id for it in awards if it.task.target.chain == spec.id)
+                    if unknown_tasks := [task for task in tasks if task not in self._done]:
+                        nursery.start_soon(self._read_states, spec, unknown_tasks)
+        return CHECK_S
+
+    async def _read_states(self, spec: ChainSpec, tasks: Sequence[bytes]) -> None:
+        contract, state = spec.contract("Awards") or b"", selector("Awards", "state")
+        calls = [Call(contract, state + task) for task in tasks]
+        with trio.move_on_after(CHECK_S), suppress(RemoteFault):  # they then count as unexecuted
+            results = (await read(self._watchers[spec.id].chain, calls)).results
+            pairs = zip(tasks, results, strict=True)
+            self._done.update(task for task, result in pairs if result.ok and any(result.output))
 
     def conditions(self) -> Iterator[Condition]:
         """Yield the current conditions."""
@@ -58,33 +106,51 @@ class BacklogConditions:
             yield from (unknown("backlog", subject) for subject in ("liquidations", "decisions"))
             return
         setting, snapshot, now = snapshots.setting, snapshots.newest, self._clock.now()
-        if snapshot.header.view != self._view:
-            waiting = _without_award(setting, snapshot)
-            kept = {
-                account: since for account, since in self._waiting.items() if account in waiting
-            }
+        if now >= self._checked_at + CHECK_S:
+            waiting = _waiting_accounts(setting, snapshot, self._done)
+            kept = {at: since for at, since in self._waiting.items() if at in waiting}
             self._waiting = kept | dict.fromkeys(sorted(waiting - kept.keys()), now)
-            self._view = snapshot.header.view
-        oldest, since = next(iter(self._waiting.items()), (b"", now))
+            self._checked_at = now
+        still = (row for row in self._waiting.items() if row[0] in snapshot.legs)
+        oldest, since = next(still, (b"", now))
         if now - since < MAX_WAIT_S:
             yield ok("backlog", "liquidations")
         else:
-            cause, remedy = _cause(setting, snapshot, oldest)
-            waiting_text = count(len(self._waiting), "unhealthy account")
-            text = f"{waiting_text} without an award, the oldest for {now - since:.0f} s: {cause}"
+            cause, remedy = _cause(setting, snapshot, oldest, self._done)
+            accounts = count(len(self._waiting), "unhealthy account")
+            text = f"{accounts} not liquidated, the oldest for {now - since:.0f} s: {cause}"
             yield bad("backlog", "liquidations", text, remedy)
         yield _queue_condition(setting, snapshot)
 
 
-def _without_award(setting: EpochSetting, snapshot: Snapshot) -> set[bytes]:
+def _waiting_accounts(
+    setting: EpochSetting, snapshot: Snapshot, done: AbstractSet[bytes]
+) -> set[bytes]:
+    """Return the unhealthy accounts that no executed award has made healthy."""
     book = snapshot.book
     if not book.columns.unhealthy.any():
         return set()
     is_large = book.exact(columns.MMR) >= MIN_MARGIN_UUSD
-    traders = book.without(system_accounts(setting.network))
-    awards = decode_awards(snapshot.state.rules["award"]).awards
-    unhealthy = set(book.select(book.columns.unhealthy & traders & is_large))
-    return unhealthy.difference(award.task.target.account for award in awards)
+    unhealthy = book.columns.unhealthy & is_large & book.without(system_accounts(setting.network))
+    closed: dict[bytes, dict[Target, int]] = {}
+    for award in decode_awards(snapshot.state.rules["award"]).awards:
+        if award.task.id in done:
+            closed.setdefault(award.task.target.account, {})[award.task.target] = award.task.size
+    engine = Engine(book.marks)
+
+    def is_restored(account: bytes) -> bool:
+        legs = [
+            after_close(engine, leg, min(size, abs(leg.size))) if size else leg
+            for leg in snapshot.legs[account]
+            for size in (closed[account].get(Target(leg.chain, account, leg.venue, leg.market)),)
+        ]
+        margin = engine.margin(engine.rows(legs))
+        return margin.healthy or margin.mmr < MIN_MARGIN_UUSD
+
+    liquidated = islice(filter(closed.__contains__, book.lowest_health(unhealthy)), MAX_EVALUATED)
+    return (
+        set(book.select(unhealthy)).difference(closed).union(filterfalse(is_restored, liquidated))
+    )
 
 
 def _full(setting: EpochSetting, snapshot: Snapshot) -> list[tuple[str, ChainId]]:
@@ -105,13 +171,20 @@ def _queue_condition(setting: EpochSetting, snapshot: Snapshot) -> Condition:
     return bad("backlog", "decisions", cause, *dict.fromkeys(remedies))
 
 
-def _cause(setting: EpochSetting, snapshot: Snapshot, account: bytes) -> tuple[str, Remedy]:
-    """Return what keeps an account from an award."""
+def _cause(
+    setting: EpochSetting, snapshot: Snapshot, account: bytes, done: AbstractSet[bytes]
+) -> tuple[str, Remedy]:
+    """Return what keeps an account from its liquidation."""
     parameters, state = snapshot.parameters(setting), decode_awards(snapshot.state.rules["award"])
     network = setting.network
     now_s = (network.genesis_time_ms + snapshot.header.tick * network.tick_ms) // 1000
     if not network.contracts.counts_seconds:
         now_s = 0  # those contracts count blocks
+    if awards := [award for award in state.awards if award.task.target.account == account]:
+        chain = chain_name(awards[0].task.target.chain)
+        if any(award.task.id not in done for award in awards):
+            return f"it has an award that no keeper has executed on {chain}", _AUCTIONS
+        return f"its next liquidation waits until the last one is final on {chain}", _AUCTIONS
     has_task = any(task.target.account == account for task in state.tasks)
     for leg in () if has_task else snapshot.legs[account]:
         if (
@@ -132,7 +205,7 @@ def _cause(setting: EpochSetting, snapshot: Snapshot, account: bytes) -> tuple[s
     if full := keepers_at_limit(state.awards, parameters, rules_of(setting.rule_set), now_s):
         limit = parameters.competition.open_awards
         text = f"{count(len(full), 'keeper')} at the limit of {limit} open awards"
-        return text, _raise("competition.open_awards")
+        return text, Remedy("More keepers can liquidate more at once.")
     if not (locked := sum(award.lock for award in state.awards)):
         return "no keeper with a free bond bids", _AUCTIONS
     bonds = truncated_dollars(locked // parameters.competition.bond_per_unit)

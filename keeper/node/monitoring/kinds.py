@@ -293,8 +293,8 @@ _NETWORK = {
     ),
     "backlog": AlertKind(
         SOON, NOTE, "backlog", "The network has a backlog.", "The backlog has cleared",
-        "An unhealthy account has had no award for a minute, or a queue of decisions is full. The"
-        " alert names the limit that holds them back.",
+        "An unhealthy account has not been liquidated for a minute, or a queue of decisions is"
+        " full. The alert names the cause.",
         "Add keepers or bond, or propose a higher value for the parameter that the alert names.",
         raise_after_s=10.0,
     ),

@@ -4,7 +4,9 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+import trio
 
+from keeper.chain.port import Simulation
 from keeper.common.condition import State
 from keeper.common.formatting import chain_name
 from keeper.network.status.backlog import MAX_WAIT_S, BacklogConditions
@@ -20,21 +22,29 @@ FINAL_S = 120
 
 def watched(network):
     clock = ManualClock()
+
+    async def aggregate(calls, *_):
+        states = [bytes([call.data[4:] in network.chains[B].tasks]) for call in calls]
+        return SimpleNamespace(results=[Simulation(ok=True, output=state) for state in states])
+
+    watchers = {B: SimpleNamespace(chain=SimpleNamespace(aggregate=aggregate))}
     reporter = BacklogConditions(
-        lambda: SimpleNamespace(setting=network.setting, newest=network.snapshot), clock
+        lambda: SimpleNamespace(setting=network.setting, newest=network.snapshot), clock, watchers
     )
 
     def conditions(after_s=0):
         clock.elapsed_s += after_s
+        trio.run(reporter.read_executions)
         return {condition.subject: condition for condition in reporter.conditions()}
 
     return conditions
 
 
-def fallen(group="competition", changes=None, **options):
+def fallen(group="competition", changes=None, is_idle=False, **options):
     parameters = main_parameters(FINAL_S)
     changed = {group: replace(getattr(parameters, group), **(changes or {}))}
     network = SlowNetwork(FINAL_S, parameters=replace(parameters, **changed), **options)
+    network.idle = set(network.addresses) if is_idle else set()
     network.open_longs(20, at_risk=20)
     network.settle_in()
     network.fall()
@@ -48,6 +58,7 @@ def fallen(group="competition", changes=None, **options):
     [
         ({"changes": {"open_awards": 1}, "rule_set": 3}, "4 keepers at the limit of 1 open awards"),
         ({"group": "liquidation", "changes": {"window_value": 40_000 * USD}}, "reached its limit"),
+        ({"is_idle": True}, "an award that no keeper has executed"),
         ({"bond_usd": 0}, "no keeper with a free bond bids"),
         ({"bond_usd": 150}, "their bonds are spent"),
     ],
@@ -57,7 +68,7 @@ def test_the_alert_names_what_keeps_accounts_from_an_award(options, cause):
     assert conditions()["liquidations"].state is State.OK
     backlog = conditions(after_s=MAX_WAIT_S)["liquidations"]
     assert backlog.state is State.BAD
-    assert "unhealthy accounts without an award, the oldest for 60 s" in backlog.cause
+    assert "unhealthy accounts not liquidated, the oldest for 60 s" in backlog.cause
     assert cause in backlog.cause
 
 
@@ -67,6 +78,15 @@ def test_accounts_whose_liquidation_awaits_finality_are_no_backlog():
     conditions()
     assert network.snapshot.book.columns.unhealthy.sum() == 20
     assert {one.state for one in conditions(after_s=MAX_WAIT_S).values()} == {State.OK}
+
+
+def test_a_further_fall_shows_the_accounts_that_wait_for_finality():
+    network = fallen()
+    conditions = watched(network)
+    network.fall(4)
+    network.step()
+    conditions()
+    assert "waits until the last one is final" in conditions(MAX_WAIT_S)["liquidations"].cause
 
 
 @pytest.mark.parametrize("rule_set", [3, 4])
