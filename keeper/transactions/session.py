@@ -77,9 +77,13 @@ class Session:
         """Return the result of a step that reads one chain."""
         return await self.step(partial(work, self.chain(chain)), chain=chain)
 
-    def rpc(self, chain: ChainId) -> Rpc:
-        """Return a chain as one endpoint, on which each request is a step. It only reads."""
-        return _StepRpc(self, chain)
+    def rpc(self, chain: ChainId, block: int | None = None) -> Rpc:
+        """Return a chain as one endpoint, on which each request is a step. It only reads.
+
+        With `block`, a request for the latest state reads that block. A node that lacks it then
+        fails, and does not answer from an older state.
+        """
+        return _StepRpc(self, chain, block)
 
     def sender(self, chain: ChainId, key: bytes | Sender) -> SessionSender:
         """Return a key's sender on a chain. It remembers what it has sent in this session."""
@@ -126,14 +130,20 @@ class Session:
 
 
 class _StepRpc:
-    def __init__(self, session: Session, chain: ChainId) -> None:
+    def __init__(self, session: Session, chain: ChainId, block: int | None) -> None:
         self._session, self._chain, self.name = session, chain, chain_name(chain)
+        self._latest = "latest" if block is None else hex(block)
+
+    def _pinned(self, params: Sequence[Any]) -> list[Any]:
+        return [self._latest if one == "latest" else one for one in params]
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
-        return await self._session.read(self._chain, lambda on: on.endpoints.call(method, params))
+        pinned = self._pinned(params)
+        return await self._session.read(self._chain, lambda on: on.endpoints.call(method, pinned))
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
-        return await self._session.read(self._chain, lambda on: on.endpoints.batch(requests))
+        pinned = [(method, self._pinned(params)) for method, params in requests]
+        return await self._session.read(self._chain, lambda on: on.endpoints.batch(pinned))
 
     async def run(self) -> None:
         """Do nothing, because the session owns the connections."""

@@ -25,6 +25,7 @@ import trio
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call, Header, Receipt, Simulation
 from keeper.chain.rejections import Rejection, rejection_of
+from keeper.common import formatting
 from keeper.common.chain_facts import FACTS
 from keeper.common.errors import LocalError, RemoteFault, UnreachableError
 from keeper.common.hashing import keccak
@@ -405,7 +406,7 @@ class SessionSender:
 
     async def _wait_for_receipts(self, calls: Sequence[NotedCall]) -> dict[str, Receipt]:
         began, limit_s = trio.current_time(), WAIT_S + self.extra_wait_s
-        check_at = began + _CHECK_S
+        check_at, unmined = began + _CHECK_S, list(calls)
         with trio.move_on_after(limit_s):
             while True:
                 with suppress(RemoteFault):  # a new block reaches the endpoints at different times
@@ -417,7 +418,12 @@ class SessionSender:
                         check_at = trio.current_time() + _CHECK_S
                         await self._check(unmined)
                 await trio.sleep(min(max(POLL_S, trio.current_time() - began), _MAX_POLL_S))
-        raise LocalError(
+        raise self._timeout_error(unmined, limit_s)
+
+    def _timeout_error(self, calls: Sequence[NotedCall], limit_s: float) -> LocalError:
+        if dear := next((noted for noted in calls if noted.fee_over_cap), None):
+            return self._fee_error(dear)
+        return LocalError(
             f"sent, and not mined in {limit_s:g} s",
             where=", ".join(noted.label for noted in calls),
             remedy="repeat the command to go on waiting: nothing is sent twice",
@@ -435,7 +441,7 @@ class SessionSender:
         if sends and used < first.newest.nonce and head.ref.number > (first.signed_at or 0):
             await self._raise_if_nonce_gap(first)  # endpoints that lag show a gap too
         for noted in calls:
-            known = await chain.known(noted.hashes)
+            known, noted.fee_over_cap = await chain.known(noted.hashes), 0
             task, observed = noted.observe(head, used, known)
             if isinstance(lifecycle.decide(task, observed, SCHEDULE), lifecycle.Replace):
                 (balance,) = await chain.balances([account], head.ref)
@@ -453,6 +459,7 @@ class SessionSender:
                 case action:
                     obstacle = lifecycle.fee_obstacle(task, observed, SCHEDULE)
                     if obstacle is Reason.OVER_CAP and used <= noted.newest.nonce:
+                        noted.fee_over_cap = noted.newest.gas * observed.market.base
                         self._report_fee_over_cap(noted)
                     if isinstance(action, lifecycle.NoAction):
                         continue
@@ -461,12 +468,20 @@ class SessionSender:
 
     def _report_fee_over_cap(self, noted: NotedCall) -> None:
         if not self.waits_for_fees:
-            raise LocalError(
-                "sent, but the fee has since risen far above its offer",
-                where=noted.label,
-                remedy="repeat the command to pay the current fee: nothing is sent twice",
-            )
-        self.report("the fee is far above the offer; wait, or stop and repeat the command")
+            raise self._fee_error(noted)
+        fee = formatting.gas(noted.fee_over_cap, self.chain.id)
+        self.report(
+            f"the fee has risen to about {fee}; wait, or stop and repeat the command to pay it"
+        )
+
+    def _fee_error(self, noted: NotedCall) -> LocalError:
+        fee = formatting.gas(noted.fee_over_cap, self.chain.id)
+        return LocalError(
+            f"sent, but the fee has since risen far above its offer, to about {fee}",
+            where=noted.label,
+            remedy="wait for it to fall, or repeat the command to pay the current fee for this and"
+            " all later transactions: nothing is sent twice",
+        )
 
     def _raise_nonce_taken(self, noted: NotedCall) -> None:
         self.notes.drop(noted.name)

@@ -4,7 +4,6 @@ import json
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
@@ -34,7 +33,6 @@ from keeper.settings import network
 from keeper.settings.keys import address_of
 from keeper.settings.parameters import Parameters
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.session import read_chain
 from p2p.identity import peer_id_text
 from p2p.types import Member
 from tests.support.anvil import chain_of
@@ -189,14 +187,13 @@ async def old_contracts_are_unsafe(hub, spec, file):
 
 
 async def looser_limits_are_named(hub, spec):
-    client, chain = SimpleNamespace(endpoints=hub.rpc), spec.chain(HUB)
+    chain = spec.chain(HUB)
     initial = Parameters.decode(spec.parameters)
     tighter = replace(initial.breakers, lane_rate=initial.breakers.lane_rate // 2)
-    assert await breaker_changes(client, chain, replace(initial, breakers=tighter)) == [
+    assert await breaker_changes(hub.rpc, chain, replace(initial, breakers=tighter)) == [
         f"the breaker of chain {HUB} has looser limits for USDC",
     ]
-    unguarded = partial(guard_changes, chain=chain.with_vault(b"\1" * 20))
-    assert await read_chain((hub.url,), HUB, unguarded) == [
+    assert await guard_changes(hub.rpc, chain.with_vault(b"\1" * 20), 0) == [
         f"the breaker of chain {HUB} does not limit the vault 0x{'01' * 20}"
     ]
 

@@ -61,17 +61,20 @@ class SessionDeployer:
         return mined
 
     async def wait_for_block(self, number: int) -> None:
-        """Wait until the endpoints have a block. Before it, they would deny mined contracts."""
+        """Wait until the endpoints have a block. `rpc` then reads no older one."""
 
         async def check(chain: EvmChain) -> None:
-            if (await chain.head()).ref.number < number:
+            if (head := (await chain.head()).ref.number) < number:
                 detail = f"they are behind block {number}, which has a part of this deployment"
                 raise RemoteFault("endpoints", Reason.MISSING_BLOCK, detail)
+            self.rpc = self._session.rpc(self.chain, head)
 
         await self._session.read(self.chain, check)
 
     async def settle(self) -> None:
         """Send again what a reorg has undone, and wait until the key has no pending transaction.
+
+        `rpc` then reads a block that has all of them.
 
         Raises:
             LocalError: some are still not mined.
@@ -83,7 +86,9 @@ class SessionDeployer:
                 with suppress(RemoteFault):  # a node that only lags refuses them
                     await self._sender.resend_undone(pending)
                 return False
-            return await chain.nonce(self.address) >= pending
+            head = (await chain.head()).ref
+            self.rpc = self._session.rpc(self.chain, head.number)
+            return await chain.nonce(self.address, head) >= pending
 
         with trio.move_on_after(_EXTRA_WAIT_S):
             while not await self._session.read(self.chain, is_settled):  # noqa: ASYNC110 a poll

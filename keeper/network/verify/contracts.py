@@ -13,7 +13,6 @@ from typing import Any
 from eth_abi.abi import decode
 from eth_utils.address import to_checksum_address
 
-from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.rpc import Rpc
 from keeper.common.abi import word
@@ -62,7 +61,7 @@ UNPROVEN_ROW = "creation"
 _DO_NOT_USE = "do not use this deployment; check the descriptor, or install a newer release"
 
 
-async def _call(rpc: Rpc | Endpoints, method: str, *params: object) -> Any:
+async def _call(rpc: Rpc, method: str, *params: object) -> Any:
     return await rpc.call(method, list(params))
 
 
@@ -185,18 +184,18 @@ async def descriptor_changes(
     return [f"other values in the descriptor: {', '.join(names)}"] if names else []
 
 
-async def guard_changes(client: EvmChain, chain: ChainSpec) -> list[str]:
+async def guard_changes(rpc: Rpc, chain: ChainSpec, now_s: int) -> list[str]:
     """Return a message if the chain's breaker does not limit the vault in use."""
-    now_s, breaker = (await client.head()).timestamp, chain.contract("Breaker")
-    vault, _ = await vault_in_use(partial(_call, client.endpoints), chain.vault, now_s)
-    if breaker and await view(client.endpoints, "Breaker", breaker, "guards", vault):
+    breaker = chain.contract("Breaker")
+    vault, _ = await vault_in_use(partial(_call, rpc), chain.vault, now_s)
+    if breaker and await view(rpc, "Breaker", breaker, "guards", vault):
         return []
     return [f"the breaker of chain {chain.id} does not limit the vault 0x{vault.hex()}"]
 
 
-async def breaker_changes(client: EvmChain, chain: ChainSpec, parameters: Parameters) -> list[str]:
+async def breaker_changes(rpc: Rpc, chain: ChainSpec, parameters: Parameters) -> list[str]:
     """Return the breaker's limits that are missing, or looser than the initial parameters say."""
-    read = partial(view, client.endpoints, "Breaker", chain.contract("Breaker"))
+    read = partial(view, rpc, "Breaker", chain.contract("Breaker"))
     limits, changes = parameters.breakers, []
     for token in chain.tokens:
         worth = partial(Arguments.of(chain).tokens_worth, token)
@@ -281,10 +280,10 @@ def committee_row(committees: Mapping[ChainId, tuple[object, ...] | None]) -> st
     return "not registered yet, so the founder can still register any: keeper network found"
 
 
-async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> list[str]:
+async def plan_changes(hub: Rpc, plan: NetworkPlan, spec: NetworkSpec) -> list[str]:
     """Return the plan's main values that are not the deployed ones; both have the same chains."""
     contract = spec.chain(spec.hub).contract
-    min_bond = (await view(hub.endpoints, "Bonds", contract("Bonds"), "parameters"))[0]
+    min_bond = (await view(hub, "Bonds", contract("Bonds"), "parameters"))[0]
     pairs: dict[str, tuple[object, object]] = {
         "hub": (plan.hub, spec.hub),
         "tick_ms": (plan.tick_ms, spec.tick_ms),
@@ -292,7 +291,7 @@ async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> l
         "min_bond": (plan.min_bond / 10**18, min_bond / 10**18),
     }
     if spec.contracts.counts_seconds:
-        timelock = await view(hub.endpoints, "Committee", contract("Committee"), "timelock")
+        timelock = await view(hub, "Committee", contract("Committee"), "timelock")
         pairs["timelock_s"] = plan.timelock_s, timelock
     # `set` names the plan's parameter set. Plans before rule set 2 had no `payout_s`.
     # `payout_s` and `reward_ticks` are both the time between two payments of keepers' rewards.
@@ -377,22 +376,22 @@ async def deployed_rows(
     chains = [chain for chain in spec.chains if not chain.ledger]
     if {chain.id for chain in plan.chains} != {chain.id for chain in chains}:
         raise ConfigError("the plan names other chains than the descriptor beside it")
-    versions = {
-        chain.id: await contract_versions(session.rpc(chain.id), spec, chain) for chain in chains
-    }
-    changed = await session.read(spec.hub, partial(plan_changes, plan=plan, spec=spec))
+    # Each chain is read at the newest block seen, so that a node that lags denies no contract.
+    rpcs = {one.id: session.rpc(one.id, session.chain(one.id).latest.number) for one in chains}
+    versions = {chain.id: await contract_versions(rpcs[chain.id], spec, chain) for chain in chains}
+    changed = await plan_changes(rpcs[spec.hub], plan, spec)
     for planned in plan.chains:
         deployed = spec.chain(planned.id)
-        changed += await session.read(planned.id, partial(guard_changes, chain=deployed))
+        head = await session.read(planned.id, lambda on: on.head())
+        changed += await guard_changes(rpcs[planned.id], deployed, head.timestamp)
         if deployed.arguments:
             work = partial(
                 argument_changes, plan=plan, chain=deployed, planned=planned, parameters=parameters
             )
             changed += await session.read(planned.id, work)
-            check = partial(
-                breaker_changes, chain=deployed, parameters=Parameters.decode(spec.parameters)
+            changed += await breaker_changes(
+                rpcs[planned.id], deployed, Parameters.decode(spec.parameters)
             )
-            changed += await session.read(planned.id, check)
     if all(chain.arguments for chain in chains):
         changed += await descriptor_changes(session, plan, timings, spec)
         changed += await session.read(spec.hub, partial(committee_changes, spec=spec))

@@ -410,6 +410,15 @@ async def test_only_a_repeat_pays_a_fee_far_above_the_first_offer(owner, ledger,
     assert (nonce_of(replacement), unsigned_of(replacement).offer.max_fee) == (0, 10**12 + 1)
 
 
+async def test_a_wait_that_the_fee_has_ended_names_what_a_repeat_pays(
+    owner, ledger, autojump_clock
+):
+    ledger.mines, ledger.base_fee = False, 10**9
+    owner.report = lambda _: setattr(ledger, "base_fee", 800 * 10**9)
+    with pytest.raises(LocalError, match=r"to about 0\.05.*to pay the current fee"):
+        await owner.send([DEPOSIT])
+
+
 async def test_an_urgent_command_ends_at_a_fee_far_above_its_offer(owner, ledger, autojump_clock):
     ledger.mines, ledger.base_fee, owner.waits_for_fees = False, 10**9, False
     owner.report = lambda _: setattr(ledger, "base_fee", 500 * 10**9)

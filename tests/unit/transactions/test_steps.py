@@ -169,3 +169,14 @@ async def test_each_endpoint_is_asked_once_for_its_chain(autojump_clock):
         with pytest.raises(ConfigError, match=r"serves Ethereum \(1\), not .* \(10\)"):
             await session.check_chain_ids([1, 10])
     assert len(good.times) == 1
+
+
+async def test_a_read_at_a_block_is_repeated_at_a_node_that_has_it(autojump_clock):
+    class LaggingOnce(ScriptedNode):
+        async def call(self, method, params=()):
+            assert params == ["0xab", "0x7"]
+            return await super().call(method, params)
+
+    node = LaggingOnce(RpcError("node", -32000, "header not found"), "0xfe")
+    async with open_session({1: [node]}) as session:
+        assert await session.rpc(1, 7).call("eth_getCode", ["0xab", "latest"]) == "0xfe"
