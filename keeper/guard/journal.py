@@ -3,18 +3,18 @@
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from decimal import Decimal
 from functools import partial
-from typing import NamedTuple
 
 import structlog
 import trio
 
-from keeper.common.clock import CLOCK, Clock, Instant
+from keeper.common.clock import CLOCK, Clock
 from keeper.common.errors import StoreBlockedError
 from keeper.common.schedule import URGENT, Schedule
 from keeper.guard.history import DAY_S
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueState
 from keeper.guard.store import GuardStore
+from keeper.guard.stored_time import StoredTime
 
 log = structlog.get_logger(__name__)
 
@@ -24,13 +24,6 @@ ROUNDING_S = 2
 """A stored time and its instant may differ by this much without a step of the system clock."""
 Blocking = Callable[[Callable[[], None]], Awaitable[None]]
 """Runs a function that waits for the disk."""
-
-
-class _Sighting(NamedTuple):
-    """When this process first saw a stored time, and its instant by the system clock then."""
-
-    seen: Instant
-    estimated: Instant
 
 
 class RescueJournal:
@@ -47,7 +40,7 @@ class RescueJournal:
         self._store, self._run_blocking, self._clock = store, blocking, clock
         self.rescues = {rescue.id: rescue for rescue in store.rescues()}
         self._unsaved: dict[bytes, Rescue] = {}
-        self._sightings: dict[bytes, dict[int, _Sighting]] = {}
+        self._times: dict[bytes, dict[int, StoredTime]] = {}
         """By rescue id and stored time."""
         self._writing = trio.StrictFIFOLock()
         self.writes = Schedule(URGENT, clock)
@@ -59,31 +52,26 @@ class RescueJournal:
     def timeline(self) -> list[Rescue]:
         """Return all rescues, with times from which the present system time gives their ages.
 
-        A rescue is at least as old as this process has known it, so a clock that is set back
-        prolongs nothing. Otherwise a closed one has its stored age: a clock that jumps ahead may
-        have been corrected, or its machine may have slept. An open one ages only as far as the
-        monotonic clock agrees, so a jump does not make it late. The stored records do not change.
+        The ages are those of `StoredTime`. The stored records do not change.
         """
-        offset_s = self._clock.unix() - self._clock.now()
-        return [self._on_clock(rescue, offset_s) for rescue in self.rescues.values()]
+        now = self._clock.unix()
+        return [self._on_clock(rescue, now) for rescue in self.rescues.values()]
 
-    def _on_clock(self, rescue: Rescue, offset_s: float) -> Rescue:
-        began, ended = self._sightings_of(rescue)
-        began_s = min(rescue.began_s, round(began.seen + offset_s))
-        if rescue.state is RescueState.OPEN:
-            began_s = max(began_s, round(began.estimated + offset_s))
-        ended_s = min(rescue.ended_s, round(ended.seen + offset_s))
+    def _on_clock(self, rescue: Rescue, now: float) -> Rescue:
+        began, ended = self._times_of(rescue)
+        age_s = began.certain_age_s if rescue.state is RescueState.OPEN else began.age_s
+        began_s, ended_s = round(now - age_s), rescue.ended_s and round(now - ended.age_s)
         if max(abs(began_s - rescue.began_s), rescue.ended_s - ended_s) <= ROUNDING_S:
             return rescue
         arrived_s = rescue.arrived_s and rescue.arrived_s + began_s - rescue.began_s
         return rescue.changed(began_s=began_s, arrived_s=arrived_s, ended_s=ended_s)
 
-    def _sightings_of(self, rescue: Rescue) -> tuple[_Sighting, _Sighting]:
-        """Return those of a rescue's beginning and end. An open one has its beginning for both."""
-        known, ended_s = self._sightings.setdefault(rescue.id, {}), rescue.ended_s or rescue.began_s
+    def _times_of(self, rescue: Rescue) -> tuple[StoredTime, StoredTime]:
+        """Return when a rescue began and ended. An open one has its beginning for both."""
+        known, ended_s = self._times.setdefault(rescue.id, {}), rescue.ended_s or rescue.began_s
         for stored_s in (rescue.began_s, ended_s):
             if stored_s not in known:
-                known[stored_s] = _Sighting(self._clock.now(), self._clock.instant_of(stored_s))
+                known[stored_s] = StoredTime(stored_s, self._clock)
         return known[rescue.began_s], known[ended_s]
 
     def changes(self, progress: Mapping[bytes, RescueProgress], now_s: int) -> list[Rescue]:
@@ -116,7 +104,7 @@ class RescueJournal:
         """
         for rescue in rescues:
             self.rescues[rescue.id] = self._unsaved[rescue.id] = rescue
-            self._sightings_of(rescue)
+            self._times_of(rescue)
         if not (rescues or (self._unsaved and self.writes.is_due())):
             return
         async with self._writing:
@@ -134,7 +122,7 @@ class RescueJournal:
                     del self._unsaved[rescue.id]
             for rescue_id in expired:
                 del self.rescues[rescue_id]
-                self._sightings.pop(rescue_id, None)
+                self._times.pop(rescue_id, None)
 
     async def save_new(self, rescues: Sequence[Rescue], now_s: int) -> list[Rescue]:
         """Record rescues before they are sent, and return them with unstored withdrawals ended.

@@ -38,6 +38,7 @@ from keeper.guard.loans.balances import Balances, ChainFunds
 from keeper.guard.loans.quotes import RouteQuotes, route_id
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueMethod
+from keeper.guard.stored_time import StoredTime
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask
 from keeper.transactions.request import Mode, SenderRole, Status, TaskState, TransactionRequest
@@ -118,7 +119,7 @@ class RescueTracker:
         self._transfer_states: dict[bytes, _TransferState] = {}
         self._refusals: dict[bytes, str] = {}
         self._send_errors: dict[bytes, str] = {}
-        self._began: dict[bytes, Instant] = {}
+        self._began: dict[bytes, StoredTime] = {}
         self._reverted_at: dict[bytes, Instant] = {}
         self._approvals: dict[tuple[str, bytes], bytes] = {}
         """By reserve and spender, the `Rescue.approval` that is in force."""
@@ -218,8 +219,8 @@ class RescueTracker:
         return self._transfer_states.setdefault(rescue.id, new)
 
     def _age_s(self, rescue: Rescue) -> float:
-        began = self._began.setdefault(rescue.id, self._clock.instant_of(rescue.began_s))
-        return self._clock.age_s(began)
+        began = self._began.setdefault(rescue.id, StoredTime(rescue.began_s, self._clock))
+        return began.certain_age_s
 
     def _bridge(self, rescue: Rescue) -> Bridge | None:
         assert rescue.crossing is not None

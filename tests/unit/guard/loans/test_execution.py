@@ -147,6 +147,14 @@ def test_a_reverted_bridge_order_waits_only_briefly_for_a_reading_of_its_origin(
     assert tracker.progress(rescue, task, ChainFunds(BLOCK), ()).phase is phase
 
 
+def test_a_rescue_is_not_stuck_once_a_clock_that_was_ahead_at_the_start_is_corrected():
+    balances = balances_of(CHAIN, now_s=7_200)
+    tracker, clock, blocked = RescueTracker(Executor(), balances, None, None), balances.clock, []
+    for clock.start_s, clock.elapsed_s in ((7_200, 0), (0, 4), (0, MIN_LATE_S + 30)):
+        blocked.append(tracker.progress(REPAY, None, ChainFunds(), ()).blocked)
+    assert blocked == [True, False, True]
+
+
 @pytest.mark.parametrize("mode", list(Mode))
 async def test_only_live_mode_submits_and_a_refusal_ends_the_rescue(mode):
     executor = Executor(mode)
