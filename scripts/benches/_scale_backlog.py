@@ -1,7 +1,8 @@
 """Measure how fast four keepers work off a backlog when blocks are final after 16 minutes.
 
-The real rules, policy and bidder run with the set "main" on model chains, in simulated time. Each
-figure has its baseline under rule set 3, with the fixed limit on liquidated value of its release.
+The real rules, policy and bidder run with the set "main" on model chains with blocks of 1 s, in
+simulated time. Each figure has its baseline under rule set 3, with the fixed limit on liquidated
+value of its release.
 """
 
 from statistics import median
@@ -48,9 +49,12 @@ def last_liquidation() -> None:
     at_most(name, new[-1], "s", 65)
 
 
-def sustained_rate() -> None:
-    """Print the liquidations a second with 5,000 unhealthy accounts, and a view's cost after it."""
-    name, pool_usd = "scale.backlog.sustained", 1_000_000_000
+def burst_rate() -> None:
+    """Print the liquidations a second with 5,000 unhealthy accounts, and a view's cost after it.
+
+    All are liquidated before the first award is final. _scale_steady.py goes on beyond that.
+    """
+    name, pool_usd = "scale.backlog.burst", 1_000_000_000
     figure(f"{name}.pool", pool_usd, "USD")
     old = _fall(_network(BASELINE, pool_usd), 5_000, 5_000, FINAL_S)
     figure(f"{name}.baseline", len(old) / FINAL_S, "liquidations/s")
@@ -96,5 +100,5 @@ def requests() -> None:
 def run() -> None:
     """Print all figures."""
     last_liquidation()
-    sustained_rate()
+    burst_rate()
     requests()

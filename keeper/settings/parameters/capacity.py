@@ -75,8 +75,8 @@ def with_liquidation_limit(parameters: Parameters, pools: Iterable[Pool]) -> Par
     """Return the parameters with the limit on liquidated value that these pools need.
 
     A pool backs positions worth its value divided by the gap, on each side. The limit lets keepers
-    close all of them within the latency that margins cover on the pool's chain, and no faster,
-    because it protects traders from a wrong price. It is never below the set's own limit.
+    close all of them within the latency that margins cover on the pool's chain. It protects traders
+    from a wrong price. All chains share one limit: the highest, and at least the set's own.
     """
     liquidation = parameters.liquidation
     limit = liquidation.window_value

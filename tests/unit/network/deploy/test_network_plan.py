@@ -1,5 +1,6 @@
 """The main parameter set values bonds at the price of the hub's native token."""
 
+import dataclasses
 from dataclasses import replace
 
 import pytest
@@ -260,3 +261,24 @@ def test_the_plan_prints_each_chains_capacity(tmp_path):
     assert rows["capacity of chain 137"].startswith("76,800 liquidations, 34,990 credits an hour")
     earlier = plan_capacity.per_hour(plan, slow()[POLYGON], numbers, RULES_3, POLYGON)
     assert earlier == {"Award": 957, "Credit": 1_674, "Release": 1_914}
+
+
+def test_the_plan_prints_what_the_value_limit_allows_and_the_bonds_that_this_needs(tmp_path):
+    plan = venue_plan(tmp_path)
+    rows = plan_capacity.describe(plan, slow(), plan_parameters.parameters(plan, slow()))
+    # $10 million in 300 s are 24,000 closes an hour. Each locks its largest bonus, $125, for 963 s.
+    assert rows["liquidations on chain 137"] == (
+        "24,000 an hour in one market at $5,000 each, or 6,000 while a breaker slows them;"
+        " that rate locks up to $802,500 of the keepers' bonds"
+    )
+    assert not any(label.startswith("warning") for label in rows)
+
+
+def test_the_plan_warns_of_a_pool_that_shares_the_limit_of_a_far_larger_one(tmp_path):
+    plan = venue_plan(tmp_path, "pool_usd = 291_000_000")
+    hub, venue = plan.chains
+    small = dataclasses.replace(hub, markets=venue.markets, pool_usd=1_000_000)
+    plan = dataclasses.replace(plan, chains=(small, venue))
+    rows = plan_capacity.describe(plan, slow(), plan_parameters.parameters(plan, slow()))
+    assert "6 times the $10,000,000" in rows["warning for chain 1"]
+    assert "warning for chain 137" not in rows
