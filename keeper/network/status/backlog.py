@@ -180,11 +180,11 @@ def _cause(
     now_s = (network.genesis_time_ms + snapshot.header.tick * network.tick_ms) // 1000
     if not network.contracts.counts_seconds:
         now_s = 0  # those contracts count blocks
-    if awards := [award for award in state.awards if award.task.target.account == account]:
-        chain = chain_name(awards[0].task.target.chain)
-        if any(award.task.id not in done for award in awards):
-            return f"it has an award that no keeper has executed on {chain}", _AUCTIONS
-        return f"its next liquidation waits until the last one is final on {chain}", _AUCTIONS
+    if own := [award for award in state.awards if award.task.target.account == account]:
+        name = chain_name(own[0].task.target.chain)
+        if any(award.task.id not in done for award in own):
+            return f"it has an award that no keeper has executed on {name}", _AUCTIONS
+        return f"its next liquidation waits until the last one is final on {name}", _AUCTIONS
     has_task = any(task.target.account == account for task in state.tasks)
     for leg in () if has_task else snapshot.legs[account]:
         if (
