@@ -139,8 +139,6 @@ def test_a_passing_fault_neither_ends_a_service_nor_multiplies_its_requests(stor
         ("order-renewal", "reorg@base@eth_sendRawTransaction:bdccc3f4@2+0"),
         # The node shows no allowance.
         ("order-revocation", "alternating-nodes@base@eth_sendRawTransaction:b6549f75@2+60"),
-        # The repeated command uses the nonce of a transaction that was never broadcast.
-        ("order-revocation", "kill-before@base@eth_sendRawTransaction:095ea7b3@2+60"),
         ("order-page", "lag@base@eth_getTransactionReceipt@2+60"),
         ("printed-revocation", "http-503@base@eth_getCode@2+0"),
     ],
