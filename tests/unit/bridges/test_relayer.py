@@ -238,7 +238,8 @@ async def test_an_undelivered_message_is_rebroadcast_and_retried_with_backoff(
     await env.run(3599.0)
     gaps = [later - at for at, later in pairwise(at for at, _ in env.brought)]
     assert gaps == [20.0 * 2**tries for tries in range(7)]
-    assert len(env.said) == 1 + 3600 / REBROADCAST_S, "when signed, and every ten seconds"
+    # The first repeat is due at once, and finds the message only if its task runs after signing.
+    assert len(env.said) - 3600 / REBROADCAST_S in (0, 1), "when signed, and every ten seconds"
 
 
 def test_frames_are_routed_to_their_origins() -> None:

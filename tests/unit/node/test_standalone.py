@@ -9,6 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from keeper.chain.port import Fees
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.guard.rescue import GuardedAccount, GuardSettings
@@ -48,7 +49,7 @@ async def test_a_keeper_is_not_ready_before_its_liquidator_has_examined_a_block(
     settings, keys = home
     node = StandaloneNode(replace(settings, venues={"one": section_of("aave_v3@ethereum")}), keys)
     with closing(node.store), closing(node.guard):
-        node.chains[1].latest.number = 1
+        node.chains[1].latest.observe(1, CLOCK.unix_s())
         assert dict(node.health().reasons)["starting"].startswith("the liquidator of one has not")
         assert [alert.kind for alert in alerts_of(node.monitor.conditions())] == ["starting"]
 
@@ -70,7 +71,7 @@ async def test_a_live_liquidator_shows_why_its_fees_cannot_be_read(
     node, is_failing = StandaloneNode(replace(settings, node=live, venues=venues), keys), True
     monkeypatch.setattr(gas_balance, "read", balances)
     monkeypatch.setattr(node.chains[1], "fees", fees)
-    node.chains[1].latest.number = 1
+    node.chains[1].latest.observe(1, CLOCK.unix_s())
     with closing(node.store), closing(node.guard):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.gas.run)

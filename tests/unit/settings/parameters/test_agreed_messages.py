@@ -15,6 +15,8 @@ RELEASED_DIGESTS = [
     (parameter_set, "2f71dc24a1bf3819"),
 ]
 """Digests of each module's string literals in release 57c5806."""
+NO_WORDING = {"_per_hour"}
+"""Later literals that are part of no refusal."""
 
 
 def string_literals(module: ModuleType) -> list[str]:
@@ -24,7 +26,7 @@ def string_literals(module: ModuleType) -> list[str]:
     values = (
         node.value for node in nodes if isinstance(node, ast.Constant) and node not in docstrings
     )
-    return sorted({value for value in values if isinstance(value, str)})
+    return sorted({value for value in values if isinstance(value, str)} - NO_WORDING)
 
 
 @pytest.mark.parametrize(("module", "digest"), RELEASED_DIGESTS)
