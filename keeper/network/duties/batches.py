@@ -128,11 +128,13 @@ class ChainBatches:
             batch = Call(MULTICALL3, aggregate3(calls, may_fail=True), sender)
             per_call, until = self._gas_per_call.get(functions, (0, 0.0))
             per_call *= trio.current_time() < until
-            for gas in filter(None, (per_call * len(calls), MAX_GAS)):
+            gas = per_call * len(calls) or MAX_GAS
+            while True:
                 ran = await chain.call_within(batch, head, gas)
                 refusals = _refusals(ran.output, len(calls)) if ran.ok else None
-                if refusals is not None and all(refusals.values()):
-                    break  # no call has run out of gas, which gives no reason
+                if gas == MAX_GAS or (refusals is not None and all(refusals.values())):
+                    break
+                gas = MAX_GAS  # a call that runs out of gas gives no reason
             if refusals is None:
                 return None if ran.ok else SentBatch({})
             if not (calls := [call for at, call in enumerate(calls) if at not in refusals]):
