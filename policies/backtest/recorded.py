@@ -96,7 +96,7 @@ def missing_views(desk: str) -> str:
     if kind := {ORDERS: "filling", DUTIES: "protection"}.get(desk):
         return (
             f"has no views of {desk}, because only a keeper with a {kind} policy records them;"
-            f" run one with `keeper policy promote {kind} --to shadow`, and restart the keeper"
+            f" run `keeper policy promote {kind} --to shadow --home HOME`, and restart the keeper"
         )
     return ""
 

@@ -6,7 +6,6 @@ until a chain's head shows an execution that restores its health. An award alone
 
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from itertools import filterfalse, islice
 
@@ -45,6 +44,8 @@ CHECK_S, MAX_EVALUATED = 10.0, 256
 """The time between two checks, and the liquidated accounts of lowest health that one evaluates."""
 MIN_MARGIN_UUSD = 100 * PPM
 """Accounts with a smaller maintenance margin do not count: their bonus may not pay for its gas."""
+_EXECUTED = 1
+"""That state of a task in the contract `Awards`. A voided task has closed nothing."""
 _QUEUES = {
     "Award": ("liquidations", "competition.awards_per_hour"),
     "Credit": ("credits", "clearing.credits_per_hour"),
@@ -72,8 +73,8 @@ class BacklogConditions:
         self._snapshots, self._clock, self._watchers = snapshots, clock, watchers or {}
         self._waiting: dict[bytes, Instant] = {}
         """Account that waits for a liquidation → when it was first seen so, the oldest first."""
-        self._done: set[bytes] = set()
-        """The tasks of open awards that a chain's head shows as executed or voided."""
+        self._done: dict[bytes, int] = {}
+        """The state of each open award's task that a chain's head shows as executed or voided."""
         self._checked_at = -math.inf
 
     async def run(self) -> None:
@@ -84,7 +85,8 @@ class BacklogConditions:
         """Ask each chain about its open awards that are not known as done. Return the pause."""
         if (snapshots := self._snapshots()) is not None and snapshots.newest is not None:
             awards = decode_awards(snapshots.newest.state.rules["award"]).awards
-            self._done &= {award.task.id for award in awards}
+            open_tasks = {award.task.id for award in awards}
+            self._done = {task: state for task, state in self._done.items() if task in open_tasks}
             async with trio.open_nursery() as nursery:
                 for spec in snapshots.setting.network.chains:
                     tasks = (it.task.id for it in awards if it.task.target.chain == spec.id)
@@ -97,8 +99,9 @@ class BacklogConditions:
         calls = [Call(contract, state + task) for task in tasks]
         with trio.move_on_after(CHECK_S), suppress(RemoteFault):  # they then count as unexecuted
             results = (await read(self._watchers[spec.id].chain, calls)).results
-            pairs = zip(tasks, results, strict=True)
-            self._done.update(task for task, result in pairs if result.ok and any(result.output))
+            for task, result in zip(tasks, results, strict=True):
+                if result.ok and any(result.output):
+                    self._done[task] = int.from_bytes(result.output)
 
     def conditions(self) -> Iterator[Condition]:
         """Yield the current conditions."""
@@ -124,7 +127,7 @@ class BacklogConditions:
 
 
 def _waiting_accounts(
-    setting: EpochSetting, snapshot: Snapshot, done: AbstractSet[bytes]
+    setting: EpochSetting, snapshot: Snapshot, done: Mapping[bytes, int]
 ) -> set[bytes]:
     """Return the unhealthy accounts that no executed award has made healthy."""
     book = snapshot.book
@@ -134,7 +137,7 @@ def _waiting_accounts(
     unhealthy = book.columns.unhealthy & is_large & book.without(system_accounts(setting.network))
     closed: dict[bytes, dict[Target, int]] = {}
     for award in decode_awards(snapshot.state.rules["award"]).awards:
-        if award.task.id in done:
+        if done.get(award.task.id) == _EXECUTED:
             closed.setdefault(award.task.target.account, {})[award.task.target] = award.task.size
     engine = Engine(book.marks)
 
@@ -172,7 +175,7 @@ def _queue_condition(setting: EpochSetting, snapshot: Snapshot) -> Condition:
 
 
 def _cause(
-    setting: EpochSetting, snapshot: Snapshot, account: bytes, done: AbstractSet[bytes]
+    setting: EpochSetting, snapshot: Snapshot, account: bytes, done: Mapping[bytes, int]
 ) -> tuple[str, Remedy]:
     """Return what keeps an account from its liquidation."""
     parameters, state = snapshot.parameters(setting), decode_awards(snapshot.state.rules["award"])

@@ -20,11 +20,13 @@ from tests.support.slow_finality import SlowNetwork, main_parameters
 FINAL_S = 120
 
 
-def watched(network):
+def watched(network, done_state=1):
     clock = ManualClock()
 
     async def aggregate(calls, *_):
-        states = [bytes([call.data[4:] in network.chains[B].tasks]) for call in calls]
+        states = [
+            bytes([done_state * (call.data[4:] in network.chains[B].tasks)]) for call in calls
+        ]
         return SimpleNamespace(results=[Simulation(ok=True, output=state) for state in states])
 
     watchers = {B: SimpleNamespace(chain=SimpleNamespace(aggregate=aggregate))}
@@ -78,6 +80,12 @@ def test_accounts_whose_liquidation_awaits_finality_are_no_backlog():
     conditions()
     assert network.snapshot.book.columns.unhealthy.sum() == 20
     assert {one.state for one in conditions(after_s=MAX_WAIT_S).values()} == {State.OK}
+
+
+def test_an_unhealthy_account_whose_award_was_voided_is_a_backlog():
+    conditions = watched(fallen(), done_state=2)
+    conditions()
+    assert "waits until the last one is final" in conditions(MAX_WAIT_S)["liquidations"].cause
 
 
 def test_a_further_fall_shows_the_accounts_that_wait_for_finality():
