@@ -34,7 +34,7 @@ from keeper.snapshot.bounds import full_queues
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.close_plan import after_close
 from keeper.snapshot.competition.state import decode as decode_awards
-from keeper.snapshot.competition.task import Target
+from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.competition.turns import chains_at_sending_limit, keepers_at_limit
 from keeper.snapshot.derive import EpochSetting, Snapshot
 
@@ -44,8 +44,6 @@ CHECK_S, MAX_EVALUATED = 10.0, 256
 """The time between two checks, and the liquidated accounts of lowest health that one evaluates."""
 MIN_MARGIN_UUSD = 100 * PPM
 """Accounts with a smaller maintenance margin do not count: their bonus may not pay for its gas."""
-_EXECUTED = 1
-"""That state of a task in the contract `Awards`. A voided task has closed nothing."""
 _QUEUES = {
     "Award": ("liquidations", "competition.awards_per_hour"),
     "Credit": ("credits", "clearing.credits_per_hour"),
@@ -74,7 +72,10 @@ class BacklogConditions:
         self._waiting: dict[bytes, Instant] = {}
         """Account that waits for a liquidation → when it was first seen so, the oldest first."""
         self._done: dict[bytes, int] = {}
-        """The state of each open award's task that a chain's head shows as executed or voided."""
+        """Task that a chain's head shows as executed or voided → the position's size there.
+
+        A voided award has closed nothing, and a winner may close only half of its award.
+        """
         self._checked_at = -math.inf
 
     async def run(self) -> None:
@@ -89,19 +90,25 @@ class BacklogConditions:
             self._done = {task: state for task, state in self._done.items() if task in open_tasks}
             async with trio.open_nursery() as nursery:
                 for spec in snapshots.setting.network.chains:
-                    tasks = (it.task.id for it in awards if it.task.target.chain == spec.id)
-                    if unknown_tasks := [task for task in tasks if task not in self._done]:
+                    tasks = (it.task for it in awards if it.task.target.chain == spec.id)
+                    if unknown_tasks := [task for task in tasks if task.id not in self._done]:
                         nursery.start_soon(self._read_states, spec, unknown_tasks)
         return CHECK_S
 
-    async def _read_states(self, spec: ChainSpec, tasks: Sequence[bytes]) -> None:
-        contract, state = spec.contract("Awards") or b"", selector("Awards", "state")
-        calls = [Call(contract, state + task) for task in tasks]
+    async def _read_states(self, spec: ChainSpec, tasks: Sequence[LiquidationTask]) -> None:
+        awards, state = spec.contract("Awards") or b"", selector("Awards", "state")
+        position, calls = selector("Perps", "position"), []
+        for task in tasks:
+            at = task.target
+            calls += [
+                Call(awards, state + task.id),
+                Call(at.venue, position + at.account + at.market),
+            ]
         with trio.move_on_after(CHECK_S), suppress(RemoteFault):  # they then count as unexecuted
             results = (await read(self._watchers[spec.id].chain, calls)).results
-            for task, result in zip(tasks, results, strict=True):
-                if result.ok and any(result.output):
-                    self._done[task] = int.from_bytes(result.output)
+            for task, done, held in zip(tasks, results[::2], results[1::2], strict=True):
+                if done.ok and held.ok and any(done.output):
+                    self._done[task.id] = int.from_bytes(held.output[:32], signed=True)
 
     def conditions(self) -> Iterator[Condition]:
         """Yield the current conditions."""
@@ -135,25 +142,24 @@ def _waiting_accounts(
         return set()
     is_large = book.exact(columns.MMR) >= MIN_MARGIN_UUSD
     unhealthy = book.columns.unhealthy & is_large & book.without(system_accounts(setting.network))
-    closed: dict[bytes, dict[Target, int]] = {}
+    left: dict[bytes, dict[Target, int]] = {}
     for award in decode_awards(snapshot.state.rules["award"]).awards:
-        if done.get(award.task.id) == _EXECUTED:
-            closed.setdefault(award.task.target.account, {})[award.task.target] = award.task.size
+        if (size := done.get(award.task.id)) is not None:
+            left.setdefault(award.task.target.account, {})[award.task.target] = size
     engine = Engine(book.marks)
 
+    def at_head(account: bytes, leg: Leg) -> Leg:
+        size = left[account].get(Target(leg.chain, account, leg.venue, leg.market), leg.size)
+        closed = abs(leg.size) - abs(size)
+        return after_close(engine, leg, closed) if closed > 0 else leg
+
     def is_restored(account: bytes) -> bool:
-        legs = [
-            after_close(engine, leg, min(size, abs(leg.size))) if size else leg
-            for leg in snapshot.legs[account]
-            for size in (closed[account].get(Target(leg.chain, account, leg.venue, leg.market)),)
-        ]
+        legs = [at_head(account, leg) for leg in snapshot.legs[account]]
         margin = engine.margin(engine.rows(legs))
         return margin.healthy or margin.mmr < MIN_MARGIN_UUSD
 
-    liquidated = islice(filter(closed.__contains__, book.lowest_health(unhealthy)), MAX_EVALUATED)
-    return (
-        set(book.select(unhealthy)).difference(closed).union(filterfalse(is_restored, liquidated))
-    )
+    liquidated = islice(filter(left.__contains__, book.lowest_health(unhealthy)), MAX_EVALUATED)
+    return set(book.select(unhealthy)).difference(left).union(filterfalse(is_restored, liquidated))
 
 
 def _full(setting: EpochSetting, snapshot: Snapshot) -> list[tuple[str, ChainId]]:

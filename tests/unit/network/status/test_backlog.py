@@ -9,25 +9,30 @@ import trio
 from keeper.chain.port import Simulation
 from keeper.common.condition import State
 from keeper.common.formatting import chain_name
+from keeper.contracts import selector
 from keeper.network.status.backlog import MAX_WAIT_S, BacklogConditions
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT, queue_size
 from keeper.snapshot import block_rate
 from keeper.snapshot.decisions import Decision
-from tests.support.clearing_model import USD, B
+from tests.support.clearing_model import USD, B, fields
 from tests.support.manual_clock import ManualClock
 from tests.support.slow_finality import SlowNetwork, main_parameters
 
 FINAL_S = 120
 
 
-def watched(network, done_state=1):
+def watched(network):
     clock = ManualClock()
 
+    def answer(data):
+        chain = network.chains[B]
+        if data[:4] == selector("Awards", "state"):
+            return {None: 0, "executed": 1}.get(chain.tasks.get(data[4:]), 2).to_bytes(32)
+        size, _ = chain.positions.get((data[4:36], data[36:]), (0, 0))
+        return size.to_bytes(32, signed=True) + bytes(64)
+
     async def aggregate(calls, *_):
-        states = [
-            bytes([done_state * (call.data[4:] in network.chains[B].tasks)]) for call in calls
-        ]
-        return SimpleNamespace(results=[Simulation(ok=True, output=state) for state in states])
+        return SimpleNamespace(results=[Simulation(ok=True, output=answer(c.data)) for c in calls])
 
     watchers = {B: SimpleNamespace(chain=SimpleNamespace(aggregate=aggregate))}
     reporter = BacklogConditions(
@@ -83,7 +88,24 @@ def test_accounts_whose_liquidation_awaits_finality_are_no_backlog():
 
 
 def test_an_unhealthy_account_whose_award_was_voided_is_a_backlog():
-    conditions = watched(fallen(), done_state=2)
+    network = fallen(is_idle=True)
+    network.chains[B].tasks |= {award.task.id: "voided" for award in network.competition.awards}
+    conditions = watched(network)
+    conditions()
+    assert "waits until the last one is final" in conditions(MAX_WAIT_S)["liquidations"].cause
+
+
+def test_an_account_that_a_half_execution_leaves_unhealthy_is_a_backlog():
+    network = SlowNetwork(FINAL_S)
+    network.open_longs(20, at_risk=20)
+    network.settle_in()
+    execute = network.execute
+    network.execute = lambda award, keeper: execute(award, keeper, fields(award)[4] // 2 + 1)
+    network.fall()
+    for _ in range(8):
+        network.step()
+    assert len(network.liquidated) == 20
+    conditions = watched(network)
     conditions()
     assert "waits until the last one is final" in conditions(MAX_WAIT_S)["liquidations"].cause
 
