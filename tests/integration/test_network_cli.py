@@ -1,6 +1,7 @@
 """`keeper network` deploys from one plan file, and rejects a plan that cannot work."""
 
 import json
+import time
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -163,6 +164,9 @@ async def deploy_with_an_interruption(hub, venue, file, key, monkeypatch):
     assert await state(1) == "complete", "no chain has a committee yet"
     await venue.rpc.call("evm_revert", [undeployed])  # a reorg after the command has ended
     assert "repeats `keeper network deploy`" in await invoke("verify", str(file), code=1)
+    head = await venue.rpc.call("eth_getBlockByNumber", ["latest", False])
+    new_block_s = max(int(head["timestamp"], 16), int(time.time())) + 60
+    await venue.rpc.call("evm_mine", [new_block_s])  # an old head proves no reorg
     assert "deployed again" in await invoke(*deploy)
     assert await state(1) == "complete"
     file.write_text(edited)

@@ -13,10 +13,13 @@ from typing import Any
 
 import trio
 
+from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Level
-from keeper.common.errors import ConfigError
+from keeper.common.clock import CLOCK
+from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.files import replace_file
 from keeper.common.hashing import keccak
+from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.network.deploy import plan_capacity, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
@@ -142,14 +145,24 @@ async def repair(session: Session, path: Path, spec: NetworkSpec, secret: bytes)
 
     A chain that has a committee is left alone, because its limits may have been changed on purpose.
     """
-    has_sent = False
+    has_sent, started_s = False, CLOCK.unix_s()
+
+    async def fresh_block(chain: EvmChain) -> int:
+        if (head := await chain.head()).timestamp < started_s:
+            detail = "their newest block is older than this command, so it may lack the deployment"
+            raise RemoteFault("endpoints", Reason.MISSING_BLOCK, detail)
+        return head.ref.number
+
     for chain in spec.chains:
         if chain.ledger or not chain.arguments or Arguments.of(chain).founder != address_of(secret):
             continue
         deployer = SessionDeployer(session, chain.id, secret)
         rpc, committee = deployer.rpc, chain.contract("Committee") or b""
         exists = await rpc.call("eth_getCode", [f"0x{committee.hex()}", "latest"]) != "0x"
-        if not (exists and await view(rpc, "Committee", committee, "current")):
+        if exists and await view(rpc, "Committee", committee, "current"):
+            continue
+        if await missing_calls(deployer, spec):
+            await deployer.wait_for_block(await session.read(chain.id, fresh_block))
             has_sent |= await _complete(deployer, spec)
     if has_sent:
         forget_notes(path)
