@@ -95,7 +95,8 @@ class RecordedScore:
 
     def on_receipt(self, receipt: ReceiptEntry) -> None:
         """Take what the keeper's own execution of a liquidation earned."""
-        self._live.update(predicted=receipt.predicted, realised=receipt.realised)
+        count = bool(receipt.predicted or receipt.realised)  # only a task's last receipt has them
+        self._live.update(predicted=receipt.predicted, realised=receipt.realised, count=count)
 
     def sample(self) -> None:
         """Add a point to the score's time series, in the order of `score.CURVES`."""
@@ -117,7 +118,8 @@ class RecordedScore:
         if predicted := self._live["predicted"]:
             score.caveats.append(
                 "On a record, a win counts the profit that the policy predicted. The keeper's own"
-                f" executions were predicted to earn {predicted / PPM:,.2f} USD, and earned"
+                f" executions ({self._live['count']:,}, at any rank of an award) were"
+                f" predicted to earn {predicted / PPM:,.2f} USD, and earned"
                 f" {self._live['realised'] / PPM:,.2f}."
             )
         score.conclude()
