@@ -183,7 +183,7 @@ _EXAMPLES = {
     Kind.LIQUIDATION: (
         "from policies.api import Act, Skip\n"
         "from policies.testing import decide, make_task, make_view",
-        '''def test_it_bids_on_a_large_task_and_skips_a_small_one() -> None:
+        '''def test_it_bids_more_for_a_larger_task() -> None:
     """`policies.testing.load_views` reads views from a running keeper instead."""
     large, small = make_task("ETH-USD", 5, name="large"), make_task("ETH-USD", 0.01, name="small")
     view = make_view({{"ETH-USD": 2_000}}, tasks=[large, small])
@@ -191,7 +191,8 @@ _EXAMPLES = {
     bid = decisions[large.task]
     assert isinstance(bid, Act)
     assert 0 < bid.price < bid.profit
-    assert isinstance(decisions[small.task], Skip)
+    smaller = decisions[small.task]
+    assert isinstance(smaller, Skip) or (isinstance(smaller, Act) and smaller.price < bid.price)
 ''',
     ),
     Kind.OBSERVER: (
