@@ -90,4 +90,5 @@ async def test_a_crowd_takes_its_positions_without_waiting_for_finality(
     legs = accounts(cluster.spec, {chain: read.table for chain, read in facts.items()})
     for trader in traders:
         sizes = [trader.on_hub, trader.on_venue, trader.size]
-        assert sorted(leg.size for leg in legs[trader.account]) == sorted(filter(None, sizes))
+        held = [leg.size for leg in legs[trader.account] if leg.size]  # realised losses have none
+        assert sorted(held) == sorted(filter(None, sizes))

@@ -104,10 +104,26 @@ async def test_a_bidder_without_feeds_finds_the_svr_feed_or_says_that_there_is_n
             assert bidder is not None
             await keeper.mine_until(lambda: runner.status()["auctioned_ppm"] == 10**6)
             await node.tell(update(market.feed.address, [NEW * E8]))  # no price reads this feed
-            await node.tell(update(svr.address, [NEW * E8]))
-            await keeper.mine_until(lambda: bidder.ended == {"told": 1})
-            assert bidder.updates == 1
+            announced = await announce_until_bid(keeper, node, bidder, svr.address)
+            assert bidder.updates == announced
             assert not runner.status()["trouble"]
+
+
+async def announce_until_bid(keeper, node, bidder, feed):
+    """Announce the new price until a bid is counted, and return how often that was.
+
+    A runner that has just started is still searching for the route of the sale.
+    """
+    announced, before = 0, bidder.updates
+
+    async def announce():
+        nonlocal announced
+        announced += 1
+        await node.tell(update(feed, [NEW * E8]))
+        await keeper.mine_until(lambda: bidder.updates >= before + announced)
+
+    await keeper.mine_until(lambda: bidder.ended["told"] > 0, announce)
+    return announced
 
 
 async def check_false_price(keeper: Keeper, user: str) -> None:
@@ -134,8 +150,7 @@ async def shadow(keeper: Keeper, node: MevShare, home: Path) -> None:
         assert ahead is not None
         await node.tell(update(keeper.made.feed.address, [NEW * 10**18]))  # other decimals
         await keeper.mine_until(lambda: "its feed reports" in runner.status()["trouble"])
-        await node.tell(update(keeper.made.feed.address, [NEW * E8]))
-        await keeper.mine_until(lambda: ahead.ended == {"told": 1})
+        await announce_until_bid(keeper, node, ahead, keeper.made.feed.address)
         assert not runner.status()["trouble"]
         assert not node.bundles
 

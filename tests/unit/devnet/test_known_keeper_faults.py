@@ -143,7 +143,7 @@ class MinimumTipChain:
     async def fees(self) -> Fees:
         return Fees(Wei(GWEI), self.usual)
 
-    async def balances(self, accounts):
+    async def balances(self, accounts, at=None):
         return (10**18,)
 
     async def pending_nonce(self, account: bytes) -> int:
