@@ -7,7 +7,7 @@ import pytest
 
 from keeper.snapshot.derive import NO_BOOK, MissingInputs, derive
 from tests.properties import test_clearing_conservation
-from tests.support import campaign, clearing_model
+from tests.support import campaign, campaign_network, clearing_model
 
 
 def both_ways(setting: Any, tables: Any, parent: Any, *more: Any) -> Any:
@@ -26,7 +26,7 @@ def both_ways(setting: Any, tables: Any, parent: Any, *more: Any) -> Any:
 
 @pytest.fixture(autouse=True)
 def compared(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (clearing_model, campaign):
+    for module in (clearing_model, campaign_network):
         monkeypatch.setattr(module, "derive", both_ways)
 
 

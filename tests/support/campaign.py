@@ -8,56 +8,32 @@ second. Contracts run as bytecode, and decisions come from the real derivation. 
 only some kinds of attack, so that one defect does not hide the others.
 """
 
-from collections import Counter
 from collections.abc import Callable, Collection
-from dataclasses import replace
 from fractions import Fraction
 from random import Random
 
-from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice
-from keeper.chain.index.table import Table
 from keeper.common.abi import word
-from keeper.common.hashing import keccak, type_hash
-from keeper.common.merkle import merkle_proof
-from keeper.contracts.calls import BY_VOTES, SealTuple, decision_call, decision_call_by_votes
+from keeper.common.hashing import type_hash
 from keeper.contracts.order import ORDER, OrderTerms
-from keeper.contracts.port import Call
-from keeper.contracts.records.events import leaf_used, rows, unsigned
-from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
+from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import queued_leaves
 from keeper.devnet.litecoind import with_litecoin
-from keeper.margin.breaker import BreakerLevel
-from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.ledger_plan import LTC
-from keeper.network.deploy.plan_parameters import main_set
-from keeper.network.epoch.member import rules
-from keeper.settings.network import GENERATION_2, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
-from keeper.snapshot.breaker_levels import GRADED_TOPIC
-from keeper.snapshot.clearing.breakers import decode
-from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
-from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
-from keeper.snapshot.rotation import is_closed, rotation_of
-from p2p.consensus.quorum import faults, quorum
 from tests.support.campaign_attackers import Attackers
 from tests.support.campaign_bitcoin import Coins
 from tests.support.campaign_chains import CAP, HOUR, START, USDC, Chain, deploy
-from tests.support.campaign_committee import SoloCommittee
-from tests.support.campaign_invariants import FUND, Invariants, Violation, require
+from tests.support.campaign_invariants import FUND, Invariants, require
 from tests.support.campaign_key_thief import Thief
 from tests.support.campaign_lenders import LENDERS, Lenders
+from tests.support.campaign_network import ModelledNetwork
 from tests.support.campaign_orders import Orders
 from tests.support.campaign_standby import StandbyOrders
 from tests.support.contracts import (
     E8,
     ETH_USD,
-    NETWORK,
     USD,
-    ContractEnv,
-    Reverted,
-    account_id,
-    address_of,
 )
 
 LOOK_S = HOUR // 4
@@ -67,20 +43,10 @@ the request follows must be priced first."""
 SAVERS = ("gil", "hal")
 """They never trade, and withdraw now and then."""
 ATTACKS = ("bond", "coins", "dust", "flood", "halt", "liquidate", "orders", "standby", "steal")
-LATE = (
-    *("decision used", "decision expired", "no such request", "a newer request is open"),
-    *("balance too low", "older change", "nothing queued", "wrong exit"),
-    *("no exit under way", "seal: not valid", "no such key", "proposed already"),
-    *("committee: older view", "not the current epoch", "breaker:", "halted"),
-    *("order pending", "order is not open", "standby: claimed already", "standby: not locked"),
-    *("not about this exit", "an order waits"),  # the wording of released contracts
-)
-"""Reasons for which a contract may refuse an honest decision that comes late."""
-NEEDS_VOTES = "seal: needs votes"
 Move = Callable[[int, str], object]
 
 
-class Campaign:
+class Campaign(ModelledNetwork):
     """See the module.
 
     Args:
@@ -99,37 +65,23 @@ class Campaign:
         commit: str = "",
         attacks: Collection[str] | None = None,
     ) -> None:
-        self.random, self.counts = Random(seed), Counter[str]()
+        self.random = Random(seed)
         possible = [name for name in ATTACKS if name != "standby" or (rule_set > 2 and not commit)]
         chosen = [name for name in possible if self.random.random() < 0.6]
         self.attacks = chosen if attacks is None else attacks
-        self.now, self.view_number, self.tick, self.price = START, 0, 0, 2_000
-        self.disturbed = START
-        """When a chain was last halted or cursed, or a stolen key last worked."""
-        self.calm_since = START
-        """The same, or when a breaker last held anything back."""
+        self.price = 2_000
         self.alive_since = START
         """When the keepers were last absent for more than half an hour."""
-        self.chains = [
+        chains = [
             Chain(*deploy(chain, commit, (ETH_USD, USDC, LTC)), block_s, final_s)
             for chain, block_s, final_s in ((1, Fraction(12), 780), (2, Fraction(1, 4), 30))
         ]
         self.coins = Coins(self) if "coins" in self.attacks else None
-        self.network, self.parameters = self._network(rule_set)
-        self.council = SoloCommittee()
-        self.chains[0].index(self.council.bond(self.chains[0].env))
-        self.setting = self._setting()
-        self.snapshot: Snapshot = genesis(self.setting)
-        self.sealed: dict[bytes, tuple[SealTuple, tuple[bytes, ...]]] = {}
-        self.delayed: set[bytes] = set()
-        """Leaves that the relayers have skipped once."""
-        self.ordered: set[tuple[int, str]] = set()
-        """(chain, trader) with orders that wait for a fill."""
+        super().__init__(chains, rule_set)
         self.invariants, self.lenders = Invariants(self), Lenders(self, LEAVE_S)
         self.thief, self.attackers = Thief(self), Attackers(self)
         self.orders = Orders(self)
         self.standby = StandbyOrders(self) if "standby" in self.attacks else None
-        self.insurance = system_account(self.network, SystemAccount.INSURANCE)
         for at, chain in enumerate(self.chains):
             for account in (pool_account(self.network, chain.spec.id), self.insurance):
                 self.fund(at, account, FUND)
@@ -138,90 +90,24 @@ class Campaign:
             chain.close()
         self.let_pass(1_000)
 
-    def _network(self, rule_set: int) -> tuple[NetworkSpec, Parameters]:
-        """Return the descriptor and the set for main networks, with seats to spare."""
-        timings = {
-            chain.spec.id: BlockTiming(int(1_000 * chain.block_s), chain.final_s)
-            for chain in self.chains
-        }
-        parameters = main_set(Parameters.devnet(list(timings)), timings)
-        parameters = replace(parameters, rotation=replace(parameters.rotation, seats=31))
-        parameters = with_litecoin(parameters) if self.coins else parameters
-        specs = tuple(chain.spec for chain in self._followed)
-        place = (NETWORK, START * 1_000, 500, specs[0].id, specs, parameters.encode())
-        return NetworkSpec(*place, rule_set=rule_set, generation=GENERATION_2), parameters
-
     @property
     def _followed(self) -> list[Chain | Coins]:
         return [*self.chains, self.coins] if self.coins else [*self.chains]
 
-    @staticmethod
-    def id(who: str) -> bytes:
-        """Return a person's account, which is the same on every chain."""
-        return account_id(address_of(ContractEnv.key(who)))
+    def _parameters(self) -> Parameters:
+        parameters = super()._parameters()
+        return with_litecoin(parameters) if self.coins else parameters
 
-    # --- chains
+    def _marks(self) -> dict[bytes, int]:
+        return {ETH_USD: self.price * E8, USDC: E8, LTC: 80 * E8}
 
-    def send(self, at: int, name: str, function: str, *args: object, sender: str = "anyone") -> str:
-        """Send a transaction; return why it was refused, or an empty string."""
-        chain = self.chains[at]
-        if chain.halted:
-            return "halted"
-        try:
-            chain.index(chain.env.call(name, function, *args, sender=sender).logs)
-        except Reverted as refused:
-            return str(refused)
-        return ""
-
-    def submit(self, at: int, call: Call, sender: str = "anyone") -> str:
-        """Send a sealed call as `send` does, and record what it released from the vault."""
-        chain = self.chains[at]
-        if chain.halted:
-            return "halted"
-        before = self.held(at)
-        try:
-            chain.index(chain.env.send(call.to, call.data, chain.env.actor(sender))[1])
-        except Reverted as refused:
-            return str(refused)
-        if before > self.held(at):
-            chain.out.append((chain.env.now, before - self.held(at)))
-        return ""
-
-    def fund(self, at: int, account: bytes, amount: int) -> bool:
-        """Deposit new dollars for an account; return whether the chain made a block for it."""
-        env = self.chains[at].env
-        if self.chains[at].halted:
-            return False
-        env.call("DevToken", "mint", env.actor("anyone"), amount)
-        env.call("DevToken", "approve", env.at["Vault"], amount)
-        assert not self.send(at, "Vault", "deposit_for", account, env.at["DevToken"], amount)
-        self.chains[at].out.append((env.now, -amount))
-        return True
+    def _is_late(self) -> bool:
+        return self.random.random() < 0.2
 
     def deposit(self, at: int, actor: str, amount: int = 0) -> None:
         """Deposit new dollars for a person; a random amount if none is given."""
         amount = amount or self.random.randint(1, 1_000) * USD
         self.invariants.deposited[actor] += amount * self.fund(at, self.id(actor), amount)
-
-    def balance(self, at: int, account: bytes) -> int:
-        """Return an account's dollars in a vault."""
-        env = self.chains[at].env
-        return int(env.call("Vault", "balance_of", account, env.at["DevToken"]).value)
-
-    def wallet(self, at: int, actor: str) -> int:
-        """Return a person's dollars outside the contracts."""
-        env = self.chains[at].env
-        return int(env.call("DevToken", "balanceOf", env.actor(actor)).value)
-
-    def held(self, at: int) -> int:
-        """Return all dollars in a vault."""
-        env = self.chains[at].env
-        return int(env.call("DevToken", "balanceOf", env.at["Vault"]).value)
-
-    def size(self, at: int, actor: str) -> int:
-        """Return the absolute size of a person's position."""
-        env = self.chains[at].env
-        return abs(int(env.call("Perps", "position", self.id(actor), ETH_USD).values[0][0]))
 
     def let_pass(self, seconds: int) -> None:
         """Advance time, with a view every quarter of an hour while anything has a deadline.
@@ -255,123 +141,6 @@ class Campaign:
             self.orders.check()
             if self.standby:
                 self.standby.check()
-
-    # --- keepers
-
-    def at(self, ref: CutBlock) -> Table | None:
-        """Return the table at a block that members name, without what it may forget."""
-        chain = next(followed for followed in self._followed if followed.spec.id == ref.chain)
-        before = self.snapshot.cut.get(ref.chain)
-        tables = (table for block, table in chain.blocks if block.hash == ref.hash)
-        return next((table.prune(before.number if before else -1) for table in tables), None)
-
-    def _view(self) -> None:
-        """Decide one view on the final blocks, and seal it."""
-        heads = tuple(
-            SeenHead(block.chain, block.number, block.hash, block.account_root, block.timestamp)
-            for block in (chain.final(self.now) for chain in self._followed)
-        )
-        self.tick = max(self.tick + 1, 2 * (self.now - START))
-        self.view_number += 1
-        marks = sorted({ETH_USD: self.price * E8, USDC: E8, LTC: 80 * E8}.items())
-        seen = tuple(SeenPrice(market, price, self.now) for market, price in marks)
-        named = self.council.named(self.network, rotation_of(self.snapshot.state), self.tick)
-        bids = (self.orders.commitments, tuple(sorted(self.orders.bodies)))
-        body = ObservationBody(self.tick, heads, seen, *bids, next_key=named)
-        observed = [
-            AttachedObservation(i, member, body) for i, member in enumerate(self.setting.members)
-        ]
-        inputs = (self.setting, self, self.snapshot, self.view_number, self.tick, observed)
-        try:
-            result = derive(*inputs, self.orders.bodies)
-        except (ArithmeticError, LookupError, ValueError) as error:
-            raise Violation("derivation", repr(error)) from error
-        assert not isinstance(result, MissingInputs)
-        self.snapshot, _ = result
-        require(not self.snapshot.failures, "derivation", str(self.snapshot.failures))
-        for chain, ref in zip(self._followed, self.snapshot.header.cut, strict=True):
-            chain.table = chain.table.prune(ref.number)
-        if self.snapshot.decisions:
-            leaves = self.snapshot.leaves(self.setting)
-            seal = self.council.seal(self.view_number, self.snapshot.root)
-            for place, decision in enumerate(self.snapshot.decisions, start=1):
-                self.sealed[decision.leaf] = (seal, merkle_proof(leaves, place))
-        if any(chain.halted for chain in self.chains):
-            self.disturbed = self.now
-        if decode(self.snapshot.state.rules["breakers"]).board or self.disturbed == self.now:
-            self.calm_since = self.now
-
-    def _setting(self) -> EpochSetting:
-        """Return the constants of the current epoch."""
-        members, epoch = self.council.members, self.council.epoch
-        return EpochSetting(
-            *(self.network, self.parameters, keccak(b"digest"), epoch, self.council.configs[epoch]),
-            *(members, faults(len(members)), quorum(len(members)), rules(self.network)),
-            lambda agreed: is_closed(epoch, agreed),
-            self.network.rule_set,
-        )
-
-    def _keep(self) -> None:
-        """Do the keepers' and the governor's duties; a fifth of the decisions comes a view late."""
-        self._rotate()
-        for decision in self.snapshot.state.outstanding:
-            if decision.leaf not in self.delayed and self.random.random() < 0.2:
-                self.delayed.add(decision.leaf)
-            elif decision.kind != "Award" and decision.chain <= len(self.chains):
-                self._deliver(decision)
-        for at, chain in enumerate(self.chains):
-            for leaf in queued_leaves(chain.table, chain.spec.vault):
-                self.counts["finished"] += not self.send(at, "Vault", "finish", leaf)
-            grades = rows(chain.table, chain.env.at["Breaker"], GRADED_TOPIC, 2, 3)
-            for (scope, action), data in list(grades):
-                if unsigned(data, 0) == BreakerLevel.CURSED:
-                    self.send(at, "Breaker", "lift", scope, action[-1], sender="deployer")
-                    self.disturbed = self.calm_since = self.now
-
-    def _rotate(self) -> None:
-        """Activate the next committee where its timelock is over, and begin its epoch."""
-        rotation = rotation_of(self.snapshot.state)
-        if rotation is None or not rotation.group_key:
-            return
-        seats = [member.address for member in rotation.selected]
-        for at in range(len(self.chains)):
-            self.counts["seated"] += not self.send(at, "Committee", "activate", seats)
-        if rotation.closed:
-            self.council.succeed(rotation.next_committee(self.network).config, seats)
-            self.setting = self._setting()
-
-    def _deliver(self, decision: Decision) -> None:
-        """Deliver a decision as the relayer does: under its seal, or else under the votes."""
-        at, (seal, proof) = decision.chain - 1, self.sealed[decision.leaf]
-        chain, (epoch, view, root, *_) = self.chains[at], seal
-        if leaf_used(chain.table, decision.contract, decision.leaf):
-            return
-        if decision.kind in BY_VOTES:
-            votes = self.council.votes(epoch, view, root)
-            refused = self.submit(at, decision_call_by_votes(decision, votes, proof))
-        elif epoch in chain.revoked:
-            refused = NEEDS_VOTES
-        else:
-            refused = self.submit(at, decision_call(decision, seal, proof))
-        if refused == NEEDS_VOTES:
-            votes = self.council.votes(epoch, view, root)
-            if root not in chain.voted and self.send(at, "Snapshots", "ensure_votes", *votes):
-                return
-            chain.voted.add(root)
-            refused = self.submit(at, decision_call(decision, (epoch, view, root, 0, 0, 0), proof))
-        late = not refused or any(reason in refused for reason in LATE)
-        require(late, "service", f"an honest {decision.kind} was refused: {refused}")
-        if decision.kind == "Revocation" and not refused:
-            chain.revoked.add(int(decision.fields[0]))  # type: ignore[arg-type]  # its layout
-        self.counts[decision.kind] += 1
-
-    def _fill(self, at: int) -> None:
-        """Fill the orders that have a price by now."""
-        for actor in [actor for order_chain, actor in sorted(self.ordered) if order_chain == at]:
-            while not self.send(at, "Perps", "fill", self.id(actor), self.id("passer-by")):
-                self.counts["filled"] += 1
-            if not self.chains[at].env.call("Perps", "waiting", self.id(actor)).value:
-                self.ordered.remove((at, actor))
 
     # --- moves
 
@@ -426,13 +195,6 @@ class Campaign:
     def _halt(self, at: int, actor: str) -> None:
         self.chains[at].halted_until = self.now + self.random.randint(60, 2 * HOUR)
 
-    def order(self, at: int, actor: str, size: int, *, closes: bool = False) -> bool:
-        """Place an order; return whether the venue took it."""
-        if not size or self.send(at, "Perps", "order", 0, ETH_USD, size, closes, 0, sender=actor):
-            return False
-        self.ordered.add((at, actor))
-        return True
-
     def _trade(self, at: int, actor: str) -> None:
         """Open or grow a position, with new credit or with what is left of the old."""
         if self.random.random() < 0.7:
@@ -449,12 +211,6 @@ class Campaign:
 
     def _withdraw(self, at: int, actor: str) -> None:
         self.ask(at, actor, self.balance(at, self.id(actor)) * self.random.randint(1, 100) // 100)
-
-    def ask(self, at: int, actor: str, amount: int) -> str:
-        """Request a withdrawal; return why that failed, or an empty string."""
-        env = self.chains[at].env
-        args = (0, env.at["DevToken"], amount, env.actor(actor))
-        return self.send(at, "Vault", "request_withdraw", *args, sender=actor) if amount else "none"
 
     def _save(self, at: int, actor: str) -> None:
         """Let a saver ask for ten dollars."""

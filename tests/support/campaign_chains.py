@@ -21,7 +21,16 @@ from keeper.settings.network import ChainSpec, Feed, Token
 from keeper.snapshot.decisions import CutBlock
 from keeper.transactions.calls import contract_address
 from tests.support.campaign_committee import SoloCommittee
-from tests.support.contracts import BREAKER_STEPS, E8, ETH_USD, NETWORK, USD, ZERO, account_id
+from tests.support.contracts import (
+    BREAKER_STEPS,
+    BTC_USD,
+    E8,
+    ETH_USD,
+    NETWORK,
+    USD,
+    ZERO,
+    account_id,
+)
 from tests.support.revm_chain import Swift
 
 START, HOUR = 1_700_000_000, 3_600
@@ -29,6 +38,8 @@ CAP = 20_000 * USD
 """The hourly limit of what a seal alone may move in one contract."""
 EXIT_S, BIG_S, PUBLIC_S = 72 * HOUR, 2 * HOUR, HOUR
 USDC = symbol("USDC")
+FEEDS = {ETH_USD: ("ETH feed", 2_000 * E8), BTC_USD: ("BTC feed", 40_000 * E8)}
+"""The alias and the first price of each market's feed."""
 
 
 @cache
@@ -58,7 +69,24 @@ class ReleaseChain(Swift):
             self.call(name, "bind", self.at[other], sender="deployer")
 
 
-def deploy(chain: int, commit: str, markets: tuple[bytes, ...]) -> tuple[Swift, ChainSpec]:
+@dataclass(frozen=True)
+class Terms:
+    """The arguments of a chain's vault and venue. `markets` has keys of `FEEDS`."""
+
+    hourly_limit: int = CAP
+    markets: tuple[bytes, ...] = (ETH_USD,)
+    feed_age_s: int = HOUR
+    threshold_ppm: int = 5_000
+    skew_scale: int = 10**14
+    fill_fee: int = 0
+
+
+SMALL_TERMS = Terms()
+
+
+def deploy(
+    chain: int, commit: str, markets: tuple[bytes, ...], terms: Terms = SMALL_TERMS
+) -> tuple[Swift, ChainSpec]:
     """Return a chain with every contract that holds or moves money; chain 1 is the hub."""
     env, hub = ReleaseChain(id=chain, time=START, commit=commit), chain == 1
     for _ in range(chain):  # addresses differ between chains
@@ -74,20 +102,20 @@ def deploy(chain: int, commit: str, markets: tuple[bytes, ...]) -> tuple[Swift, 
         bonds = env.deploy("Bonds", snapshots, deployer, 10**18, 14 * day, day, 7 * day, 10**5)
     awards = env.deploy("Awards", snapshots, bonds)
     env.deploy("Escrow", snapshots, 168 * HOUR)
-    env.deploy("DevFeed", "ETH / USD", 2_000 * E8, alias="ETH feed")
+    feed_of = {
+        one: env.deploy("DevFeed", *FEEDS[one], alias=FEEDS[one][0]) for one in terms.markets
+    }
     receivers = [account_id(bytes(19) + bytes([at])) for at in range(4)]
     house = account_id(contract_address(deployer, env.nonce(deployer)))
-    rates = (50_000, 30_000, 500, 25_000, 10_000, 10**14, 5_000, 500_000)
-    market = (ETH_USD, env.at["ETH feed"], HOUR, 8, *rates)
+    rates = (50_000, 30_000, 500, 25_000, 10_000, terms.skew_scale, terms.threshold_ppm, 500_000)
+    traded = [(one, feed, terms.feed_age_s, 8, *rates) for one, feed in feed_of.items()]
     place = (snapshots, awards, env.at["Escrow"], house, receivers)
-    env.deploy("Perps", *place, PUBLIC_S, ZERO, 0, [market])
+    env.deploy("Perps", *place, PUBLIC_S, ZERO, terms.fill_fee, traded)
     env.deploy("House", snapshots)
     token = env.deploy("DevToken", "Dollar", "USDC", 6)
     env.deploy("Intents", snapshots, 168 * HOUR, *([] if commit else [[(token, USD)]]))
-    delays = (BIG_S, EXIT_S, 14 * 24 * HOUR)
-    env.deploy(
-        "Vault", snapshots, *delays, [(token, CAP)], [env.at["Perps"]], *([] if commit else [ZERO])
-    )
+    delays, limits = (BIG_S, EXIT_S, 14 * 24 * HOUR), [(token, terms.hourly_limit)]
+    env.deploy("Vault", snapshots, *delays, limits, [env.at["Perps"]], *([] if commit else [ZERO]))
     for name in ("Vault", "Perps"):
         env.bind(name, "Breaker")
     for name in ("Escrow", "Intents"):
@@ -99,7 +127,7 @@ def deploy(chain: int, commit: str, markets: tuple[bytes, ...]) -> tuple[Swift, 
         env.deploy("Standby", snapshots, [(token, USD)])
         names.append("Standby")
     contracts = sorted((name, env.at[name]) for name in [*names, "Vault"] + ["Bonds"] * hub)
-    feeds = tuple(Feed(one, env.at["ETH feed"]) for one in sorted(markets))
+    feeds = tuple(Feed(one, feed_of.get(one, feed_of[ETH_USD])) for one in sorted(markets))
     tokens = (Token(USDC, token, 6),)
     version = 0 if commit else CURRENT_VERSION
     return env, ChainSpec(

@@ -3,12 +3,10 @@
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from keeper.chain.index.observation import SeenCommitment
 from keeper.common.abi import word
 from keeper.contracts.order import OnchainOrder, OrderTerms, resolve
-from keeper.snapshot.competition.bids import PAYEE_PREFIX, Bid, BidVector, make_vector
+from keeper.snapshot.competition.bids import PAYEE_PREFIX, Bid
 from keeper.snapshot.competition.order_state import OrderAward
-from keeper.snapshot.competition.state import AwardState, decode
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_committee import FOUNDERS
 from tests.support.campaign_invariants import require
@@ -28,8 +26,6 @@ class Orders:
 
     def __init__(self, run: "Campaign") -> None:
         self.run = run
-        self.vectors: list[BidVector] = []
-        self.bodies: dict[bytes, bytes] = {}
         self.forfeited = Counter[str]()
         """Founder → the locks of the awards that it chose not to deliver."""
         self.owed, self.owed_since, self.funded = 0, run.now, False
@@ -42,15 +38,6 @@ class Orders:
         """Record a forged settlement. It ends an award unless the rules have seen the fill."""
         rebate = self.rebates.pop(order, 0)
         self.waived |= {total + rebate for total in self.waived}
-
-    @property
-    def commitments(self) -> tuple[SeenCommitment, ...]:
-        """The commitments that every member reports."""
-        return tuple(sorted(SeenCommitment(v.view, v.bidder, v.commitment) for v in self.vectors))
-
-    @property
-    def _state(self) -> AwardState:
-        return decode(self.run.snapshot.state.rules["award"])
 
     @property
     def _from_input(self) -> bool:
@@ -66,7 +53,7 @@ class Orders:
 
     def _award(self, order: bytes) -> OrderAward | None:
         return next(
-            (award for award in self._state.orders.awards if award.task.order == order), None
+            (award for award in self.run.auctions.orders.awards if award.task.order == order), None
         )
 
     def move(self, at: int, actor: str, ending: str = "") -> None:
@@ -133,26 +120,15 @@ class Orders:
         return resolved.order_id, resolved.fill_instructions[0].origin_data
 
     def _auction(self, order: bytes, bids: dict[str, int]) -> OrderAward | None:
-        if all(task.order != order for task in self._state.orders.tasks):
+        if all(task.order != order for task in self.run.auctions.orders.tasks):
             return None
         return self._award(order) if self.bid(order, bids) else None
 
     def bid(self, order: bytes, bids: dict[str, int]) -> bool:
         """Commit to founders' rebates and reveal them; return whether a round was open."""
-        run, state = self.run, self._state
-        if not state.collecting:
-            return False
-        for name, rebate in bids.items():
-            keeper = run.chains[0].env.actor(name)
-            rows = [Bid(order, rebate), Bid(PAYEE_PREFIX + keeper, 0)]
-            self.vectors.append(make_vector(state.collecting, keeper, rows, bytes(32)))
-        run.let_pass(1)
-        while run.network.rule_set >= 3 and state.collecting in self._state.late:
-            run.let_pass(1)
-        self.bodies = {vector.commitment: vector.encode() for vector in self.vectors}
-        run.let_pass(1)
-        self.vectors, self.bodies = [], {}
-        return True
+        hub = self.run.chains[0].env
+        payees = {name: Bid(PAYEE_PREFIX + hub.actor(name), 0) for name in bids}
+        return self.run.bid({name: [Bid(order, bids[name]), payees[name]] for name in bids})
 
     def check(self) -> None:
         """Check that the user gets every rebate in time, and never more."""

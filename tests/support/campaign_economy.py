@@ -1,0 +1,278 @@
+"""A hub and two venues with a deployment's limits, for tests of who gains and who pays.
+
+    net = Economy(rule_set=3)
+    net.lend(LARGE, "lender", 1_000_000)
+    net.settle()
+    net.enter((LARGE, "trader", -500_000))
+    net.move_to(2_400)
+    net.close(LARGE, "trader")
+    net.settle()
+    gain = net.cash_out("trader")
+
+Members are honest and prompt: they deliver every decision, fill every order, and bid for and
+execute every task. Amounts and prices are dollars. Each name is a person with one account.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import replace
+from fractions import Fraction
+from typing import Any
+
+from keeper.common.merkle import merkle_proof, merkle_root
+from keeper.common.units import PPM
+from keeper.contracts.calls import execute
+from keeper.contracts.records.escrow import FlowLeg, FlowTerms
+from keeper.contracts.records.positions import pool_account
+from keeper.margin.engine import AccountMargin
+from keeper.network.deploy.creation import FILL_FEE, HOURLY_LIMIT_UUSD
+from keeper.settings.parameters import Parameters
+from keeper.settings.rules import RULE_SETS
+from keeper.snapshot.clearing import breakers
+from keeper.snapshot.competition.bids import Bid
+from keeper.snapshot.competition.state import OpenAward
+from tests.support.campaign_chains import FEEDS, HOUR, USDC, Chain, Terms, deploy
+from tests.support.campaign_committee import FOUNDERS
+from tests.support.campaign_network import ModelledNetwork
+from tests.support.contracts import BTC_USD, E8, ETH_USD, NETWORK, USD
+
+HUB, SMALL, LARGE = CHAINS = range(3)
+SLOW_S, FAST_S = 960, 2
+"""The finality of Ethereum's rollups, and that of a fast chain."""
+DEPLOYED = Terms(HOURLY_LIMIT_UUSD, (ETH_USD, BTC_USD), 2 * HOUR, 500, fill_fee=FILL_FEE)
+SAVINGS = 9_000_000
+"""Other people's collateral in each vault, against which the breakers measure outflows."""
+
+
+class Economy(ModelledNetwork):
+    """See the module.
+
+    Args:
+        rule_set: the keepers' rules.
+        final_s: the time after which a block of any chain is final.
+        insurance: the insurance fund's first balance.
+        terms: the contracts' arguments.
+        govern: changes the parameters of the set "main".
+    """
+
+    def __init__(
+        self,
+        rule_set: int = RULE_SETS[-1],
+        final_s: int = SLOW_S,
+        insurance: int = 100_000,
+        terms: Terms = DEPLOYED,
+        govern: Callable[[Parameters], Parameters] = lambda parameters: parameters,
+    ) -> None:
+        self.final_s, self._govern = final_s, govern
+        self.price, self.btc_price, self.usdc = 2_000.0, 40_000.0, 1.0
+        self.ratio = 0.095 if final_s <= FAST_S else 0.33
+        """The collateral that just opens a dollar of position, at `FAST_S` and at `SLOW_S`."""
+        self.bid_share = 0.9
+        """The share of a task's bonus that keepers bid."""
+        self.stale: set[tuple[int, str]] = set()
+        """(chain, alias) of the feeds that get no update."""
+        self.trips: set[str] = set()
+        """The names of the breakers that have tripped."""
+        self.awards: list[OpenAward] = []
+        """The awards that were executed."""
+        self.paid_in = defaultdict[str, float](float)
+        deployed = [deploy(at + 1, "", (ETH_USD, BTC_USD, USDC), terms) for at in CHAINS]
+        super().__init__([Chain(*one, Fraction(1), final_s) for one in deployed], rule_set)
+        if insurance:
+            self.fund(HUB, self.insurance, insurance * USD)
+        for at, chain in enumerate(self.chains):
+            self.fund(at, self.id("saver"), SAVINGS * USD)
+            chain.close()
+
+    def _parameters(self) -> Parameters:
+        return self._govern(super()._parameters())
+
+    def _marks(self) -> dict[bytes, int]:
+        prices = {ETH_USD: self.price, BTC_USD: self.btc_price, USDC: self.usdc}
+        return {market: int(price * E8) for market, price in prices.items()}
+
+    def adopt(self, rule_set: int) -> None:
+        """Derive the next views under a later rule set."""
+        self.setting = replace(self.setting, rule_set=rule_set)
+
+    # --- time
+
+    def let_pass(self, seconds: int, *, fill: bool = True) -> None:
+        """Make one block on each chain, and one view."""
+        self.now += seconds
+        marks = self._marks()
+        for at, chain in enumerate(self.chains):
+            chain.go_on(self.now)
+            for market, (feed, _) in FEEDS.items():
+                if (at, feed) not in self.stale:
+                    self.send(at, feed, "set_answer", marks[market], sender="deployer")
+            if fill:
+                self._fill(at)
+        self._view()
+        self._keep()
+        board = breakers.decode(self.snapshot.state.rules["breakers"]).board
+        self.trips |= {trip.rule.name for trip in board}
+
+    def wait(self, periods: int = 1) -> None:
+        """Let finality periods pass, with the liquidations that become due."""
+        for seconds in (5, self.final_s + 5) * periods:
+            self.let_pass(seconds)
+            self.liquidate()
+
+    def settle(self) -> None:
+        """Wait until credits have expired and results are paid."""
+        for _ in range(4):
+            self.wait()
+            self.let_pass(700)
+
+    def move_to(self, price: float, most: float = 0.03) -> None:
+        """Move the price by at most a share in each finality period."""
+        while self.price != price:
+            self.price = max(self.price * (1 - most), min(self.price * (1 + most), price))
+            self.let_pass(300)
+            self.wait()
+
+    def liquidate(self) -> None:
+        """Bid for the open tasks, and let the winners execute their awards."""
+        bids = [
+            Bid(task.target.subject, max(task.reserve, int(task.bonus * self.bid_share)))
+            for task in self.auctions.tasks
+        ]
+        if not bids or not self.bid(dict.fromkeys(FOUNDERS, bids)):
+            return
+        decisions = {decision.leaf: decision for decision in self.snapshot.decisions}
+        awards = [award for award in self.auctions.awards if award.leaf in decisions]
+        self.let_pass(4)
+        for award in awards:
+            decision, winner = decisions[award.leaf], self.council.bonded[award.ranks[0]]
+            call = execute(decision, *self.sealed[award.leaf], award.task.size, self.id(winner))
+            if not self.submit(decision.chain - 1, call, winner):
+                self.awards.append(award)
+
+    # --- transactions
+
+    def must(
+        self, at: int, name: str, function: str, *args: object, sender: str = "anyone"
+    ) -> None:
+        """Send a transaction that the contract has to accept."""
+        refused = self.send(at, name, function, *args, sender=sender)
+        assert not refused, refused
+
+    def put(self, who: str, dollars: float) -> None:
+        """Deposit new dollars on the hub."""
+        self.fund(HUB, self.id(who), int(dollars * USD))
+        self.paid_in[who] += dollars
+
+    def lend(self, at: int, who: str, dollars: int) -> None:
+        """Deposit new dollars, and ask to lend them to a pool."""
+        self.put(who, dollars)
+        self.must(at, "House", "lend", 0, dollars * USD, sender=who)
+
+    def leave(self, at: int, who: str) -> None:
+        """Ask to redeem all shares of a pool."""
+        self.must(at, "House", "leave", 0, PPM, sender=who)
+
+    def credit(self, at: int, who: str, notional: float) -> None:
+        """Request the credit for a position's margin and fee."""
+        self.must(at, "Perps", "request_credit", 0, int(abs(notional) * 0.0507 * USD), sender=who)
+
+    def open(self, at: int, who: str, notional: float) -> None:
+        """Order a long in ETH, or a short if the notional is negative."""
+        self.must(at, "Perps", "order", 0, ETH_USD, self.units(notional), False, 0, sender=who)
+        self.ordered.add((at, who))
+
+    def enter(self, *positions: tuple[int, str, float]) -> None:
+        """Deposit the least collateral for each (chain, person, notional), and open it."""
+        for at, who, notional in positions:
+            self.put(who, self.ratio * abs(notional))
+            self.credit(at, who, notional)
+        self.wait(2)
+        for position in positions:
+            self.open(*position)
+        self.wait()
+
+    def close(self, at: int, who: str) -> None:
+        """Order the close of a position in ETH, if there is one."""
+        self.order(at, who, self.size(at, who), closes=True)
+
+    def trade_leg(
+        self, at: int, who: str, size: int, *, opens: bool = True, index: int = 0
+    ) -> FlowLeg:
+        """Return a flow's leg that opens or reduces a position in ETH."""
+        env, side = self.chains[at].env, (1 if size > 0 else 2) if opens else 0
+        head = (
+            self.chains[at].spec.id,
+            env.at["Escrow"],
+            env.actor(who),
+            env.at["DevToken"],
+            abs(size),
+        )
+        return FlowLeg(*head, bytes([side]) + bytes(31), 0, env.at["Perps"], ETH_USD, index)
+
+    def lock(self, *legs: tuple[str, FlowLeg]) -> bytes:
+        """Lock each (payer, leg) of one flow, and return the flow's id."""
+        self.counts["flows"] += 1
+        terms = FlowTerms(self.network.hub, self.counts["flows"], 0, self.now + 300)
+        hashes = [leg.hash for _, leg in legs]
+        for who, leg in legs:
+            args = (terms.struct, merkle_root(hashes), merkle_proof(hashes, leg.index), leg.struct)
+            self.must(leg.chain - 1, "Escrow", "prepare", *args, sender=who)
+        return terms.flow_id(NETWORK, hashes)
+
+    def pay(self, flow: bytes, who: str, leg: FlowLeg) -> str:
+        """Execute or refund a leg; return why that failed, or an empty string."""
+        self.ordered.add((leg.chain - 1, who))
+        return self.send(leg.chain - 1, "Escrow", "pay", flow, leg.struct)
+
+    def withdraw_most(self, *people: str, halvings: int = 8) -> None:
+        """Withdraw on the hub as much as keepers release, by requests that halve."""
+        balances = {who: self.balance(HUB, self.id(who)) for who in people}
+        for halved in range(halvings + 1):
+            for who, balance in balances.items():
+                self.ask(HUB, who, min(balance >> halved, self.balance(HUB, self.id(who))))
+            self.wait(2)
+        for who in people:
+            self.ask(HUB, who, 1)  # a refused request would stay open
+        self.wait(2)
+
+    def cash_out(self, *people: str) -> float:
+        """Withdraw all balances, and return the gain in the people's wallets."""
+        for who in people:
+            for at in CHAINS:
+                self.ask(at, who, self.balance(at, self.id(who)))
+        self.wait(3)
+        return self.cash(*people) - sum(self.paid_in[who] for who in people)
+
+    # --- readings
+
+    def read(self, at: int, function: str, *args: object) -> Any:
+        """Call a view function of a venue."""
+        return self.chains[at].env.call("Perps", function, *args).values[0]
+
+    def units(self, notional: float) -> int:
+        """Return the size of a position in ETH at the current price."""
+        return int(notional * E8 / self.price)
+
+    def position(self, at: int, who: str) -> int:
+        """Return the signed size of a position in ETH."""
+        return int(self.read(at, "position", self.id(who), ETH_USD)[0])
+
+    def tokens(self, account: bytes) -> float:
+        """Return an account's dollars in all vaults."""
+        return sum(self.balance(at, account) for at in CHAINS) / USD
+
+    def pool_id(self, at: int) -> bytes:
+        """Return the account of a venue's pool."""
+        return pool_account(self.network, self.chains[at].spec.id)
+
+    def pool(self, at: int) -> float:
+        """Return a pool's dollars in all vaults."""
+        return self.tokens(self.pool_id(at))
+
+    def cash(self, *people: str) -> float:
+        """Return the dollars in the people's wallets."""
+        return sum(self.wallet(at, who) for at in CHAINS for who in people) / USD
+
+    def margin(self, who: str) -> AccountMargin:
+        """Return the rules' margin of an account."""
+        return self.snapshot.margins[self.id(who)]
