@@ -172,8 +172,10 @@ class Rules:
     frees_excused_locks: bool = False
     """An excused winner's bond is free at once, so a halted chain does not keep it locked."""
     merges_penalties: bool = False
-    """A keeper's penalties that wait for a place are added up, so that it cannot escape them by
-    their number."""
+    """A keeper's penalties that wait for a place are added up, and none is dropped, so that it
+    cannot escape them by their number."""
+    skips_blocked_hedges: bool = False
+    """A hedge whose larger side cannot be liquidated takes no place among the tasks."""
 
     # Orders and flows
 
@@ -324,6 +326,7 @@ RULES_4 = replace(
     shares_tasks_among_chains=True,
     frees_excused_locks=True,
     merges_penalties=True,
+    skips_blocked_hedges=True,
 )
 
 RULES = {1: RULES_1, 2: RULES_2, 3: RULES_3, 4: RULES_4}

@@ -40,7 +40,13 @@ from keeper.snapshot.competition.rounds import (
     RoundStep,
     required_reveals,
 )
-from keeper.snapshot.competition.state import MAX_CHARGES, AwardState, OpenAward, decode
+from keeper.snapshot.competition.state import (
+    MAX_CHARGES,
+    MAX_MERGED_CHARGES,
+    AwardState,
+    OpenAward,
+    decode,
+)
 from keeper.snapshot.competition.task import LiquidationTask, bond_lock
 from keeper.snapshot.competition.task_size import TaskSizer
 from keeper.snapshot.competition.turns import HeldAwards, backed_ranks, backers_needed
@@ -123,6 +129,9 @@ class CompetitionStep:
         if not self.context.rules.chain_queues:
             awards.sort(key=lambda award: award.task.id)
         cooling_down = penalties.cooling_down()
+        max_charges = None if self.context.rules.merges_penalties else MAX_CHARGES
+        if max_charges is None and len(penalties.due) >= MAX_MERGED_CHARGES:
+            free_bonds = FreeBonds({}, free_bonds.largest)
         order_step.auction(bids, free_bonds, cooling_down)
         duty_step.auction(bids, free_bonds, cooling_down)
         issued = penalties.issue()
@@ -138,7 +147,7 @@ class CompetitionStep:
             recent=tuple(self.recent[-self.rules.recent_awards :]),
             missed=tuple(record for _, record in sorted(penalties.missed.items())),
             windows=tuple((*key, *value) for key, value in sorted(self.sizer.window_usage.items())),
-            charges=tuple(penalties.due[:MAX_CHARGES]),
+            charges=tuple(penalties.due[:max_charges]),
             in_flight=tuple(penalties.in_flight),
             nonce=self.before.nonce + len(issued),
             epoch=self.context.epoch,

@@ -188,9 +188,16 @@ def required_closes(
         {position[1] for position in awarded} if context.rules.tasks_for_largest_accounts else ()
     )
 
+    blocked_hedges = set[bytes]()
+
     def needs_task(account: bytes) -> bool:
+        legs = context.legs[account]
+        if context.rules.skips_blocked_hedges and _is_blocked_hedge(legs, with_capacity):
+            blocked_hedges.add(account)
+            if len(blocked_hedges) > MAX_TASKS:  # each needs a plan, so the smaller ones wait
+                return False
         # An account looks unhealthy until its awards are final, even if they close enough.
-        if account not in with_award:
+        elif account not in with_award:
             return True
         inputs = (context, engine, account, markets, dict(windows), awarded, max_value)
         return any(_account_closes(*inputs, gas_doublings.get(account, 0), rates))
@@ -250,6 +257,13 @@ def _liquidatable_markets(context: Context, briefly_stale: AbstractSet[bytes]) -
 def _is_closable(leg: Leg, markets: AbstractSet[Market]) -> bool:
     is_position = leg.kind is LegKind.PERP and leg.size != 0
     return is_position and (leg.chain, leg.venue, leg.market) in markets
+
+
+def _is_blocked_hedge(legs: Sequence[Leg], markets: AbstractSet[Market]) -> bool:
+    """Return whether an account is both long and short, and cannot close one of its positions."""
+    positions = [leg for leg in legs if leg.kind is LegKind.PERP and leg.size]
+    has_both_sides = len({leg.size > 0 for leg in positions}) > 1
+    return has_both_sides and not all(_is_closable(leg, markets) for leg in positions)
 
 
 def _target(account: bytes, leg: Leg) -> Target:

@@ -1,9 +1,11 @@
-"""An account that only waits for its award to become final takes no place among the tasks."""
+"""An account that can get no task now takes no place among the tasks."""
+
+from dataclasses import replace
 
 import pytest
 
 from keeper.snapshot.competition import task
-from tests.support.clearing_model import BTC, ETH, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support.clearing_model import BTC, ETH, NETWORK, UNIT, USD, A, B, ClearingEnv, trader
 
 
 @pytest.mark.parametrize(("rule_set", "liquidated"), [(2, 2), (3, 4)])
@@ -25,3 +27,24 @@ def test_from_rule_set_3_on_awarded_accounts_hide_no_smaller_one(monkeypatch, ru
         assert len(env.competition.awards) > awards
         env.view()
     assert len({award.task.target.account for award in env.competition.awards}) == liquidated
+
+
+@pytest.mark.parametrize(("rule_set", "liquidated"), [(3, []), (4, [trader(9)])])
+def test_from_rule_set_4_on_blocked_hedges_hide_no_smaller_account(
+    monkeypatch, rule_set, liquidated
+):
+    monkeypatch.setattr(task, "MAX_TASKS", 2)
+    without_awards = replace(
+        NETWORK.chain(A),
+        contracts=tuple(one for one in NETWORK.chain(A).contracts if one[0] != "Awards"),
+    )
+    network = replace(NETWORK, chains=(without_awards, NETWORK.chain(B)))
+    env = ClearingEnv(network=network, rule_set=rule_set)
+    sizes = [(number, chain, size) for number in range(3) for chain, size in ((A, 90), (B, -20))]
+    for number, chain, size in (*sizes, (9, B, 5)):
+        quote = -size * env.value(ETH, UNIT)
+        env.chains[chain].set_position(trader(number), ETH, size * UNIT, quote)
+    for account, margin in env.view().margins.items():
+        env.deposit(account, A, margin.requirement - 10 * USD)
+    env.view()
+    assert [one.target.account for one in env.competition.tasks] == liquidated
