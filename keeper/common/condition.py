@@ -44,6 +44,7 @@ class Condition:
         venue: an account's venue, if its address has several accounts.
         tolerated: the keeper can do its work in spite of it. It counts only for a kind whose row
             leaves the readiness to the component.
+        venue_name: the venue as people read it. Unlike `venue`, it may change.
     """
 
     kind: str
@@ -53,6 +54,7 @@ class Condition:
     remedies: tuple[Remedy, ...] = ()
     venue: str = ""
     tolerated: bool = False
+    venue_name: str = ""
 
 
 class Reporter(Protocol):

@@ -195,6 +195,7 @@ class SignedOrderStatus:
         allowance, limit_left: the rest of the payer's approval and of the order's daily limit.
         until: its expiry, in unix seconds.
         unusable, warning: as in `FundingSource`.
+        condition: when the contract allows its use, for people.
     """
 
     digest: bytes
@@ -208,6 +209,7 @@ class SignedOrderStatus:
     until: int
     unusable: str
     warning: str
+    condition: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,6 +39,14 @@ class AccountStatus:
     gas: tuple[GasNeed, ...] = ()
     orders: tuple[SignedOrderStatus, ...] = ()
 
+    @property
+    def venue_name(self) -> str:
+        """Its venue for people: a market has its tokens in place of its id, once they are read."""
+        section, _, market = self.account.venue.partition("/0x")
+        if not market:
+            return section
+        return self.planned.state.place if self.planned else f"{section}/0x{market:.6}…"
+
 
 class OrderRow(ApiObject):
     """A protection order or a bridge order of a guarded account."""
@@ -54,6 +62,7 @@ class OrderRow(ApiObject):
     until: int  # its expiry, in Unix seconds
     unusable: str  # why it cannot be used now
     warning: str  # what is about to run out
+    condition: str  # when the contract allows its use, such as a stop price
 
 
 class GuardRow(
@@ -113,6 +122,7 @@ def _order_row(order: SignedOrderStatus) -> Json[OrderRow]:
         allowance_uusd=min(order.allowance, MAX_SHOWN_UUSD),
         limit_left_uusd=min(order.limit_left, MAX_SHOWN_UUSD),
         until=order.until, unusable=order.unusable, warning=order.warning,
+        condition=order.condition,
     ).json()  # fmt: skip
 
 

@@ -128,6 +128,8 @@ def explanation(
         ]
         swing = f"for a recent price swing of {state.swing:.1%}; a wider swing raises them"
         rows.append(("levels", swing))
+    if status.venue_name != account.venue:
+        rows.insert(1, ("market", status.venue_name))
     rows += [
         ("pair", pair_status.text or pair_status.group.name)
         for pair_status in guard.hedging.groups_of(account.key)
@@ -148,7 +150,8 @@ def explanation(
         (
             "order",
             f"{order.name}: {approx_dollars(order.limit_left)} is left of today's limit, until"
-            f" {date_text(order.until)}" + f"; {order.unusable}" * bool(order.unusable),
+            f" {date_text(order.until)}"
+            + "".join(f"; {text}" for text in (order.unusable, order.condition) if text),
         )
         for order in status.orders
     ]

@@ -117,7 +117,8 @@ class MorphoMarket:
         ):
             usd = 10**8  # a dollar stablecoin for which Uniswap has no price either
         if not any(price):
-            return [f"the oracle of market 0x{self._id.hex()} has no price"] * len(owners)
+            pair = f"{metadata.symbol(market.collateral)}/{metadata.symbol(market.loan)}"
+            return [f"the oracle of market {pair} has no price"] * len(owners)
         if not usd:
             return [f"there is no price of {metadata.symbol(market.loan)}"] * len(owners)
         pool = calls.decode_market_state((totals, price, rate), block_time_s)
@@ -143,7 +144,8 @@ class MorphoMarket:
                 Position(
                     owner, self.chain.id, min(NO_DEBT, raw.health_ppm(market, pool)),
                     (debt,) if owed else (), (collateral,) if raw.collateral else (),
-                    penalty_ppm=market.bonus_ppm, protocol="Morpho Blue",
+                    penalty_ppm=market.bonus_ppm,
+                    protocol=f"Morpho {collateral.symbol}/{debt.symbol}",
                 )
             )  # fmt: skip
         return positions

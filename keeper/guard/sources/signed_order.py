@@ -89,7 +89,7 @@ class SignedOrders(LoanSource, Generic[Current]):
             watched.attempts = 0
         self.latest[key, watched.digest] = current
         terms, reserve = watched.with_warning(view, terms), None
-        status = watched.status(view, terms, priced.asset if priced else None)
+        status = watched.status(view, terms, priced.asset if priced else None, loan.position)
         # An unusable order has no reserve, so that it is reported even while its funds are empty.
         terms = replace(terms, reserve="") if terms.unusable else terms
         if terms.reserve and priced is not None:

@@ -340,6 +340,7 @@ class GuardDashboard:
             (status.planned.state.health_ppm if status.planned else -1, status.account.key)
             for status in self._guard.statuses()
             if query in f"0x{status.account.owner.hex()} {status.account.venue.lower()}"
+            or query in status.venue_name.lower()
         ]
         return ["0x" + key.hex() for _, key in sorted(matches)]
 
@@ -364,6 +365,8 @@ class GuardDashboard:
             for reserve in sorted(funds, key=lambda reserve: -reserve.value)
             if reserve.value >= USD
         ] or ["none"]
+        for order in status.orders:
+            rows["Orders"].append(f"{title(order.name)}: {order.condition}")
         return [{"name": name, "value": "\n".join(lines)} for name, lines in rows.items()]
 
     def row(self, account: str) -> Json[PositionRow] | None:
@@ -384,7 +387,7 @@ class GuardDashboard:
             id=account,
             address="0x" + status.account.owner.hex(),
             name=short(status.account.owner),
-            where=state.place if state else status.account.venue,
+            where=state.place if state else status.venue_name,
             facts=" ".join(facts),
             summary=self._position_summary(status),
             state=URGENCY[status.protection.state],

@@ -187,5 +187,8 @@ def _current(status: AccountStatus, venue: str, funding_address: str, *, live: b
         kind = "guard_gas"  # the alert about the gas names the cause
     is_silent = kind in ("rescuing", "guard_gas")
     steps = () if is_silent else (remedy_of(status, funding_address, live=live),)
-    reason = f"for {subject}{venue and f' at {venue}'}, {protection.reason}"
-    return Condition(kind, subject, State.BAD, reason, steps, venue, not protection.is_failing)
+    name = venue and status.venue_name
+    reason = f"for {subject}{name and f' at {name}'}, {protection.reason}"
+    return Condition(
+        kind, subject, State.BAD, reason, steps, venue, not protection.is_failing, name
+    )

@@ -109,6 +109,8 @@ SubjectText = Callable[[Alert, bool], str]
 
 def subject_text(alert: Alert, resolved: bool) -> str:
     """Return the chain, account or keeper that an alert concerns; it may be empty."""
+    if alert.venue_name:
+        return f"{alert.about} at {alert.venue_name}"
     return chain_name(int(alert.about)) if alert.about.isdigit() else alert.subject
 
 

@@ -79,7 +79,7 @@ def portfolio_section(guard: Guard) -> Json[PortfolioSection]:
         accounts += [account] if account else []
         if len(rows) == MAX_ROWS:
             continue
-        name = f"{short(status.account.owner)} at {status.account.venue}"
+        name = f"{short(status.account.owner)} at {status.venue_name}"
         row = PortfolioRow(status.account.key.hex(), name, "unknown")
         if account and status.planned:
             row.positions = ", ".join(map(view.holding_text, account.holdings)) or "none"

@@ -78,7 +78,7 @@ def grade_account(
     """Grade one account. A keeper that is not live or not started yet gets only a warning."""
     state = status.protection.state
     protection = status.protection if running else while_stopped(status.protection)
-    name = f"{short(status.account.owner)} at {status.account.venue}"
+    name = f"{short(status.account.owner)} at {status.venue_name}"
     text = f"{name} is {protection.state.value}: {protection.reason}"
     if not running and (state is ProtectionState.PROTECTED or state in _TOLERABLE):
         return warning("guard", text, "Start the keeper: keeper run")

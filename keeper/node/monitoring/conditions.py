@@ -7,7 +7,7 @@ Both branches read `ALERT_KINDS`, so a keeper that is not ready never shows that
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import structlog
 
@@ -40,6 +40,7 @@ class Alert:
     cause: str
     remedies: tuple[Remedy, ...] = ()
     venue: str = ""
+    venue_name: str = field(default="", compare=False)
 
     @property
     def subject(self) -> str:
@@ -89,7 +90,9 @@ def alerts_of(conditions: Iterable[Condition]) -> list[Alert]:
         cause = condition.cause[:MAX_CAUSE_LENGTH]
         if condition.state is State.BAD and ALERT_KINDS[condition.kind].title:
             subject, remedies = condition.subject, condition.remedies
-            alert = Alert(condition.kind, subject, cause, remedies, condition.venue)
+            alert = Alert(
+                condition.kind, subject, cause, remedies, condition.venue, condition.venue_name
+            )
         elif _blocks(condition):
             alert = Alert("starting", "", cause)
         else:

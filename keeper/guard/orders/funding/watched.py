@@ -13,6 +13,7 @@ from keeper.guard.formatting import approx_dollars, duration
 from keeper.guard.loans.balances import ChainFunds
 from keeper.guard.loans.funding import EXPIRY_WARNING_S
 from keeper.guard.orders import reads
+from keeper.guard.orders.condition import condition_text
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.orders.funding.swaps import SwapQuote
 from keeper.guard.orders.model import (
@@ -26,7 +27,7 @@ from keeper.guard.orders.model import (
 )
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.port import FundingSource, SignedOrderStatus
-from keeper.guard.position import TokenPosition
+from keeper.guard.position import Position, TokenPosition
 from keeper.guard.rescue import reserve_id
 from keeper.guard.sources.port import ORDER_FAULTY_S
 from keeper.venues.tokens import decode_symbol, symbol_read
@@ -264,7 +265,11 @@ class WatchedOrder(Generic[OrderT]):
         return replace(source, warning=f"{text} for over {duration(ORDER_FAULTY_S)}")
 
     def status(
-        self, view: OrderView, source: FundingSource, asset: TokenPosition | None
+        self,
+        view: OrderView,
+        source: FundingSource,
+        asset: TokenPosition | None,
+        position: Position | None = None,
     ) -> SignedOrderStatus:
         """Return what /status shows. Without the asset's price, all amounts are 0."""
         held, allowance, left = (
@@ -275,7 +280,7 @@ class WatchedOrder(Generic[OrderT]):
             self.digest, "bridge" if isinstance(self.order, BridgeOrder) else "protection",
             self.order.terms.chain, source.name, held, 0 if source.unusable else source.capacity,
             allowance, left, self.order.terms.until, source.unusable,
-            source.warning,
+            source.warning, condition_text(self.order, position),
         )  # fmt: skip
 
 

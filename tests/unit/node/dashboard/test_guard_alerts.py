@@ -47,3 +47,15 @@ def test_an_account_that_cannot_be_read_ends_none_of_its_alerts():
     assert states.pop("unread") is State.BAD
     assert set(states.values()) == {State.UNKNOWN}
     assert {one.state for one in conditions("protected")} == {State.OK}
+
+
+def test_an_alert_names_a_market_by_its_tokens_and_keeps_its_id_as_the_key():
+    venue, place = "morpho/0x" + "ab" * 32, "Morpho WETH/USDC on Base"
+    planned = Mock(budget=DailyBudget(10**9), state=Mock(place=place))
+    protection = AccountProtection(ProtectionState.DEGRADED, "it is so")
+    accounts = ACCOUNT, GuardedAccount(ACCOUNT.owner, venue, ACCOUNT.settings)
+    statuses = [AccountStatus(account, protection, planned) for account in accounts]
+    found = AccountConditions().step(0, statuses, "0x11", live=False)
+    causes = {one.venue: one.cause for one in found if one.state is State.BAD}
+    assert causes[venue] == f"for 0x0000…0000 at {place}, it is so"
+    assert AccountStatus(accounts[1], protection).venue_name == "morpho/0xababab…"
