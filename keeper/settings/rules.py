@@ -105,6 +105,14 @@ class Rules:
     """Pool shares are priced one finality period later, and small claims are paid first."""
     prices_shares_in_flight: bool = False
     """A pool's value includes deposits and payments in flight, also before its first trade."""
+    borrowing_fee: bool = False
+    """Positions pay their pool a rate that rises with its utilization. Otherwise traders can keep
+    the lenders from withdrawing for years, at almost no cost."""
+    redeems_for_tokens: bool = False
+    """A lender keeps its shares, and their yield, until the pool has the tokens to redeem them."""
+    carries_small_losses: bool = False
+    """While an account has a position, its losses and fees add up to about ten dollars before
+    members pay the gas to collect them."""
 
     # Breakers
 
@@ -156,6 +164,9 @@ class Rules:
     """An award expires by the time of the view, also while its chain is halted."""
     plans_closes: bool = False
     """One plan chooses an account's closes and bonuses, so a hedge is not liquidated too far."""
+    caps_bonus_at_equity: bool = False
+    """A bonus takes at most the closed part's share of the account's equity, apart from a floor
+    for gas. Otherwise a bonus can make a solvent account insolvent, which insurance pays for."""
     tasks_for_largest_accounts: bool = False
     """The largest accounts get the tasks, except those whose awards close enough."""
     ages_tasks: bool = False
@@ -192,6 +203,9 @@ class Rules:
     """A flow commits only soon after its deadline for locking."""
     standby_orders: bool = False
     """Keepers bid for the duty to serve standby orders."""
+    shares_compensation: bool = False
+    """Owners of standby orders that are missed together share the compensation pro rata. Otherwise
+    the first owner that keepers miss in a crash can get all of the compensation."""
 
     # The committee
 
@@ -326,6 +340,11 @@ RULES_4 = replace(
     shares_tasks_among_chains=True,
     frees_excused_locks=True,
     merges_penalties=True,
+    borrowing_fee=True,
+    redeems_for_tokens=True,
+    carries_small_losses=True,
+    caps_bonus_at_equity=True,
+    shares_compensation=True,
     skips_blocked_hedges=True,
 )
 

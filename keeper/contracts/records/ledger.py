@@ -25,7 +25,7 @@ from keeper.common.codec import BigInt, CacheItems, Codec, Inline, OmitDefault
 from keeper.common.units import ChainId
 from keeper.contracts.port import Tables
 from keeper.contracts.records.events import leaf_used
-from keeper.contracts.records.pool import PoolShares
+from keeper.contracts.records.pool import BorrowingIndex, PoolShares
 from keeper.contracts.records.settled import Key as Key
 from keeper.contracts.records.settled import SettledAmounts
 from keeper.contracts.records.vault import FINISHED_TOPIC, STOPPED_TOPIC, queued_leaves
@@ -57,6 +57,7 @@ class LossLedger:
             ledger records this so that every reader of a stored state computes the same legs.
         default_market: the market that an unsettled leg names at a venue that has not traded yet
             (rule set 3). While it is empty, such a venue has no unsettled legs.
+        borrowing: venue's chain → the state of its pool's borrowing fee (rule set 4).
     """
 
     settled: Mapping[Inline[Key], BigInt] = field(default_factory=SettledAmounts)
@@ -67,6 +68,7 @@ class LossLedger:
     pool_shares: OmitDefault[Mapping[ChainId, PoolShares]] = field(default_factory=dict)
     credits_queued: OmitDefault[bool] = False
     default_market: OmitDefault[bytes] = b""
+    borrowing: OmitDefault[Mapping[ChainId, BorrowingIndex]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "settled", self.amounts)
@@ -121,7 +123,7 @@ class LossLedger:
         return replace(self, settled=settled, pending=tuple(still_pending), queued=tuple(queued))
 
     def book(self, entries: tuple[tuple[Key, int], ...]) -> "LossLedger":
-        """Return the ledger after entries without a transfer: a shared loss, or a pool deposit."""
+        """Return the ledger after entries without a transfer: a shared loss, deposit or fee."""
         return replace(self, settled=self.amounts.plus(entries))
 
     def encode(self) -> bytes:

@@ -179,3 +179,29 @@ class PoolShares:
             if lender.shares > redeemed:
                 lenders[account] = Lender(lender.shares - redeemed, lender.leaving - redeemed)
         return replace(self, lenders=lenders), amounts
+
+
+@dataclass(frozen=True, slots=True)
+class BorrowingIndex:
+    """The state of one pool's borrowing fee (keeper/snapshot/clearing/borrowing.py).
+
+    Args:
+        since, at: the unix times from and until which `accrued` counts.
+        accrued: the index's growth that no collection covers yet, as rate in ppm · seconds.
+        collecting: the growth that the collection under way charges, or 0 if there is none.
+        last_charged: the last account that this collection has charged.
+        rate_ppm: the yearly rate on notional, from `at` on.
+        yield_ppm: a year's fees at that rate, as a share of the pool's value.
+        reserved: the µUSD that traders keep lenders from withdrawing.
+        capacity: the µUSD that positions may reserve, without the queued withdrawals.
+    """
+
+    since: int
+    at: int
+    accrued: BigInt = 0
+    collecting: BigInt = 0
+    last_charged: bytes = b""
+    rate_ppm: int = 0
+    yield_ppm: BigInt = 0
+    reserved: BigInt = 0
+    capacity: BigInt = 0

@@ -31,6 +31,8 @@ MAX_PRICE_AGE_S = 300
 """Prices are kept for five minutes to compute their mean. Older prices count as this old."""
 MAX_GRACE_S = 4 * 3600
 """The limit in `Breaker.vy`: one pause cannot delay liquidations for longer."""
+MAX_BORROWING_RATE_PPM, MAX_BORROWING_PERIOD_S = 2 * PPM, 4 * 3600
+"""One period's borrowing fee stays below the trading fees for closing and reopening a position."""
 
 MAX_RANKS = 4
 """The limit in `awarding.vy`: the contracts cannot read an award that ranks more keepers."""
@@ -172,6 +174,15 @@ def _clearing(section: ClearingParameters, margin: MarginParameters) -> Iterator
     )
     yield bool(section.settlement_assets), "there is no settlement asset"
     yield set(section.settlement_assets) <= set(margin.asset_of), "a settlement asset is no asset"
+    yield 0 < section.borrowing_kink_ppm < PPM, "borrowing_kink_ppm is not between 0 and 100 %"
+    yield (
+        section.borrowing_kink_rate_ppm <= section.borrowing_max_rate_ppm <= MAX_BORROWING_RATE_PPM,
+        f"borrowing_max_rate_ppm is below the kink's rate or above {MAX_BORROWING_RATE_PPM}",
+    )
+    yield (
+        0 < section.borrowing_period_s <= MAX_BORROWING_PERIOD_S,
+        f"borrowing_period_s is not within 1 and {MAX_BORROWING_PERIOD_S}",
+    )
 
 
 def _competition(section: CompetitionParameters) -> Iterator[Check]:

@@ -21,6 +21,10 @@ class ClearingParameters:
         transfer_minimum: µUSD; a smaller amount is carried forward.
         credits_per_hour, releases_per_hour, transfers_per_hour, others_per_hour: the rates that
             size each chain's queues from rule set 4 on (capacity.py).
+        borrowing_kink_ppm: the utilization of a pool above which its borrowing rate rises steeply.
+        borrowing_kink_rate_ppm, borrowing_max_rate_ppm: the yearly rate on a position's notional at
+            that utilization, and at 100 %.
+        borrowing_period_s: the time between two collections of the borrowing fee.
     """
 
     settlement_assets: tuple[bytes, ...]
@@ -34,3 +38,7 @@ class ClearingParameters:
     releases_per_hour: OmitDefault[int] = 21_600
     transfers_per_hour: OmitDefault[int] = 72_000
     others_per_hour: OmitDefault[int] = 3_600
+    borrowing_kink_ppm: OmitDefault[int] = 800_000
+    borrowing_kink_rate_ppm: OmitDefault[int] = 120_000
+    borrowing_max_rate_ppm: OmitDefault[int] = 600_000
+    borrowing_period_s: OmitDefault[int] = 3_600

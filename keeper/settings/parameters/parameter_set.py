@@ -103,8 +103,14 @@ def unknown_to(rules: Rules, raw: bytes) -> list[str]:
     return [
         name
         for name in (_changed_optional(value) if version == VERSION else ())
-        if not (rules.rate_parameters if name.endswith("_per_hour") else rules.optional_parameters)
+        if not _has_parameter(rules, name)
     ]
+
+
+def _has_parameter(rules: Rules, name: str) -> bool:
+    if name.startswith("borrowing_"):
+        return rules.borrowing_fee
+    return rules.rate_parameters if name.endswith("_per_hour") else rules.optional_parameters
 
 
 def _changed_optional(value: object) -> Iterator[str]:

@@ -23,6 +23,9 @@ from keeper.snapshot.clearing.outstanding import Holding, field_bytes, reserved_
 from keeper.snapshot.decisions import Context
 
 PAR_E8 = 10**PRICE_DECIMALS
+CARRIED_LOSS = 10 * PPM
+"""Ten dollars: a tenth of an account's minimum capital, and 500 times a transfer's gas on a rollup.
+It does not apply to a network without minimums for gas, such as a devnet."""
 MAX_LEDGER_TRANSFERS = MAX_IN_FLIGHT["Transfer"] // 2
 """With this many transfers in flight on Bitcoin-family chains, a view adds none (rule set 3). They
 never expire, and an account pays about one an hour, so they could take the other chains' slots.
@@ -126,6 +129,18 @@ def min_transfer(context: Context, chain: ChainId) -> int:
         context.parameters.clearing.transfer_minimum,
         chain_parameters.transfer_minimum if chain_parameters else 0,
     )
+
+
+def carried_loss(context: Context) -> int:
+    """Return the µUSD below which the loss of an account with a position is not collected yet.
+
+    Each borrowing fee would otherwise cost members a transfer, or be read again in every netting
+    until a vault accepts it.
+    """
+    if not context.rules.carries_small_losses:
+        return 0
+    minimum = max(chain.transfer_minimum for chain in context.parameters.margin.chains)
+    return max(minimum, CARRIED_LOSS) if minimum else 0
 
 
 def available_balances(context: Context, reserved: Mapping[Holding, int]) -> VaultBalances:

@@ -24,12 +24,14 @@ from keeper.contracts.records.positions import pool_account
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import MAX_PER_ACCOUNT, Queues
-from keeper.snapshot.clearing.balances import VaultBalances
+from keeper.snapshot.clearing.balances import VaultBalances, paying_value
+from keeper.snapshot.clearing.borrowing import PoolUse, charge_borrowing
 from keeper.snapshot.clearing.credit import latest_expiry
 from keeper.snapshot.clearing.lenders import Lenders
 from keeper.snapshot.clearing.outstanding import field_int
 from keeper.snapshot.clearing.pool_value import holdings_at, pool_value
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision
+from keeper.snapshot.dust import DUST_UUSD
 
 LIFETIME_S = 3_600
 """Lifetime of a pool's credit. It can be long, because traders' credits expire within minutes of
@@ -44,7 +46,7 @@ MAX_PER_VIEW = 16
 def serve_pools(
     context: Context, ledger: LossLedger, balances: VaultBalances
 ) -> tuple[list[Decision], LossLedger, dict[ChainId, int]]:
-    """Serve liquidity providers, and issue the pools' credits.
+    """Serve liquidity providers, charge the borrowing fee, and issue the pools' credits.
 
     Returns:
         The credits, the ledger including the loans, and each pool's resulting value by chain. The
@@ -55,6 +57,7 @@ def serve_pools(
         return decisions, ledger, values
     capacity, lenders = _capacity(context), Lenders(context, balances)
     network, holdings_by_chain = context.network, holdings_at(context)
+    uses: dict[ChainId, PoolUse] = {}
     for spec, records in context.chains_at_cut():
         holdings = holdings_by_chain.get(spec.id)
         if holdings is None:
@@ -74,14 +77,19 @@ def serve_pools(
             now = clock.at_cut(context, spec.id)
             active_limit = max((limit.limit for limit in granted if limit.expiry >= now), default=0)
             # `at_risk` is the pool's loss on the open positions if prices gap.
-            needed = max(active_limit, perps.at_risk(spec, records))
+            at_risk = perps.at_risk(spec, records)
+            uncollected = _uncollected(context, spec.id, value.low, balances)
+            needed = max(active_limit, at_risk, uncollected)
             ledger, value = lenders.serve(spec, records, ledger, value, needed)
             values[spec.id] = value.low + stale_holdings  # `low` counts bad debts as lost
+            leaving = _leaving(ledger, spec.id, value.low)
+            reserved = max(at_risk, uncollected if leaving else 0)
+            uses[spec.id] = PoolUse(value.low, reserved, _limit(max(0, value.low - leaving)))
         if len(decisions) < capacity:
-            queued = ledger.pool_shares.get(spec.id, PoolShares()).withdrawal_queue(value.low)
-            decisions += _renewal(
-                context, spec, granted, max(0, value.low - sum(queued.values()) - stale_positions)
-            )
+            free = value.low - _leaving(ledger, spec.id, value.low) - stale_positions
+            decisions += _renewal(context, spec, granted, max(0, free))
+    if context.rules.borrowing_fee:
+        ledger = charge_borrowing(context, ledger, uses)
     return decisions, ledger, values
 
 
@@ -101,6 +109,23 @@ def zero_credits(context: Context) -> list[Decision]:
 def _capacity(context: Context) -> int:
     """Return how many pools may get a credit now. A pool does not wait in its chain's queue."""
     return Queues(context, CREDIT_LEAF.name, MAX_PER_VIEW).left
+
+
+def _limit(free: int) -> int:
+    return free * (PPM - RESERVE_PPM) // PPM
+
+
+def _leaving(ledger: LossLedger, chain: ChainId, value: int) -> int:
+    """Return the µUSD of a pool's value that lenders have asked to withdraw."""
+    return sum(ledger.pool_shares.get(chain, PoolShares()).withdrawal_queue(value).values())
+
+
+def _uncollected(context: Context, chain: ChainId, value: int, balances: VaultBalances) -> int:
+    """Return the part of a pool's value that it has no tokens for, such as open losses, µUSD."""
+    if not context.rules.redeems_for_tokens:
+        return 0
+    tokens = sum(map(paying_value, balances.spendable(pool_account(context.network, chain), chain)))
+    return value - tokens if value - tokens >= DUST_UUSD else 0
 
 
 def _stale_value(context: Context, values: Mapping[bytes, int]) -> int:
@@ -132,7 +157,7 @@ def _renewal(
 ) -> list[Decision]:
     """Return a new credit if the newest one expires soon, is too large, or is much too small."""
     newest = max(granted, key=lambda credit: credit.nonce)
-    limit = free * (PPM - RESERVE_PPM) // PPM
+    limit = _limit(free)
     has_time_left = newest.expiry - clock.now_on(context, spec.id) > LIFETIME_S // 2
     fits = newest.limit <= free and 4 * limit <= 5 * newest.limit  # it would grow by 25 % at most
     # A later expiry than consensus would set shows that a stolen key sealed the credit.

@@ -50,6 +50,7 @@ from keeper.snapshot.clearing.balances import (
     VaultBalance,
     VaultBalances,
     available_balances,
+    carried_loss,
     paying_amount,
     paying_value,
 )
@@ -161,12 +162,15 @@ class VenueClearing:
         not_traders = {self.pool, pot_account(self.context.network, venue)}
         loss, gain = self.context.parameters.clearing.transfer_minimum, self._smallest_payout()
         records = self.context.tables[self.spec.id]
-        large = large_results(self.spec, records, self.ledger.amounts, loss, gain)
+        carried = max(loss, carried_loss(self.context))
+        last = self._last_losses(loss) if carried > loss else set[bytes]()
+        large = large_results(self.spec, records, self.ledger.amounts, carried, gain) | last
         large.update(account for chain, _, account in self._in_flight if chain == self.spec.id)
         due = {
             account: amount
             for account, amount in self._due_at(self.spec, venue, large).items()
-            if account not in not_traders and not -loss < amount < gain
+            if account not in not_traders
+            and not -(loss if account in last else carried) < amount < gain
         }
         decisions, shares = list[Decision](), self._payouts(venue, due)
         for account in self._in_order(due):
@@ -176,6 +180,17 @@ class VenueClearing:
                 decisions += self._issue(self._pay(venue, account, shares[account]))
         self._charge_profits(venue)
         return decisions, self.ledger
+
+    def _last_losses(self, least: int) -> set[bytes]:
+        """Return the accounts that owe at least an amount here, and whose debt is not carried.
+
+        They have no position at this venue, or no equity that secures the debt.
+        """
+        book, chain = self.context.book, self.spec.id
+        legs = book.legs_where(lambda key: key[0] == LegKind.PERP and key[1] == chain)
+        sizes, quotes = book.positions.rows[1][legs], book.positions.rows[2][legs]
+        carries = book.owners(legs[sizes != 0]) & (book.columns.equity > 0)
+        return set(book.select(book.owners(legs[(sizes == 0) & (quotes <= -least)]) & ~carries))
 
     def _in_order(self, due: Mapping[bytes, int]) -> Iterator[bytes]:
         """Yield the accounts whose results this netting settles, while transfers have places."""

@@ -1,0 +1,32 @@
+"""Compute the borrowing rate of a liquidity pool, for the rules and for a trader's quote.
+
+    utilization    0 ──────── the kink ──────── 100 % and above
+    rate           0 ──── the kink's rate ───── the highest rate       linear in between
+
+A rate is in ppm of a position's notional per year. Longs and shorts pay the same rate, because
+either side can close first and leave the other's risk to the pool.
+"""
+
+from keeper.common.units import PPM, ceil_div
+from keeper.settings.parameters import ClearingParameters
+
+YEAR_S = 365 * 86_400
+
+
+def utilization_ppm(reserved: int, capacity: int) -> int:
+    """Return the reserved share of a pool's capacity, rounded up and at most 100 %."""
+    return min(PPM, ceil_div(reserved * PPM, max(1, capacity)))
+
+
+def borrowing_rate_ppm(utilization: int, parameters: ClearingParameters) -> int:
+    """Return the rate at a utilization in ppm, rounded up."""
+    kink, at_kink = parameters.borrowing_kink_ppm, parameters.borrowing_kink_rate_ppm
+    if utilization <= kink:
+        return ceil_div(at_kink * utilization, kink)
+    rise = parameters.borrowing_max_rate_ppm - at_kink
+    return at_kink + ceil_div(rise * (utilization - kink), PPM - kink)
+
+
+def borrowing_fee(notional: int, ppm_seconds: int) -> int:
+    """Return the µUSD that a notional pays for a rate multiplied by a time, rounded up."""
+    return ceil_div(notional * ppm_seconds, PPM * YEAR_S)
