@@ -303,6 +303,7 @@ def _account_closes(
         margin,
         pending,
         caps_bonus=context.network.contracts.award_names_bonus,
+        within_equity=context.rules.caps_bonus_at_equity,
         gas_doublings=gas_doublings,
         awarded_rates=awarded_rates,
     )

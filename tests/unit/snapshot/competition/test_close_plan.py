@@ -14,6 +14,7 @@ from keeper.margin.marks import Marks
 from keeper.network.runners.auction.market_view import market_view
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.close_plan import (
+    MIN_HEDGE_BONUS_PPM,
     ClosePlan,
     PositionClose,
     after_close,
@@ -89,13 +90,15 @@ class Account:
         )
         return self.engine.margin(self.engine.rows(legs))
 
-    def closes(self, limits=None, awarded=None) -> dict[int, PositionClose]:
+    def closes(self, limits=None, awarded=None, **options) -> dict[int, PositionClose]:
         awarded = awarded or {}
         rates = {
             self.engine.marks.rate(self.legs[at]).underlying: close.bonus_ppm
             for at, close in awarded.items()
         }
-        plan = ClosePlan(self.engine, RULES, self.legs, self.margin, awarded, awarded_rates=rates)
+        plan = ClosePlan(
+            self.engine, RULES, self.legs, self.margin, awarded, awarded_rates=rates, **options
+        )
         return plan.closes(limits or self.limits, 4)
 
     def value(self, closes) -> int:
@@ -321,3 +324,24 @@ def test_the_closes_are_the_same_whether_or_not_funding_is_settled(percent, thou
     account.legs[0] = replace(long, quote=long.quote - earned, funding=earned * 10**12 // long.size)
     assert account.after({}) == account.margin
     assert account.closes(awarded=awarded) == expected
+
+
+def test_bonuses_leave_a_solvent_account_solvent_also_in_two_rounds_of_awards():
+    ruined_without_the_cap = 0
+    for seed in SEEDS:
+        random = Random(seed)
+        values = [random.choice((1, -1)) * random.randint(300, 999) for _ in range(1 + seed % 4)]
+        account = Account(values, random.choice((0.1, 0.2, 0.4)))
+        ruined_without_the_cap += account.after(account.closes()).equity < 0
+        assert account.after(account.closes(within_equity=True)).equity >= 0, seed
+        first = account.closes({0: None}, within_equity=True)
+        others = dict.fromkeys(range(1, len(values)))
+        rest = account.closes(others, first, within_equity=True) if others else {}
+        assert account.after(first | rest).equity >= 0, seed
+    assert ruined_without_the_cap > len(SEEDS) // 2
+
+
+@pytest.mark.parametrize(("thousands", "rate"), [(1_000, MIN_HEDGE_BONUS_PPM), (1, 5_000)])
+def test_an_account_without_equity_pays_only_the_floor(thousands, rate):
+    account = Account([thousands], health=0)
+    assert account.closes(within_equity=True) == {0: PositionClose(account.legs[0].size, rate)}

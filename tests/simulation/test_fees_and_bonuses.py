@@ -1,0 +1,70 @@
+"""Who pays and who earns the borrowing fee and a liquidation's bonus, on the real contracts."""
+
+import pytest
+
+from keeper.contracts.records.ledger import decode
+from keeper.contracts.records.pool import BorrowingIndex
+from tests.support.campaign_economy import FAST_S, LARGE, Economy
+from tests.support.contracts import USD
+
+DAY_S = 86_400
+LENDERS = "first lender", "last lender"
+
+
+def with_pool(**options: int) -> Economy:
+    net = Economy(**options)
+    for lender in LENDERS:
+        net.lend(LARGE, lender, 500_000)
+    net.settle()
+    return net
+
+
+def borrowing(net: Economy) -> BorrowingIndex:
+    return decode(net.snapshot.state.rules["transfer"]).borrowing[net.chains[LARGE].spec.id]
+
+
+def test_traders_who_keep_the_lenders_from_leaving_pay_them_the_highest_rate():
+    net, size = with_pool(), 1_790_000
+    net.enter((LARGE, "long", size), (LARGE, "short", -size))
+    opened = net.now
+    for lender in LENDERS:
+        net.leave(LARGE, lender)
+    net.wait(2)
+    assert borrowing(net).rate_ppm == 600_000
+    net.let_pass(30 * DAY_S)
+    net.settle()
+    fees = 2 * size * 0.6 * (net.now - opened) / (365 * DAY_S)
+    for trader in ("long", "short"):
+        net.close(LARGE, trader)
+    net.settle()
+    net.settle()
+    trading_costs = 2 * size * 0.001
+    assert net.cash_out("long", "short") == pytest.approx(-fees - trading_costs, rel=0.003)
+    assert net.cash_out(*LENDERS) == pytest.approx(fees + 0.8 * trading_costs, rel=0.003)
+    assert net.pool(LARGE) < 1
+
+
+def test_a_lender_whose_capital_is_free_is_paid_within_three_finality_periods():
+    net = with_pool()
+    net.enter((LARGE, "long", 360_000))
+    net.wait()
+    assert borrowing(net).rate_ppm == pytest.approx(30_000, rel=0.01)
+    net.leave(LARGE, LENDERS[0])
+    net.wait(3)
+    assert net.tokens(net.id(LENDERS[0])) > 500_000
+    assert borrowing(net).rate_ppm == pytest.approx(60_000, rel=0.01)
+
+
+@pytest.mark.parametrize(("rule_set", "insurance_pays"), [(3, True), (4, False)])
+def test_insurance_pays_no_bonus_for_an_account_that_a_gap_leaves_solvent(rule_set, insurance_pays):
+    net = with_pool(rule_set=rule_set, final_s=FAST_S)
+    net.bid_share = 0
+    net.enter((LARGE, "owner", 1_000_000))
+    net.settle()
+    net.price = 1_814
+    net.let_pass(5)
+    assert 0 < net.margin("owner").equity < 2_000 * USD
+    net.wait(5)
+    net.settle()
+    assert net.position(LARGE, "owner") == 0
+    assert (net.tokens(net.insurance) < 100_000) == insurance_pays
