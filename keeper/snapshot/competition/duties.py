@@ -32,11 +32,13 @@ from keeper.snapshot.bitcoin import age_s
 from keeper.snapshot.breaker_levels import usable_chains
 from keeper.snapshot.competition.bids import MAX_PRICE
 from keeper.snapshot.competition.bond import FreeBonds
+from keeper.snapshot.competition.compensation import shared_penalties
 from keeper.snapshot.competition.duty_state import (
     DutyAward,
     DutyOutcome,
     DutyResult,
     DutyTask,
+    MissedDuty,
     Roster,
     StandbyState,
 )
@@ -170,14 +172,18 @@ class DutyStep:
             for (order_id, payee), total in self.roster.premiums.items()
             if (order := self._book.get(order_id)) and total > order.claimed(payee)[1]
         }
+        if self.context.rules.shares_compensation:
+            self._charge_together(outcomes)
         for duty, outcome in outcomes.items():
             result = DutyResult(duty.order, duty.keeper, duty.start, duty.end, outcome)
             order = self._book.get(duty.order)
             if order and outcome is DutyOutcome.MISSED:
-                result = self._charge(duty, order, result)
+                if not self.context.rules.shares_compensation:
+                    self._charge_in_order(self._miss(duty, order))
             elif order and outcome is DutyOutcome.SERVED:
-                result = _with_premium(duty, order, result, premiums)
-            self.state = replace(self.state, results=(*self.state.results, result)[-MAX_RESULTS:])
+                self._record(_with_premium(duty, order, result, premiums))
+            else:
+                self._record(result)
         if outcomes or len(premiums) < len(self.roster.premiums):
             duties = tuple(duty for duty in self.roster.duties if duty not in outcomes)
             self.roster = Roster(duties, premiums)
@@ -226,29 +232,72 @@ class DutyStep:
                 return at
         return 0
 
-    def _charge(self, duty: DutyAward, order: StandbyOrder, result: DutyResult) -> DutyResult:
-        """Charge a miss. Owners gain only from penalties up to the chain's cap in one window.
+    def _miss(self, duty: DutyAward, order: StandbyOrder) -> MissedDuty:
+        at = self._missed_request(duty, order)
+        return MissedDuty(duty, at, at + order.terms.window, order.terms.owner)
 
-        An owner with many orders could otherwise fill the window's blocks once, and collect on all.
-        `Bonds.vy` gives a beneficiary half of a charge, so the part above the cap is a second one.
+    def _charge_together(self, outcomes: Mapping[DutyAward, DutyOutcome]) -> None:
+        """Add this view's misses to the waiting ones, and charge those that need not wait."""
+        context, misses = self.context, dict.fromkeys(self.state.misses)
+        for duty, outcome in outcomes.items():
+            if outcome is DutyOutcome.MISSED and (order := self._book.get(duty.order)):
+                misses[self._miss(duty, order)] = None
+        for chain in sorted({miss.duty.chain for miss in misses}):
+            cap = max_penalty(context.network, chain, context.parameters)
+            of_chain = [miss for miss in misses if miss.duty.chain == chain]
+            for miss, shared in shared_penalties(of_chain, cap, self._judged_before(chain)):
+                self._charge(miss.duty, shared, miss.owner)
+                del misses[miss]
+        self.state = replace(self.state, misses=tuple(misses))
+
+    def _judged_before(self, chain: ChainId) -> int:
+        """Return the time of a chain's oldest request that can still be missed, or of its cut.
+
+        A halted chain delays a penalty by a day at most, so its keeper cannot unbond meanwhile.
         """
-        at, context = self._missed_request(duty, order), self.context
+        now = self.context.cut[chain].timestamp
+        orders = (self._book.get(duty.order) for duty in self.roster.duties if duty.chain == chain)
+        running = (
+            order.progress.requested_at
+            for order in filter(None, orders)
+            if order.progress.unfilled and now <= order.progress.requested_at + order.terms.window
+        )
+        return max(min(running, default=now), self._now - DUTY_S)
+
+    def _charge_in_order(self, miss: MissedDuty) -> None:
+        """Charge a miss under rule set 3, where the first owners of a window use up the cap."""
+        duty, context = miss.duty, self.context
         until, total = self.state.compensated.get(duty.chain, (0, 0))
-        if at > until:
-            until, total = at + order.terms.window, 0
+        if miss.requested > until:
+            until, total = miss.deadline, 0
         cap = max_penalty(context.network, duty.chain, context.parameters)
         shared = min(duty.lock, cap)
         total += shared
-        pays_owner = total <= cap and order.terms.owner != duty.keeper  # as `Bonds.vy` has it
+        pays_owner = total <= cap and miss.owner != duty.keeper  # as `Bonds.vy` has it
         if pays_owner:
             compensated = {**self.state.compensated, duty.chain: (until, total)}
             self.state = replace(self.state, compensated=compensated)
-        owner = order.terms.owner if pays_owner else bytes(20)
-        self._missed(Charge(duty.id, duty.keeper, shared, owner))
+        self._charge(duty, shared, miss.owner if pays_owner else None)
+
+    def _charge(self, duty: DutyAward, shared: int, owner: bytes | None) -> None:
+        """Charge a lock in two parts, because `Bonds.vy` gives a beneficiary half of a charge."""
+        if shared or not duty.lock:
+            self._missed(Charge(duty.id, duty.keeper, shared, owner or bytes(20)))
         if rest := duty.lock - shared:
             self._missed(Charge(keccak(duty.id), duty.keeper, rest, bytes(20)))
-        compensation = owner_share(shared // self._rules.bond_per_unit) if pays_owner else 0
-        return replace(result, penalty=duty.penalty, compensation=compensation)
+        compensation = owner_share(shared // self._rules.bond_per_unit) if owner else 0
+        result = DutyResult(duty.order, duty.keeper, duty.start, duty.end, DutyOutcome.MISSED)
+        self._record(replace(result, penalty=duty.penalty, compensation=compensation))
+
+    def _record(self, result: DutyResult) -> None:
+        self.state = replace(self.state, results=(*self.state.results, result)[-MAX_RESULTS:])
+
+    def locks(self) -> Counter[bytes]:
+        """Return each keeper's bond that its duties and its waiting penalties lock."""
+        locks = Counter(self.roster.locks)
+        for miss in self.state.misses:
+            locks[miss.duty.keeper] += miss.duty.lock
+        return locks
 
     # --- tasks and new duties
 
@@ -268,12 +317,14 @@ class DutyStep:
         cap = sum(stakes[: quorum(len(stakes))]) // self._rules.bond_per_unit
         roster, won = self.roster, list[DutyAward]()
         usage = _Usage(cap - roster.value, Counter(roster.locks), Counter(roster.guarded))
+        cooling_down = {*cooling_down, *(miss.duty.keeper for miss in self.state.misses)}
+        taken = len(roster.duties) + len(roster.premiums) + len(self.state.misses)
         for listed in self.state.tasks:
             if not (offers := _offers(listed, bids, cooling_down)):
                 continue
             order = self._book.get(listed.order)
             places = MAX_OPEN if roster.of(listed.order) else MAX_OPEN * 3 // 4
-            has_place = len(roster.duties) + len(roster.premiums) + len(won) < places
+            has_place = taken + len(won) < places
             if (
                 order is None
                 or not has_place

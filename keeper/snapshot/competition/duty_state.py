@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property, lru_cache
 
-from keeper.common.codec import BigInt, Codec, Inline
+from keeper.common.codec import BigInt, Codec, Inline, OmitDefault
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 
@@ -72,6 +72,16 @@ class DutyAward:
     def id(self) -> bytes:
         """Names the duty in a penalty."""
         return keccak(b"duty" + self.order + self.awarded.to_bytes(8, "big"))
+
+
+@dataclass(frozen=True, slots=True)
+class MissedDuty:
+    """A duty, the first and last second of the window that its keeper missed, and the owner."""
+
+    duty: DutyAward
+    requested: int
+    deadline: int
+    owner: bytes
 
 
 class DutyOutcome(StrEnum):
@@ -169,8 +179,9 @@ class StandbyState:
         capacity: the value of further locks that can get a duty.
         halts: loan's chain → the first and last second of its latest halt.
         compensated: loan's chain → the end of the latest period in which owners were compensated,
-            and the sum of those penalties.
+            and the sum of those penalties (rule set 3).
         last_view_s: the time of the latest view, while there are duties.
+        misses: those whose penalties wait for other requests' outcomes (compensation.py).
     """
 
     tasks: tuple[DutyTask, ...] = ()
@@ -180,6 +191,7 @@ class StandbyState:
     halts: Mapping[ChainId, Inline[tuple[int, int]]] = field(default_factory=dict)
     compensated: Mapping[ChainId, Inline[tuple[int, BigInt]]] = field(default_factory=dict)
     last_view_s: int = 0
+    misses: OmitDefault[tuple[MissedDuty, ...]] = ()
 
     @property
     def roster(self) -> Roster:

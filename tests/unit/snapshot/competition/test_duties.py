@@ -225,10 +225,37 @@ def test_owners_gain_at_most_the_chains_cap_from_one_window(env):
         env.request(order)
         env.wait(1)
     env.wait(2 * WINDOW_S)
-    assert [to for *_, to in penalties(env)] == [USER, USER, bytes(20), bytes(20)]
+    halves = [(K0, env.wei(PENALTY // 2), to) for to in (bytes(20), USER)]
+    assert sorted(penalties(env)) == sorted(halves * 4)
     env.request(orders[4])
     env.wait(2 * WINDOW_S)
-    assert penalties(env)[4:] == [(K0, env.wei(PENALTY), USER)]
+    assert penalties(env)[8:] == [(K0, env.wei(PENALTY), USER)]
+
+
+@pytest.mark.parametrize(("rule_set", "paid"), [(3, [100, 0, 0]), (4, [50, 25, 25])])
+def test_owners_missed_in_different_views_of_one_window_share_pro_rata(env, rule_set, paid):
+    env.setting = replace(env.setting, rule_set=rule_set)
+    orders = [env.guarded({K0: 0}, penalty=env.wei(usd * USD)).order for usd in (200, 100, 100)]
+    for order in orders:
+        env.request(order)
+        env.wait(5)
+    for _ in range(WINDOW_S // 2):
+        env.wait(2)
+    assert [result.compensation // USD for result in env.standby.results] == paid
+    assert sum(amount for _, amount, _ in penalties(env)) == env.wei(400 * USD)
+    assert sum(amount for _, amount, to in penalties(env) if any(to)) == env.wei(200 * USD)
+
+
+def test_a_penalty_waits_for_another_request_but_the_next_duty_does_not(env):
+    missed, slow = env.guarded({K0: 0}).order, env.guarded({K1: 0}, window=300).order
+    env.request(missed)
+    env.request(slow)
+    env.wait(WINDOW_S + 1)
+    env.bid([missed], {K0: PREMIUM, K2: 0})
+    assert ([duty.keeper for duty in env.standby.roster.of(missed)], penalties(env)) == ([K2], [])
+    env.rescue(slow, payee(K1))
+    env.view()
+    assert (penalties(env), env.standby.misses) == ([(K0, env.wei(PENALTY), USER)], ())
 
 
 @pytest.mark.parametrize("views_during", [False, True])
