@@ -10,9 +10,8 @@ allowance, stays pending with a `delayReason`; the real service would attest it 
 """
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import permutations
 from typing import Any
 from urllib.parse import parse_qs
@@ -64,17 +63,19 @@ class CctpAttester:
 
     async def run(self, port: int, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled."""
-        routes: dict[str, Route] = {
-            f"/v2/messages/{domain}": partial(self._answer) for domain in self.contracts
-        }
-        routes["/v2/fastBurn/USDC/allowance"] = lambda _: self._json({"allowance": self.allowance})
-        for source, destination in permutations(self.contracts, 2):
-            routes[f"/v2/burn/USDC/fees/{source}/{destination}"] = self._fees
         async with trio.open_nursery() as nursery:
-            await nursery.start(Server("127.0.0.1", port, routes).run)
+            await nursery.start(Server("127.0.0.1", port, self.routes(self.contracts)).run)
             task_status.started()
             for contract in self.contracts.values():
                 nursery.start_soon(self._follow, contract)
+
+    def routes(self, domains: Collection[int]) -> dict[str, Route]:
+        """Return the API's handlers by path."""
+        routes: dict[str, Route] = {f"/v2/messages/{domain}": self._answer for domain in domains}
+        routes["/v2/fastBurn/USDC/allowance"] = lambda _: self._json({"allowance": self.allowance})
+        for source, destination in permutations(domains, 2):
+            routes[f"/v2/burn/USDC/fees/{source}/{destination}"] = self._fees
+        return routes
 
     def _answer(self, query: str) -> Response:
         transaction = parse_qs(query).get("transactionHash", [""])[0].lower()
@@ -110,9 +111,10 @@ class CctpAttester:
             seen |= {(log["transactionHash"], log["logIndex"]) for log in logs}
             query["fromBlock"] = hex(max(0, head - REREAD_BLOCKS))
             await trio.sleep(ATTESTATION_DELAY_S if logs else POLL_S)
-            self._attest(logs)
+            self.attest(logs)
 
-    def _attest(self, logs: Sequence[Mapping[str, str]]) -> None:
+    def attest(self, logs: Sequence[Mapping[str, str]]) -> None:
+        """Sign the messages of some `MessageSent` logs."""
         for log in logs:
             (raw,) = decode_output(("bytes",), bytes.fromhex(log["data"][2:]))
             message = bytearray(raw)

@@ -8,7 +8,7 @@ directory as a network node, so it can join a network later. No failure of anoth
 the guard.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing
 from functools import partial
 from typing import Any
@@ -43,6 +43,7 @@ from keeper.transactions.accounts import account_of, senders
 from keeper.transactions.executor import FEE_SCHEDULES, Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
+from keeper.transactions.signer import Sender
 from keeper.web.server import Server
 
 log = structlog.get_logger(__name__)
@@ -73,7 +74,7 @@ class StandaloneNode(BaseNode):
             ledger,
             self.chains,
             Mode(config.node.mode),
-            senders(keys, self.chains, SENDER_ROLES),
+            self._senders(),
             # The guard's transactions are as urgent as liquidations, so both bid the same fees.
             schedules=dict.fromkeys(SenderRole, FEE_SCHEDULES[SenderRole.URGENT]),
             metrics=self.metrics,
@@ -106,6 +107,9 @@ class StandaloneNode(BaseNode):
         )
         self.recorder.on_entry = self.dashboard.on_record_entry
         self._add_overview()
+
+    def _senders(self) -> Mapping[tuple[ChainId, SenderRole], Callable[[], Sender]]:
+        return senders(self.keys, self.chains, SENDER_ROLES)
 
     def _gas_monitor(self, ledger: TransactionLedger) -> GasBalanceMonitor:
         """Return the monitor of the liquidators' gas. The guard reads its own gas."""

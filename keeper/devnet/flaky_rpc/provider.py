@@ -14,18 +14,30 @@ import json
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import Any
+from typing import Any, Protocol
 
 import h11
 import trio
 
 from keeper.chain.rpc import Rpc, RpcError
+from keeper.common.background import background_tasks
 from keeper.common.errors import RemoteFault
 from keeper.devnet.flaky_rpc.meter import Meter
 from keeper.devnet.flaky_rpc.profile import Profile
 
 _MAX_BODY = 8 << 20
 """Size limit of one request, in bytes."""
+
+
+class RpcResponder(Protocol):
+    """Answers the JSON-RPC requests that `serve` receives."""
+
+    @property
+    def sends_retry_after(self) -> bool:
+        """Whether HTTP status 429 comes with that header."""
+
+    async def answer(self, body: Any) -> tuple[int, Any]:
+        """Return HTTP status and JSON for one request."""
 
 
 class Provider:
@@ -47,6 +59,11 @@ class Provider:
             "batch": 0,
             "range": 0,
         }
+
+    @property
+    def sends_retry_after(self) -> bool:
+        """Whether HTTP status 429 comes with that header. The plans send none."""
+        return not (self.profile.units_per_s or self.quota_used_up)
 
     async def answer(self, body: Any) -> tuple[int, Any]:
         """Return HTTP status and JSON for one request."""
@@ -164,7 +181,7 @@ def _error(number: object, code: int, message: str) -> dict[str, Any]:
 
 
 @asynccontextmanager
-async def serve(provider: Provider) -> AsyncIterator[str]:
+async def serve(provider: RpcResponder) -> AsyncIterator[str]:
     """Serve a provider on loopback for the length of the block; yield its address."""
 
     async def one(stream: trio.SocketStream) -> None:
@@ -176,15 +193,14 @@ async def serve(provider: Provider) -> AsyncIterator[str]:
             except (trio.BrokenResourceError, h11.RemoteProtocolError):
                 return
 
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
         nursery.start_soon(trio.serve_listeners, one, listeners)
         yield f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
-        nursery.cancel_scope.cancel()
 
 
 async def _exchange(
-    provider: Provider, stream: trio.SocketStream, connection: h11.Connection
+    provider: RpcResponder, stream: trio.SocketStream, connection: h11.Connection
 ) -> bool:
     """Answer one request; return whether the connection stays open."""
     body = bytearray()
@@ -206,7 +222,7 @@ async def _exchange(
         status, answer = 502, None
     raw = b"<html>Bad Gateway</html>" if answer is None else json.dumps(answer).encode()
     headers = [("Content-Length", str(len(raw))), ("Content-Type", "application/json")]
-    if status == 429 and not (provider.profile.units_per_s or provider.quota_used_up):
+    if status == 429 and provider.sends_retry_after:
         headers.append(("Retry-After", "1"))
     out = [
         connection.send(h11.Response(status_code=status, headers=headers)),

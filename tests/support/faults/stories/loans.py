@@ -79,7 +79,7 @@ class Circle:
                     query["fromBlock"] = hex(chain.settled)
                     head = max(chain.number_at(clock.now() - self.delay_s), chain.settled)
                     logs = chain.logs(query, head)
-                    attester._attest(
+                    attester.attest(
                         [log for log in logs if log["transactionHash"] not in attester.attested]
                     )
             response = attester._answer(request.query)
