@@ -13,7 +13,7 @@ import numpy as np
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM
 from keeper.margin import numpy_engine
-from keeper.margin.columns import LEG_FIELDS, Margins
+from keeper.margin.columns import EQUITY, HEALTH, LEG_EQUITY, LEG_FIELDS, Margins
 from keeper.margin.engine import FUNDING_UNIT, HEALTH_LIMIT, Engine, Row
 from keeper.margin.marks import Marks, Rate, RateKey, Unpriced
 from keeper.margin.positions import Positions
@@ -74,6 +74,9 @@ def evaluate_book(book: Positions, marks: Marks, engine: str = NUMPY) -> Margins
         out, outside = Margins.empty(len(book), len(book.key)), np.ones(len(book), np.bool_)
     else:
         out, outside = numpy_engine.margins(book, marks, rates)
+        if marks.payable:
+            _deduct_unpayable(book, marks, out)
+            outside |= (np.abs(out.health) == HEALTH_LIMIT) & (out.requirement > 0)
     if None in rates:
         unpriced = book.owner[np.array([rate is None for rate in rates])[book.key]]
         out.values[:, unpriced] = Margins.empty(1).values
@@ -81,6 +84,16 @@ def evaluate_book(book: Positions, marks: Marks, engine: str = NUMPY) -> Margins
     if outside.any():
         _with_reference(book, Engine(marks), rates, out, outside.nonzero()[0].tolist())
     return out
+
+
+def _deduct_unpayable(book: Positions, marks: Marks, out: Margins) -> None:
+    """Lower the vectorised engine's results by the gains that insolvent pools cannot pay."""
+    for chain, share in marks.payable.items():
+        legs = np.array([key[:2] == (_PERP, chain) for key in book.keys], np.bool_).take(book.key)
+        results = np.zeros(len(book), np.int64)
+        np.add.at(results, book.owner[legs], out.legs[LEG_EQUITY][legs])
+        out.values[EQUITY] -= numpy_engine.ppm_ceil(np.maximum(results, 0), PPM - share)
+    out.values[HEALTH] = numpy_engine.health(out.equity, out.requirement)
 
 
 def _with_reference(

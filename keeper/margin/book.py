@@ -160,6 +160,7 @@ class Book:
             audit is parent._margins.audit
             and self.marks.parameters is parent.marks.parameters
             and self._rates == parent._rates
+            and self.marks.payable == parent.marks.payable
             and self._prices == parent._prices
             and self.by_reference == parent.by_reference
         )

@@ -7,13 +7,13 @@ funding and the age of each chain's state) and the board (the tripped circuit br
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from keeper.common.codec import Codec, Inline, OmitDefault
 from keeper.common.errors import LocalError
 from keeper.common.files import read_file
-from keeper.common.units import ChainId
+from keeper.common.units import PPM, ChainId
 from keeper.margin import positions
 from keeper.margin.breaker import Board
 from keeper.margin.marks import Marks
@@ -50,6 +50,7 @@ class _DumpFile:
     book: bytes
     board: Board
     fixed_latency: OmitDefault[bool] = False
+    payable: OmitDefault[Mapping[ChainId, int]] = field(default_factory=dict)
 
 
 _CODEC = Codec[_DumpFile](_DumpFile)
@@ -60,7 +61,9 @@ def dump(tick: TickFile) -> bytes:
     marks = tick.marks
     contents = marks.prices, marks.funding, marks.ages, positions.dump(tick.book), tick.board
     return _CODEC.encode(
-        _DumpFile(MAGIC, VERSION, tick.parameters.encode(), *contents, marks.fixed_latency)
+        _DumpFile(
+            MAGIC, VERSION, tick.parameters.encode(), *contents, marks.fixed_latency, marks.payable
+        )
     )
 
 
@@ -76,8 +79,17 @@ def load(raw: bytes, where: str = "") -> TickFile:
             raise ValueError(f"version {file.version!r} of {file.magic!r}")
         if min((*file.prices.values(), *file.ages.values()), default=0) < 0:
             raise ValueError("a price or an age is below zero")
+        if not all(0 <= share <= PPM for share in file.payable.values()):
+            raise ValueError("a payable share is not between 0 and 1")
         parameters = Parameters.decode(file.parameters)
-        marks = Marks(file.prices, file.funding, parameters.margin, file.ages, file.fixed_latency)
+        marks = Marks(
+            file.prices,
+            file.funding,
+            parameters.margin,
+            file.ages,
+            file.fixed_latency,
+            file.payable,
+        )
         return TickFile(parameters, marks, positions.load(file.book), file.board)
     except ValueError as error:
         raise LocalError(

@@ -16,6 +16,7 @@ account must hold at that venue. Scenarios shock prices by risk group: major, al
     equity += ⌊V · (1 − h − λ)⌋                      collateral
     equity += V + quote + ⌊−size · ΔF / 10^12⌋       perp
     equity −= ⌈N · (1 + h + λ)⌉                      debt
+    equity −= ⌈net gain · (1 − payable share)⌉       each chain whose pool is insolvent
     ratio   = max(m, 0.8 m + conc · √size) + λ       perp, for m = maintenance and initial
     MMR    += ⌈N · ratio⌉ + leg cost                 perp; a debt adds its leg cost
 
@@ -31,7 +32,7 @@ from typing import Final
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.memoize import memoize_by_identity
-from keeper.common.units import PPM, ChainId
+from keeper.common.units import PPM, ChainId, ppm_ceil
 from keeper.margin.latency import sqrt_ceil
 from keeper.margin.marks import Marks, Rate
 from keeper.margin.portfolio import (
@@ -69,7 +70,7 @@ class AccountMargin:
     """One account at one tick, µUSD.
 
     Args:
-        equity: collateral after haircuts + unrealised profit − debt; Σ over venues.
+        equity: collateral after haircuts + unrealised profit − debt − `unpayable`.
         initial_equity: the same with a positive unrealised profit at its initial weight.
         imr, mmr: gross requirements, Σ over venues.
         requirement: the maintenance requirement R, with offsets over venues and the scenarios.
@@ -77,7 +78,8 @@ class AccountMargin:
         healthy_global: equity ≥ requirement.
         healthy_local: every venue holds its local fraction of its own MMR.
         health_ppm: ⌊equity / requirement⌋ in ppm, within ± `HEALTH_LIMIT`.
-        venues: by (chain, venue).
+        venues: by (chain, venue), with gains at their face value.
+        unpayable: the part of its gains that their pools cannot pay.
     """
 
     equity: Final[int]
@@ -90,6 +92,7 @@ class AccountMargin:
     healthy_local: Final[bool]
     health_ppm: Final[int]
     venues: Final[tuple[VenueMargin, ...]]
+    unpayable: Final[int] = 0
 
     @property
     def healthy(self) -> bool:
@@ -168,6 +171,8 @@ class Engine:
         hedges: dict[int, list[int]] = {}  # underlying → [long, short, both ratios, chain bits]
         deltas = [0] * GROUP_COUNT  # signed value of perps and debts per risk group
         initial_equity = debt_haircut = costs = 0
+        payable = self.marks.payable
+        results = dict.fromkeys(payable, 0)  # the net result at each insolvent pool
         for rate, size, quote, last_funding in rows:
             sums = venues.get(rate.venue)
             if sums is None:
@@ -177,6 +182,8 @@ class Engine:
                 pnl = value + quote + -size * (rate.funding - last_funding) // FUNDING_UNIT
                 sums[0] += pnl
                 initial_equity += pnl * positive_pnl_ppm // PPM if pnl > 0 else pnl
+                if payable and (chain := self.marks.venues[rate.venue][0]) in payable:
+                    results[chain] += pnl
                 if size == 0:
                     continue
                 notional = value if size > 0 else -value
@@ -211,7 +218,13 @@ class Engine:
                 costs += cost
                 deltas[rate.group] -= notional
         maintenance, initial = self._netted_requirements(hedges, deltas, debt_haircut)
-        return self._account(venues, initial_equity, maintenance + costs, initial + costs)
+        unpayable = 0
+        for chain, result in results.items():
+            unpayable += ppm_ceil(max(0, result), PPM - payable[chain])
+        initial_equity -= ppm_ceil(unpayable, positive_pnl_ppm)
+        return self._account(
+            venues, initial_equity, maintenance + costs, initial + costs, unpayable
+        )
 
     def _venue(self, place: tuple[ChainId, bytes], equity: int, imr: int, mmr: int) -> VenueMargin:
         local = self.parameters.local_of.get(place, self.parameters.local_ppm)
@@ -249,9 +262,10 @@ class Engine:
         initial_equity: int,
         maintenance_total: int,
         initial_total: int,
+        unpayable: int,
     ) -> AccountMargin:
         parts, healthy_local = [], True
-        equity = imr = mmr = 0
+        equity, imr, mmr = -unpayable, 0, 0
         for index, (venue_equity, initial, maintenance) in venues.items():
             part = self._venue(self.marks.venues[index], venue_equity, initial, maintenance)
             parts.append(part)
@@ -271,4 +285,5 @@ class Engine:
             healthy_local,
             health_ppm(equity, maintenance_total),
             tuple(parts),
+            unpayable,
         )

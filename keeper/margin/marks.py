@@ -63,6 +63,7 @@ class Marks:
 
     With `fixed_latency`, as from rule set 3 on, λ does not depend on the ages. Margins then change
     only with prices, funding and holdings, and `live` gives the marks for credit and withdrawals.
+    `payable` has, for each chain whose pool is insolvent, the ppm of a gain that the pool can pay.
 
     Invariants: a key's rate never changes; `rates` and `venues` list the entries resolved so far,
     in order of first use.
@@ -75,8 +76,9 @@ class Marks:
         parameters: MarginParameters,
         ages: Mapping[ChainId, int],
         fixed_latency: bool = False,
+        payable: Mapping[ChainId, int] | None = None,
     ) -> None:
-        self.fixed_latency = fixed_latency
+        self.fixed_latency, self.payable = fixed_latency, payable or {}
         self.prices, self.funding, self.parameters, self.ages = prices, funding, parameters, ages
         self.venues: list[tuple[ChainId, bytes]] = []
         self._venue_of: dict[tuple[ChainId, bytes], int] = {}
@@ -85,7 +87,18 @@ class Marks:
 
     def live(self) -> "Marks":
         """Return the marks whose λ includes the age of each chain's state."""
-        return Marks(self.prices, self.funding, self.parameters, self.ages)
+        return Marks(self.prices, self.funding, self.parameters, self.ages, payable=self.payable)
+
+    def replace(
+        self,
+        *,
+        prices: Mapping[bytes, int] | None = None,
+        payable: Mapping[ChainId, int] | None = None,
+    ) -> "Marks":
+        """Return these marks with other prices or payable shares."""
+        prices = self.prices if prices is None else prices
+        payable = self.payable if payable is None else payable
+        return Marks(prices, self.funding, self.parameters, self.ages, self.fixed_latency, payable)
 
     def rate(self, leg: Leg) -> Rate:
         """Return the rate of a leg.

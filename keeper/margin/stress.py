@@ -158,4 +158,4 @@ def shocked(marks: Marks, shocks: Mapping[int, int]) -> Marks:
         for market, price in marks.prices.items()
         if market in group_of
     }
-    return Marks(prices, marks.funding, parameters, marks.ages, marks.fixed_latency)
+    return marks.replace(prices=prices)

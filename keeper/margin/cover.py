@@ -1,0 +1,131 @@
+"""Measure how well a liquidity pool covers its traders' gains, and rank the positions to close.
+
+    cover ≥ 2 ── covered
+    cover < 2 ── low            traders and operators are warned
+    cover < 1 ── deleveraging   keepers close the largest gains until the cover is 1.5
+    value < 0 ── insolvent      every gain counts only with the share that the pool can pay
+
+The requirement follows the net open interest, and not the sum of the gains, so two opposite
+positions leave the cover unchanged. Amounts are µUSD.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+
+import numpy as np
+
+from keeper.common.codec import BigInt
+from keeper.common.legs import LegKind
+from keeper.common.units import PPM, ChainId, ppm_ceil
+from keeper.margin.book import Book
+from keeper.margin.columns import LEG_EQUITY, Exact
+from keeper.margin.engine import health_ppm
+from keeper.margin.latency import latency_haircut
+from keeper.margin.marks import RateKey
+from keeper.margin.positions import Ints
+from keeper.settings.parameters import MarginParameters
+
+WARNING_PPM, TARGET_PPM = 2_000_000, 1_500_000
+MAX_MOVE_PPM = 200_000
+"""A venue admits positions whose move of 50 % its pool can pay, so new ones cause no warning."""
+NOTICE_S = 600
+"""For this long after a pool has become insolvent, its unpayable gains liquidate no account. A
+wrong price passes, or keepers close the account's hedge without a charge."""
+CHARGE_AFTER_S = 3_600
+"""A shortfall that has lasted this long is final. Debtors and insurance have paid by then."""
+MIN_PAYING_PPM = 999_900
+"""A pool that can pay this share goes on paying, so tiny positions cannot suspend its payments."""
+
+
+class CoverLevel(StrEnum):
+    """The ranges of the module docstring."""
+
+    COVERED = "covered"
+    LOW = "low"
+    DELEVERAGING = "deleveraging"
+    INSOLVENT = "insolvent"
+
+
+@dataclass(frozen=True, slots=True)
+class PoolCover:
+    """One pool in one view.
+
+    Args:
+        value: its value after all gains, and after the bad debts that insurance cannot pay.
+        requirement: its loss if each market moves against it by `move_ppm`.
+        payable_ppm: the share of each account's net gain that it can pay.
+        insolvent_since: the unix second since which its value has been negative, or 0.
+    """
+
+    value: BigInt
+    requirement: BigInt
+    payable_ppm: int = PPM
+    insolvent_since: int = 0
+
+    @property
+    def cover_ppm(self) -> int | None:
+        """The value as a multiple of the requirement; None without a requirement."""
+        return health_ppm(self.value, self.requirement) if self.requirement else None
+
+    @property
+    def pays(self) -> bool:
+        """Whether it pays gains. Otherwise the first to close would take the others' shares."""
+        return self.payable_ppm >= MIN_PAYING_PPM
+
+    @property
+    def level(self) -> CoverLevel:
+        """The range of its cover."""
+        if self.value < 0:
+            return CoverLevel.INSOLVENT
+        if self.value < self.requirement:
+            return CoverLevel.DELEVERAGING
+        is_low = self.value * PPM < self.requirement * WARNING_PPM
+        return CoverLevel.LOW if is_low else CoverLevel.COVERED
+
+
+Covers = Mapping[ChainId, PoolCover]
+
+
+def payable_shares(covers: Covers) -> dict[ChainId, int]:
+    """Return the argument `payable` of `Marks`."""
+    return {chain: pool.payable_ppm for chain, pool in covers.items() if pool.payable_ppm < PPM}
+
+
+def move_ppm(parameters: MarginParameters, chain: ChainId, market: bytes) -> int:
+    """Return the price move that a pool must withstand until keepers can close positions again.
+
+    It is the maintenance ratio plus the latency haircut. Closing needs no bridge.
+    """
+    times, listing = parameters.chain_of[chain], parameters.market_of[market]
+    underlying = parameters.underlying_of[listing.underlying]
+    latency = latency_haircut(parameters.latency, underlying, times.finality_s + times.execution_s)
+    return min(MAX_MOVE_PPM, listing.maintenance_ppm + latency)
+
+
+def pool_requirement(
+    parameters: MarginParameters, chain: ChainId, exposures: Mapping[bytes, int]
+) -> int:
+    """Return a pool's requirement, given the traders' net value in each market."""
+    return sum(
+        ppm_ceil(abs(net), move_ppm(parameters, chain, market)) for market, net in exposures.items()
+    )
+
+
+def net_gains(book: Book, chain: ChainId) -> Exact:
+    """Return each account's open and unsettled results at a chain's venue, or 0 for a net loss."""
+    legs = book.legs_where(lambda key: key[0] == LegKind.PERP and key[1] == chain)
+    gains: Exact = np.maximum(book.sum_by_account(LEG_EQUITY, legs), 0)
+    return gains
+
+
+def deleveraging_queue(book: Book, key: RateKey, *, is_long: bool) -> Ints:
+    """Return the legs on one side of a venue's market: the largest gain first, then by account."""
+
+    def rank() -> Ints:
+        legs = book.open_positions(book.columns.priced, lambda other: other == key)
+        legs = legs[(book.positions.rows[1][legs] > 0) == is_long]
+        ranked: Ints = legs[(-book.columns.legs[LEG_EQUITY][legs]).argsort(kind="stable")]
+        return ranked
+
+    return book.cached(f"deleveraging queue {key[1:]} {is_long}", (), rank)
