@@ -34,6 +34,7 @@ from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, ceil_div
 from keeper.contracts.records.positions import accounts, funding
 from keeper.contracts.records.vault import vaults
+from keeper.margin.cover import Covers, payable_shares
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
 from keeper.settings import config, network
@@ -43,6 +44,7 @@ from keeper.settings.rules import Rules, rules_of
 from keeper.snapshot import governance
 from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.clearing.outstanding import bitcoin_releases, deduct_releases
+from keeper.snapshot.clearing.valuation import covers_in
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.state import SnapshotState
 from keeper.transactions.session import Session, open_session
@@ -100,6 +102,11 @@ class CertifiedState:
         """The behaviour of the rule set that derived the state."""
         return rules_of(self.agreed.rule_set)
 
+    @property
+    def covers(self) -> Covers:
+        """Each pool's cover by chain; empty before rule set 4."""
+        return covers_in(self.agreed.rules)
+
     def legs(self, account: bytes) -> tuple[Leg, ...]:
         """Return the legs that count for an account's health."""
         legs = accounts(self.spec, self.tables, self.agreed.rules).get(account, ())
@@ -115,7 +122,8 @@ class CertifiedState:
             for ref in self.view.header.cut
         }
         indices, fixed = funding(self.spec, self.tables), self.rules.fixed_latency
-        return Engine(Marks(self.prices, indices, self.parameters.margin, state_ages_s, fixed))
+        margin, payable = self.parameters.margin, payable_shares(self.covers)
+        return Engine(Marks(self.prices, indices, margin, state_ages_s, fixed, payable))
 
     def margin(self, legs: tuple[Leg, ...]) -> AccountMargin | None:
         """Return the margin of an account's holdings, or None if the view lacks a price."""

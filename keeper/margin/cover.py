@@ -27,6 +27,8 @@ from keeper.margin.positions import Ints
 from keeper.settings.parameters import MarginParameters
 
 WARNING_PPM, TARGET_PPM = 2_000_000, 1_500_000
+RESERVED_PPM = 2_500_000
+"""Lenders cannot take a pool's cover below this, however old the venue's own figure of risk is."""
 MAX_MOVE_PPM = 200_000
 """A venue admits positions whose move of 50 % its pool can pay, so new ones cause no warning."""
 NOTICE_S = 600

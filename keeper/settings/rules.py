@@ -59,6 +59,12 @@ class Rules:
     """A gain that may never be paid secures no credit, withdrawal or loan, and offsets no loss."""
     gains_include_funding: bool = False
     """A gain that is left out includes its accrued funding."""
+    counts_payable_gains: bool = False
+    """A gain counts everywhere only as far as its pool can pay, and all gains share a shortfall.
+    Otherwise a gain at an insolvent pool prevents a liquidation, and another pool's lenders pay."""
+    deleverages: bool = False
+    """Keepers close the largest gains at a pool whose cover is below 1, at the pool's expense.
+    Otherwise traders' gains can outgrow their pool."""
     discounts_exits: bool = False
     """Collateral in an exit secures nothing for an account with obligations."""
     challenges_large_exits_first: bool = False
@@ -89,6 +95,10 @@ class Rules:
     """Credit that a flow's leg reserves does not postpone a write-off."""
     counts_unpayable_debt: bool = False
     """A deficit counts as far as it cannot be paid, and at each pool up to the loss there."""
+    values_debtors_as_paid: bool = False
+    """A pool values a debtor's collateral as transfers take it, without the latency haircut."""
+    counts_deposits_once: bool = False
+    """A lender's payment in flight does not also count as a debt against its next deposit."""
     shares_losses_at_once: bool = False
     """One netting charges all uncovered losses to the profits together."""
     collects_last_losses: bool = False
@@ -331,6 +341,10 @@ RULES_3 = replace(
 RULES_4 = replace(
     RULES_3,
     max_outstanding=350_000,
+    counts_payable_gains=True,
+    deleverages=True,
+    values_debtors_as_paid=True,
+    counts_deposits_once=True,
     chunked_state=True,
     names_rule_set=True,
     chain_queues=True,

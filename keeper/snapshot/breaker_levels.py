@@ -101,8 +101,8 @@ def reliable_legs(
 
     A chain is unreliable if it broke finality or its cut is older than `state_hard_age_s`. Its
     collateral and gains secure no new obligations, but its debts still count. Bitcoin collateral
-    counts only as far as the members can spend it and their bonds cover it. From rule set 3 on, a
-    gain at an insolvent pool secures nothing either, or its loss would pass to the other pools.
+    counts only as far as the members can spend it and their bonds cover it. Under rule set 3, a
+    gain at an insolvent pool secures nothing either. Later, the engine counts its payable share.
     """
     hard_age_s = context.parameters.breakers.state_hard_age_s
     unreliable = {
@@ -110,9 +110,9 @@ def reliable_legs(
         for chain in context.cut
         if age_s(context, chain) > hard_age_s or finality_broken(context, chain)
     }
-    reliable = []
+    reliable, drops_gains = [], context.rules.discounts_unpayable_gains and not context.covers
     for leg in legs:
-        if context.rules.discounts_unpayable_gains and _has_unpayable_gain(context, engine, leg):
+        if drops_gains and _has_unpayable_gain(context, engine, leg):
             reliable.append(without_gain(context, engine, leg))
         elif leg.chain not in unreliable:
             reliable.append(capped_by_bonds(context, without_stranded(context, account, leg)))

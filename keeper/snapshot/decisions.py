@@ -23,6 +23,7 @@ from keeper.contracts.leaves import LeafKind
 from keeper.contracts.records.vault import vaults
 from keeper.margin.book import Book
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
+from keeper.margin.cover import Covers
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -125,6 +126,7 @@ class Context:
         tripped: from rule set 3 on, each chain's levels by scope and action according to this
             view's tripped breakers, whether or not a contract has them.
         deducted: account → its releases in flight whose coins `legs` already omit.
+        covers: from rule set 4 on, each pool's cover by chain (clearing/valuation.py).
     """
 
     network: NetworkSpec
@@ -155,6 +157,7 @@ class Context:
         default_factory=dict
     )
     deducted: Mapping[bytes, list[Decision]] = field(default_factory=dict)
+    covers: Covers = field(default_factory=dict)
 
     @property
     def rules(self) -> Rules:
@@ -178,6 +181,10 @@ class Context:
         if not levels or (market, RestrictedAction.WITHDRAW) not in levels:
             return False
         return market in self.prices and not self.prices[market].stale
+
+    def pool_pays(self, chain: ChainId) -> bool:
+        """Return whether a claim on a chain's pool can be settled at its face value."""
+        return chain not in self.covers or self.covers[chain].pays
 
     def decide(
         self,

@@ -25,6 +25,7 @@ from keeper.contracts.leaves import header_leaf
 from keeper.contracts.records.committee import last_valid_time
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.margin.book import Book, EngineAudit
+from keeper.margin.cover import payable_shares
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks
 from keeper.margin.tree import price_leaf
@@ -34,6 +35,7 @@ from keeper.settings.rules import rules_of
 from keeper.snapshot import block_rate, dust, forgery, governance
 from keeper.snapshot.clearing.outstanding import bitcoin_releases
 from keeper.snapshot.clearing.recovery import collateral_corrections
+from keeper.snapshot.clearing.valuation import COVER_KEY, covers_in, encode_covers, with_covers
 from keeper.snapshot.cut import choose_cut
 from keeper.snapshot.decisions import (
     AgreedPrice,
@@ -251,7 +253,10 @@ def _decide(
     setting: EpochSetting, parent: Snapshot, prepared: _Prepared, bodies: Mapping[bytes, bytes]
 ) -> tuple[Snapshot, dict[bytes, bytes]] | MissingInputs:
     """Run the rules in order, and return the result of `derive`."""
-    context, states = prepared.context, dict(prepared.states)
+    context, states = with_covers(prepared.context), dict(prepared.states)
+    context.book.check(context.view)
+    if context.covers:
+        states[COVER_KEY] = encode_covers(context.covers)
     parent_states = parent.state.rules
     before = {rule.name: rule.initial() for rule in setting.rules if rule.name not in parent_states}
     before |= parent_states
@@ -397,7 +402,8 @@ def _prepare(
         sources.dust, setting.rule_set, legs, changed, cache.small if cache else None
     )
     fixed = rules.fixed_latency
-    engine = Engine(marks_of(network, parameters.margin, prices, at_cut, cut, now_ms, fixed))
+    marks = marks_of(network, parameters.margin, prices, at_cut, cut, now_ms, fixed)
+    engine = Engine(marks.replace(payable=payable_shares(covers_in(before))))
     context = Context(
         network=network,
         parameters=parameters,

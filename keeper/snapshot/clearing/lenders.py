@@ -35,6 +35,7 @@ from keeper.contracts.records.pool import PoolRequest, PoolShares, pool_requests
 from keeper.contracts.records.positions import pool_account, unsettled_market
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.margin.breaker import RestrictedAction
+from keeper.margin.cover import RESERVED_PPM
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import MAX_EVALUATED
@@ -68,6 +69,7 @@ class Lenders:
         self.context, self.balances = context, balances
         self._lent = Counter[bytes]()
         """The amount that each account deposits in this view."""
+        self._in_flight: Counter[bytes] | None = None
 
     def serve(
         self, spec: ChainSpec, records: Records, ledger: LossLedger, value: PoolValue, reserved: int
@@ -117,7 +119,7 @@ class Lenders:
                 debts[request.account] -= request.lend  # refunded
         for request in due:
             if not request.part:
-                if not is_solvent or not self._can_lend(request):
+                if not is_solvent or not self._can_lend(request, ledger):
                     continue
                 if self._is_too_small(shares, value, request):
                     continue
@@ -131,6 +133,8 @@ class Lenders:
                 shares, value = self._apply(shares, value, request)
         served_until = due[-1].at + 1 if due else shares.answered
         shares = replace(shares, answered=served_until, committed=tuple(committed))
+        if cover := self.context.covers.get(spec.id):
+            reserved = max(reserved, cover.requirement * RESERVED_PPM // PPM)
         # With `small_first`, small claims are paid in full if too little is free for all.
         shares, paid = shares.pay_queue(value.low, value.low - reserved, small_first=defers_pricing)
         debts.subtract(paid)
@@ -180,7 +184,7 @@ class Lenders:
         clocks = self.context.clocks
         return min(clocks.values()) if len(clocks) == len(self.context.network.chains) else 0
 
-    def _can_lend(self, request: PoolRequest) -> bool:
+    def _can_lend(self, request: PoolRequest, ledger: LossLedger) -> bool:
         """Return whether an account has the amount and needs it for nothing else."""
         clearing, account = self.context.parameters.clearing, request.account
         legs = self.context.legs.get(account, ())
@@ -192,7 +196,10 @@ class Lenders:
         amount = request.lend + self._lent[account]
         # `quote` is a position's dollar balance. If the position is closed, a negative balance is
         # an unsettled loss. A source's `rank` is its asset's priority for payments.
-        owed = -min(0, sum(leg.quote for leg in perp_legs if not leg.size))
+        results = (leg for leg in perp_legs if leg.quote < 0 or self.context.pool_pays(leg.chain))
+        owed = -min(0, sum(leg.quote for leg in results if not leg.size))
+        if owed and self.context.rules.counts_deposits_once:  # `balance` lacks these tokens already
+            owed = max(0, owed - self._paying(ledger)[account])
         balance = sum(
             paying_value(source)  # µUSD, without a haircut
             for source in self.balances.spendable(account, self.context.network.hub)
@@ -217,6 +224,14 @@ class Lenders:
         )
         # `is_fresh`: every leg has an agreed price that is not stale.
         return free is not None and free >= amount and is_fresh(self.context, legs)
+
+    def _paying(self, ledger: LossLedger) -> Counter[bytes]:
+        """Return account → the µUSD of its debts that transfers in flight settle."""
+        if self._in_flight is None:
+            self._in_flight = Counter()
+            for (_, _, account), amount in ledger.in_flight().items():
+                self._in_flight[account] += max(0, -amount)
+        return self._in_flight
 
     @cached_property
     def _credit_limits(self) -> Mapping[bytes, Limits]:

@@ -16,12 +16,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import ChainId
+from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.pool import PoolShares
 from keeper.contracts.records.positions import pool_account, system_accounts
 from keeper.margin.book import Book
-from keeper.margin.columns import EQUITY, LEG_EQUITY, LEG_NOTIONAL
+from keeper.margin.columns import EQUITY, LEG_EQUITY, LEG_NOTIONAL, LEG_VALUE
 from keeper.margin.marks import Marks
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -66,6 +66,7 @@ class PoolHoldings:
         asset_values: asset → value of the pool's holding.
         held_back: market → amount to hold back if its price is stale.
         has_unpriced: whether a position has no price at all.
+        gains, exposures: market → its part of `unrealised_gain`, and longs less shorts in it.
     """
 
     chain: ChainId
@@ -75,6 +76,8 @@ class PoolHoldings:
     asset_values: Counter[bytes] = field(default_factory=Counter)
     held_back: Counter[bytes] = field(default_factory=Counter)
     has_unpriced: bool = False
+    gains: Counter[bytes] = field(default_factory=Counter)
+    exposures: Counter[bytes] = field(default_factory=Counter)
 
 
 def pool_holdings(
@@ -97,11 +100,14 @@ def pool_holdings(
     }
     positions = book.open_positions(book.without(system_accounts(network)))
     notionals = book.sum_by_key(LEG_NOTIONAL, positions)
+    values = book.sum_by_key(LEG_VALUE, positions)
     # Realised PnL is already in the pool's own legs.
     for key, gain in book.sum_by_key(LEG_EQUITY, positions).items():
         _, chain, _, market = key
         if chain in by_chain and book.is_priced(key):
             by_chain[chain].unrealised_gain += gain
+            by_chain[chain].gains[market] += gain
+            by_chain[chain].exposures[market] += values[key]
             by_chain[chain].held_back[market] += STALE_HOLDBACK_MULTIPLE * notionals[key]
         elif chain in by_chain:
             by_chain[chain].has_unpriced = True
@@ -133,30 +139,34 @@ def deficits(
     """Return trader → the µUSD that it cannot pay, for the traders with negative equity.
 
     From rule set 3 on, settlement assets count at par. Transfers take them without a haircut, so a
-    lender of its whole balance can pay.
+    lender of its whole balance can pay. From rule set 4 on, other assets count as transfers take
+    them too: after their own haircut, and without the latency haircut.
     """
     assets = parameters.clearing.settlement_assets if rules.counts_unpayable_debt else ()
+
+    def paying_value(leg: Leg) -> int:
+        rate = book.marks.rate(leg)
+        if leg.market in assets:
+            return leg.size * PAR_E8 // rate.divisor
+        weight = PPM - parameters.margin.asset_of[leg.market].haircut_ppm
+        return leg.size * rate.price * weight // (rate.divisor * PPM)
+
+    def is_revalued(kind: int, asset: bytes) -> bool:
+        return kind == LegKind.COLLATERAL and (rules.values_debtors_as_paid or asset in assets)
 
     def make() -> Mapping[bytes, int]:
         insolvent = (book.columns.equity < 0) & book.without(system_accounts(network))
         if not insolvent.any():
             return {}
-        cash = book.legs_where(
-            lambda key: key[0] == LegKind.COLLATERAL and key[3] in assets, insolvent
-        )
+        cash = book.legs_where(lambda key: is_revalued(key[0], key[3]), insolvent)
         others = (book.exact(EQUITY) - book.sum_by_account(LEG_EQUITY, cash))[insolvent].tolist()
-        rate = book.marks.rate
         debts = {}
         for account, equity in zip(book.select(insolvent), others, strict=True):
-            at_par = sum(
-                leg.size * PAR_E8 // rate(leg).divisor
-                for leg in book.legs[account]
-                if leg.market in assets and leg.kind is LegKind.COLLATERAL
-            )
-            debts[account] = max(0, -equity - at_par)
+            held = (leg for leg in book.legs[account] if is_revalued(leg.kind, leg.market))
+            debts[account] = max(0, -equity - sum(map(paying_value, held)))
         return debts
 
-    return book.cached(f"deficits {rules.counts_unpayable_debt}", (parameters,), make)
+    return book.cached("deficits", (parameters, rules), make)
 
 
 def holdings_at(context: Context) -> Mapping[ChainId, PoolHoldings]:
@@ -177,8 +187,11 @@ def is_insolvent(context: Context, chain: ChainId) -> bool:
 
 def _add_own_leg(holdings: PoolHoldings, parameters: Parameters, marks: Marks, leg: Leg) -> None:
     """Add one of the pool's own legs."""
-    if leg.kind is LegKind.PERP:
-        holdings.assets += leg.quote  # its unsettled PnL
+    if leg.kind is LegKind.PERP:  # its unsettled PnL, or a claim that it took over from a debtor
+        is_claim = leg.chain != holdings.chain and leg.quote > 0
+        holdings.assets += (
+            leg.quote * (marks.payable.get(leg.chain, PPM) if is_claim else PPM) // PPM
+        )
         return
     at_par = leg.market in parameters.clearing.settlement_assets
     price = PAR_E8 if at_par else marks.prices.get(leg.market, 0)

@@ -8,7 +8,8 @@
     profit ── pool ──────────────────────────▶ winner  never more than the pool holds
 
 Insurance therefore pays only what an account lost over all venues together (write_off.py).
-Settlement assets count as one dollar.
+Settlement assets count as one dollar. From rule set 4 on, a claim on an insolvent pool is neither
+paid nor taken over until the pool's shortfall is charged to all such claims (valuation.py).
 
 Profits and losses (results) are netted over a window of `netting_ticks` fixed time steps. A
 transfer moves two ledger entries by opposite amounts (keeper/contracts/records/ledger.py) and is
@@ -56,6 +57,8 @@ from keeper.snapshot.clearing.balances import (
 )
 from keeper.snapshot.clearing.outstanding import ActiveLimits, Limits, reserved_tokens
 from keeper.snapshot.clearing.recovery import pot_entries, recovery_entries
+from keeper.snapshot.clearing.valuation import shortfall_entries
+from keeper.snapshot.competition.deleveraging import refund_entries
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 96
@@ -123,7 +126,7 @@ class TransferRule(DecisionRule):
 def _advanced_ledger(context: Context, state: bytes) -> LossLedger:
     # Recovery entries make the receivers of forged transfers owe the tokens back.
     ledger = decode(state).advance(context.tables, context.clocks)
-    ledger = ledger.book(recovery_entries(context, ledger))
+    ledger = ledger.book((*recovery_entries(context, ledger), *refund_entries(context)))
     return ledger.book(tuple(pot_entries(context, ledger)))
 
 
@@ -158,6 +161,10 @@ class VenueClearing:
         venue = self.spec.contract("Perps")
         if venue is None:
             return [], self.ledger
+        if self.pool_value is not None and (
+            charges := shortfall_entries(self.context, self.ledger, self.spec.id, venue)
+        ):
+            return [], self.ledger.book(charges)
         # The pot collects what keepers pay in the venue's liquidation auctions.
         not_traders = {self.pool, pot_account(self.context.network, venue)}
         loss, gain = self.context.parameters.clearing.transfer_minimum, self._smallest_payout()
@@ -286,7 +293,10 @@ class VenueClearing:
         )
 
     def _assign_claims(self, venue: bytes, account: bytes, owed: int) -> int:
-        """Assign a loser's claims at other venues to the pool, and return the µUSD settled."""
+        """Assign a loser's claims at other venues to the pool, and return the µUSD covered.
+
+        A claim on an insolvent pool stays with the loser, and postpones as much of the write-off.
+        """
         remaining = owed
         for spec in self.context.network.chains:
             perps_address = spec.contract("Perps")
@@ -297,8 +307,8 @@ class VenueClearing:
             if perps_address is None or is_own or spec.id not in self.context.tables:
                 continue
             claim = min(remaining, self._due_at(spec, perps_address, {account}).get(account, 0))
-            if claim > 0:
-                remaining -= claim
+            remaining -= max(0, claim)
+            if claim > 0 and self.context.pool_pays(spec.id):
                 other_venue = (
                     ((spec.id, perps_address, account), claim),
                     ((spec.id, perps_address, self.pool), -claim),
@@ -343,11 +353,12 @@ class VenueClearing:
     def _share_loss(self, venue: bytes, account: bytes, loss: int) -> None:
         """Book an uninsured loss against the pool, up to the pool's value.
 
-        Traders' profits bear the rest pro rata, and all of it if the pool cannot have lenders.
+        Traders' profits bear the rest pro rata, and all of it if the pool cannot have lenders. From
+        rule set 4 on, the pool takes all of it, and the rest becomes part of its shortfall.
         """
         if self.pool_value is not None:
             # The pool's value is already net of this loss.
-            pool_loss = max(0, min(loss, self.pool_value + loss))
+            pool_loss = loss if self.context.covers else max(0, min(loss, self.pool_value + loss))
             self.ledger = self.ledger.book(self._entries(venue, account, -pool_loss))
             self.pool_value, loss = self.pool_value + loss - pool_loss, loss - pool_loss
         elif self.context.network.contracts.has_pools:
@@ -397,6 +408,8 @@ class VenueClearing:
 
     def _payouts(self, venue: bytes, due: Mapping[bytes, int]) -> dict[bytes, int]:
         """Return the winners' payouts, pro rata if the pool holds too little for all."""
+        if not self.context.pool_pays(self.spec.id):
+            return {}
         pool_balance = sum(
             paying_value(source) for source in self.balances.spendable(self.pool, self.spec.id)
         )

@@ -30,6 +30,7 @@ from keeper.snapshot.bounds import Queues
 from keeper.snapshot.competition import orders
 from keeper.snapshot.competition.bond import FreeBonds, free_bonds_of
 from keeper.snapshot.competition.decisions import award_decision
+from keeper.snapshot.competition.deleveraging import broken_hedges
 from keeper.snapshot.competition.duties import DutyStep
 from keeper.snapshot.competition.handover import carried_over
 from keeper.snapshot.competition.open_awards import MAX_VOIDS_PER_VIEW, OpenAwards, max_bonus_ppm
@@ -120,7 +121,7 @@ class CompetitionStep:
         duty_step.judge()
         rounds = RoundStep(self.context, self.before, penalties.charge_turn)
         revealing, bids = rounds.reveal()
-        locks = Counter(order_step.state.locks()) + Counter(duty_step.roster.locks)
+        locks = Counter(order_step.state.locks()) + duty_step.locks()
         free_bonds = free_bonds_of(self.context, awards, penalties.due, locks)
         late = rounds.freeze(free_bonds, revealing)
         held = HeldAwards(self.context, awards)
@@ -156,6 +157,7 @@ class CompetitionStep:
             standby=duty_step.state,
             rates=self.sizer.awarded_rates(awards),
             stale_views=self.sizer.stale_views(),
+            hedges=broken_hedges(self.context, self.before.hedges, (award.task for award in won)),
         )
         return state, self.decisions
 

@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM, ceil_div, ppm_ceil
+from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.liquidation import bonus_ppm, close_limit, size_position
 from keeper.settings.parameters import LiquidationParameters
@@ -37,6 +37,11 @@ class PositionClose(NamedTuple):
 
     size: int
     bonus_ppm: int
+
+
+def least_bonus(engine: Engine, chain: ChainId) -> int:
+    """Return the bonus in µUSD that pays for a task's gas on a chain."""
+    return MIN_HEDGE_BONUS + GAS_MULTIPLE * engine.parameters.chain_of[chain].transaction_cost
 
 
 def notional_of(engine: Engine, leg: Leg, size: int | None = None) -> int:
@@ -282,8 +287,7 @@ class ClosePlan:
         return max(MIN_HEDGE_BONUS_PPM, equity * PPM // (2 * value))
 
     def _least_bonus(self, index: int) -> int:
-        cost = self._engine.parameters.chain_of[self._legs[index].chain].transaction_cost
-        return (MIN_HEDGE_BONUS + GAS_MULTIPLE * cost) << self._gas_doublings
+        return least_bonus(self._engine, self._legs[index].chain) << self._gas_doublings
 
     # --- the effects of closing
 

@@ -199,6 +199,8 @@ class OpenAwards:
         return set(book.select(book.columns.unhealthy))
 
     def _healthy(self, award: OpenAward) -> bool:
+        if award.task.pool:  # deleveraging closes the positions of healthy accounts too
+            return not self._position_size(award)
         return award.task.target.account not in self._unhealthy
 
     def _recovery_excuses(self, award: OpenAward) -> bool:

@@ -100,6 +100,25 @@ class OpenAward:
 
 
 @dataclass(frozen=True, slots=True)
+class BrokenHedge:
+    """The side of a hedge that deleveraging has closed.
+
+    Args:
+        pool: the chain of the pool that needed the close.
+        size: the closed size, negative for a short.
+        until: the unix second until which that pool pays for closing the other side.
+    """
+
+    pool: ChainId
+    size: BigInt
+    until: int
+
+
+BrokenHedges = Mapping[Inline[tuple[bytes, bytes]], BrokenHedge]
+"""By (account, market)."""
+
+
+@dataclass(frozen=True, slots=True)
 class Charge:
     """A slashing penalty in wei, of which the beneficiary gets half. `task` names the offence."""
 
@@ -142,6 +161,7 @@ class AwardState:
         standby: the duties for standby orders, which share them too (duties.py).
         rates: the caps on the bonuses of hedged accounts, from rule set 3 on (task_size.py).
         stale_views: for each market with tasks, the views since its price was last fresh.
+        hedges: the hedges of which deleveraging has closed one side (deleveraging.py).
     """
 
     collecting: int = 0
@@ -161,6 +181,7 @@ class AwardState:
     standby: OmitDefault[StandbyState] = field(default_factory=StandbyState)
     rates: OmitDefault[AwardedRates] = field(default_factory=dict)
     stale_views: OmitDefault[Mapping[bytes, int]] = field(default_factory=dict)
+    hedges: OmitDefault[BrokenHedges] = field(default_factory=dict)
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""

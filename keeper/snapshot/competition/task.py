@@ -32,6 +32,7 @@ from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.liquidation import Bound, size_position
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.breaker_levels import stopped
+from keeper.snapshot.clearing.valuation import under_notice
 from keeper.snapshot.competition.close_plan import (
     ClosePlan,
     PositionClose,
@@ -89,12 +90,16 @@ def _subject(chain: ChainId, account: bytes, venue: bytes, market: bytes) -> byt
 
 @dataclass(frozen=True, slots=True)
 class RequiredClose:
-    """The part of a position to close: size, value in µUSD, and the bonus assumed for it."""
+    """The part of a position to close: size, value in µUSD, and the bonus assumed for it.
+
+    `pool` is that of `LiquidationTask`.
+    """
 
     target: Target
     size: int
     value: int
     bonus_ppm: int
+    pool: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +116,7 @@ class LiquidationTask:
         reserve: minimum price, µUSD.
         lock: bond the winner puts at stake, in the bond's smallest unit.
         age: from rule set 3 on, the views for which it was open while keepers could take awards.
+        pool: for automatic deleveraging, the chain of the pool that refunds the bonus; otherwise 0.
     """
 
     id: bytes
@@ -122,6 +128,7 @@ class LiquidationTask:
     reserve: _Amount
     lock: _Amount
     age: OmitDefault[int] = 0
+    pool: OmitDefault[int] = 0
 
     @property
     def bonus_ppm(self) -> int:
@@ -180,9 +187,11 @@ def required_closes(
     liquidatable = book.cached(
         "liquidatable", (system,), lambda: book.columns.unhealthy & book.without(system)
     )
+    if book.marks.payable:
+        liquidatable = liquidatable & ~under_notice(book, context.covers, context.now_ms // 1000)
     if not liquidatable.any():  # the usual case, which needs no breaker lookups
         return []
-    markets = _liquidatable_markets(context, briefly_stale)
+    markets = liquidatable_markets(context, briefly_stale)
     with_capacity = {place for place in markets if windows.get((place[0], place[2]), 1) > 0}
     with_award = (
         {position[1] for position in awarded} if context.rules.tasks_for_largest_accounts else ()
@@ -238,7 +247,7 @@ def required_closes(
     return closes[:MAX_TASKS]
 
 
-def _liquidatable_markets(context: Context, briefly_stale: AbstractSet[bytes]) -> frozenset[Market]:
+def liquidatable_markets(context: Context, briefly_stale: AbstractSet[bytes]) -> frozenset[Market]:
     """Return the markets with a fresh price, an Awards contract and no breaker stop."""
     markets = set[Market]()
     for spec in context.network.chains:
@@ -308,7 +317,7 @@ def _account_closes(
         awarded_rates=awarded_rates,
     )
     limits = {
-        at: _capacity(target, capacity_left, max_value)
+        at: capacity_of(target, capacity_left, max_value)
         for at, target in targets.items()
         if at not in pending and _is_closable(legs[at], markets)
     }
@@ -320,7 +329,7 @@ def _account_closes(
         yield RequiredClose(targets[index], size, value, bonus)
 
 
-def _capacity(
+def capacity_of(
     target: Target,
     capacity_left: Mapping[tuple[ChainId, bytes], int],
     max_value: Callable[[Target], int | None],
@@ -353,7 +362,7 @@ def _unplanned_closes(
             size = min(abs(leg.size), task.size)
         else:
             place = (leg.chain, leg.market)
-            capacity = _capacity(target, capacity_left, max_value)
+            capacity = capacity_of(target, capacity_left, max_value)
             value, size, bonus = _size(context, engine, leg, freed, margin, capacity)
             if size == 0:
                 return
@@ -432,4 +441,5 @@ def make_task(context: Context, view: int, part: RequiredClose) -> LiquidationTa
         bonus=bonus,
         reserve=reserve,
         lock=bond_lock(value, reserve, context.parameters),
+        pool=part.pool,
     )

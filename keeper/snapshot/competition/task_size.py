@@ -12,10 +12,14 @@ from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import slowed
 from keeper.snapshot.competition.bond import FreeBonds
+from keeper.snapshot.competition.deleveraging import Deleveraging
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.task import (
+    MAX_TASKS,
     AwardedRates,
     LiquidationTask,
+    RequiredClose,
+    Target,
     make_task,
     required_closes,
 )
@@ -56,24 +60,25 @@ class TaskSizer:
             task.target.account: min(task.age // HALVING_VIEWS, MAX_HALVINGS)
             for task in sorted(self.before.tasks, key=lambda task: task.age)
         }
-        tasks = []
-        for part in required_closes(
-            self.context,
-            self.context.engine,
-            self._window_capacity(),
-            awarded,
-            lambda target: self._max_task_value(free_bonds, previous.get(target)),
-            gas_doublings,
-            self.before.rates,
-            self.stale_views().keys(),
-        ):
+        context, windows, stale = self.context, self._window_capacity(), self.stale_views().keys()
+
+        def max_value(target: Target) -> int | None:
+            return self._max_task_value(free_bonds, previous.get(target))
+
+        def task_of(part: RequiredClose) -> LiquidationTask:
             old = previous.get(part.target)
             view = self.context.view if old is None else old.view
             task = make_task(self.context, view, part)
             if old is not None:
                 task = replace(task, reserve=min(task.reserve, old.reserve), age=old.age + ages)
-            tasks.append(task)
-        return tasks
+            return task
+
+        limits = windows, awarded, max_value, gas_doublings
+        tasks = list(map(task_of, Deleveraging(context, *limits, stale).closes(self.before.hedges)))
+        # These cost an account nothing, so it is liquidated only as far as they are not enough.
+        awarded |= {task.target.position: task for task in tasks}
+        closes = required_closes(context, context.engine, *limits, self.before.rates, stale)
+        return tasks + list(map(task_of, closes[: MAX_TASKS - len(tasks)]))
 
     def stale_views(self) -> dict[bytes, int]:
         """Return market → consecutive stale views, where tasks go on at the last price.
@@ -102,6 +107,8 @@ class TaskSizer:
         with_several = self._with_several_positions() if awards else set[bytes]()
         for award in awards:
             target = award.task.target
+            if award.task.pool:
+                continue
             if target.account in with_several and len(self._sides(target.account)) > 1:
                 key = target.account, context.parameters.margin.market_of[target.market].underlying
                 rates[key] = min(rates.get(key, PPM), award.task.bonus_ppm)

@@ -1,0 +1,271 @@
+"""Choose the positions to close before a pool runs out (automatic deleveraging).
+
+    cover below 1 ─▶ tasks for the largest gains on each market's larger side ─▶ cover 1.5
+                       └─ awarded, and half of a hedge ─▶ `BrokenHedge`
+    its account's health below 1.25 ─▶ a task for the opposite side at another venue
+
+These tasks are auctioned and executed like liquidations. The venue takes the bonus from the
+account, and the pool that needed the close refunds it in the ledger. Open awards count as executed.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
+from collections.abc import Set as AbstractSet
+from dataclasses import replace
+from functools import cached_property
+from itertools import islice
+
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM, ChainId, ceil_div
+from keeper.contracts.records.awards import executions
+from keeper.contracts.records.ledger import Key
+from keeper.contracts.records.positions import pool_account
+from keeper.margin.columns import LEG_NOTIONAL
+from keeper.margin.cover import TARGET_PPM, deleveraging_queue, pool_requirement
+from keeper.snapshot.clearing.pool_value import holdings_at
+from keeper.snapshot.competition.close_plan import after_close, least_bonus, notional_of
+from keeper.snapshot.competition.state import BrokenHedge, BrokenHedges, decode
+from keeper.snapshot.competition.task import (
+    AwardedTasks,
+    LiquidationTask,
+    Market,
+    Position,
+    RequiredClose,
+    Target,
+    capacity_of,
+    liquidatable_markets,
+)
+from keeper.snapshot.decisions import Context
+
+MAX_TASKS = 64
+"""For the pools, and as many for hedges. Half of the places for tasks stay with liquidations."""
+BONUS_PPM = 500
+"""The pool pays about a trading fee for a close. The auction returns the excess to insurance."""
+HEDGE_HEALTH_PPM = 1_250_000
+"""Below this health, the rest of a broken hedge is closed, before it could be liquidated."""
+HEDGE_S = 86_400
+"""The time that an owner has to rebuild or close a broken hedge."""
+MAX_HEDGES = 1_024
+"""A view reads each broken hedge. The largest stay, so small ones cannot displace them."""
+
+
+class Deleveraging:
+    """Plans one view's closes. Call `closes` once.
+
+    Args:
+        context: the view's inputs.
+        windows: the µUSD that may still be closed per (chain, market). The closes are deducted.
+        awarded: the tasks of the open awards.
+        max_value: a task's maximum µUSD.
+        doublings: by account, how often its bonus is doubled because no keeper has bid.
+        briefly_stale: the markets whose stale price still counts as fresh.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        windows: MutableMapping[tuple[ChainId, bytes], int],
+        awarded: AwardedTasks,
+        max_value: Callable[[Target], int | None],
+        doublings: Mapping[bytes, int],
+        briefly_stale: AbstractSet[bytes],
+    ) -> None:
+        self._context, self._engine, self._stale = context, context.engine, briefly_stale
+        self._windows, self._max_value, self._doublings = windows, max_value, doublings
+        self._awarded = awarded
+
+    @cached_property
+    def _markets(self) -> AbstractSet[Market]:
+        return liquidatable_markets(self._context, self._stale)
+
+    @cached_property
+    def _closing(self) -> dict[Position, int]:
+        """The sizes of the open awards, and of the closes planned for the pools so far."""
+        return {position: task.size for position, task in self._awarded.items()}
+
+    def closes(self, hedges: BrokenHedges) -> list[RequiredClose]:
+        """Return the closes for the pools, and then those for broken hedges."""
+        context, hedges = self._context, dict(hedges)
+        excesses = [excess for chain in context.covers for excess in self._excesses(chain)]
+        if not context.rules.deleverages or not (excesses or hedges):
+            return []
+        closes, certain = list[RequiredClose](), dict(self._closing)
+        for market, excess in excesses:
+            for close in islice(self._reduce(market, excess), max(1, MAX_TASKS // len(excesses))):
+                self._closing[close.target.position] = close.size
+                if market in self._markets:
+                    closes.append(close)
+                # A position at an insolvent pool hedges nothing, even if no keeper can close it.
+                if not context.covers[market[0]].pays:
+                    certain[close.target.position] = close.size
+                    _record(context, hedges, close)
+        changing = {account for _, account, _, _ in certain}
+        book = context.book
+        weak = book.columns.near(HEDGE_HEALTH_PPM) & ~book.without(at for at, _ in hedges)
+        changing.update(book.select(weak))
+        others = (
+            close
+            for (account, symbol), hedge in _largest_first(context, hedges)
+            if account in changing and account in context.margins
+            for close in self._other_side(account, symbol, hedge, certain)
+        )
+        return closes[:MAX_TASKS] + list(islice(others, MAX_TASKS))
+
+    def _excesses(self, chain: ChainId) -> Iterator[tuple[Market, int]]:
+        """Yield each market with the net value to close there, which is negative for shorts."""
+        context, cover = self._context, self._context.covers[chain]
+        venue = context.network.chain(chain).contract("Perps")
+        if venue is None or cover.value >= cover.requirement:
+            return
+        pool = holdings_at(context)[chain]
+        # Closing at a disputed price would make a wrong gain final.
+        disputed = set(filter(context.is_disputed, pool.exposures))
+        value = cover.value + sum(max(0, pool.gains[market]) for market in disputed)
+        nets = {market: net for market, net in pool.exposures.items() if market not in disputed}
+        for position, size in self._closing.items():
+            if position[0] == chain and position[3] in nets and (leg := _leg(context, *position)):
+                closed = notional_of(self._engine, leg, min(size, abs(leg.size)))
+                nets[leg.market] -= closed if leg.size > 0 else -closed
+        requirement = pool_requirement(context.parameters.margin, chain, nets)
+        if not requirement or value >= requirement:
+            return
+        for market, net in sorted(nets.items()):
+            kept = abs(net) * max(0, value) * PPM // (requirement * TARGET_PPM)
+            if abs(net) >= (smallest := self._min_value(chain)):
+                excess = max(smallest, abs(net) - kept) if kept >= smallest else abs(net)
+                yield (chain, venue, market), excess if net > 0 else -excess
+
+    def _reduce(self, market: Market, excess: int) -> Iterator[RequiredClose]:
+        """Yield closes in the order of the market's queue until they add up to the excess."""
+        book, (chain, venue, symbol) = self._context.book, market
+        queue = deleveraging_queue(book, (LegKind.PERP, *market), is_long=excess > 0)
+        left, smallest = abs(excess), self._min_value(chain)
+        for owner in book.positions.owner[
+            queue[book.columns.legs[LEG_NOTIONAL][queue] >= smallest]
+        ]:
+            position = chain, (account := book.accounts[owner]), venue, symbol
+            if position in self._closing or not (leg := _leg(self._context, *position)):
+                continue
+            # A position has one award at a time, so a partial close would delay its liquidation.
+            size = abs(leg.size) if book.is_unhealthy(account) else self._size_for(leg, left)
+            if (close := self._close(account, leg, size, chain)) is None:
+                return
+            yield close
+            if (left := left - close.value) < smallest:
+                return
+
+    def _other_side(
+        self,
+        account: bytes,
+        market: bytes,
+        hedge: BrokenHedge,
+        closing: Mapping[Position, int],
+    ) -> Iterator[RequiredClose]:
+        """Yield the closes that make a broken hedge neutral again, if its account needs that."""
+        engine, legs = self._engine, list[Leg]()
+        for leg in self._context.legs[account]:
+            size = min(abs(leg.size), closing.get((leg.chain, account, leg.venue, leg.market), 0))
+            legs.append(after_close(engine, engine.with_funding(leg), size) if size else leg)
+        if engine.margin(engine.rows(legs)).health_ppm >= HEDGE_HEALTH_PPM:
+            return
+        net = sum(leg.size for leg in legs if (leg.kind, leg.market) == (LegKind.PERP, market))
+        left = min(abs(net), abs(hedge.size)) if net * hedge.size < 0 else 0
+        for leg in _opposite(legs, market, hedge.size):
+            if (
+                notional_of(engine, leg, size := min(left, abs(leg.size)))
+                >= self._min_value(leg.chain)
+                and leg.chain != hedge.pool
+                and (leg.chain, leg.venue, market) in self._markets
+                and (leg.chain, account, leg.venue, market) not in self._closing
+                and (close := self._close(account, leg, size, hedge.pool))
+            ):
+                left -= close.size
+                yield close
+
+    def _close(self, account: bytes, leg: Leg, size: int, pool: ChainId) -> RequiredClose | None:
+        """Return the close of as much of a size as the limits allow, or None if they allow none."""
+        target = Target(leg.chain, account, leg.venue, leg.market)
+        if (capacity := capacity_of(target, self._windows, self._max_value)) is not None:
+            rate = self._engine.marks.rate(leg)
+            size = min(size, capacity * rate.divisor // rate.price)
+        if size <= 0:
+            return None
+        value = notional_of(self._engine, leg, size)
+        self._windows[leg.chain, leg.market] -= value
+        rules, doublings = self._context.parameters.liquidation, self._doublings.get(account, 0)
+        for_gas = ceil_div((least_bonus(self._engine, leg.chain) << doublings) * PPM, value)
+        bonus = max(min(BONUS_PPM << doublings, rules.bonus_ppm), for_gas)
+        return RequiredClose(target, size, value, min(bonus, rules.bonus_max_ppm), pool)
+
+    def _size_for(self, leg: Leg, value: int) -> int:
+        rate = self._engine.marks.rate(leg)
+        return min(abs(leg.size), ceil_div(value * rate.divisor, rate.price))
+
+    def _min_value(self, chain: ChainId) -> int:
+        """Return the value below which the highest bonus does not pay for a task's gas."""
+        highest = max(1, self._context.parameters.liquidation.bonus_max_ppm)
+        return ceil_div(least_bonus(self._engine, chain) * PPM, highest)
+
+
+def broken_hedges(
+    context: Context, before: BrokenHedges, awarded: Iterable[LiquidationTask]
+) -> BrokenHedges:
+    """Return the broken hedges after the tasks that this view has awarded."""
+    hedges = {key: at for key, at in before.items() if context.now_ms // 1000 < at.until}
+    for task in awarded:
+        if task.pool:
+            _record(context, hedges, task)
+    if len(hedges) <= MAX_HEDGES:
+        return hedges
+    return dict(_largest_first(context, hedges)[:MAX_HEDGES])
+
+
+def _record(
+    context: Context,
+    hedges: dict[tuple[bytes, bytes], BrokenHedge],
+    close: LiquidationTask | RequiredClose,
+) -> None:
+    """Add a close to its account's broken hedge. Closes of opposite sides cancel each other."""
+    target = close.target
+    leg, key = _leg(context, *target.position), (target.account, target.market)
+    assert leg is not None, "a close of this view has a position"
+    old, size = hedges.pop(key, None), close.size if leg.size > 0 else -close.size
+    if old is not None and old.size * size < 0 and abs(size) <= abs(old.size):
+        if old.size + size:
+            hedges[key] = replace(old, size=old.size + size)
+    elif _opposite(context.legs[target.account], target.market, size):
+        total = size + (old.size if old else 0)
+        hedges[key] = BrokenHedge(ChainId(close.pool), total, context.now_ms // 1000 + HEDGE_S)
+
+
+def _largest_first(
+    context: Context, hedges: BrokenHedges
+) -> list[tuple[tuple[bytes, bytes], BrokenHedge]]:
+    return sorted(hedges.items(), key=lambda row: (-(context.book.mmr(row[0][0]) or 0), row[0]))
+
+
+def _opposite(legs: Sequence[Leg], market: bytes, size: int) -> list[Leg]:
+    return [
+        at for at in legs if (at.kind, at.market) == (LegKind.PERP, market) and at.size * size < 0
+    ]
+
+
+def _leg(
+    context: Context, chain: ChainId, account: bytes, venue: bytes, market: bytes
+) -> Leg | None:
+    key = chain, venue, market, LegKind.PERP
+    return next((leg for leg in context.legs.get(account, ()) if leg.key == key), None)
+
+
+def refund_entries(context: Context) -> Iterator[tuple[Key, int]]:
+    """Yield the ledger entries that refund the bonuses which this view's cut first shows."""
+    executed = {decision.key for decision in context.executed if decision.kind == "Award"}
+    if not executed or not context.rules.deleverages:
+        return
+    awards = decode(context.previous_states["award"]).awards
+    payers = {at.task.id: at.task.pool for at in awards if at.task.pool and at.task.id in executed}
+    for spec, records in context.chains_at_cut() if payers else ():
+        for execution in executions(spec, records):
+            if chain := ChainId(payers.get(execution.task, 0)):
+                venue = context.network.chain(chain).contract("Perps") or b""
+                yield (chain, venue, execution.account), -execution.bonus
+                yield (chain, venue, pool_account(context.network, chain)), execution.bonus
