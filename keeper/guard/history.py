@@ -129,7 +129,9 @@ def usage_of(
         spent += rescue.fee
         delivered = phase in (Phase.APPLIED, Phase.DONE) and not rescue.missing
         if delivered and not rescue.repays_on_arrival:
-            arrived += rescue.amount
+            # An order's own limits bound what reaches its owner's wallet, where another loan or
+            # another keeper may have spent it.
+            arrived += 0 if rescue.order and rescue.crossing else rescue.amount
         else:
             spent += rescue.amount
     unused = max(arrived - repaid, 0)

@@ -55,6 +55,8 @@ class FundingSource:
         asset, backing: the symbol of the token that it sells or adds as collateral, and what its
             `capacity` would be with an unlimited debt.
         retained: the first part of a transfer, which another account on its way keeps.
+        stop_ppm: for a stop loss, the part of its `asset`'s price at which it is due.
+        funds: identifies the funds of a protection order, also while it is unusable.
     """
 
     method: RescueMethod
@@ -88,6 +90,8 @@ class FundingSource:
     asset: str = ""
     backing: int = 0
     retained: int = 0
+    stop_ppm: int = 0
+    funds: str = ""
 
     def capacity_at(self, price_ppm: int) -> int:
         """Return its capacity once its `asset` has a fraction of today's price, rounded down."""

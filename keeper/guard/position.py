@@ -19,6 +19,7 @@ from keeper.bridges.known import chain_name
 from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.loans.liquidation_price import LiquidatingMove, liquidating_move, price_group
+from keeper.guard.loans.shock import Shock, shock_of
 from keeper.guard.loans.trigger import TriggerRule, weighted_rule
 from keeper.guard.port import DisplayedLeg, FundingSource
 from keeper.guard.rescue import RescueMethod
@@ -101,7 +102,8 @@ class Position:
     _move: list[LiquidatingMove | None] = field(
         init=False, default_factory=list, compare=False, repr=False
     )
-    """Caches `liquidating_move`, which every status of the account uses."""
+    _shock: list[Shock] = field(init=False, default_factory=list, compare=False, repr=False)
+    """These cache `liquidating_move` and `shock`, which every status of the account uses."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "debt", _value(self.debts))
@@ -199,28 +201,46 @@ class Position:
         weighted = self.health_ppm * self.debt - amount * ppm_ceil(sold, PPM + source.taken_ppm)
         return max(weighted, 0) // (self.debt - amount)
 
-    def price_at(self, symbol: str, level_ppm: int) -> int:
-        """Return the part of a token's price that is left at a lower health factor, in ppm.
+    @property
+    def shock(self) -> Shock:
+        """The price move that harms it."""
+        if not self._shock:
+            move = self.liquidating_move
+            self._shock.append(shock_of(self.collaterals, self.debts, self.health_ppm, move))
+        return self._shock[0]
 
-        All collateral outside the largest debt's price group falls alike against that debt, and so
-        do the other tokens of that collateral's groups.
-        """
-        if not (symbol and self.debts and level_ppm < self.health_ppm < NO_DEBT):
+    def _left_at(self, level_ppm: int) -> int:
+        is_above = self.debt and level_ppm < self.health_ppm < NO_DEBT
+        return max(self.shock.exposure.left_at(level_ppm), 1) if is_above else PPM
+
+    def debt_at(self, level_ppm: int) -> int:
+        """Return its debt in µUSD once its shock has lowered the health factor to a level."""
+        if (left := self._left_at(level_ppm)) == PPM:
+            return self.debt
+        return self.shock.to_dollars(self.shock.exposure.debt_at(left), left)
+
+    def price_at(self, symbol: str, level_ppm: int) -> int:
+        """Return a token's price against the debt at a lower health factor, in ppm of today's."""
+        if not symbol or (left := self._left_at(level_ppm)) == PPM:
             return PPM
-        owed = price_group(self.debts[0].symbol)
-        falling = [part for part in self.collaterals if price_group(part.symbol) != owed]
-        if all(price_group(part.symbol) != price_group(symbol) for part in falling):
-            return PPM
-        weighted = sum(part.value * part.threshold_ppm for part in falling)
-        left = weighted - (self.health_ppm - level_ppm) * self.debt
-        # If that fall cannot reach the level, all collateral has to fall.
-        return left * PPM // weighted if left > 0 else level_ppm * PPM // self.health_ppm
+        price = left if self.shock.falls(symbol) else PPM
+        return price * self.debt // max(self.shock.exposure.debt_at(left), 1)
+
+    def at_health(self, level_ppm: int) -> "Position":
+        """Return the position at the prices that lower its health factor to a level."""
+        return self.shocked(PPM - self._left_at(level_ppm))
 
     def shocked(self, fall_ppm: int) -> "Position":
-        """Return the position after all collateral has lost a fraction against the debt."""
-        if self.health_ppm >= NO_DEBT:
+        """Return the position at the prices after a fall; `loans/shock.py` says which move."""
+        if self.health_ppm >= NO_DEBT or not (fall_ppm and self.debt):
             return self
-        return replace(self, health_ppm=self.health_ppm * (PPM - fall_ppm) // PPM)
+        shock, left = self.shock, PPM - fall_ppm
+        debts, collaterals = (
+            tuple(replace(part, price=shock.moved(part.symbol, part.price, left)) for part in parts)
+            for parts in (self.debts, self.collaterals)
+        )
+        health = shock.exposure.health_at(left)
+        return replace(self, health_ppm=health, debts=debts, collaterals=collaterals)
 
 
 def _value(parts: Sequence[TokenPosition]) -> int:

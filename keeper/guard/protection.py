@@ -122,7 +122,7 @@ def assess(
         cause = f": {error}" if error else ""
         age = duration(int(age_s))
         return unknown(f"the last health factor, {ratio(health)}, is {age} old{cause}")
-    covered = covered_fall(account.state, decision.available if live else 0)
+    covered = covered_fall(account.state, decision if live else None)
     endangered, deadline = health < decision.trigger_ppm, due_s(pending) if pending else 0
     shortage, slow = decision.shortage, False
     lacking = [need.text for need in gas if need.is_short]
@@ -159,7 +159,7 @@ def assess(
         state = ProtectionState.RESCUING if acts else ProtectionState.UNPROTECTED
         reason = decision.why
     else:
-        covered = covered_fall(account.state, 0) if lacking else covered
+        covered = covered_fall(account.state) if lacking else covered
         state, reason = _assess_above_trigger(account, decision, covered, lacking)
     failed = account.usage.failed
     failing_s = now_s - failed[0].began_s if failed and endangered else 0
@@ -168,7 +168,7 @@ def assess(
         reason += f"; every attempt has failed for {duration(failing_s)} ({cause})"
     return AccountProtection(
         state, reason, covered, shortage, endangered, health < PPM, deadline,
-        sudden_fall_ppm=covered_fall(account.state, 0), slow=slow,
+        sudden_fall_ppm=covered_fall(account.state), slow=slow,
         read_only=isinstance(account.state, MarginState) and account.state.read_only,
     )  # fmt: skip
 
@@ -199,7 +199,7 @@ def move_text(state: AccountState, fall_ppm: int) -> str:
 
 def coverage_text(state: AccountState, gradual_ppm: int) -> str:
     """Name the sudden price move that an account survives, and the gradual one that funds cover."""
-    sudden, gradual = move_text(state, covered_fall(state, 0)), move_text(state, gradual_ppm)
+    sudden, gradual = move_text(state, covered_fall(state)), move_text(state, gradual_ppm)
     return f"it survives a sudden {sudden}, and the funds cover a gradual {gradual}"
 
 

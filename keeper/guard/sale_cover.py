@@ -9,6 +9,18 @@ from keeper.guard.port import AccountState, FundingSource
 from keeper.guard.position import Position
 from keeper.guard.rescue import RescueMethod
 
+MIN_SLIPPAGE_PPM, MAX_SLIPPAGE_PPM = 10_000, 50_000
+"""Bound a sale's default slippage, which is also what a thief with the keeper's key can take."""
+
+
+def default_slippage_ppm(loan: Position) -> int:
+    """Return three quarters of a loan's liquidation penalty, in tenths of a percent.
+
+    In a crash, pools trade below the oracle, and a sale at that price still costs less than a
+    liquidation. Each sale is also bound to its own quote.
+    """
+    return min(max(loan.penalty_ppm * 3 // 4_000 * 1_000, MIN_SLIPPAGE_PPM), MAX_SLIPPAGE_PPM)
+
 
 @dataclass(frozen=True, slots=True)
 class SaleCover:

@@ -6,10 +6,12 @@ from dataclasses import replace
 from typing import Protocol
 
 from keeper.common.clock import Clock, Instant
+from keeper.common.units import PPM
 from keeper.guard.account_record import AccountRecord, VenueFeed
 from keeper.guard.history import paused_sources, route_health, usage_of
 from keeper.guard.journal import RescueJournal
 from keeper.guard.planner import AccountPlan, PlannedAccount, plan
+from keeper.guard.planner.cover import shocked_account, shocked_value
 from keeper.guard.port import LiquidationEvent, Phase, RescueProgress, Reserve, VenueReading
 from keeper.guard.protection import AccountProtection
 from keeper.guard.rescue import GuardedAccount, Rescue
@@ -117,12 +119,14 @@ class GuardState:
 
     def after_fall(self, key: bytes, fall_ppm: int) -> tuple[PlannedAccount, AccountPlan]:
         """Return the plan for one account if prices moved against all accounts at once."""
-        shocked = {
-            other: replace(record.planned, state=record.planned.state.shocked(fall_ppm))
-            for other, record in self.records.items()
-            if record.planned
-        }
+        today = {other: record.planned for other, record in self.records.items() if record.planned}
+        shocked = {other: shocked_account(planned, fall_ppm) for other, planned in today.items()}
         values = {name: reserve.value for name, reserve in self.reserves().items()}
+        values |= {
+            one.reserve: shocked_value(today[key].state, one, values[one.reserve], PPM - fall_ppm)
+            for one in today[key].sources
+            if one.reserve in values
+        }
         return shocked[key], plan(list(shocked.values()), values)[list(shocked).index(key)]
 
     def status(self, record: AccountRecord) -> AccountStatus:

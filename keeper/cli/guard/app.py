@@ -125,8 +125,8 @@ async def rehearse(
     state = status.planned.state
     failed = any(result.error and not result.source.unusable for result in results)
     # The gradual price fall that the account survives with the available funds.
-    available = 0 if failed else status.decision.available
-    covered = covered_fall(state, available)
+    decision = None if failed else status.decision
+    covered = covered_fall(state, decision)
     ok = bool(results) and not any(result.error for result in results)
     if as_json:
         steps = [
@@ -154,7 +154,7 @@ async def rehearse(
             for result in results
         ] or [("funds", "no funding source has funds; see `keeper wallet balances`")]
         sells = any(result.source.method is RescueMethod.UNWIND for result in results)
-        rows.append(("covered", report.covered_text(state, available, sells=sells)))
+        rows.append(("covered", report.covered_text(state, decision, sells=sells)))
         print_rows(f"Rehearsal for {to_checksum_address(account.owner)}", rows)
     raise typer.Exit(0 if ok else 1)
 

@@ -195,12 +195,12 @@ def time_to_liquidation_text(rule: TriggerRule, health_ppm: int) -> str:
     return f"{bound} if the worst known crash began now and nobody acted"
 
 
-def covered_text(state: AccountState, funds: int, *, sells: bool) -> str:
+def covered_text(state: AccountState, decision: AccountPlan | None, *, sells: bool) -> str:
     """Compare the price moves that an account survives with and without the guard's funds."""
-    if funds >= USD:
-        text = coverage_text(state, covered_fall(state, funds))
+    if decision and decision.available >= USD:
+        text = coverage_text(state, covered_fall(state, decision))
     else:
-        move = move_text(state, covered_fall(state, 0))
+        move = move_text(state, covered_fall(state))
         text = f"a {move} by the position alone; the guard has no usable funds"
     return text + ("; selling part of the position is not counted" if sells else "")
 

@@ -3,7 +3,8 @@
 1. The slowest funding source that an account needs sets its trigger (`trigger.py`).
 2. Each account claims what restores its target: from funds at the venue first, then from transfers.
 3. If a reserve does not cover its claims, the lowest health factors are raised to a common level.
-   The share of an account that is still above its trigger is held back for it.
+   The share of an account that is still above its trigger is held back for it, unless a transfer
+   can serve it in time (`arrivals.py`).
 4. Below a lower health factor, the unwind level, collateral is sold if the owner allowed that.
 5. An account whose rescue has begun is served until it reaches its target, also above its trigger.
 6. A stop loss whose price is reached is executed, whatever the health factor is.
@@ -23,6 +24,8 @@ from keeper.guard.planner.allocation import (
     add_unwind,
     allocate,
 )
+from keeper.guard.planner.arrivals import stay_below_bound
+from keeper.guard.planner.cover import covered_fall
 from keeper.guard.planner.decision import describe, finish
 from keeper.guard.planner.model import (
     ANY_OWN_FUNDS,
@@ -34,7 +37,6 @@ from keeper.guard.planner.model import (
     has_reached,
 )
 from keeper.guard.planner.readiness import (
-    covered_fall,
     crash_warnings,
     needed_limit,
     set_levels,
@@ -82,6 +84,7 @@ def plan(accounts: Sequence[PlannedAccount], reserves: Mapping[str, int]) -> lis
     if any(draft.endangered or draft.finishing for draft in idle):
         allocate(idle, dict(reserves))
         for draft in idle:
+            stay_below_bound(draft)
             add_unwind(draft)
     for draft in idle:
         add_stop_loss(draft)

@@ -3,9 +3,15 @@
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from keeper.common.units import PPM
 from keeper.guard.formatting import USD, approx_dollars, ratio
 from keeper.guard.margin.state import MarginState
+from keeper.guard.planner.arrivals import (
+    can_wait,
+    is_imminent,
+    lacks_transfer,
+    mark_contested,
+    share_incoming,
+)
 from keeper.guard.planner.decision import describe, limit_text
 from keeper.guard.planner.model import (
     ANY_OWN_FUNDS,
@@ -27,7 +33,8 @@ from keeper.guard.port import FundingSource
 from keeper.guard.rescue import RescueMethod
 
 OPTIONAL_COST_MULTIPLE = 100
-"""The same multiple once the account is a full step above its trigger without the action."""
+"""The same multiple once the account is a full step above its trigger without the action, and for
+the last dollars of a source, which are less than this fraction of a rescue."""
 ROUNDED_UP_PERCENT = 125
 """A small transfer is raised to this share of its route's minimum, which rises with gas prices."""
 
@@ -35,6 +42,9 @@ ROUNDED_UP_PERCENT = 125
 def allocate(drafts: Sequence[PlanInProgress], reserves: dict[str, int]) -> None:
     """Serve every account's first source, then every account's second source, and so on."""
     for method in (RescueMethod.REPAY, RescueMethod.TRANSFER):
+        if method is RescueMethod.TRANSFER:
+            share_incoming(drafts)
+            mark_contested(drafts)
         queues = [
             [option for option in draft.ranked if option.method is method] for draft in drafts
         ]
@@ -44,17 +54,28 @@ def allocate(drafts: Sequence[PlanInProgress], reserves: dict[str, int]) -> None
                 if rank < len(queue) and (claim := _claim(draft, queue[rank], reserves)) > 0:
                     claims[queue[rank].reserve].append((draft, queue[rank], claim))
             for reserve, group in claims.items():
-                amounts = _divide_reserve(group, reserves[reserve])
-                for (draft, source, _), amount in zip(group, amounts, strict=True):
-                    reserves[reserve] -= _grant(draft, source, amount)
+                _serve(group, reserve, reserves)
+
+
+def _serve(
+    claims: Sequence[tuple[PlanInProgress, FundingSource, int]],
+    reserve: str,
+    reserves: dict[str, int],
+) -> None:
+    """Grant the claims on one reserve. Those that can wait for a transfer get what is left."""
+    waits = [can_wait(draft, reserve, claim, reserves) for draft, _, claim in claims]
+    for turn in sorted(set(waits)):
+        group = [claim for claim, wait in zip(claims, waits, strict=True) if wait is turn]
+        amounts = _divide_reserve(group, reserves[reserve])
+        for (draft, source, _), amount in zip(group, amounts, strict=True):
+            reserves[reserve] -= _grant(draft, source, amount)
 
 
 def _shortfall(draft: PlanInProgress, source: FundingSource, level_ppm: int) -> int:
     """Return what an account lacks to reach a level, after other sources and incoming funds."""
     state, usage = draft.account.state, draft.account.usage
     # A transfer that repays by itself is not duplicated, unless liquidation is imminent.
-    imminent = state.health_ppm < (PPM + state.rule.unwind_below_ppm) // 2
-    incoming = 0 if imminent else usage.incoming_repayment
+    incoming = 0 if is_imminent(draft) else usage.incoming_repayment
     provided = draft.covered + incoming
     if source.threshold_ppm:  # added collateral does less than a repayment of the same amount
         provided = provided * draft.target // source.threshold_ppm
@@ -71,8 +92,11 @@ def _claim(draft: PlanInProgress, source: FundingSource, reserves: Mapping[str, 
     """Return the amount that an account would take from a source with an unlimited reserve."""
     usage, allowed = draft.account.usage, draft.budget.retrying(source.id).left
     if source.method is RescueMethod.TRANSFER:
-        # Without the second condition, transfers would follow a falling price one after another.
-        if usage.incoming or (draft.finishing and _is_optional(draft, source)):
+        # Without this, transfers would follow a falling price one after another.
+        is_served = draft.finishing and _is_optional(draft, source)
+        if usage.incoming or (
+            is_served and not lacks_transfer(draft, source, _shortfall(draft, source, draft.target))
+        ):
             return 0
         repaying = sum(
             action.amount
@@ -126,8 +150,10 @@ def _grant(draft: PlanInProgress, source: FundingSource, amount: int) -> int:
     if draft.endangered or draft.finishing:
         if amount < OPTIONAL_COST_MULTIPLE * cost and _is_optional(draft, source):
             return 0
-        if text := refusal_of(draft.account.state, source, amount, source.minimum, cost):
-            is_small = amount < max(USD, source.minimum, MIN_COST_MULTIPLE * cost)
+        is_dust = amount * OPTIONAL_COST_MULTIPLE < draft.full_rescue
+        smallest = max(source.minimum, OPTIONAL_COST_MULTIPLE * cost * is_dust)
+        if text := refusal_of(draft.account.state, source, amount, smallest, cost):
+            is_small = amount < max(USD, smallest, MIN_COST_MULTIPLE * cost)
             if is_small and _shortfall(draft, source, draft.target) > amount:
                 text = f"only {approx_dollars(amount)} of {source.name} is free for this account"
             draft.obstacles.append((Shortage.FUNDS if is_small else Shortage.SOURCE, text))

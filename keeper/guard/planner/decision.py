@@ -21,10 +21,14 @@ def finish(draft: PlanInProgress, reserves: Mapping[str, int]) -> AccountPlan:
     limit -= (lost_limit := _lost_limit(draft, reserves, limit))
     available = min(draft.share, limit)
     obstacles = [(Shortage.LIMIT, limit_text(draft))] if limit < USD else []
+    # Of two orders for the same funds, such as a supply and a swap, one is enough.
+    served = {one.funds for one in draft.ranked if one.funds and draft.share >= draft.full_rescue}
     unusable = tuple(
         f"{source.name} cannot be used: {source.unusable}"
         for source in account.sources
-        if source.unusable and (not source.reserve or reserves.get(source.reserve, USD) >= USD)
+        if source.unusable
+        and source.funds not in served
+        and (not source.reserve or reserves.get(source.reserve, USD) >= USD)
     )
     if available < draft.full_rescue:
         unusable += tuple(
@@ -47,7 +51,10 @@ def finish(draft: PlanInProgress, reserves: Mapping[str, int]) -> AccountPlan:
     shortage = Shortage.NONE
     if available < draft.full_rescue or (draft.endangered and not draft.actions):
         kinds = {kind for kind, _ in obstacles}
-        if Shortage.LIMIT in kinds or limit < min(draft.share, draft.full_rescue):
+        # An order's own limit is the daily limit, less its rounding, fees and slippage.
+        is_limited = limit < draft.full_rescue and limit - limit // MINOR_DIVISOR < draft.share
+        has_order = any(source.order and source.limitation for source in draft.ranked)
+        if Shortage.LIMIT in kinds or (is_limited and (has_order or limit < draft.share)):
             shortage = Shortage.LIMIT
         else:
             shortage = Shortage.SOURCE if Shortage.SOURCE in kinds else Shortage.FUNDS
@@ -78,7 +85,7 @@ def finish(draft: PlanInProgress, reserves: Mapping[str, int]) -> AccountPlan:
     return AccountPlan(
         draft.trigger, draft.target, tuple(draft.actions), explanation, available,
         draft.full_rescue, shortage, unusable, tuple(dict.fromkeys(filter(None, warnings))),
-        sales.ppm, lost_limit,
+        sales.ppm, lost_limit, limit, tuple(draft.shares),
     )  # fmt: skip
 
 
@@ -97,7 +104,10 @@ def _lost_limit(draft: PlanInProgress, reserves: Mapping[str, int], limit: int) 
 
 def limit_text(draft: PlanInProgress) -> str:
     """Return the clause for a daily limit that is used up."""
-    return f"the daily limit of {approx_dollars(draft.account.settings.daily_limit)} is used up"
+    text = f"the daily limit of {approx_dollars(draft.account.settings.daily_limit)} is used up"
+    if min(unused := draft.account.usage.unused, draft.budget.left) < USD:
+        return text
+    return f"{text}, with the {approx_dollars(unused)} that were bridged and not repaid"
 
 
 def describe(state: AccountState, action: Action) -> str:
@@ -110,6 +120,9 @@ def describe(state: AccountState, action: Action) -> str:
     is_margin = isinstance(state, MarginState)
     cleared = "no price move can then liquidate it" if is_margin else "no debt remains"
     effect = cleared if after >= NO_DEBT else f"health factor then {ratio(after)}"
+    if source.stop_ppm and action.amount > state.debt:
+        repaid = approx_dollars(state.debt)
+        return f"raise {amount} with {source.name}, and repay {repaid} ({effect}, {cost})"
     clause = (source.wording or "repay {amount} with {name}").format(
         amount=amount, name=source.name
     )

@@ -84,6 +84,8 @@ class AccountPlan:
             the planner would refuse at the fees of a crash.
         sale_cover_ppm: the part of one unwind that its sales of collateral can pay for.
         lost_limit: the part of its unspent daily limit that cannot reach it.
+        limit: the rest of that limit.
+        shares: its usable sources in order, each with the account's part at today's prices.
     """
 
     trigger_ppm: int
@@ -97,6 +99,8 @@ class AccountPlan:
     warnings: tuple[str, ...] = ()
     sale_cover_ppm: int = 0
     lost_limit: int = 0
+    limit: int = 0
+    shares: tuple[tuple[FundingSource, int], ...] = ()
 
 
 @dataclass(slots=True)
@@ -105,7 +109,8 @@ class PlanInProgress:
 
     `share` is its part of the reserves, in proportion to its debt. `covered` is the amount that
     this plan has given it so far, and `committed` is that amount plus the cost of transfers.
-    `repaid` is what the plan has given to each debt, by token.
+    `repaid` is what the plan has given to each debt, by token. `awaited` is the part of `covered`
+    that earlier transfers will bring.
     """
 
     account: PlannedAccount
@@ -116,10 +121,13 @@ class PlanInProgress:
     full_rescue: int = 0
     covered: int = 0
     committed: int = 0
+    awaited: int = 0
+    is_contested: bool = False
     repaid: dict[bytes, int] = field(default_factory=dict)
     actions: list[Action] = field(default_factory=list)
     obstacles: list[tuple[Shortage, str]] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    shares: list[tuple[FundingSource, int]] = field(default_factory=list)
 
     @property
     def endangered(self) -> bool:

@@ -22,8 +22,8 @@ from keeper.guard.planner.sources import (
     too_costly,
     unpaid_debt,
 )
-from keeper.guard.port import AccountState, FundingSource
-from keeper.guard.position import Position
+from keeper.guard.port import FundingSource
+from keeper.guard.position import Position, to_unwind
 from keeper.guard.rescue import RescueMethod
 
 
@@ -33,7 +33,7 @@ def set_levels(
     """Set trigger and target by the slowest source that the account needs for one full rescue."""
     state, settings = draft.account.state, draft.account.settings
     draft.trigger, draft.target = state.rule.trigger_and_target(settings, 0)
-    counted: set[str] = set()
+    unused: dict[str, int] = {}
     repaid: dict[bytes, int] = {}
     by_bound: dict[int, int] = defaultdict(int)
     seconds = 0
@@ -43,20 +43,24 @@ def set_levels(
         for key, amount in source.shared_limits
     }
     for source in draft.ranked:
-        if source.reserve in counted:
+        whole = reserves[source.reserve] * state.debt // max(exposure[source.reserve], 1)
+        if source.reserve in unused and unused[source.reserve] < USD:
             continue
-        counted.add(source.reserve)
         if by_bound.get(NO_DEBT, 0) < min(_full_rescue(draft), draft.budget.left):
             seconds = source.seconds + REACTION_S
             draft.trigger, draft.target = state.rule.trigger_and_target(settings, seconds)
-        share = reserves[source.reserve] * state.debt // max(exposure[source.reserve], 1)
-        price_ppm = _price_at_trigger(draft, source)
-        share = min([share, *(left[key] for key, _ in source.shared_limits)]) * price_ppm // PPM
+        funds, price_ppm = unused.get(source.reserve, whole), _price_at_trigger(draft, source)
+        limits = (left[key] for key, _ in source.shared_limits)
+        today = min(funds, max(source.backing, source.capacity), *limits)
+        # A reserve counts once, but another order can swap what a supply cap leaves of it.
+        unused[source.reserve] = funds - today if source.threshold_ppm else 0
+        draft.shares.append((source, today))
+        share = today * price_ppm // PPM
         share = min(share, source.capacity_at(price_ppm), unpaid_debt(state, source, repaid))
         repaid[source.repays] = repaid.get(source.repays, 0) + share
         for key, _ in source.shared_limits:
             left[key] -= share * PPM // max(price_ppm, 1)
-        repayment = as_repayment(draft, source, share)
+        repayment = as_repayment(draft, source, _with_debt(draft, share))
         by_bound[source.below_ppm if is_late(state, source) else NO_DEBT] += repayment
         draft.share += repayment
     if draft.ranked:
@@ -72,6 +76,9 @@ def set_levels(
 
 def _full_rescue(draft: PlanInProgress) -> int:
     state = draft.account.state
+    if isinstance(state, Position) and state.health_ppm < NO_DEBT:
+        health = min(state.health_ppm, draft.trigger)
+        return to_unwind(state.debt_at(health), health, draft.target, 0, 0)
     if draft.trigger < state.health_ppm < NO_DEBT:
         # Assume the price fall that brings the account down to its trigger.
         state = state.shocked(PPM - draft.trigger * PPM // state.health_ppm)
@@ -93,6 +100,14 @@ def _price_at_trigger(draft: PlanInProgress, source: FundingSource) -> int:
     return state.price_at(source.asset, level) if isinstance(state, Position) else PPM
 
 
+def _with_debt(draft: PlanInProgress, value: int) -> int:
+    """Return a value at the trigger if it moves with the debt, which rises for a short."""
+    state = draft.account.state
+    if not isinstance(state, Position) or not state.debt:
+        return value
+    return value * state.debt_at(draft.trigger) // state.debt
+
+
 def crash_warnings(draft: PlanInProgress, reserves: Mapping[str, int]) -> list[str]:
     """Name the sources that a crash's fees rule out, unless the others cover a full rescue."""
     state, needed = draft.account.state, min(draft.full_rescue, draft.budget.left)
@@ -106,7 +121,7 @@ def crash_warnings(draft: PlanInProgress, reserves: Mapping[str, int]) -> list[s
         amount = min(max(needed, minimum), funds)
         cost = source.cost(amount) + source.crash_surcharge
         if not (refusal := refusal_of(state, source, amount, minimum, cost)):
-            funds = funds * _price_at_trigger(draft, source) // PPM
+            funds = _with_debt(draft, funds * _price_at_trigger(draft, source) // PPM)
             usable[source.reserve] = max(
                 usable.get(source.reserve, 0), as_repayment(draft, source, funds)
             )
@@ -124,12 +139,6 @@ def crash_warnings(draft: PlanInProgress, reserves: Mapping[str, int]) -> list[s
         if source.method is RescueMethod.UNWIND and source.capacity > 0 and not source.unusable
     ]
     return [f"at a crash's fee, {text}" for text in refusals + (sales if all(sales) else [])]
-
-
-def covered_fall(state: AccountState, funds: int) -> int:
-    """Return the gradual price fall, in ppm, that an account survives with some funds."""
-    health = state.after(ANY_OWN_FUNDS, funds)
-    return PPM if health >= NO_DEBT else max(PPM - ceil_div(PPM * PPM, max(health, 1)), 0)
 
 
 def needed_limit(account: PlannedAccount, decision: AccountPlan) -> int:

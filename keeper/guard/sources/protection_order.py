@@ -29,6 +29,7 @@ from keeper.guard.orders.model import (
     SignedProtectOrder,
     Source,
 )
+from keeper.guard.planner.cover import stop_text
 from keeper.guard.port import FundingSource, Phase, RescueProgress
 from keeper.guard.position import find_token, to_unwind
 from keeper.guard.rescue import Rescue, RescueMethod
@@ -37,6 +38,8 @@ from keeper.guard.sources.signed_order import SignedOrders
 from keeper.guard.unwind.routes import lifetime_s, urgency_of
 from keeper.venues.underlyings import underlying_of
 
+REPAID_PPM = 1_000 * PPM
+"""From this health factor, a debt is the dust of a repayment, and a stop loss does not act."""
 MIN_CASH_DIVISOR = 100
 """A sale is unusable if the flash lenders hold less than this fraction of the debt."""
 MIN_FEE_PER_GAS_PPM = 1_500_000
@@ -122,6 +125,7 @@ def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: boo
         f"a sale of the {view.name}" if loan.is_sale else view.name,
         capacity=0, seconds=seconds, order=loan.watched.digest, warning=view.warning,
         below_ppm=min(order.below_ppm, NO_DEBT), above_ppm=min(order.above_ppm, NO_DEBT),
+        funds="" if loan.is_sale else loan.watched.reserve,
     )  # fmt: skip
     if loan.unusable or token is None or asset is None:
         return replace(source, unusable=loan.unusable)
@@ -147,7 +151,7 @@ def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: boo
         unusable=rehearsal.failure,
         limitation=loan.debt_limitation(capacity) or view.limitation(asset, view.held),
         repays=b"" if supplies else token.token,
-        asset=view.symbol if supplies or order.swaps or loan.is_sale else "",
+        asset=view.symbol if order.swaps else token.symbol,
         backing=capacity,
         shared_limits=(
             (source.id, loan.value_for(view.left)),
@@ -197,8 +201,14 @@ def _as_sale(source: FundingSource, loan: LoanOrder) -> FundingSource:
     )  # fmt: skip
     if not order.stop_price:
         return source
+    if position.health_ppm >= REPAID_PPM:
+        return replace(source, capacity=0, backing=0)
+    source = replace(source, stop_ppm=order.stop_price * PPM // loan.view.price)
+    if len(position.debts) > 1 and loan.token is not None:
+        # The contract sells beyond the order's debt only if no other debt remains.
+        source = replace(source, capacity=min(source.capacity, loan.token.value))
     if loan.view.price <= order.stop_price and position.health_ppm < order.below_ppm:
-        return replace(source, due=f"{sold.symbol} has fallen to the order's stop price")
+        return replace(source, due=stop_text(sold.symbol))
     at_stop = min(position.health_ppm * order.stop_price // loan.view.price, source.below_ppm)
     if len(position.collaterals) > 1 or at_stop < PPM + MARGIN_PPM:
         return replace(source, capacity=0)  # the loan can be liquidated before the stop price
@@ -250,6 +260,8 @@ async def _calls(
     order, funds = signed.order, signed.order.terms.funds
     if amount <= 0:
         raise ValueError("none of the order's funds are left")
+    if order.action == OrderAction.CLOSE and loan.token and len(loan.position.debts) > 1:
+        amount = min(amount, loan.token.amount)
     if order.swaps:
         if quote is None:
             raise ValueError("its swap has no quote")

@@ -469,7 +469,10 @@ def _fall_scenario(status: AccountStatus, fall_ppm: int) -> Json[PriceFallRow]:
     assert status.decision is not None
     shocked_ppm = status.planned.state.shocked(fall_ppm).health_ppm
     can_act = status.protection.state is not ProtectionState.UNPROTECTED
-    if shocked_ppm >= status.decision.trigger_ppm:
+    stops = (one.stop_ppm for one in status.planned.sources if one.capacity and not one.unusable)
+    if can_act and PPM - fall_ppm <= max(stops, default=0):
+        state, text = Urgency.SOON, "stop loss sells" + ", if gradual" * (shocked_ppm < PPM)
+    elif shocked_ppm >= status.decision.trigger_ppm:
         state, text = Urgency.FINE, "fine"
     elif fall_ppm <= status.protection.covered_fall_ppm and can_act:
         state, text = Urgency.SOON, "guard acts" + ", if gradual" * (shocked_ppm < PPM)

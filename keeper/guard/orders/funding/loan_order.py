@@ -117,8 +117,6 @@ def loan_order(
     token, sold = find_token(parts, order.token), None
     if order.terms.funds.source == Source.COLLATERAL:
         sold = find_token(position.collaterals, asset)
-        if sold and order.action == OrderAction.CLOSE and not position.debts:
-            token = priced_by(sold, order.token, PRICE_SCALE, view.price)
         token = token if sold else None
     market_id = bytes.fromhex(account.venue.partition("/")[2].removeprefix("0x")) or bytes(32)
     actual = position.chain, market.contract, market_id, account.owner

@@ -7,7 +7,7 @@ from keeper.cli.guard.report import covered_text, explanation, time_to_liquidati
 from keeper.guard.formatting import USD
 from keeper.guard.loans.trigger import VOLATILE_RULE
 from tests.support.guard_memory_chains import AWAY, HOME, GuardEnv
-from tests.unit.guard.planner.test_plan import loan
+from tests.unit.guard.planner.test_plan import HERE, decide, loan
 
 
 @pytest.mark.parametrize(
@@ -59,13 +59,14 @@ def test_the_time_to_liquidation_has_a_number_and_its_assumption(health, bound):
 
 
 def test_the_coverage_compares_the_fall_with_and_without_funds():
-    assert covered_text(loan(1_400_000), 4_000 * USD, sells=False) == (
+    decision = decide(1_400_000, [HERE], reserves={"here": 4_000 * USD})
+    assert covered_text(loan(1_400_000), decision, sells=False) == (
         "it survives a sudden fall of 28 %, and the funds cover a gradual fall of 57 %"
     )
 
 
 def test_the_coverage_says_why_the_guard_adds_nothing():
-    assert covered_text(loan(1_400_000), 0, sells=True) == (
+    assert covered_text(loan(1_400_000), None, sells=True) == (
         "a fall of 28 % by the position alone; the guard has no usable funds;"
         " selling part of the position is not counted"
     )

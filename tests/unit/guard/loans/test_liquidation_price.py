@@ -69,7 +69,7 @@ def loan(collaterals, debts, threshold_ppm=800_000):
 )
 def test_the_price_names_the_asset_and_the_direction(position, price, move):
     assert position.liquidation_price == price
-    assert move_text(position, covered_fall(position, 0)) == move
+    assert move_text(position, covered_fall(position)) == move
 
 
 def test_funds_for_the_whole_debt_cover_any_rise():

@@ -1,0 +1,46 @@
+"""The prices at which unsigned orders act, for a loan of $12,000 against 10 ether at $2,000."""
+
+from decimal import Decimal
+
+import pytest
+
+from keeper.guard.setup.outlook import outlooks
+from tests.unit.guard.setup.test_plan import (
+    A_TOKEN,
+    ACCOUNT,
+    ARBITRUM,
+    POOL,
+    held,
+    planned,
+    planner,
+)
+
+
+def prices(plans, orders, loans=1):
+    one = outlooks([(plans.position, ACCOUNT.settings, orders)] * loans)[0]
+    assert (one.symbol, one.unit, one.price) == ("WETH", "USD", 2_000)
+    assert round(one.liquidation_price) == 1_446
+    return [price and round(price) for price in (one.acts_at, one.sells_at, one.guarded_price)]
+
+
+@pytest.mark.parametrize(
+    ("funds", "loans", "expected"),
+    [
+        (held("USDC", 0), 1, [None, None, 1_446]),
+        (held("USDC", 6_000), 1, [1_619, None, 723]),
+        (held("USDC", 6_000), 2, [1_619, None, 1_084]),
+        (held("USDC", 6_000, ARBITRUM), 1, [1_619, None, 723]),
+        (held("USDC", 90_000), 1, [1_619, None, 241]),
+        (held("WETH", 5_000), 1, [1_619, None, 1_157]),
+    ],
+)
+def test_funds_lower_the_liquidation_price(funds, loans, expected):
+    plans = planner(funds)
+    assert prices(plans, planned(plans), loans) == pytest.approx(expected, abs=1)
+
+
+@pytest.mark.parametrize(("stop", "price"), [(0, 1_590), (1_700, 1_700)])
+def test_a_sale_leaves_no_liquidation_price(stop, price):
+    deposit = held("WETH", 20_000, token=A_TOKEN, pool=POOL)
+    plans = planner(deposit, sell="WETH", stop_loss=Decimal(stop))
+    assert prices(plans, [plans.sale()]) == [price, price, None]
