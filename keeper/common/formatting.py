@@ -29,6 +29,11 @@ def truncated_dollars(uusd: int) -> str:
     return f"{'−' if uusd < 0 else ''}${cents // 100:,}.{cents % 100:02d}"
 
 
+def rate_text(ppm: int) -> str:
+    """Return a share as a percentage with two places: 12.50 %."""
+    return f"{ppm / 10_000:z,.2f} %"
+
+
 def health(ppm: int) -> str:
     """Return a health factor with two places, rounded down."""
     return "> 10" if ppm >= MAX_HEALTH else f"{ppm // 10_000 / 100:.2f}"

@@ -7,6 +7,8 @@ A rate is in ppm of a position's notional per year. Longs and shorts pay the sam
 either side can close first and leave the other's risk to the pool.
 """
 
+from dataclasses import dataclass
+
 from keeper.common.units import PPM, ceil_div
 from keeper.settings.parameters import ClearingParameters
 
@@ -18,13 +20,26 @@ def utilization_ppm(reserved: int, capacity: int) -> int:
     return min(PPM, ceil_div(reserved * PPM, max(1, capacity)))
 
 
-def borrowing_rate_ppm(utilization: int, parameters: ClearingParameters) -> int:
-    """Return the rate at a utilization in ppm, rounded up."""
-    kink, at_kink = parameters.borrowing_kink_ppm, parameters.borrowing_kink_rate_ppm
-    if utilization <= kink:
-        return ceil_div(at_kink * utilization, kink)
-    rise = parameters.borrowing_max_rate_ppm - at_kink
-    return at_kink + ceil_div(rise * (utilization - kink), PPM - kink)
+@dataclass(frozen=True, slots=True)
+class RateCurve:
+    """The kink, which lies between 0 and 100 %, and the two rates of the module's drawing."""
+
+    kink_ppm: int
+    kink_rate_ppm: int
+    max_rate_ppm: int
+
+    @classmethod
+    def of(cls, clearing: ClearingParameters) -> "RateCurve":
+        """Return the curve that governance has set."""
+        rates = clearing.borrowing_kink_rate_ppm, clearing.borrowing_max_rate_ppm
+        return cls(clearing.borrowing_kink_ppm, *rates)
+
+    def rate_ppm(self, utilization: int) -> int:
+        """Return the rate at a utilization in ppm, rounded up."""
+        kink, at_kink = self.kink_ppm, self.kink_rate_ppm
+        if utilization <= kink:
+            return ceil_div(at_kink * utilization, kink)
+        return at_kink + ceil_div((self.max_rate_ppm - at_kink) * (utilization - kink), PPM - kink)
 
 
 def borrowing_fee(notional: int, ppm_seconds: int) -> int:

@@ -1,4 +1,4 @@
-"""The objects of /account and /accounts, and the order auctions of /status."""
+"""The objects of /account, /accounts, /standby and /pools, and the order auctions of /status."""
 
 from msgspec import UNSET, UnsetType
 
@@ -123,3 +123,24 @@ class SealedStandby(ApiObject):
     results: list[Json[DutyResultRow]]  # those among the network's last 64 that have ended
     liabilities: list[Json[DutyLiability]] | UnsetType = UNSET  # all orders of the duties' payees
     keepers: list[Json[KeeperCapacity]] | UnsetType = UNSET  # the 64 with the most free bond
+
+
+class PoolStatus(ApiObject):
+    """A venue's liquidity pool. Before rule set 4, its rates are 0 and its other figures null."""
+
+    chain: int  # the venue's chain ID
+    capacity_uusd: int | None  # the capital that positions may reserve
+    utilization_ppm: int | None  # the reserved share of it
+    borrowing_rate_ppm: int  # the share of its notional that a position pays in a year
+    yield_ppm: int  # a year's borrowing fees at that rate, as a share of the pool's value
+    kink_ppm: int  # the utilization above which the rate rises steeply
+    kink_rate_ppm: int  # the rate there
+    max_rate_ppm: int  # the rate at full utilization
+
+
+class SealedPools(ApiObject):
+    """The liquidity pools in the latest sealed snapshot."""
+
+    network: str  # the network's ID
+    time: int  # the snapshot's time, in Unix seconds
+    pools: list[Json[PoolStatus]]  # one for each venue

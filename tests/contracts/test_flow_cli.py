@@ -394,6 +394,7 @@ def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
     assert does("order", "ETH-USD", "1.5", "--short", "--worst", "1900") == 0
     shown = home.run("account", "show", "0x" + account.hex())
     assert shown["orders"] == []  # not final yet
+    assert {pool["yield_ppm"] for pool in home.run("trade", "pool", "show")} == {0}
     home.view()
     shown = home.run("account", "show", "0x" + account.hex())
     assert shown["orders"] == [{"chain": FIRST, "waiting": 1}]

@@ -1,14 +1,22 @@
 """The client's credit, orders, withdrawals and position intents at two real venues."""
 
+import json
 import time
 from types import SimpleNamespace
 
 import pytest
+import trio
+from typer.testing import CliRunner
 
+from keeper.cli.main import app
 from keeper.common.errors import UnreachableError
+from keeper.devnet.chains import free_port
 from keeper.flows.client import Client, RefusedError, connection
+from keeper.node.api.status import StatusRoutes
+from keeper.snapshot.objects import PoolStatus, SealedPools
 from keeper.transactions import session_sender
 from keeper.transactions.notes import PendingTransactions
+from keeper.web.server import Server
 from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import (
     HUB,
@@ -261,3 +269,46 @@ def test_a_step_that_is_interrupted_at_its_transaction_takes_effect_once(
     assert client.connection.pending.calls() == []
     outcome = sum(sizes(client).values()), client.show().balances[0].wallet
     assert outcome == ((ETH, 8_000 * USD) if is_trade else (0, 8_050 * USD))
+
+
+async def test_a_trader_sees_the_rate_after_its_order_and_opens_where_it_is_lowest(net, folder):
+    client, port = net[0], free_port()
+    url, curve = f"http://127.0.0.1:{port}", (800_000, 120_000, 600_000)
+    pools = [
+        PoolStatus(VENUE, 3_750 * USD, 0, 0, 0, *curve).json(),
+        PoolStatus(OTHER_VENUE, 30_000 * USD, 0, 0, 0, *curve).json(),
+    ]
+    answer = SealedPools("0x" + client.connection.spec.id.hex(), int(time.time()), pools).json()
+
+    def run(line):
+        arguments = ["trade", *line.split(), "--network", str(folder), "--api", url]
+        return CliRunner().invoke(app, arguments, catch_exceptions=False).stdout
+
+    def look():
+        quote = json.loads(run(f"account order ETH-USD 2 --chain {VENUE} --quote --json"))
+        assert (quote["borrowing_rate_ppm"], quote["note"]) == (120_000, "")
+        yearly = 6_000 * (120_000 + quote["funding_rate_ppm"])
+        assert quote["daily_uusd"] == pytest.approx(yearly / 365, abs=1)
+        assert "60.00 %" in run("pool rates")
+        informed = Client(folder, address=client.address, api=[url])
+        plan = informed.plan_position("ETH-USD", 2)
+        assert [step.chain for step in plan.steps] == [OTHER_VENUE]
+        assert "a borrowing fee of 1.50 % a year" in plan.notes[-1]
+        for part, key, value, cause in (
+            (pools[0], "kink_ppm", 0, "impossible rates"),
+            (answer, "time", 0, "s old"),
+            (answer, "network", "0x", "another network"),
+            (answer, "pools", None, "Expected `array`"),
+        ):
+            part[key] = value
+            estimate = informed.quote("ETH-USD", 2, chain=VENUE)  # from the pool's credit
+            assert (estimate.borrowing_rate_ppm, cause in estimate.note) == (450, True)
+            with pytest.raises(UnreachableError, match=cause):
+                informed.pools()
+
+    routes = StatusRoutes("live", None, None, (), lambda: SimpleNamespace(pools=lambda: answer))
+    server = Server("127.0.0.1", port, routes.routes())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(server.serve, await server.listen(""))
+        await trio.to_thread.run_sync(look)
+        nursery.cancel_scope.cancel()

@@ -47,7 +47,7 @@ Rpc = Annotated[
 ]
 Api = Annotated[
     list[str] | None,
-    typer.Option(help="URL of a keeper that reports the duties, if network.json lists none."),
+    typer.Option(help="URL of a keeper that reports rates and duties, if network.json lists none."),
 ]
 Owner = Annotated[
     str, typer.Option("--owner", metavar="ADDRESS", help="The owner, in place of a key.")
@@ -73,7 +73,7 @@ Check = Annotated[
 ]
 TokenName = Annotated[str, typer.Argument(help="Symbol or address of the token.")]
 BROWSER_PORT = 8547
-_READER = "0x" + "00" * 19 + "01"
+READER = "0x" + "00" * 19 + "01"
 """The caller of view functions, for a command without an owner."""
 
 
@@ -185,7 +185,7 @@ def connect(
     network: Path | None, home: Path, rpc: list[str] | None, key: Path | None
 ) -> Connection:
     """Return the connection of a command without `--timeout`. Without a key, it can only read."""
-    address = "" if key else _READER
+    address = "" if key else READER
     return open_client(
         network_of(network, home), home, rpc, key, address=address, timeout="0"
     ).connection

@@ -1,4 +1,4 @@
-"""`keeper trade pool show | lend | leave`: deposit into or withdraw from a venue's liquidity pool.
+"""`keeper trade pool show | rates | lend | leave`: provide the liquidity of a venue's pool.
 
 `lend` and `leave` submit a request on the venue's chain. Keepers process it once every chain has
 advanced past its time. `show` reads each pool's value and your share from the newest final view.
@@ -21,9 +21,19 @@ from keeper.cli.common.output import (
     print_table,
     print_value,
 )
-from keeper.cli.common.trader import Key, NetworkFile, Rpc, connect
+from keeper.cli.common.trader import (
+    READER,
+    Api,
+    Key,
+    NetworkFile,
+    Rpc,
+    connect,
+    network_of,
+    open_client,
+)
 from keeper.common.amounts import without_dollar_sign
 from keeper.common.errors import ConfigError
+from keeper.common.formatting import rate_text
 from keeper.common.units import PPM, QUOTE_DECIMALS, ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records import perps
@@ -33,8 +43,10 @@ from keeper.contracts.records.positions import LEDGER_STATE, accounts, pool_acco
 from keeper.flows.certified_state import account_id, load_state
 from keeper.flows.client.connection import Connection, ContractCall
 from keeper.margin.book import Book
+from keeper.network.status.pools import pool_status
 from keeper.snapshot.clearing.pool_value import PoolValue, pool_holdings, pool_value
 from keeper.snapshot.dust import MIN_CAPITAL_UUSD
+from keeper.snapshot.objects import PoolStatus
 
 app = typer.Typer(
     no_args_is_help=True, help="Deposit into or withdraw from a venue's liquidity pool."
@@ -96,9 +108,10 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
                 **_provider_share(shares, account, value),
             }
         )
+    pools = [pool_status(chain, ledger, state.parameters) for chain in holdings_by_chain]
     if as_json:
         age = {"age_s": state.age_s, "stale": bool(state.staleness_warning)}
-        print_json([row | age for row in rows])
+        print_json([row | pool.json() | age for row, pool in zip(rows, pools, strict=True)])
         return
     columns = (
         "chain",
@@ -113,8 +126,32 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
     )
     cells = [[_dollars(key, cell) for key, cell in row.items()] for row in rows]
     print_table(columns, cells, f"Liquidity pools at view {state.view.header.view}, dollars")
+    _print_rates(pools)
     if state.staleness_warning:
         typer.echo(f"warning: {state.staleness_warning}")
+
+
+@app.command()
+def rates(
+    network: NetworkFile = None, api: Api = None, home: Home = Path(), as_json: JsonFlag = False
+) -> None:
+    """Ask a keeper for each pool's borrowing rate and its lenders' yield. This needs no home."""
+    pools = open_client(
+        network_of(network, home), home, None, None, address=READER, api=api
+    ).pools()
+    if as_json:
+        print_json([pool.json() for pool in pools])
+    else:
+        _print_rates(pools)
+
+
+def _print_rates(pools: list[PoolStatus]) -> None:
+    cells = []
+    for pool in pools:
+        shares = pool.utilization_ppm, pool.borrowing_rate_ppm, pool.max_rate_ppm, pool.yield_ppm
+        cells.append([str(pool.chain), *("-" if at is None else rate_text(at) for at in shares)])
+    columns = "chain", "in use", "positions pay", "at most", "lenders earn"
+    print_table(columns, cells, "Borrowing fee per year")
 
 
 def _provider_share(shares: PoolShares, account: bytes, value: PoolValue | None) -> dict[str, int]:

@@ -6,6 +6,7 @@ connection.py   endpoints, transactions and waits
 chains.py       the keeper's endpoints, for blocking callers
 account.py      balances, positions and estimated margin
 vault.py, perps.py, settler.py   the operations of each contract
+rates.py        borrowing rates, and the cost of holding a position
 intent.py, planning.py, execution.py   intents: their records, plans and steps
 standby.py, standby_quote.py, standby_orders.py   a borrower's standby orders
 
@@ -18,6 +19,7 @@ from keeper.flows.client.client import Client
 from keeper.flows.client.errors import OutcomeUnknownError, RefusedError, StillPendingError
 from keeper.flows.client.intent import IntentStep, TraderIntent
 from keeper.flows.client.perps import Credit, Trade
+from keeper.flows.client.rates import OrderQuote
 from keeper.flows.client.standby import Release
 from keeper.flows.client.standby_orders import LockedOrder
 from keeper.flows.client.standby_quote import StandbyQuote
@@ -29,6 +31,7 @@ __all__ = [
     "IntentStep",
     "LockedOrder",
     "MarginAccountState",
+    "OrderQuote",
     "OutcomeUnknownError",
     "RefusedError",
     "Release",

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any
 
 from eth_utils.address import to_checksum_address
 
-from keeper.common.errors import ConfigError, FlowkeeperError
+from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
 from keeper.common.files import finite_number, parse_json, read_text
 from keeper.common.hex_input import read_bytes
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts import artifact
-from keeper.flows.client import arguments, closing, perps, settler, vault
+from keeper.flows.client import arguments, closing, perps, rates, settler, vault
 from keeper.flows.client.account import MarginAccountState, read_account
 from keeper.flows.client.arguments import Amount, Chain, Duration
 from keeper.flows.client.connection import TIMEOUT_S, USDC, Connection, Wallet
@@ -31,6 +31,7 @@ from keeper.flows.client.standby import Standby
 from keeper.settings import keys
 from keeper.settings import network as descriptor
 from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.snapshot.objects import PoolStatus
 from keeper.transactions.signer import Signer
 
 if TYPE_CHECKING:
@@ -48,8 +49,8 @@ class Client:
         address: the owner, if there is no key. Without `wallet`, the client can only read.
         wallet: sends transactions for `address`, for example through a hardware wallet.
         rpc: endpoints by chain. They replace those under `"rpc"` in `network.json`.
-        api: URLs of keepers, which report the duties of standby orders. They replace those under
-            `"api"` in `network.json`.
+        api: URLs of keepers, which report borrowing rates and the duties of standby orders. They
+            replace those under `"api"` in `network.json`.
         index: selects one of the owner's margin accounts.
         progress: receives a line for each step, for example `print`.
         timeout: the limit of each wait.
@@ -93,7 +94,8 @@ class Client:
             self.connection.signer, self.connection.wallet = Signer(secret), None
             self.connection.pending = pending_transactions(folder, progress or warnings.warn)
         self.state_dir = folder
-        self.standby = Standby(self.connection, api or _listed_api(network), folder)
+        self._api = api or _listed_api(network)
+        self.standby = Standby(self.connection, self._api, folder)
         self._store = IntentStore(folder / "intents")
         self._check = check_margin and not spec.has_bitcoin_chain  # the estimate cannot see bitcoin
 
@@ -137,6 +139,22 @@ class Client:
         if self._check and limit:
             perps.check_collateral(self.connection, spec, limit)
         return perps.request_credit(self.connection, spec, limit)
+
+    def pools(self) -> list[PoolStatus]:
+        """Return each liquidity pool's borrowing rate and yield, as a keeper reports them."""
+        pools = rates.read_pools(self.connection.spec.id, self._api)
+        if isinstance(pools, str):
+            raise UnreachableError(pools, remedy="name a running keeper with --api URL")
+        return pools
+
+    def quote(
+        self, market: str, size: Amount, *, chain: Chain | None = None, short: bool = False
+    ) -> rates.OrderQuote:
+        """Return the fees, borrowing rate and funding of an opening. Nothing is sent."""
+        listed = perps.read_market(self.connection, self._venue(chain), market)
+        units = arguments.units(size, listed.decimals, "SIZE")
+        pools = rates.read_pools(self.connection.spec.id, self._api)
+        return rates.quote_order(self.connection, listed, -units if short else units, pools)
 
     def order(
         self,
@@ -216,7 +234,7 @@ class Client:
 
     def planner(self) -> Planner:
         """Return a planner for one intent, for callers that have raw amounts."""
-        return Planner(self.connection, self._check)
+        return Planner(self.connection, self._check, api=self._api)
 
     def plan_delivery(
         self,

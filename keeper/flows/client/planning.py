@@ -6,6 +6,7 @@ Planning reads the chains and sends nothing. In a cross-chain order, the trader 
 account's maintenance margin in µUSD.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from eth_utils.address import to_checksum_address
@@ -21,7 +22,7 @@ from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts.order import OrderTerms
 from keeper.contracts.records.positions import pool_account
-from keeper.flows.client import account, closing, perps, settler, vault
+from keeper.flows.client import account, closing, perps, rates, settler, vault
 from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import IntentStep, TraderIntent
@@ -79,6 +80,7 @@ class Planner:
     steps: list[IntentStep] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     fees_uusd: int = 0
+    api: Sequence[str] = ()
 
     def __post_init__(self) -> None:
         self.prices = account.prices(self.connection)
@@ -326,25 +328,29 @@ class Planner:
         self.fees_uusd += market.fees(size)
 
     def _cheapest(self, markets: list[perps.Market], size: int) -> perps.Market:
-        """Return the usable venue with the lowest sum of fees, gas, price and a day's funding."""
+        """Return the usable venue with the lowest sum of fees, gas, price and a day's holding."""
         costs, side = [], 1 if size > 0 else -1
         best_price = min(side * market.price_e8 for market in markets)
+        pools = rates.read_pools(self.connection.spec.id, self.api)
         for market in markets:
             try:
-                cost = self._opening_cost(market, size)
+                self._check_opening(market, size)
+                quote = rates.quote_order(self.connection, market, size, pools)
+                cost = settler.gas_cost(self.connection, market.chain, "trade", self.prices)
             except (RefusedError, UnreachableError) as error:
                 self.notes.append(f"chain {market.chain.id} is not usable: {error.what}")
                 continue
+            cost += quote.fees_uusd + quote.daily_uusd
             cost += (side * market.price_e8 - best_price) * abs(size) // 10 ** (market.decimals + 2)
             costs.append((cost, market.chain.id, market))
             self.notes.append(
-                f"chain {market.chain.id} costs {dollars(cost)} with gas and one day of funding"
+                f"chain {market.chain.id} costs {dollars(cost)} with gas and the first day; {quote}"
             )
         if not costs:
             raise RefusedError(f"no venue can open the position: {'; '.join(self.notes)}")
         return min(costs, key=lambda entry: entry[:2])[2]
 
-    def _opening_cost(self, market: perps.Market, size: int) -> int:
+    def _check_opening(self, market: perps.Market, size: int) -> None:
         connection, chain, name = self.connection, market.chain, symbol(market.name)
         if not connection.gas_balance(chain.id):
             raise RefusedError("the wallet has no native token to pay for gas")
@@ -357,14 +363,6 @@ class Planner:
             added = ppm_ceil(market.notional(size), market.gap_ppm)
             if expiry < connection.clock(chain.id) or at_risk + added > limit:
                 raise RefusedError("its liquidity pool cannot cover the position")
-        # Funding is proportional to the skew (longs less shorts), and the larger side pays it.
-        (skew,) = account.read_venue(connection, chain, "skew", name)
-        new_skew = max(-market.skew_scale, min(market.skew_scale, skew + size))
-        daily = (
-            market.notional(size) * market.max_funding_ppm * new_skew // (market.skew_scale * PPM)
-        )
-        gas = settler.gas_cost(connection, chain, "trade", self.prices)
-        return int(market.fees(size) + gas + (daily if size > 0 else -daily))
 
     def protect(
         self, floor_ppm: int, target_ppm: int, budget_uusd: int, reduce: bool, duration_s: int

@@ -35,12 +35,14 @@ from keeper.network.status.breaker_text import cause_text
 from keeper.network.status.network_events import NetworkEvents
 from keeper.network.status.network_income import NetworkIncome
 from keeper.network.status.network_status import NetworkStatus
+from keeper.network.status.pools import pool_statuses
 from keeper.node.dashboard.earnings import Earnings
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.objects import (
     ChainStateRow,
     MemberRow,
     NetworkSection,
+    PoolRow,
     RiskSection,
     ShockRow,
     StateRow,
@@ -214,7 +216,23 @@ class NetworkDashboard:
             venues=venue_rows(self._status.venue_statuses()),
             hedged=_hedged(work),
             has_live_page=True,
+            pools=self._pools(),
         ).json()
+
+    def _pools(self) -> list[Json[PoolRow]]:
+        snapshots = self._epochs.snapshots
+        if snapshots is None or snapshots.newest is None:
+            return []
+        return [
+            PoolRow(
+                id=str(pool.chain),
+                name=title(chain_name(pool.chain)),
+                utilization_ppm=pool.utilization_ppm,
+                borrowing_rate_ppm=pool.borrowing_rate_ppm,
+                yield_ppm=pool.yield_ppm,
+            ).json()
+            for pool in pool_statuses(snapshots.setting, snapshots.newest)
+        ]
 
     def _view_duration_s(self) -> float | None:
         """Return the recent average duration of a view."""

@@ -14,6 +14,7 @@ from keeper.flows.standing.margin_table import AccountOwner, MarginRow, MarginTa
 from keeper.margin.columns import EQUITY, IMR, MMR
 from keeper.margin.proof import dumps
 from keeper.network.runners.standby.orders import KnownOrders
+from keeper.network.status.pools import pool_statuses
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.competition.duty_state import Roster
@@ -25,6 +26,7 @@ from keeper.snapshot.objects import (
     LegPrice,
     OwnedAccount,
     SealedDuty,
+    SealedPools,
     SealedStandby,
 )
 from keeper.snapshot.summary import account_of, prove_account, prove_decisions, prove_margin
@@ -101,6 +103,20 @@ class SnapshotRoutes:
                 accounts.append(value | OwnedAccount(number=number).json())
         return accounts
 
+    def pools(self) -> dict[str, Any] | None:
+        """Return the liquidity pools; None without a snapshot."""
+        if self.sealed is None:
+            return None
+        return SealedPools(
+            network="0x" + self.setting.network.id.hex(),
+            time=self._time_of(self.sealed),
+            pools=[pool.json() for pool in pool_statuses(self.setting, self.sealed)],
+        ).json()
+
+    def _time_of(self, snapshot: Snapshot) -> int:
+        network = self.setting.network
+        return (network.genesis_time_ms + snapshot.header.tick * network.tick_ms) // 1000
+
     def standby(self, orders: Sequence[bytes]) -> dict[str, Any] | None:
         """Return the duties of some standby orders; None without a snapshot."""
         if self.sealed is None:
@@ -123,7 +139,7 @@ class SnapshotRoutes:
             for result in state.results
             if result.order in orders
         ]  # fmt: skip
-        now = (network.genesis_time_ms + self.sealed.header.tick * network.tick_ms) // 1000
+        now = self._time_of(self.sealed)
         rate = self.sealed.parameters(self.setting).competition.bond_per_unit
         return SealedStandby(
             network="0x" + network.id.hex(),

@@ -7,6 +7,7 @@
 /account   an account's state in the latest sealed snapshot
 /accounts  the same for the accounts of one owner
 /standby   the duties of standby orders in that snapshot
+/pools     each liquidity pool's borrowing rate and yield in that snapshot
 /proof     the Merkle proofs of an account, with the seal
 
 The data is injected, so this module does not depend on a committee or a network. A standalone
@@ -63,6 +64,10 @@ class SealedAccounts(Protocol):
         """Return the duties of some standby orders."""
         ...
 
+    def pools(self) -> dict[str, Any] | None:
+        """Return the liquidity pools."""
+        ...
+
     def proofs(self, account: bytes) -> list[str]:
         """Return the proof files of an account."""
         ...
@@ -106,6 +111,7 @@ class StatusRoutes:
             "/account": self._account,
             "/accounts": self._accounts,
             "/standby": self._standby,
+            "/pools": self._pools,
             "/proof": self._proof,
         }
 
@@ -155,6 +161,13 @@ class StatusRoutes:
         if duties is None:
             return Response(b'{"error": "there is no sealed snapshot yet"}', 404)
         return json_response(duties)
+
+    def _pools(self, _query: str) -> Response:
+        snapshots = self._snapshots()
+        pools = None if snapshots is None else snapshots.pools()
+        if pools is None:
+            return Response(b'{"error": "there is no sealed snapshot yet"}', 404)
+        return json_response(pools)
 
     def _proof(self, query: str) -> Response:
         """Serve /proof?id=0x… with an account's proofs, or ?at= with the decisions at a time."""

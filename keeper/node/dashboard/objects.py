@@ -137,6 +137,16 @@ class MemberRow(ApiObject, rename=_KEYS):
     late_ms: int | None  # the delay of its votes after the first vote of the same kind
 
 
+class PoolRow(ApiObject):
+    """A liquidity pool; see `PoolStatus`."""
+
+    id: str  # the chain ID
+    name: str  # the chain's name
+    utilization_ppm: int | None  # the reserved share of its capacity
+    borrowing_rate_ppm: int  # paid by positions, per year
+    yield_ppm: int  # earned by lenders, per year
+
+
 class NetworkSection(ApiObject, rename=_KEYS):
     """The section `network`, which a standalone keeper has too."""
 
@@ -147,6 +157,7 @@ class NetworkSection(ApiObject, rename=_KEYS):
     venues: list[Json[StateRow]]  # the liquidators
     hedged: list[Json[StateRow]] | UnsetType = UNSET  # the hedging policy's assets
     has_live_page: bool | UnsetType = UNSET  # true on a network keeper, which serves `/network`
+    pools: list[Json[PoolRow]] | UnsetType = UNSET  # a network's liquidity pools
 
 
 class EarningsRow(ApiObject):

@@ -23,7 +23,7 @@ from keeper.contracts.records.ledger import Key, LossLedger
 from keeper.contracts.records.pool import BorrowingIndex
 from keeper.contracts.records.positions import pool_account
 from keeper.margin.book import Book
-from keeper.margin.borrowing import borrowing_fee, borrowing_rate_ppm, utilization_ppm
+from keeper.margin.borrowing import RateCurve, borrowing_fee, utilization_ppm
 from keeper.margin.columns import LEG_NOTIONAL
 from keeper.margin.positions import Ints
 from keeper.snapshot.decisions import Context
@@ -88,7 +88,7 @@ def _repriced(
 ) -> BorrowingIndex:
     """Return the index with the rate and the yield that follow from a pool's use."""
     book, utilization = context.book, utilization_ppm(use.reserved, use.capacity)
-    rate = borrowing_rate_ppm(utilization, context.parameters.clearing)
+    rate = RateCurve.of(context.parameters.clearing).rate_ppm(utilization)
     notional = sum(book.sum_by_key(LEG_NOTIONAL, _positions(book, chain)).values()) if rate else 0
     earned = rate * notional // use.value if use.value >= PPM else 0
     return replace(

@@ -21,6 +21,8 @@ from keeper.cli.common.output import (
     print_value,
 )
 from keeper.cli.common.trader import (
+    READER,
+    Api,
     Browser,
     Check,
     KeyFile,
@@ -33,8 +35,8 @@ from keeper.cli.common.trader import (
     with_client,
 )
 from keeper.common.amounts import dollars
-from keeper.common.errors import ConfigError
-from keeper.flows.client import Client
+from keeper.common.errors import ConfigError, UnreachableError
+from keeper.flows.client import Client, OrderQuote, RefusedError
 from keeper.flows.client.connection import USDC
 
 VaultChain = Annotated[str, typer.Option("--chain", help="Id or name of the vault's chain.")]
@@ -88,6 +90,10 @@ def order(
     wait: Annotated[
         bool | None, typer.Option(help="Wait for the fill. This is the default with --network.")
     ] = None,
+    quote: Annotated[
+        bool, typer.Option("--quote", help="Only show an opening's fees and rates.")
+    ] = False,
+    api: Api = None,
     network: Network = None,
     key: KeyFile = None,
     browser: Browser = "",
@@ -103,9 +109,20 @@ def order(
     An order cannot be cancelled.
     """
     network = named_network(context, network)
+    if quote:
+        if close:
+            raise ConfigError("only an opening has a quote", where="--quote")
+        reader = open_client(network, home, rpc, None, address=READER, api=api)
+        _print_quote(reader.quote(market, size, chain=chain, short=short), as_json=as_json)
+        return
     client = open_client(
-        network, home, rpc, key, browser, index=index, timeout=timeout, check=check
+        network, home, rpc, key, browser, api=api, index=index, timeout=timeout, check=check
     )
+    if not close:
+        try:
+            client.connection.progress(str(client.quote(market, size, chain=chain, short=short)))
+        except (RefusedError, UnreachableError) as error:
+            client.connection.progress(f"warning: the cost of holding it is unknown: {error}")
     wait = network is not None if wait is None else wait
     trade = client.order(
         market, size, chain=chain, short=short, close=close, worst=worst, wait=wait
@@ -115,6 +132,14 @@ def order(
         return
     price = [("price", dollars(trade.price_e8 // 100))] if trade.price_e8 else []
     print_rows("Order", [("transaction", trade.transaction), ("state", trade.state), *price])
+
+
+def _print_quote(quote: OrderQuote, *, as_json: bool) -> None:
+    if as_json:
+        print_json(asdict(quote))
+        return
+    rows = [("notional", dollars(quote.notional_uusd)), ("fees", dollars(quote.fees_uusd))]
+    print_rows("Quote", [("chain", quote.chain), *rows, ("rates", str(quote))])
 
 
 @with_client(index=0)

@@ -9,6 +9,7 @@ from keeper.common.condition import bad
 from keeper.margin.breaker import TripRule
 from keeper.network.status.breaker_text import RULE_NAMES, subject_text
 from p2p.types import Certificate, Kind
+from tests.support.clearing_model import HOUSE, USD, B
 from tests.support.conditions import Reports
 from tests.support.dashboard import NOW, DashboardFixture
 
@@ -103,3 +104,16 @@ def test_every_breaker_and_scope_has_a_name():
     assert subject_text("oracle ETH-USD") == "unreliable price for ETH-USD"
     assert subject_text("exposure class:2") == "high bridge exposure for bridge class 2"
     assert subject_text("curse chain:8453") == "finality violation on Base"
+
+
+def test_the_api_and_the_dashboard_show_each_pools_rate_and_yield(tmp_path):
+    page = DashboardFixture(tmp_path, traders=1)  # with a position of $8,000
+    env, keys = page.env, ("utilization_ppm", "borrowing_rate_ppm", "yield_ppm")
+    assert [page.snapshots.pools()["pools"][1][key] for key in keys] == [None, 0, 0]
+    env.setting = replace(env.setting, rule_set=4)
+    env.deposit(HOUSE, B, 10_000 * USD)
+    env.chains[B].log("Perps", "AtRisk(uint256)", [], ["uint256"], 3_600 * USD)
+    for _ in range(4):
+        page.view()
+    for answer in (page.snapshots.pools(), page.dashboard.sections(page.now)["network"]):
+        assert [answer["pools"][1][key] for key in keys] == [400_000, 60_000, 48_000]

@@ -1,0 +1,34 @@
+"""Describe each venue's liquidity pool, for the API, the dashboard and `keeper trade pool show`."""
+
+from keeper.common.units import ChainId
+from keeper.contracts.records.ledger import LossLedger, decode
+from keeper.contracts.records.positions import LEDGER_STATE
+from keeper.margin.borrowing import utilization_ppm
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.objects import PoolStatus
+
+
+def pool_statuses(setting: EpochSetting, snapshot: Snapshot) -> list[PoolStatus]:
+    """Return the pools of a snapshot."""
+    ledger = decode(snapshot.state.rules.get(LEDGER_STATE, b""))
+    return [
+        pool_status(spec.id, ledger, snapshot.parameters(setting))
+        for spec in setting.network.chains
+        if spec.contract("Perps") is not None
+    ]
+
+
+def pool_status(chain: ChainId, ledger: LossLedger, parameters: Parameters) -> PoolStatus:
+    """Return one pool. Its rates are 0 under rules without a borrowing fee."""
+    index, clearing = ledger.borrowing.get(chain), parameters.clearing
+    return PoolStatus(
+        chain=chain,
+        capacity_uusd=index.capacity if index else None,
+        utilization_ppm=utilization_ppm(index.reserved, index.capacity) if index else None,
+        borrowing_rate_ppm=index.rate_ppm if index else 0,
+        yield_ppm=index.yield_ppm if index else 0,
+        kink_ppm=clearing.borrowing_kink_ppm,
+        kink_rate_ppm=clearing.borrowing_kink_rate_ppm if index else 0,
+        max_rate_ppm=clearing.borrowing_max_rate_ppm if index else 0,
+    )
