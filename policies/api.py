@@ -355,6 +355,8 @@ class Venue(msgspec.Struct, frozen=True, array_like=True):
     """The typical time from a decision to the trade."""
     waiting: Wide = Wide(0)
     """The net size of pending orders."""
+    borrowing_ppm: int = 0
+    """Daily rate that longs and shorts pay to the venue's liquidity pool."""
 
 
 class PastPrices(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -314,7 +314,8 @@ class Hedging:
             + impact
             + ceil_div((venue.fee_fixed + gas) * PPM, value)
         )
-        cost += ceil_div(side * venue.funding_ppm * config.hold_ms, DAY_MS)
+        daily = side * venue.funding_ppm + (-1 if closes else 1) * venue.borrowing_ppm
+        cost += ceil_div(daily * config.hold_ms, DAY_MS)
         cost += ceil_div(config.waiting_ppm * venue.latency_ms, HOUR_MS)
         if cost > config.max_cost_ppm:
             return f"it costs {cost} ppm"

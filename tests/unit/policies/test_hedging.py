@@ -122,6 +122,7 @@ def test_an_open_position_is_closed_before_the_other_side_is_opened() -> None:
     [
         ({}, {"fee_ppm": 400}),
         ({"funding_ppm": -3_000}, {}),  # who is short pays
+        ({"borrowing_ppm": 3_000}, {}),
         ({"latency_ms": 600_000}, {}),
         ({"fee_fixed": 20 * USD}, {}),
         ({"room": 0}, {}),

@@ -28,6 +28,8 @@ from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import encode_call
 from keeper.contracts.calls import step_call
 from keeper.contracts.port import Call as ContractCall
+from keeper.contracts.records import ledger
+from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.network.objects import HedgedAsset, HedgeMarket, HedgeTrade, HedgingStatus
 from keeper.network.runners.auction.market_view import ExecutionCosts, market_view
 from keeper.network.runners.context import NodeContext
@@ -117,7 +119,7 @@ class Hedger(PolicyLoop):
 
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
         base_view = self._build_view(snapshot)
-        venues = await self._reader.read(base_view)
+        venues = [_with_borrowing(at, snapshot) for at in await self._reader.read(base_view)]
         if self._executor.mode is Mode.LIVE:
             self._renew_credit(nursery)
         # Hedging pauses while its funds or an order are unknown, or it has nowhere to trade.
@@ -279,6 +281,13 @@ class Hedger(PolicyLoop):
             ],
             trades=[trade.json() for trade in self._trades],
         ).json()
+
+
+def _with_borrowing(venue: api.Venue, snapshot: Snapshot) -> api.Venue:
+    """Add the daily borrowing rate, which is in the agreed state and in no contract."""
+    indices = ledger.decode(snapshot.state.rules.get(LEDGER_STATE, b"")).borrowing
+    index = indices.get(ChainId(venue.chain))
+    return msgspec.structs.replace(venue, borrowing_ppm=index.rate_ppm // 365 if index else 0)
 
 
 def _steps_of(decision: api.Decision) -> Sequence[PlanStep]:
