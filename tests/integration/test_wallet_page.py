@@ -21,7 +21,7 @@ from keeper.devnet.cluster import scaled_timeout
 from keeper.flows.standing.statement import typed_data
 from keeper.guard.setup.wallet import WalletPage, WalletRequest
 from tests.support.browser import chromium
-from tests.support.browser_wallet import BrowserWallet, page_request, signer
+from tests.support.browser_wallet import BATCHING, BrowserWallet, page_request, signer
 from tests.unit.flows.standing.test_statement import CLAIM, SECRET
 
 KEY = b"\x07" * 32
@@ -58,7 +58,7 @@ def test_the_page_survives_what_users_do_with_their_wallets(tmp_path, monkeypatc
     with chromium(tmp_path) as browser:
         with serving(monkeypatch, trio.run, ask_in_browser, page) as (url, result):
             browser.open(url)
-            browser.wait("return !document.querySelector('#requests').hidden")
+            browser.wait("return !document.querySelector('#start').hidden")
             assert browser.text("main").count(MARKUP) == 6
             browser.click("#start")
             browser.wait("return document.querySelector('#say').innerText.includes('no wallet')")
@@ -83,6 +83,61 @@ def test_the_page_survives_what_users_do_with_their_wallets(tmp_path, monkeypatc
             assert result.result() == signer(KEY)(typed)
 
 
+def batch_trial(**wallet_options):
+    """Return a page of two calls, a signature, a cancellation and gas, its wallet and its sends."""
+    sent = []
+
+    def transaction(number, **options):
+        async def check(answer):
+            if answer and number not in sent:
+                raise ValueError("the transaction reverted")
+            return number in sent
+
+        return WalletRequest("Pay", BridgeCall(8453, bytes(20), b"", number), check, **options)
+
+    def send(chain, call):
+        sent.append(int(call["value"], 16))
+        return "0x" + "ab" * 32
+
+    signature = WalletRequest("Sign", TYPED, answer_of_length(65))
+    requests = [
+        *map(transaction, (1, 2)),
+        signature,
+        transaction(3),
+        transaction(4, any_account=True),
+    ]
+    user = BrowserWallet(ACCOUNT, [8453, 42161], signer(KEY), send, **wallet_options)
+    return WalletPage("", "", [], requests, ACCOUNT), user, sent
+
+
+def test_batches_fall_back_to_single_transactions_and_send_nothing_twice(tmp_path, monkeypatch):
+    ready = {"0x2105": {"atomic": {"status": "ready"}}}
+    with chromium(tmp_path) as browser:
+        for options, interruption, confirmations in (
+            ({"capabilities": BATCHING}, "", 3),
+            ({"capabilities": {"0x1": BATCHING["0x0"]}}, "", 5),
+            ({"capabilities": ready, "batch_error": 5750}, "", 5),
+            ({"capabilities": ready, "batch_error": -32603}, "refuses the batch", 5),
+            ({"capabilities": ready, "batch_status": 600}, "The batch failed", 5),
+            ({"capabilities": ready, "batch_status": 100}, "Waiting for the chain", 6),
+        ):
+            page, user, sent = batch_trial(**options)
+            with serving(monkeypatch, trio.run, ask_in_browser, page) as (url, result):
+                user.open(browser, url)
+                if interruption:
+                    user.answer_until(browser, interruption)
+                if user.batch_status == 100:  # a reload finds the batch, which the wallet gives up
+                    browser.wait("return document.querySelector('li[data-state=soon]')")
+                    user.batch_status = 400
+                    user.open(browser, url)
+                    user.answer_until(browser, "The batch failed")
+                browser.wait("return !document.querySelector('li[data-state=soon]')")
+                user.answer_until(browser, "Done.")
+                result.result()
+            assert sent == ([1, 2, 4, 3] if confirmations == 3 else [1, 2, 3, 4]), options
+            assert len(user.confirmed) == confirmations, options
+
+
 def test_only_the_page_with_the_token_is_served(monkeypatch):
     page, answer = WalletPage("", "", [], [PAYMENT], ACCOUNT), {"index": 0, "answer": "ab" * 32}
     with serving(monkeypatch, trio.run, ask_in_browser, page) as (url, result):
@@ -95,6 +150,9 @@ def test_only_the_page_with_the_token_is_served(monkeypatch):
             (404, url, "page.json", answer, {}),
             (400, url, "answer", answer | {"index": 1}, {}),
             (400, url, "answer", answer | {"answer": None}, {}),
+            (400, url, "batch", {"indices": [-1], "id": "0x01"}, {}),
+            (400, url, "decide", {}, {}),
+            (403, stale, "preview", {}, {}),
             (413, url, "answer", answer | {"answer": "ab" * 8_200}, {}),
         ):
             with pytest.raises(HTTPError) as refused:

@@ -1,4 +1,4 @@
-"""A stand-in for a browser wallet, with the rules of EIP-1193, EIP-712 and EIP-3326.
+"""A stand-in for a browser wallet, with the rules of EIP-1193, EIP-712, EIP-3326 and EIP-5792.
 
 The page's `window.ethereum` only queues requests. `BrowserWallet` answers them in the test's
 process, where it has the keys and the chains.
@@ -30,6 +30,7 @@ window.ethereum = { request: ({ method, params }) => new Promise((resolve, rejec
 }) };
 """
 REJECTED, UNAUTHORIZED, UNSUPPORTED, UNKNOWN_CHAIN, INVALID = 4001, 4100, 4200, 4902, -32602
+BATCHING = {"0x0": {"atomic": {"status": "supported"}}}
 _QUANTITY, _DATA = re.compile("0x(0|[1-9a-f][0-9a-f]*)"), re.compile("0x([0-9a-f]{2})*")
 _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -60,6 +61,9 @@ class BrowserWallet:
         sign: returns the account's signature of EIP-712 data.
         send: takes the chain and a transaction, and returns a hash.
         rejects: how many of the next confirmations its user rejects.
+        capabilities: by chain id in hex, or None for a wallet without EIP-5792.
+        batch_error: the code with which it refuses every batch, or 0.
+        batch_status: how its batches end. With 600, only the first call is sent.
     """
 
     account: str
@@ -67,10 +71,14 @@ class BrowserWallet:
     sign: Callable[[Mapping[str, Any]], bytes]
     send: Callable[[int, dict[str, str]], str] = lambda chain, transaction: "0x" + "ab" * 32
     rejects: int = 0
+    capabilities: Mapping[str, Any] | None = None
+    batch_error: int = 0
+    batch_status: int = 200
     confirmed: list[Any] = field(default_factory=list)
-    """The transactions and the EIP-712 data that its user confirmed."""
+    """The transactions, the batches and the EIP-712 data that its user confirmed."""
     _connected: bool = False
     _chain: int = 0
+    _batches: dict[str, dict[str, Any]] = field(default_factory=dict)
 
     def request(self, method: str, params: list[Any]) -> Any:
         """Answer a request, or raise `WalletError`."""
@@ -97,12 +105,41 @@ class BrowserWallet:
                 _require(is_hex, INVALID, "value or data is not hex")
                 self._confirm(sent["from"], sent["chainId"] == hex(chain), sent)
                 return self.send(chain, sent)
+            case "wallet_getCapabilities" if self.capabilities is not None:
+                self._authorize(params[0])
+                _require(all(map(_QUANTITY.fullmatch, params[1])), INVALID, "not a chain id")
+                return {k: v for k, v in self.capabilities.items() if k in ("0x0", *params[1])}
+            case "wallet_sendCalls" if self.capabilities is not None:
+                return {"id": self._send_calls(chain, *params)}
+            case "wallet_getCallsStatus" if self.capabilities is not None:
+                _require(params[0] in self._batches, 5730, "Unknown bundle id")
+                return self._batches[params[0]] | {"status": self.batch_status}
             case _:
                 raise WalletError(UNSUPPORTED, f"{method} is not supported")
 
-    def _confirm(self, account: str, on_this_chain: bool, content: Any) -> None:
+    def _send_calls(self, chain: int, batch: dict[str, Any]) -> str:
+        _require(batch["version"] == "2.0.0", INVALID, "unknown version")
+        _require(isinstance(batch["atomicRequired"], bool), INVALID, "atomicRequired is missing")
+        _require({"0x0", hex(chain)} & set(self.capabilities or ()), 5710, "Unsupported chain id")
+        for call in batch["calls"]:
+            is_hex = _QUANTITY.fullmatch(call["value"]) and _DATA.fullmatch(call["data"])
+            _require(is_hex and call.keys() == {"to", "data", "value"}, INVALID, "not a call")
+        _require(not self.batch_error, self.batch_error, "The wallet refuses the batch.")
+        self._confirm(batch["from"], batch["chainId"] == hex(chain), batch)
+        sent = batch["calls"][: {200: None, 600: 1}.get(self.batch_status, 0)]
+        name = f"0x{len(self._batches):0128x}"
+        self._batches[name] = {
+            "version": "2.0.0", "id": name, "chainId": hex(chain), "atomic": False,
+            "receipts": [{"transactionHash": self.send(chain, call)} for call in sent],
+        }  # fmt: skip
+        return name
+
+    def _authorize(self, account: str) -> None:
         authorized = self._connected and account.lower() == self.account.lower()
         _require(authorized, UNAUTHORIZED, "the account is not authorized")
+
+    def _confirm(self, account: str, on_this_chain: bool, content: Any) -> None:
+        self._authorize(account)
         _require(on_this_chain, INVALID, "chainId must match the selected chain")
         if self.rejects:
             self.rejects -= 1
@@ -110,12 +147,12 @@ class BrowserWallet:
         self.confirmed.append(content)
 
     def open(self, browser: Browser, url: str) -> None:
-        """Load a page anew with this wallet installed, and wait until it shows its requests."""
+        """Load a page anew with this wallet installed, and wait until it shows its button."""
         browser.open("about:blank")
         script = browser.cdp("Page.addScriptToEvaluateOnNewDocument", source=PROVIDER)
         browser.open(url)
         browser.cdp("Page.removeScriptToEvaluateOnNewDocument", **script)
-        browser.wait("return !document.querySelector('#requests').hidden")
+        browser.wait("return !document.querySelector('#start').hidden")
 
     def answer_until(self, browser: Browser, text: str) -> None:
         """Press the page's button, and answer its requests until its status has a text."""

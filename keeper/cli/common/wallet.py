@@ -7,6 +7,9 @@
 The command keeps the progress, so the page can be reloaded. A request with a check is done when the
 chain shows its effect, even without an answer: a Safe returns no transaction hash, and its other
 owners confirm elsewhere. The page's data and actions need the secret token in its address.
+
+A page can begin with choices: deciding ─▶ preparing ─▶ signing. While the owner decides, the
+browser sends each change, and shows the command's answer. It computes no price or order itself.
 """
 
 import hmac
@@ -15,21 +18,26 @@ import math
 import secrets
 import threading
 import webbrowser
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 from urllib.parse import parse_qs
 
+import msgspec
 import trio
 
 from keeper.bridges.port import BridgeCall
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.output import console
+from keeper.common.background import background_tasks
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, LocalError, RemoteFault
 from keeper.common.formatting import chain_name, sentence
 from keeper.common.units import ChainId
 from keeper.guard.setup.wallet import (
     Check,
+    Proposal,
+    Propose,
     WalletPage,
     WalletRequest,
 )
@@ -42,6 +50,7 @@ PENDING_POLL_S, OPEN_POLL_S = 1.0, 10.0
 """How often the chain is read just after the wallet has answered a request, and otherwise."""
 LAST_VIEW_S = 2.0
 """How long the command waits for the page to show that everything is done."""
+_SCRIPTS = ("main", "command", "choices", "provider")
 
 
 def poll_interval_s(answered_at: float) -> float:
@@ -101,104 +110,202 @@ async def ask_in_browser(page: WalletPage, port: int) -> list[bytes]:
     Raises:
         ConfigError: nothing happened for `TIMEOUT_S`, or the port is taken.
     """
-    session = _PageServer(page)
-    actions = {"/answer": session.answer, "/close": session.close}
-    server = Server("127.0.0.1", port, session.routes(), actions=actions)
-    listeners = await server.listen("choose another port, or stop the program that uses this one")
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(server.serve, listeners)
-        for step in session.steps:
-            nursery.start_soon(session.follow, step)
-        url = f"http://127.0.0.1:{port}/#{session.token}"
-        console(err=True).print(f"continue at {url}", soft_wrap=True)
-        # `open` blocks for as long as a text browser runs.
-        threading.Thread(target=webbrowser.open, args=(url,), daemon=True).start()
-        with session.waiting:
-            await session.finished.wait()
-        with trio.move_on_after(LAST_VIEW_S):
-            await session.shown.wait()
-        nursery.cancel_scope.cancel()
-    if missing := [step.request.text for step in session.steps if not step.done]:
-        raise ConfigError(
-            f"nothing happened for {TIMEOUT_S / 60:g} minutes, and this is not done: {missing[0]}",
-            where=f"http://127.0.0.1:{port}/",
-            remedy="repeat the command",
-        )
-    return [step.answer or b"" for step in session.steps]
+    async with background_tasks() as nursery:
+        return await PageServer(port, nursery).ask(page)
 
 
 class _Step:
-    """The progress of one request."""
+    """The progress of one request. `batch` is the wallet's id of the batch that contains it."""
 
     def __init__(self, request: WalletRequest) -> None:
-        self.request, self.done, self.error = request, False, ""
+        self.request, self.done, self.error, self.batch = request, False, "", ""
         self.answer: bytes | None = None
         self.answered, self.answered_at = trio.Event(), -math.inf
 
     def json(self) -> dict[str, str]:
+        if self.batch and not self.done:
+            return {"state": "pending", "error": self.error, "batch": self.batch}
         state = "done" if self.done else "open" if self.answer is None else "pending"
         return {"state": state, "error": self.error}
 
 
-class _PageServer:
-    """The routes of one page, and the progress of its requests."""
+class _Batch(msgspec.Struct):
+    """The requests of one `wallet_sendCalls`. An empty id means that the wallet gave it up."""
 
-    def __init__(self, page: WalletPage) -> None:
-        self._page, self.token = page, secrets.token_urlsafe(24)
-        self.steps = [_Step(request) for request in page.requests]
-        self.finished, self.shown = trio.Event(), trio.Event()
-        self.waiting = trio.move_on_after(TIMEOUT_S)
+    indices: list[int]
+    id: str
 
-    def routes(self) -> dict[str, Callable[[str], Any]]:
-        return {
-            "/": static_file_route("wallet.html", "text/html"),
-            "/wallet.js": static_file_route("wallet.js", "text/javascript"),
+
+class PageServer:
+    """Serves one page: its choices if it has any, and then its requests.
+
+    Args:
+        port: on 127.0.0.1.
+        nursery: runs the server from the first call until `ask` ends.
+        has_key: the command answers the requests itself, so the browser needs no wallet.
+    """
+
+    def __init__(self, port: int, nursery: trio.Nursery, *, has_key: bool = False) -> None:
+        self._port, self._nursery, self._has_key = port, nursery, has_key
+        self._token, self._stage = secrets.token_urlsafe(24), ""
+        self._proposal = Proposal(WalletPage("", "", [], []), {})
+        self._propose: Propose | None = None
+        self._choices, self._steps = b"", list[_Step]()
+        self._decided, self._shown, self._closed = trio.Event(), trio.Event(), trio.Event()
+        self._serving, self._waiting = trio.CancelScope(), trio.CancelScope()
+
+    async def decide(self, propose: Propose) -> bytes:
+        """Return the choices with which the owner continues.
+
+        Raises:
+            ConfigError: nothing happened for `TIMEOUT_S`, or the port is taken.
+        """
+        self._propose, self._proposal = propose, propose(b"")
+        await self._enter("deciding")
+        with trio.move_on_after(TIMEOUT_S) as self._waiting:
+            await self._decided.wait()
+            return self._choices
+        raise self._timeout("Choose your protection.")
+
+    async def ask(
+        self, page: WalletPage, answer: Callable[[WalletRequest], Awaitable[None]] | None = None
+    ) -> list[bytes]:
+        """Do what `ask_in_browser` does, and close the port. `answer` replaces the wallet."""
+        self._proposal = Proposal(page, self._proposal.form)
+        self._steps = [_Step(request) for request in page.requests]
+        await self._enter("signing")
+        if answer:
+            for step in self._steps:
+                step.answer = b""
+                await answer(step.request)
+                step.done = True
+        with trio.move_on_after(TIMEOUT_S) as self._waiting:
+            async with trio.open_nursery() as nursery:
+                for step in self._steps:
+                    nursery.start_soon(self._follow, step)
+        with trio.move_on_after(LAST_VIEW_S):
+            await self._shown.wait()
+        self._serving.cancel()
+        await self._closed.wait()
+        if missing := [step.request.text for step in self._steps if not step.done]:
+            raise self._timeout(missing[0])
+        return [step.answer or b"" for step in self._steps]
+
+    def _timeout(self, missing: str) -> ConfigError:
+        return ConfigError(
+            f"nothing happened for {TIMEOUT_S / 60:g} minutes, and this is not done: {missing}",
+            where=f"http://127.0.0.1:{self._port}/",
+            remedy="repeat the command",
+        )
+
+    async def _enter(self, stage: str) -> None:
+        """Set the stage. The first one opens the port and the browser."""
+        earlier, self._stage = self._stage, stage
+        if earlier:
+            return
+        server = self._server()
+        listeners = await server.listen(
+            "choose another port, or stop the program that uses this one"
+        )
+
+        async def serve() -> None:
+            with self._serving:
+                await server.serve(listeners)
+            self._closed.set()
+
+        self._nursery.start_soon(serve)
+        url = f"http://127.0.0.1:{self._port}/#{self._token}"
+        console(err=True).print(f"continue at {url}", soft_wrap=True)
+        # `open` blocks for as long as a text browser runs.
+        threading.Thread(target=webbrowser.open, args=(url,), daemon=True).start()
+
+    def _server(self) -> Server:
+        routes = {
+            "/": static_file_route("wallet/page.html", "text/html"),
             "/page.css": static_file_route("page.css", "text/css"),
-            "/wallet.css": static_file_route("wallet.css", "text/css"),
-            "/page.json": lambda query: self._refusal(query) or self._content(),
-            "/progress.json": lambda query: self._refusal(query) or self._progress(),
+            "/wallet.css": static_file_route("wallet/page.css", "text/css"),
+            "/page.json": partial(self._respond, lambda _: self._content()),
+            "/progress.json": partial(self._respond, lambda _: self._progress()),
+        }
+        for name in _SCRIPTS:
+            routes[f"/{name}.js"] = static_file_route(f"wallet/{name}.js", "text/javascript")
+        handlers: dict[str, Callable[[bytes], object]] = {
+            "/preview": self._preview,
+            "/decide": self._accept,
+            "/answer": self._answer,
+            "/batch": self._batch,
+            "/close": lambda _: self._shown.set(),
+        }
+        actions = {path: partial(self._respond, handle) for path, handle in handlers.items()}
+        return Server("127.0.0.1", self._port, routes, actions=actions)
+
+    def _respond(
+        self, handle: Callable[[bytes], object], query: str, body: bytes = b""
+    ) -> Response:
+        token = parse_qs(query).get("token", [""])[0]
+        if not hmac.compare_digest(token.encode(), self._token.encode()):
+            return _json({"error": "Open the whole address that the command printed last."}, 403)
+        if body:
+            self._waiting.deadline = trio.current_time() + TIMEOUT_S
+        try:
+            return _json(handle(body))
+        except (ValueError, msgspec.DecodeError) as error:
+            return _json({"error": sentence(str(error))}, 400)
+
+    def _content(self) -> dict[str, Any]:
+        page = self._proposal.page
+        names = "title", "intro", "sections", "account", "queued", "warnings"
+        return {name: getattr(page, name) for name in names} | {
+            "stage": self._stage,
+            "form": self._proposal.form or None,
+            "obstacle": self._proposal.obstacle,
+            "has_key": self._has_key,
+            "requests": [request.json() for request in page.requests],
+            "batches": safe_batches(page),
         }
 
-    def _refusal(self, query: str) -> Response | None:
-        token = parse_qs(query).get("token", [""])[0]
-        if hmac.compare_digest(token.encode(), self.token.encode()):
-            return None
-        return _json({"error": "Open the whole address that the command printed last."}, 403)
+    def _progress(self) -> list[dict[str, str]]:
+        return [step.json() for step in self._steps]
 
-    def _content(self) -> Response:
-        page = self._page
-        names = "title", "intro", "sections", "account", "queued"
-        requests = [request.json() for request in page.requests]
-        content = {"requests": requests, "batches": safe_batches(page)}
-        return _json({name: getattr(page, name) for name in names} | content)
+    def _preview(self, choices: bytes) -> dict[str, Any]:
+        if self._propose is None or self._stage != "deciding":
+            raise ValueError("the choices are final; reload this page to see them")
+        self._proposal, self._choices = self._propose(choices), choices
+        return self._content()
 
-    def _progress(self) -> Response:
-        return _json([step.json() for step in self.steps])
+    def _accept(self, choices: bytes) -> dict[str, Any]:
+        self._preview(choices)
+        if self._proposal.obstacle:
+            raise ValueError(self._proposal.obstacle)
+        self._stage = "preparing"
+        self._decided.set()
+        return self._content()
 
-    def close(self, query: str, _: bytes) -> Response:
-        """Note that the page shows that everything is done."""
-        if refusal := self._refusal(query):
-            return refusal
-        self.shown.set()
-        return _json({})
-
-    def answer(self, query: str, body: bytes) -> Response:
-        """Take the wallet's answer to one request."""
-        if refusal := self._refusal(query):
-            return refusal
+    def _answer(self, body: bytes) -> list[dict[str, str]]:
         try:
             fields = json.loads(body)
-            step = dict(enumerate(self.steps))[fields["index"]]
+            step = dict(enumerate(self._steps))[fields["index"]]
             answer = bytes.fromhex(fields["answer"].strip().removeprefix("0x"))
-        except (LookupError, TypeError, ValueError, AttributeError, RecursionError):
-            return _json({"error": "The answer is not hexadecimal text."}, 400)
-        if not step.done:
-            step.answer, step.error, step.answered_at = answer, "", trio.current_time()
-            step.answered.set()
-            self.waiting.deadline = trio.current_time() + TIMEOUT_S
+        except (LookupError, TypeError, ValueError, AttributeError, RecursionError) as error:
+            raise ValueError("the answer is not hexadecimal text") from error
+        self._note(step, answer, "")
         return self._progress()
 
-    async def follow(self, step: _Step) -> None:
+    def _batch(self, body: bytes) -> list[dict[str, str]]:
+        batch = msgspec.json.decode(body, type=_Batch)
+        if not all(0 <= index < len(self._steps) for index in batch.indices):
+            raise ValueError("the batch names an unknown request")
+        for index in batch.indices:
+            self._note(self._steps[index], None, batch.id)
+        return self._progress()
+
+    def _note(self, step: _Step, answer: bytes | None, batch: str) -> None:
+        if not step.done:
+            step.answer, step.batch, step.error = answer, batch, ""
+            step.answered_at = trio.current_time()
+            step.answered.set()
+
+    async def _follow(self, step: _Step) -> None:
         """Check a request until it is done."""
         while not step.done:
             answer, step.answered = step.answer, trio.Event()
@@ -216,8 +323,6 @@ class _PageServer:
                     step.answer, step.error = None, sentence(str(error))
             with trio.move_on_after(poll_interval_s(step.answered_at)):
                 await step.answered.wait()
-        if all(other.done for other in self.steps):
-            self.finished.set()
 
 
 def _json(value: object, status: int = 200) -> Response:

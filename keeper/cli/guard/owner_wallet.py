@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -14,12 +14,19 @@ from eth_utils.address import to_checksum_address
 from keeper.bridges.port import BridgeCall
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Receipt
+from keeper.cli.common.loop import running_command
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import console, print_json
-from keeper.cli.common.wallet import PENDING_POLL_S, ask_in_browser, poll_interval_s, safe_batches
+from keeper.cli.common.wallet import (
+    PENDING_POLL_S,
+    PageServer,
+    ask_in_browser,
+    poll_interval_s,
+    safe_batches,
+)
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
-from keeper.guard.setup.wallet import WalletPage, WalletRequest
+from keeper.guard.setup.wallet import Propose, WalletPage, WalletRequest
 from keeper.settings.keys import address_of
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.session import Session
@@ -50,6 +57,8 @@ KeyFile = Annotated[
 class OwnerWallet:
     """How the owner answers. Without a port and a key, the open requests are printed.
 
+    With both, the owner decides on the page, and the key signs.
+
     Args:
         port: of the browser's page, or 0.
         secret: the owner's private key, or nothing.
@@ -59,6 +68,8 @@ class OwnerWallet:
     port: int = 0
     secret: bytes = b""
     signatures: tuple[bytes, ...] = ()
+    _decided_on: list[PageServer] = field(default_factory=list, compare=False)
+    """The page on which the owner has decided, until it gets its requests."""
 
     def __repr__(self) -> str:
         return "OwnerWallet(…)"
@@ -75,13 +86,18 @@ class OwnerWallet:
         port: int,
         key: Path | None,
         signatures: Sequence[str] = (),
+        *,
+        decides: bool = False,
     ) -> "OwnerWallet":
         """Return the wallet that a command's options describe.
+
+        `decides` means that the command's page has choices, so it is also of use with a key.
 
         Raises:
             ConfigError: they contradict each other, or the key is not the owner's.
         """
-        if browser + (key is not None) + bool(signatures) > 1:
+        has_key = key is not None
+        if (browser and not (decides and has_key)) + has_key + bool(signatures) > 1:
             raise ConfigError(
                 "these options exclude each other",
                 where="--browser, --key, --signature",
@@ -102,6 +118,16 @@ class OwnerWallet:
         """Whether the command can ask it."""
         return bool(self.port or self.secret)
 
+    async def decide(self, propose: Propose) -> bytes:
+        """Return the choices that the owner makes on the page, which stays open for the requests.
+
+        Raises:
+            ConfigError: the owner did not decide in time, or the port is taken.
+        """
+        server = PageServer(self.port, running_command.get().nursery, has_key=bool(self.secret))
+        self._decided_on.append(server)
+        return await server.decide(propose)
+
     async def fulfil(self, page: WalletPage, session: Session) -> bool:
         """Get the requests done that are not done yet. Return False if they were only printed.
 
@@ -121,7 +147,10 @@ class OwnerWallet:
     async def ask(self, page: WalletPage, session: Session) -> bool:
         """Like `fulfil`, for a page that has only open requests."""
         requests = page.requests
-        if requests and self.port:
+        if self._decided_on:
+            answer = partial(self._answer, session=session) if self.secret else None
+            await self._decided_on.pop().ask(page, answer)
+        elif requests and self.port and not self.secret:
             await ask_in_browser(page, self.port)
         elif self.secret:
             for request in requests:

@@ -29,7 +29,8 @@ class WalletRequest:
         text: what it does, for the user.
         content: the transaction, or the data.
         check: see `Check`.
-        any_account: the wallet may use another account than the page's.
+        any_account: the wallet may use another account than the page's. The request then needs
+            no earlier one, so the page may move it into an earlier batch.
     """
 
     text: str
@@ -56,12 +57,13 @@ class WalletPage:
     """The content and the requests of the page. All text is shown literally.
 
     Args:
-        title, intro: its heading and first paragraph.
+        title, intro: its heading, and the paragraph that stays in view beside the button.
         sections: (heading, rows of a name and a value).
         requests: in the order in which the wallet is asked.
         account: the address that must answer.
         queued: the account is a contract wallet, whose other owners may confirm later. The page
             then also offers each chain's transactions as a file for Safe's Transaction Builder.
+        warnings: sentences that are in view while the sections are folded.
     """
 
     title: str
@@ -70,6 +72,26 @@ class WalletPage:
     requests: Sequence[WalletRequest]
     account: str = ""
     queued: bool = False
+    warnings: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Proposal:
+    """The page that results from one set of choices, before the wallet is asked.
+
+    Args:
+        page: its texts, without requests.
+        form: the charts and the controls, as JSON.
+        obstacle: why the owner cannot continue with these choices, or an empty string.
+    """
+
+    page: WalletPage
+    form: Mapping[str, Any]
+    obstacle: str = ""
+
+
+Propose = Callable[[bytes], Proposal]
+"""Takes the choices as JSON, or nothing for the first ones. `ValueError` refuses them."""
 
 
 def _for_javascript(value: Any) -> Any:

@@ -1,6 +1,7 @@
 """A borrower's wallet, which answers what a command prints or asks on its page."""
 
 import io
+import json
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -84,7 +85,7 @@ class Wallet:
             await trio.sleep(1)
 
     async def visit(self, network: Network, output: io.StringIO) -> None:
-        """Open the address that a command prints, and make the requests of `wallet.js`.
+        """Open the address that a command prints, and make the requests of its page.
 
         The user presses the button again after an error, or if the wallet has lost a transaction.
         """
@@ -92,6 +93,11 @@ class Wallet:
             await trio.sleep(0.5)
         query = f"?token={url[1]}"
         page = await network.get(f"/page.json{query}")
+        while page and page["stage"] != "signing":
+            if page["stage"] == "deciding":
+                await network.get(f"/decide{query}", json.dumps(page["form"]["choices"]).encode())
+            await trio.sleep(0.5)
+            page = await network.get(f"/page.json{query}")
         while page and (progress := await network.get(f"/progress.json{query}")):
             left = [at for at, step in enumerate(progress) if step["state"] != "done"]
             if not left:
