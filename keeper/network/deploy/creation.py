@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 
 from eth_abi.abi import encode
 
-from keeper.common.codec import BigInt, Codec
+from keeper.common.codec import BigInt, Codec, OmitDefault
 from keeper.common.hashing import keccak
 from keeper.common.units import PPM
 from keeper.contracts import deploy_data, encode_call
@@ -45,7 +45,8 @@ FEED_AGE_S = 3_600
 """A venue treats a price as stale this long after the heartbeat of its feed."""
 FEE_PPM, MAX_FUNDING_PPM = 500, 10_000
 SKEW_SCALE = 10**14
-"""The imbalance between longs and shorts at which funding reaches its maximum."""
+"""The imbalance between longs and shorts at which funding reaches its maximum, in a market
+without a `skew_scale_usd`: those of release 0.3.0 and of a devnet."""
 FILL_FEE = 100_000
 """µUSD paid to the filler of an order: a few times its gas cost on a rollup."""
 GAP_PPM = 500_000
@@ -67,10 +68,11 @@ class NewMarket:
 
     Args:
         symbol: 32 bytes.
-        price_e8: first price of a feed that is deployed with it, 10**-8 USD.
+        price_e8: its price during deployment in 10**-8 USD, or 0 if nothing depends on it.
         threshold_ppm: deviation threshold of its feed.
         gap_ppm: price jump that the liquidity pool must cover.
         heartbeat_s: longest time between two updates of its feed.
+        skew_scale_usd: the imbalance at which funding reaches its maximum, at that price.
     """
 
     symbol: bytes
@@ -78,6 +80,14 @@ class NewMarket:
     threshold_ppm: int = THRESHOLD_PPM
     gap_ppm: int = GAP_PPM
     heartbeat_s: int = 0
+    skew_scale_usd: OmitDefault[BigInt] = 0
+
+    def skew_scale(self, decimals: int) -> int:
+        """Return that imbalance as a size, within the contract's range."""
+        if not self.skew_scale_usd:
+            return SKEW_SCALE
+        size: int = self.skew_scale_usd * 10 ** (decimals + 8) // max(1, self.price_e8)
+        return max(1, min(size, 2**96 - 1))
 
 
 @dataclass(frozen=True, slots=True)
@@ -331,7 +341,7 @@ def _markets(
             FEE_PPM,
             parameters.liquidation.bonus_max_ppm,
             MAX_FUNDING_PPM,
-            SKEW_SCALE,
+            market.skew_scale(table[market.symbol].decimals),
             market.threshold_ppm,
             market.gap_ppm,
         )

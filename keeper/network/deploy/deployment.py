@@ -34,8 +34,8 @@ from keeper.network.deploy.descriptor import (
     network_of,
     with_plan,
 )
-from keeper.network.deploy.network_plan import NetworkPlan
-from keeper.network.verify.tokens import existing_contracts
+from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
+from keeper.network.verify.tokens import existing_contracts, market_prices
 from keeper.settings.keys import address_of
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -86,10 +86,16 @@ def plan_digest(plan: NetworkPlan) -> str:
     chains = tuple(replace(chain, rpc=()) for chain in plan.chains)
     ledgers = tuple(replace(ledger, rpc=()) for ledger in plan.ledgers)
     plan = replace(plan, chains=chains, ledgers=ledgers, folder=Path())
-    # Without a `pool_usd`, a deployment that an earlier release began has the same hash.
-    rows = tuple(astuple(chain)[: None if chain.pool_usd else -1] for chain in chains)
+    rows = tuple(map(_hashed_fields, chains))
     values = dict(zip((field.name for field in fields(plan)), astuple(plan), strict=True))
     return keccak(repr(tuple((values | {"chains": rows}).values())).encode()).hex()
+
+
+def _hashed_fields(chain: ChainPlan) -> tuple[object, ...]:
+    """Omit the newer keys that are unset, so that an earlier release's plan has the same hash."""
+    markets = tuple(astuple(one)[: None if one.skew_scale_usd else -1] for one in chain.markets)
+    row = dict(zip((field.name for field in fields(chain)), astuple(chain), strict=True))
+    return tuple((row | {"markets": markets}).values())[: None if chain.pool_usd else -1]
 
 
 async def deploy(
@@ -201,7 +207,7 @@ async def _deploy_chains(
             parameters,
             hub=chain.id == plan.hub,
             venue=bool(chain.markets),
-            markets=chain.new_markets,
+            markets=chain.new_markets(at.get("market_prices", [0] * len(chain.markets))),
             assets=(),
             delays=plan.delays,
             min_bond=plan.min_bond,
@@ -223,6 +229,10 @@ async def _start_state(session: Session, plan: NetworkPlan, account: bytes) -> d
         existing = await session.read(chain.id, partial(existing_contracts, plan=chain))
         # No reorg may change the id.
         start = starts[chain.id] = await session.read(chain.id, lambda on: on.head(Level.FINAL))
-        chains[str(chain.id)] = {"block": int(start.ref.number), "prices": existing.prices}
+        chains[str(chain.id)] = {
+            "block": int(start.ref.number),
+            "prices": existing.prices,
+            "market_prices": await session.read(chain.id, partial(market_prices, plan=chain)),
+        }
     network = network_id(plan, account, starts).hex()
     return {"network": network, "genesis_time_ms": genesis_time_ms(starts), "chains": chains}

@@ -64,6 +64,11 @@ HEARTBEAT_S = 86_400
 """A feed's default heartbeat: the longest in common use."""
 MAX_HEARTBEAT_S = 2 * 86_400
 """A venue treats a feed as retired after three days without an update."""
+SKEW_SCALE_MULTIPLE = 10
+"""The default skew scale, as a multiple of the position that the pool can cover. A pool that is
+fully used by one side then earns a tenth of the highest funding: 0.1 % a day."""
+FUNDING_POOL_USD = 5_000_000
+"""The pool for which funding is scaled if the plan states none."""
 _CHAIN = """
 [chains.{chain}]
 rpc = ["{url}"]
@@ -92,6 +97,8 @@ rpc = ["{url}"]
 # the order's price is worsened by this share, so prefer a feed with a small threshold.
 # gap_ppm is the price jump that the liquidity pool must be able to cover. The venue refuses orders
 # that would exceed this capacity.
+# skew_scale_usd is the difference between longs and shorts at which funding reaches 1 % a day. It
+# cannot change later. The default is 10 * pool_usd / gap, or that for a pool of $5 million.
 [chains.{chain}.markets]
 # ETH-USD = {{ feed = "0x…", heartbeat_s = 3_600, threshold_ppm = 500, gap_ppm = 500_000 }}
 """
@@ -116,6 +123,8 @@ class MarketPlan:
     heartbeat_s: int
     threshold_ppm: int
     gap_ppm: int
+    skew_scale_usd: int = 0
+    """The imbalance at which funding is highest; 0 derives it from the pool and the gap."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,13 +144,25 @@ class ChainPlan:
     pool_usd: int = 0
     """The expected value of the chain's liquidity pool in dollars; 0 if the plan states none."""
 
-    @property
-    def new_markets(self) -> tuple[NewMarket, ...]:
-        """The markets as a deployment takes them. They have no first price: their feeds exist."""
+    def new_markets(self, prices_e8: Sequence[int]) -> tuple[NewMarket, ...]:
+        """Return the markets as a deployment takes them, given their prices in the same order.
+
+        A price of 0 stands for a deployment of release 0.3.0, which scaled no market's funding.
+        """
         return tuple(
-            NewMarket(market.symbol, 0, market.threshold_ppm, market.gap_ppm, market.heartbeat_s)
-            for market in self.markets
+            NewMarket(
+                market.symbol,
+                price,
+                market.threshold_ppm,
+                market.gap_ppm,
+                market.heartbeat_s,
+                market.skew_scale_usd or (self._skew_scale_usd(market) if price else 0),
+            )
+            for market, price in zip(self.markets, prices_e8, strict=True)
         )
+
+    def _skew_scale_usd(self, market: MarketPlan) -> int:
+        return SKEW_SCALE_MULTIPLE * (self.pool_usd or FUNDING_POOL_USD) * PPM // market.gap_ppm
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,7 +245,8 @@ def _heartbeat(row: Mapping[str, Any], name: str) -> int:
 def _market(name: str, row: object) -> MarketPlan:
     """Return a market; an address alone is a feed with the usual threshold."""
     fields = row if isinstance(row, Mapping) else {"feed": row}
-    if unknown_keys := set(fields) - {"feed", "heartbeat_s", "threshold_ppm", "gap_ppm"}:
+    known = {"feed", "heartbeat_s", "threshold_ppm", "gap_ppm", "skew_scale_usd"}
+    if unknown_keys := set(fields) - known:
         raise ValueError(f"unknown key {min(unknown_keys)!r} of market {name}")
     threshold = _bounded_integer(
         fields.get("threshold_ppm", THRESHOLD_PPM), f"threshold_ppm of {name}"
@@ -233,7 +255,8 @@ def _market(name: str, row: object) -> MarketPlan:
     if not 0 < gap <= MAX_GAP_PPM:
         raise ValueError(f"gap_ppm of {name} is {gap}, but must be from 1 to {MAX_GAP_PPM}")
     feed = _address(fields.get("feed"), f"feed of {name}")
-    return MarketPlan(symbol(name), feed, _heartbeat(fields, name), threshold, gap)
+    skew_scale = _amount(fields, "skew_scale_usd", 0, 0)
+    return MarketPlan(symbol(name), feed, _heartbeat(fields, name), threshold, gap, skew_scale)
 
 
 def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:

@@ -34,7 +34,7 @@ from keeper.network.deploy.plan_parameters import bond_value, unplanned
 from keeper.network.deploy.provenance import UNPROVEN, creation_fault, vault_in_use
 from keeper.network.doctor.seats import SEAT_COST_PREFIX, UNBONDED_SEATS, seat_cost
 from keeper.network.posted_bonds import posted_bonds
-from keeper.network.verify.tokens import existing_contracts
+from keeper.network.verify.tokens import existing_contracts, market_prices
 from keeper.node.doctor.finding import Finding
 from keeper.settings.feed_check import DOLLAR
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -132,10 +132,12 @@ async def argument_changes(
     if wrong := [name for name, value in released.items() if getattr(published, name) != value]:
         message = f"the published {' and '.join(wrong)} differ from those of this release"
         raise LocalError(message, where=f"chain {chain.id}", remedy=_DO_NOT_USE)
+    price_of = {market.symbol: market.price_e8 for market in published.markets}
+    assumed = [price_of.get(market.symbol, 0) for market in planned.markets]
     pairs: dict[str, tuple[object, object]] = {
         "markets": (
             (published.venue, published.markets),
-            (bool(planned.markets), planned.new_markets),
+            (bool(planned.markets), planned.new_markets(assumed)),
         ),
         "sequencer": (published.sequencer, planned.sequencer),
         "fill_fee": (published.fill_fee, planned.fill_fee),
@@ -146,6 +148,14 @@ async def argument_changes(
         for name, (actual, wanted) in pairs.items()
         if actual != wanted
     ]
+    current = await market_prices(client, planned) if any(price_of.values()) else assumed
+    for market, then, now in zip(planned.markets, assumed, current, strict=True):
+        is_unpriced = market.skew_scale_usd and not then
+        if is_unpriced or max(then, now) > MAX_PRICE_RATIO * min(then, now):
+            changes.append(
+                f"the funding of {symbol_text(market.symbol)} on chain {chain.id} is scaled for a"
+                f" price of ${then / 1e8:,.6g}, which is far from today's"
+            )
     today = await existing_contracts(client, planned)
     for token, price in zip(today.tokens, today.prices, strict=True):
         low, high = sorted((price, published.prices.get(token.asset, price)))

@@ -2,7 +2,7 @@
 
 from keeper.chain.evm.client import EvmChain
 from keeper.common.errors import ConfigError
-from keeper.common.units import symbol
+from keeper.common.units import symbol, symbol_text
 from keeper.network.deploy.contracts import ExistingContracts
 from keeper.network.deploy.network_plan import ChainPlan
 from keeper.settings.feed_check import wrong_decimals, wrong_token
@@ -35,15 +35,25 @@ async def existing_contracts(client: EvmChain, plan: ChainPlan) -> ExistingContr
                 f"{token.symbol} at 0x{token.address.hex()} is not an ERC-20 token",
                 where=str(client.id),
             )
-        latest = await call_getter(w3, token.feed, "latestRoundData", *ROUND_DATA)
-        scale = await call_getter(w3, token.feed, "decimals", "uint8")
-        if latest is None or scale is None or latest[1] <= 0:
-            raise ConfigError(
-                f"0x{token.feed.hex()} is not a price feed for {token.symbol}", where=str(client.id)
-            )
         tokens.append(Token(symbol(token.symbol), token.address, decimals))
-        prices.append(latest[1] * 10**8 // 10**scale)
+        prices.append(await _price(client, token.feed, token.symbol))
     return ExistingContracts(tuple(tokens), tuple(prices), tuple(feeds.values()))
+
+
+async def market_prices(client: EvmChain, plan: ChainPlan) -> list[int]:
+    """Read the prices of the plan's markets in 10**-8 USD, or raise `ConfigError`."""
+    return [await _price(client, one.feed, symbol_text(one.symbol)) for one in plan.markets]
+
+
+async def _price(client: EvmChain, feed: bytes, name: str) -> int:
+    from keeper.chain.trio_web3 import call_getter, plain_web3  # web3 is slow to import
+
+    w3 = plain_web3(client.endpoints)
+    latest = await call_getter(w3, feed, "latestRoundData", *ROUND_DATA)
+    scale = await call_getter(w3, feed, "decimals", "uint8")
+    if latest is None or scale is None or latest[1] <= 0:
+        raise ConfigError(f"0x{feed.hex()} is not a price feed for {name}", where=str(client.id))
+    return int(latest[1] * 10**8 // 10**scale)
 
 
 async def _check_sequencer(client: EvmChain, plan: ChainPlan) -> None:

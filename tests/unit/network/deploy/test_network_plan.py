@@ -282,3 +282,27 @@ def test_the_plan_warns_of_a_pool_that_shares_the_limit_of_a_far_larger_one(tmp_
     rows = plan_capacity.describe(plan, slow(), plan_parameters.parameters(plan, slow()))
     assert "6 times the $10,000,000" in rows["warning for chain 1"]
     assert "warning for chain 137" not in rows
+
+
+@pytest.mark.parametrize(
+    ("chain_key", "market_key", "dollars", "coins"),
+    [
+        ("", "", 2_000, 50_000),
+        ("", "", 100_000, 1_000),
+        ("pool_usd = 1_000_000", "", 2_000, 10_000),
+        ("pool_usd = 1_000_000", ", gap_ppm = 1_000_000", 2_000, 5_000),
+        ("", ", skew_scale_usd = 6_000_000", 2_000, 3_000),
+        ("", "", 0, 1_000_000),  # as release 0.3.0 deployed it
+    ],
+)
+def test_funding_is_scaled_by_the_pool_and_the_markets_price(
+    tmp_path, chain_key, market_key, dollars, coins
+):
+    planned(tmp_path, ETHEREUM, "USDC")
+    with (tmp_path / "plan").open("a") as file:
+        file.write(
+            f'[chains.10]\nrpc = ["/ipc"]\n{chain_key}\n[chains.10.markets]\n'
+            f'ETH-USD = {{ feed = "0x{FEED.hex()}"{market_key} }}\n'
+        )
+    (market,) = network_plan.read(tmp_path / "plan").chains[1].new_markets([dollars * 10**8])
+    assert market.skew_scale(decimals=8) == coins * 10**8
