@@ -10,11 +10,12 @@ from pathlib import Path
 
 import trio
 
-from keeper.cli.devnet.app import CACHE
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.traders import TraderActions, make_traders
+
+CACHE = Path.home() / ".cache" / "flowkeeper"
 
 
 async def settled_s(traders: int) -> float:

@@ -130,7 +130,7 @@ class CreditsInForce(Mapping[bytes, CreditLimit]):
         ]
 
 
-def unanswered_credit_requests(spec: ChainSpec, records: Records) -> Mapping[bytes, CreditRequest]:
+def unanswered_credit_requests(spec: ChainSpec, records: Records) -> AccountRecords[CreditRequest]:
     """Return account → its last request, if the account's last credit has a lower nonce."""
     venue = spec.contract("Perps") or b""
     nonces = _nonces_at(spec.id, venue)(records.pieces(venue, CREDIT_SET_TOPIC))

@@ -7,6 +7,7 @@ therefore built once per version of its records, from immutable chunks (pieces),
 
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
 from itertools import chain
 from typing import TypeVar
 
@@ -18,6 +19,8 @@ Result = TypeVar("Result")
 
 CACHED_VERSIONS = 4
 """The versions of one event's records that open views read. No older piece stays in memory."""
+_LOOKUP_COST = 10
+"""A lookup takes about as long as a pass over this many requests."""
 
 
 def per_piece(decode: Callable[[Piece], Result]) -> Callable[[Iterable[Piece]], list[Result]]:
@@ -99,6 +102,12 @@ class AccountRecords(Mapping[bytes, Request]):
             waiting = {at: one for at, one in part.items() if nonce_of(one) > nonces.get(at, 0)}
             known = part.waiting = answers, Part(waiting)
         return known[1]
+
+    def of(self, accounts: AbstractSet[bytes]) -> list[Request]:
+        """Return the requests of some accounts that have one, sorted by account."""
+        if len(accounts) * _LOOKUP_COST < self._length:
+            return [self[account] for account in sorted(accounts)]
+        return [one for part in self._parts for account, one in part.items() if account in accounts]
 
     def __contains__(self, account: object) -> bool:
         at = bisect_right(self._firsts, account) if isinstance(account, bytes) else 0

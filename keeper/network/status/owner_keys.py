@@ -115,15 +115,17 @@ class OwnerKeyStore:
         chain = self._chains[last.chain]
         logs = await chain.history([vault], first, last, [ACCOUNT_OWNER_TOPIC])
         new = {row.topics[1]: row for row in logs if row.topics[1] not in self.owners}
-        rows = list(new.values())
-        owners: dict[bytes, AccountOwner] = {}
-        for offset in range(0, len(rows), BATCH_SIZE):
-            batch = rows[offset : offset + BATCH_SIZE]
-            keys = await chain.signers([row.transaction for row in batch])
-            for row, key in zip(batch, keys, strict=True):
-                owner = None if key is None else self._owner(row, key)
-                if owner is not None:
-                    owners[row.topics[1]] = owner
+        # One large transaction can open many accounts, and is fetched once.
+        transactions = list(dict.fromkeys(row.transaction for row in new.values()))
+        keys: dict[bytes, bytes | None] = {}
+        for offset in range(0, len(transactions), BATCH_SIZE):
+            batch = transactions[offset : offset + BATCH_SIZE]
+            keys.update(zip(batch, await chain.signers(batch), strict=True))
+        owners = {
+            account: owner
+            for account, row in new.items()
+            if (key := keys[row.transaction]) and (owner := self._owner(row, key))
+        }
         with self._store.cached() as table:  # a transaction without fsync
             table.executemany(
                 "INSERT OR REPLACE INTO account_owner VALUES (?, ?, ?)",

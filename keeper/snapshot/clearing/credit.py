@@ -16,7 +16,6 @@ docs/explanation/clearing.md.
 and `outstanding` are the decisions in flight. `credit_blocks` is a credit's lifetime.
 """
 
-from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from functools import cache, partial
@@ -79,24 +78,12 @@ class CreditRule(DecisionRule):
         increase_stopped = cache(partial(stopped, context, RestrictedAction.INCREASE))
         forged = _forged_credits(context, state)
         decisions = queues.fitting(_revocations(context, forged))
-        requests = [
-            request
-            for spec, records in context.chains_at_cut()
-            if queues.has_room(spec.id)
-            for request in _open_requests(context, spec, records)
-        ]
-        if (
-            context.rules.ignores_unfunded_requests
-        ):  # an account without funds would only waste a request slot
-            revoked = {
-                (decision.chain, decision.fields[0]) for decision in decisions
-            } | forged.keys()
-            requests = [
-                request
-                for request in requests
-                if (not request.limit or _is_funded(context, request.account))
-                and (request.chain, request.account) not in revoked
-            ]
+        revoked = {(decision.chain, field_bytes(decision, 0)) for decision in decisions}
+        requests: list[CreditRequest] = []
+        for spec, records in context.chains_at_cut():
+            if queues.has_room(spec.id):
+                barred = {account for chain, account in (*revoked, *forged) if chain == spec.id}
+                requests += _open_requests(context, spec, records, barred)
         limits = ActiveLimits(context, context.outstanding if requests else ())
         paying = payments_of(context.outstanding if requests else ())
         in_order = in_service_order(context, requests, attrgetter("account"), attrgetter("limit"))
@@ -141,10 +128,15 @@ class CreditRule(DecisionRule):
         )
 
 
-def _is_funded(context: Context, account: bytes) -> bool:
-    """Return whether an account holds enough for the smallest credit."""
-    least = context.rules.min_capital_uusd
-    return (context.book.equity(account) or 0) >= least if least else account in context.legs
+def _funded(context: Context, requests: Mapping[bytes, CreditRequest]) -> set[bytes]:
+    """Return the accounts with a request that hold enough for the smallest credit."""
+    book, least = context.book, context.rules.min_capital_uusd
+    accounts = set(indexed_accounts(requests, context.legs))
+    if not least:
+        return accounts
+    if len(accounts) <= MAX_EVALUATED:  # a few lookups are faster than a pass over the columns
+        return {account for account in accounts if (book.equity(account) or 0) >= least}
+    return accounts.difference(book.select(~book.columns.priced | (book.columns.equity < least)))
 
 
 def _is_counted(context: Context, leg: Leg, is_stopped: bool) -> bool:
@@ -241,37 +233,40 @@ def _extra_collateral(context: Context, request: CreditRequest) -> int:
     )
 
 
-def _open_requests(context: Context, spec: ChainSpec, records: Records) -> list[CreditRequest]:
+def _open_requests(
+    context: Context, spec: ChainSpec, records: Records, revoked: Collection[bytes]
+) -> list[CreditRequest]:
     """Return the requests that are neither answered on their chain nor in flight.
 
     A request for a limit of 0 is answered only if it revokes a credit, because members pay to relay
-    every answer.
+    every answer. From rule set 2 on, an account without funds can only give a credit back, and one
+    whose credit is `revoked` gets no answer.
     """
-    if stopped(context, RestrictedAction.INCREASE, spec.id):
+    unanswered = perps.unanswered_credit_requests(spec, records)
+    if not unanswered or stopped(context, RestrictedAction.INCREASE, spec.id):
         return []
-    in_flight = {
-        (field_bytes(decision, 0), field_int(decision, 2))  # account and nonce
-        for decision in context.outstanding
-        if decision.kind == "Credit" and decision.chain == spec.id
-    }
-    in_flight_count = Counter(account for account, _ in in_flight)
-    requests, unanswered = [], perps.unanswered_credit_requests(spec, records)
-    if not unanswered:
-        return []
-    accounts: Collection[bytes] = unanswered
-    now = clock.at_cut(context, spec.id) if context.rules.ignores_expired_credits else 0
-    granted = perps.CreditsInForce(spec, records, now)
-    if context.rules.ignores_unfunded_requests:  # without funds, it can only give a credit back
-        with_legs = set(indexed_accounts(unanswered, context.legs)).difference(in_flight_count)
-        accounts = {account for account in with_legs if _is_funded(context, account)}.union(
-            indexed_accounts(unanswered, granted), indexed_accounts(unanswered, in_flight_count)
-        )
-    for account in sorted(accounts):
-        request = unanswered[account]
-        if (account, request.nonce) in in_flight or in_flight_count[account] >= MAX_PER_ACCOUNT:
+    in_flight: dict[bytes, set[int]] = {}  # account → nonces
+    for decision in context.outstanding:
+        if decision.kind == "Credit" and decision.chain == spec.id:
+            in_flight.setdefault(field_bytes(decision, 0), set()).add(field_int(decision, 2))
+    if context.rules.ignores_unfunded_requests:
+        funded = accounts = _funded(context, unanswered)
+        if len(funded) < len(unanswered):
+            now = clock.at_cut(context, spec.id) if context.rules.ignores_expired_credits else 0
+            granted = indexed_accounts(unanswered, perps.CreditsInForce(spec, records, now))
+            accounts = funded.union(granted, indexed_accounts(unanswered, in_flight))
+        accounts = accounts.difference(revoked)
+    else:
+        funded = accounts = set(unanswered)
+    requests = []
+    for request in unanswered.of(accounts):
+        nonces = in_flight.get(account := request.account)
+        if nonces and (request.nonce in nonces or len(nonces) >= MAX_PER_ACCOUNT):
             continue
-        credit = perps.credit_limit(spec, records, account)
-        if request.limit or account in in_flight_count or credit.limit:
+        if request.limit:
+            if account in funded:
+                requests.append(request)
+        elif nonces or perps.credit_limit(spec, records, account).limit:
             requests.append(request)
     return requests
 
