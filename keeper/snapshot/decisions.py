@@ -158,6 +158,8 @@ class Context:
     )
     deducted: Mapping[bytes, list[Decision]] = field(default_factory=dict)
     covers: Covers = field(default_factory=dict)
+    decided: int = 0
+    """The number of decisions that earlier rules have made in this view."""
 
     @property
     def rules(self) -> Rules:

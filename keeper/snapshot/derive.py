@@ -275,7 +275,8 @@ def _decide(
         context = rule.for_later_rules(context, states[rule.name])
         if decisions:
             new_decisions += decisions
-            context = replace(context, outstanding=context.outstanding + decisions)
+            outstanding = context.outstanding + decisions
+            context = replace(context, outstanding=outstanding, decided=len(new_decisions))
     new_decisions += repeats[: max(0, MAX_DECISIONS - len(new_decisions))]
     snapshot = _assemble(setting, parent, replace(prepared, context=context), states, new_decisions)
     return replace(snapshot, failures=tuple(failures)), attachments

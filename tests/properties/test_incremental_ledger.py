@@ -67,7 +67,7 @@ def test_every_branch_of_a_ledger_equals_a_plain_mapping(seed):
         assert ledger.amounts.changed(before.amounts) == {k for k, _ in old.items() ^ new.items()}
         limits = random.randrange(9), random.choice([0, 1, 5, 2**256])
         found = large_results(spec, model.table, ledger.amounts, *limits)
-        assert found == scanned(spec, model.table, new, *limits)
+        assert found.keys() == scanned(spec, model.table, new, *limits)
         versions.append((ledger, new, model.table))
 
 

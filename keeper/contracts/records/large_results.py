@@ -17,14 +17,17 @@ from keeper.contracts.records.events import signed
 from keeper.contracts.records.settled import SettledAmounts
 from keeper.settings.network import ChainSpec
 
+_ZERO = 2**319
+"""The offset of sortable amounts. Totals have 256 bits, so 320 leave room."""
+
 
 def large_results(
     spec: ChainSpec, records: Records, settled: SettledAmounts, loss: int, gain: int
-) -> set[bytes]:
-    """Return the accounts with an unsettled result of at least this loss or gain, in µUSD."""
+) -> dict[bytes, int]:
+    """Return account → unsettled result, for those of at least this loss or gain, in µUSD."""
     venue = spec.contract("Perps")
     if venue is None:
-        return set()
+        return {}
     totals = Rows(tuple(map(tuple, records.pieces(venue, perps.REALISED_TOPIC))))
     latest = _latest(spec.id, venue)
     index = latest[0] = latest[0].updated(totals, settled)
@@ -32,7 +35,9 @@ def large_results(
     low, high = _sortable(-loss), _sortable(gain)
     losses = takewhile(lambda row: row[0][0] <= low, index.by_amount)
     gains = takewhile(lambda row: row[0][0] >= high, descending)
-    return {account for (_, account), _ in chain(losses, gains)}
+    return {
+        account: int.from_bytes(amount) - _ZERO for (amount, account), _ in chain(losses, gains)
+    }
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,5 +74,5 @@ def _total(totals: Rows, account: bytes) -> int:
 
 
 def _sortable(amount: int) -> bytes:
-    """Return bytes that sort as the amounts do. Totals have 256 bits, so 320 leave room."""
-    return (amount + 2**319).to_bytes(40, "big")
+    """Return bytes that sort as the amounts do."""
+    return (amount + _ZERO).to_bytes(40, "big")

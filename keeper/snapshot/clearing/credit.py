@@ -57,6 +57,9 @@ from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 48
 """Maximum credits per view. With all payments they stay far below the largest proposal."""
+PAYMENTS_PER_VIEW = 192
+"""A view's places for the transfers, rewards and releases, which are decided earlier. With a queue
+for each chain, credits may take those that stay free."""
 
 Forged = Mapping[Inline[tuple[ChainId, bytes]], int]
 """(chain, account) → nonce of its forged credit."""
@@ -74,7 +77,8 @@ class CreditRule(DecisionRule):
         engine = context.engine
         due_heartbeats = heartbeats(context)
         reserved = shared_reserve(context.rules, "Credit")
-        queues = Queues(context, "Credit", MAX_PER_VIEW - len(due_heartbeats), reserved)
+        spare = max(0, PAYMENTS_PER_VIEW - context.decided) if context.rules.chain_queues else 0
+        queues = Queues(context, "Credit", MAX_PER_VIEW + spare - len(due_heartbeats), reserved)
         increase_stopped = cache(partial(stopped, context, RestrictedAction.INCREASE))
         forged = _forged_credits(context, state)
         decisions = queues.fitting(_revocations(context, forged))

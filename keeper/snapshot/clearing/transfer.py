@@ -20,9 +20,9 @@ The ledger records how much of each account's result at each venue is already se
 `context.tables` holds each chain's indexed contract events at the cut.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cache, cached_property, partial
 from itertools import takewhile
 
 from keeper.common.legs import LegKind
@@ -152,7 +152,8 @@ class VenueClearing:
         self.insurance = system_account(context.network, SystemAccount.INSURANCE)
         # These are read once for all debtors. This netting pays none of them, and its transfers
         # have no entries at another venue.
-        self._in_flight, self._incoming = ledger.in_flight(), write_off.incoming(ledger)
+        self._in_flight = ledger.in_flight()
+        self._incoming = cache(partial(write_off.incoming, ledger))
         self._uncovered: dict[bytes, int] = {}
         """Debtor → µUSD that traders' profits have yet to bear."""
 
@@ -171,11 +172,15 @@ class VenueClearing:
         records = self.context.tables[self.spec.id]
         carried = max(loss, carried_loss(self.context))
         last = self._last_losses(loss) if carried > loss else set[bytes]()
-        large = large_results(self.spec, records, self.ledger.amounts, carried, gain) | last
-        large.update(account for chain, _, account in self._in_flight if chain == self.spec.id)
+        large = large_results(self.spec, records, self.ledger.amounts, carried, gain)
+        place = self.spec.id, venue
+        sent = {key[2]: amount for key, amount in self._in_flight.items() if key[:2] == place}
+        large |= unsettled(self.spec, records, self.ledger, last.union(sent).difference(large))
+        for account, amount in sent.items():
+            large[account] = large.get(account, 0) - amount
         due = {
             account: amount
-            for account, amount in self._due_at(self.spec, venue, large).items()
+            for account, amount in large.items()
             if account not in not_traders
             and not -(loss if account in last else carried) < amount < gain
         }
@@ -211,15 +216,10 @@ class VenueClearing:
             sorted(accounts, key=small.__contains__),
         )
 
-    def _due_at(
-        self, spec: ChainSpec, venue: bytes, accounts: Collection[bytes]
-    ) -> dict[bytes, int]:
-        """Return account → unsettled µUSD at a chain's venue that no transfer in flight clears."""
-        due = unsettled(spec, self.context.tables[spec.id], self.ledger, accounts)
-        for account in accounts:
-            if amount := self._in_flight.get((spec.id, venue, account)):
-                due[account] = due.get(account, 0) - amount
-        return due
+    def _due_at(self, spec: ChainSpec, venue: bytes, account: bytes) -> int:
+        """Return an account's unsettled µUSD at a venue that no transfer in flight clears."""
+        due = unsettled(spec, self.context.tables[spec.id], self.ledger, {account})
+        return due.get(account, 0) - self._in_flight.get((spec.id, venue, account), 0)
 
     def _smallest_payout(self) -> int:
         """Return the smallest profit that this netting considers, µUSD.
@@ -262,7 +262,7 @@ class VenueClearing:
         if remaining == 0:
             return
         remaining -= self._assign_claims(venue, account, remaining)
-        if incoming := self._incoming[account]:
+        if incoming := self._incoming()[account]:
             remaining = max(0, remaining - incoming) if self.context.rules.writes_off_in_part else 0
         for movement in self._pay_from(venue, self.insurance, account, remaining):
             remaining -= movement.value
@@ -306,7 +306,7 @@ class VenueClearing:
             )
             if perps_address is None or is_own or spec.id not in self.context.tables:
                 continue
-            claim = min(remaining, self._due_at(spec, perps_address, {account}).get(account, 0))
+            claim = min(remaining, self._due_at(spec, perps_address, account))
             remaining -= max(0, claim)
             if claim > 0 and self.context.pool_pays(spec.id):
                 other_venue = (

@@ -40,6 +40,12 @@ def test_the_decisions_of_any_view_fit_into_a_proposal() -> None:
     assert sum(MAX_BY_RULE.values()) <= MAX_DECISIONS
 
 
+def test_credits_take_only_the_places_of_payments_that_are_decided_before_them() -> None:
+    names, payments = [rule.name for rule in rules()], {"transfer", "payout", "release"}
+    assert payments <= set(names[: names.index("credit")])
+    assert sum(MAX_BY_RULE[name] for name in payments) == credit.PAYMENTS_PER_VIEW
+
+
 WIDE, NARROW, WORD = 2**128 - 1, 2**64 - 1, bytes(32)
 HELD = ((WORD, 2**63),)
 WIDEST: dict[str, tuple[str, tuple[int | bytes | tuple[bytes, ...], ...], Holds]] = {
