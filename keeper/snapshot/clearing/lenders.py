@@ -1,6 +1,6 @@
 """Serve liquidity providers' deposits into a venue's pool and their withdrawals from it.
 
-Lenders hold pool shares, and there is no borrower or interest. The contract emits `Wished` for a
+Lenders hold pool shares, whose value includes all fees. The contract emits `Wished` for a
 request made at the time `at`. A request with a nonzero `part` withdraws that fraction (ppm) of the
 lender's shares. Any other request deposits `lend` µUSD.
 

@@ -15,6 +15,8 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts import artifact, encode_call, topic
+from keeper.contracts.records.ledger import LossLedger
+from keeper.contracts.records.pool import BorrowingIndex
 from keeper.network.runners.hedging.runner import Hedger
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, Token
 from keeper.transactions.request import Mode, Status, TaskOutcome
@@ -156,8 +158,11 @@ def snapshot(number: int = 1, cut: int = 7) -> Any:
     """A snapshot of an account that is four ether long on the first chain and one short on the
     second.
     """
+    ledger = LossLedger(borrowing={SECOND: BorrowingIndex(0, 0, rate_ppm=3_650)})
     return SimpleNamespace(
-        number=number, cut={chain: SimpleNamespace(number=cut) for chain in (FIRST, SECOND)}
+        number=number,
+        state=SimpleNamespace(rules={"transfer": ledger.encode()}),
+        cut={chain: SimpleNamespace(number=cut) for chain in (FIRST, SECOND)},
     )
 
 
@@ -204,6 +209,7 @@ async def test_an_order_is_placed_once_until_a_cut_shows_it(autojump_clock: obje
         assert orders(executor) == [SECOND]
         waits = {row.chain: int(row.waiting) for row in policy.views[-1].venues}
         assert waits[SECOND] < 0 == waits[FIRST]
+        assert [row.borrowing_ppm for row in policy.views[-1].venues] == [0, 10]
         assert "within its band" in runner.status()["coins"][0]["says"]
         chains[SECOND].waiting, chains[SECOND].block = 0, 9  # filled, and the cut is not there yet
         await trio.sleep(5)
