@@ -29,11 +29,13 @@ from keeper.chain.port import BlockRef, Log
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, StoreError
 from keeper.common.hex_input import read_address, read_bytes
+from keeper.common.json_object import Json
 from keeper.common.legs import Leg
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, ceil_div
 from keeper.contracts.records.positions import accounts, funding
 from keeper.contracts.records.vault import vaults
+from keeper.margin.book import Book
 from keeper.margin.cover import Covers, payable_shares
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
@@ -42,10 +44,12 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import Rules, rules_of
 from keeper.snapshot import governance
+from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.clearing.outstanding import bitcoin_releases, deduct_releases
 from keeper.snapshot.clearing.valuation import covers_in
 from keeper.snapshot.decisions import CutBlock
+from keeper.snapshot.objects import AccountCover
 from keeper.snapshot.state import SnapshotState
 from keeper.transactions.session import Session, open_session
 
@@ -124,6 +128,14 @@ class CertifiedState:
         indices, fixed = funding(self.spec, self.tables), self.rules.fixed_latency
         margin, payable = self.parameters.margin, payable_shares(self.covers)
         return Engine(Marks(self.prices, indices, margin, state_ages_s, fixed, payable))
+
+    def cover_of(self, account: bytes) -> Json[AccountCover] | None:
+        """Return an account's pools and deleveraging places; None before rule set 4."""
+        if not self.covers:
+            return None
+        book = Book(self.engine().marks, accounts(self.spec, self.tables, self.agreed.rules))
+        now_ms = self.spec.genesis_time_ms + self.view.header.tick * self.spec.tick_ms
+        return account_cover(book, self.agreed.rules, account, now_ms // 1000)
 
     def margin(self, legs: tuple[Leg, ...]) -> AccountMargin | None:
         """Return the margin of an account's holdings, or None if the view lacks a price."""

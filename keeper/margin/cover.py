@@ -89,6 +89,11 @@ class PoolCover:
 Covers = Mapping[ChainId, PoolCover]
 
 
+def cover_text(cover_ppm: int | None) -> str:
+    """Return a cover with two decimals, rounded down."""
+    return "-" if cover_ppm is None else f"{cover_ppm // 10_000 / 100:,.2f}"
+
+
 def payable_shares(covers: Covers) -> dict[ChainId, int]:
     """Return the argument `payable` of `Marks`."""
     return {chain: pool.payable_ppm for chain, pool in covers.items() if pool.payable_ppm < PPM}

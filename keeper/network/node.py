@@ -36,6 +36,7 @@ from keeper.network.runners.standby.service import StandbyService
 from keeper.network.status.backlog import BacklogConditions
 from keeper.network.status.breaker_text import history_subject
 from keeper.network.status.consensus_checks import ConsensusConditions
+from keeper.network.status.cover import CoverReport
 from keeper.network.status.dashboard import NetworkDashboard
 from keeper.network.status.margins import MarginsRoute
 from keeper.network.status.network_checks import NetworkConditions
@@ -233,6 +234,7 @@ class Node(BaseNode):
             NetworkConditions(self.parts, self.epochs, self._network_status),
             ConsensusConditions(self.parts, self.epochs),
             self._backlog,
+            CoverReport(lambda: self.epochs.snapshots, self.metrics),
             self._standby_report,
             self.gas,
         )

@@ -3,6 +3,7 @@
 from msgspec import UNSET, UnsetType
 
 from keeper.common.json_object import ApiObject, Json
+from keeper.margin.cover import CoverLevel
 
 
 class AccountLeg(ApiObject):
@@ -18,7 +19,7 @@ class AccountLeg(ApiObject):
 
 
 class SealedAccount(ApiObject):
-    """An account in the latest sealed snapshot. See also `MarginFigures`."""
+    """An account in the latest sealed snapshot. See also `MarginFigures` and `AccountCover`."""
 
     account: bytes  # its ID
     index: int  # its place in the state tree
@@ -37,6 +38,37 @@ class MarginFigures(ApiObject):
     free_collateral_uusd: int  # the equity that a withdrawal could take, ignoring credits
     health_ppm: int  # its health factor
     healthy: bool  # whether it meets its requirement
+
+
+class AccountPool(ApiObject):
+    """A pool at which an account has a position or an unsettled result; see `PoolStatus`."""
+
+    chain: int  # the venue's chain ID
+    level: CoverLevel  # the range of the pool's cover
+    cover_ppm: int | None  # the pool's cover
+    payable_ppm: int  # the share of each gain that it can pay
+    gain_uusd: int  # the account's net gain there
+    unpayable_uusd: int  # the part of it that the account's equity lacks
+
+
+class QueuePlace(ApiObject):
+    """A position's place in the order of automatic deleveraging."""
+
+    chain: int  # the venue's chain ID
+    market: str  # the market's symbol
+    place: int  # 1 is closed first
+    positions: int  # all positions on its side of that market
+    ahead_uusd: int  # the notional of those before it
+    on_larger_side: bool  # only the larger side is closed
+
+
+class AccountCover(ApiObject):
+    """The further keys of a `SealedAccount` from rule set 4 on."""
+
+    time: int  # the snapshot's time, in Unix seconds
+    pools: list[Json[AccountPool]]  # by chain
+    deleveraging: list[Json[QueuePlace]]  # one for each position
+    warnings: list[str]  # of low cover, unpayable gains and closes under way
 
 
 class OwnedAccount(ApiObject):
@@ -136,6 +168,10 @@ class PoolStatus(ApiObject):
     kink_ppm: int  # the utilization above which the rate rises steeply
     kink_rate_ppm: int  # the rate there
     max_rate_ppm: int  # the rate at full utilization
+    level: CoverLevel | None = None  # the range of its cover
+    value_uusd: int | None = None  # after all gains and uninsured bad debts
+    cover_ppm: int | None = None  # that value over its requirement; null without net positions
+    payable_ppm: int | None = None  # the share of each gain that it can pay
 
 
 class SealedPools(ApiObject):

@@ -12,8 +12,9 @@ from keeper.cli.main import app
 from keeper.common.errors import UnreachableError
 from keeper.devnet.chains import free_port
 from keeper.flows.client import Client, RefusedError, connection
+from keeper.margin.cover import CoverLevel
 from keeper.node.api.status import StatusRoutes
-from keeper.snapshot.objects import PoolStatus, SealedPools
+from keeper.snapshot.objects import AccountCover, AccountPool, PoolStatus, QueuePlace, SealedPools
 from keeper.transactions import session_sender
 from keeper.transactions.notes import PendingTransactions
 from keeper.web.server import Server
@@ -308,6 +309,39 @@ async def test_a_trader_sees_the_rate_after_its_order_and_opens_where_it_is_lowe
 
     routes = StatusRoutes("live", None, None, (), lambda: SimpleNamespace(pools=lambda: answer))
     server = Server("127.0.0.1", port, routes.routes())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(server.serve, await server.listen(""))
+        await trio.to_thread.run_sync(look)
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_trader_sees_its_deleveraging_place_and_only_its_payable_gain(net, folder):
+    (client, keeper), port = net, free_port()
+    url = f"http://127.0.0.1:{port}"
+    pool = AccountPool(VENUE, CoverLevel.INSOLVENT, -1, 250_000, 200 * USD, 150 * USD)
+    place = QueuePlace(VENUE, "ETH-USD", 3, 7, 9 * USD, on_larger_side=True)
+    answer = AccountCover(int(time.time()), [pool.json()], [place.json()], ["it is short"]).json()
+
+    def look():
+        client.order("ETH-USD", 2, chain=VENUE)
+        for chain in (VENUE, OTHER_VENUE):
+            keeper.publish(chain, 3_100)
+        finalize(client, VENUE)
+        informed, alone = Client(folder, address=client.address, api=[url]), client.show()
+        assert alone.equity_uusd - informed.show().equity_uusd == pytest.approx(150 * USD, abs=USD)
+        assert "--api URL" in alone.cover_unknown
+        show = ["trade", "account", "show", client.address, "--network", str(folder), "--api", url]
+        text, raw = (CliRunner().invoke(app, show + more).stdout for more in ([], ["--json"]))
+        assert ("3 of 7" in text, "it is short" in text) == (True, True)
+        assert json.loads(raw)["deleveraging"] == [place.json()]
+        for value, cause in ((0, "s old"), (None, "before rule set 4"), ("x", "Expected")):
+            answer["time"] = value
+            assert cause in informed.show().cover_unknown
+
+    accounts = SimpleNamespace(account={client.connection.account: answer}.get)
+    server = Server(
+        "127.0.0.1", port, StatusRoutes("live", None, None, (), lambda: accounts).routes()
+    )
     async with trio.open_nursery() as nursery:
         nursery.start_soon(server.serve, await server.listen(""))
         await trio.to_thread.run_sync(look)

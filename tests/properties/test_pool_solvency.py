@@ -61,6 +61,7 @@ def wind_up(net: Economy) -> tuple[float, float]:
     """Close the owner's positions, and return the results of the large pool's two lenders."""
     for at, who in ((SMALL, "hedge"), (LARGE, "hedge"), (LARGE, "winner")):
         net.close(at, who)
+        net.send(at, "Perps", "distribute")
     pass_shortfall(net)
     for who in ("first", "last"):
         net.leave(LARGE, who)
@@ -84,11 +85,11 @@ def test_a_hedge_at_the_owners_small_pool_leaves_no_bad_debt(small, notional, fi
     net.wait(2)
     assert not liquidations(net)
     while net.price != price:
-        net.move_to(max(net.price * 0.97, min(net.price * 1.03, price)))
-        assert net.margin("hedge").equity > 0
         if excess := net.position(LARGE, "winner") + net.position(LARGE, "hedge"):
             net.order(LARGE, "winner", excess, closes=True)  # the owner takes no price risk there
             net.let_pass(5)
+        net.move_to(max(net.price * 0.97, min(net.price * 1.03, price)))
+        assert net.margin("hedge").equity > 0
     first, last = wind_up(net)
     assert first > 0
     assert last == pytest.approx(first, abs=1)
@@ -118,6 +119,33 @@ def test_a_claim_that_rule_set_3_took_over_costs_both_lenders_the_same():
     assert last == pytest.approx(first, abs=1)
 
 
+def test_an_unpayable_claim_delays_a_liquidation_only_for_the_notice():
+    net = oversized_hedge(200, 1_000_000, FAST_S)
+    net.move_to(2_100)
+    net.close(SMALL, "hedge")
+    net.wait(2)
+    assert net.margin("hedge").healthy
+    net.adopt(4)
+    net.wait(2)
+    assert (net.margin("hedge").healthy, net.awards) == (False, [])
+    net.let_pass(NOTICE_S)
+    net.wait(2)
+    assert liquidations(net)
+    assert net.margin("hedge").healthy
+
+
+def test_a_debtors_unpayable_claim_is_not_taken_over_and_insurance_pays():
+    net = oversized_hedge(200, 1_000_000, FAST_S)
+    net.move_to(2_300)
+    owed = 150_000 - net.tokens(net.id("hedge"))
+    for at in (SMALL, LARGE):
+        net.close(at, "hedge")
+    net.adopt(4)
+    first, last = wind_up(net)
+    assert 0 < first == pytest.approx(last, abs=1)
+    assert 100_000 - net.tokens(net.insurance) == pytest.approx(owed, abs=1_000)
+
+
 def test_the_short_is_closed_in_time_although_nobody_can_close_the_long():
     net = oversized_hedge(200, 1_000_000, FAST_S)
     net.must(SMALL, "Breaker", "pause", bytes(32), sender="deployer")
@@ -141,8 +169,10 @@ def test_an_honest_hedger_is_warned_and_then_closed_without_a_liquidation(side, 
         levels.append(cover(net).level if not net.awards else None)
         assert net.margin("ann").unpayable == 0
     assert list(dict.fromkeys(levels)) == [CoverLevel.COVERED, CoverLevel.LOW, None]
+    net.wait(2)
     assert not liquidations(net)
-    assert net.margin("ann").equity > before * 0.25
+    assert net.margin("ann").equity > before * 0.97  # it has paid the borrowing fee
+    assert net.position(SMALL, "ann") == -net.position(LARGE, "ann")
 
 
 def test_the_largest_gain_is_closed_first_and_the_pool_refunds_the_bonus():

@@ -43,6 +43,7 @@ from keeper.contracts.records.positions import LEDGER_STATE, accounts, pool_acco
 from keeper.flows.certified_state import account_id, load_state
 from keeper.flows.client.connection import Connection, ContractCall
 from keeper.margin.book import Book
+from keeper.margin.cover import cover_text
 from keeper.network.status.pools import pool_status
 from keeper.snapshot.clearing.pool_value import PoolValue, pool_holdings, pool_value
 from keeper.snapshot.dust import MIN_CAPITAL_UUSD
@@ -108,7 +109,10 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
                 **_provider_share(shares, account, value),
             }
         )
-    pools = [pool_status(chain, ledger, state.parameters) for chain in holdings_by_chain]
+    pools = [
+        pool_status(chain, ledger, state.parameters, state.covers.get(chain))
+        for chain in holdings_by_chain
+    ]
     if as_json:
         age = {"age_s": state.age_s, "stale": bool(state.staleness_warning)}
         print_json([row | pool.json() | age for row, pool in zip(rows, pools, strict=True)])
@@ -152,6 +156,13 @@ def _print_rates(pools: list[PoolStatus]) -> None:
         cells.append([str(pool.chain), *("-" if at is None else rate_text(at) for at in shares)])
     columns = "chain", "in use", "positions pay", "at most", "lenders earn"
     print_table(columns, cells, "Borrowing fee per year")
+    covers = [
+        (pool.chain, pool.level, cover_text(pool.cover_ppm), rate_text(pool.payable_ppm or 0))
+        for pool in pools
+        if pool.level
+    ]
+    if covers:
+        print_table(("chain", "state", "cover", "gains payable"), covers, "Deleveraging below 1")
 
 
 def _provider_share(shares: PoolShares, account: bytes, value: PoolValue | None) -> dict[str, int]:

@@ -21,6 +21,7 @@ from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULES_1, Rules, rules_of
 from keeper.snapshot.clearing.outstanding import Place, free_collateral
+from keeper.snapshot.objects import AccountPool, QueuePlace
 
 MAX_VAULTS = 8
 """Bound on a chain of successor vaults; each migration takes two weeks."""
@@ -66,6 +67,8 @@ class MarginAccountState:
     `health_ppm` is also None for an account without a margin requirement. `free_collateral_uusd`
     counts each unexpired credit as fully used, as the keepers do. On `unread_chains` the final
     block's state could not be read, so the figures omit the profit or loss realised since then.
+    `pools`, `deleveraging` and `warnings` are a keeper's. `cover_unknown` says why none gave them;
+    gains then count at their face value.
     """
 
     account: bytes
@@ -77,6 +80,10 @@ class MarginAccountState:
     free_collateral_uusd: int | None
     health_ppm: int | None
     unread_chains: tuple[ChainId, ...] = ()
+    pools: tuple[AccountPool, ...] = ()
+    deleveraging: tuple[QueuePlace, ...] = ()
+    warnings: tuple[str, ...] = ()
+    cover_unknown: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +106,21 @@ class MarginInputs:
             return self.engine.margin(self.engine.rows(self.legs))
         except Unpriced:
             return None
+
+    def estimated(self) -> "MarginInputs":
+        """Return the inputs with the margin figures in their state."""
+        if (margin := self.margin()) is None:
+            return self
+        state = replace(
+            self.state,
+            equity_uusd=margin.equity,
+            requirement_uusd=margin.requirement,
+            free_collateral_uusd=free_collateral(
+                self.engine, self.legs, self.credits, rules=self.rules
+            ),
+            health_ppm=margin.health_ppm if margin.requirement else None,
+        )
+        return replace(self, state=state)
 
     def without(self, chain: ChainId, vault: bytes, asset: bytes, amount: int) -> "MarginInputs":
         """Return the inputs as they would be after a withdrawal."""
@@ -241,17 +263,7 @@ def read_account(connection: Connection) -> MarginInputs:
     )
     legs.sort(key=lambda leg: leg.key)
     inputs = MarginInputs(state, tuple(legs), limits, engine, rules, vaults_of, frozenset(traded))
-    margin = inputs.margin()
-    if margin is None:
-        return inputs
-    state = replace(
-        state,
-        equity_uusd=margin.equity,
-        requirement_uusd=margin.requirement,
-        free_collateral_uusd=free_collateral(engine, inputs.legs, limits, rules=rules),
-        health_ppm=margin.health_ppm if margin.requirement else None,
-    )
-    return replace(inputs, state=state)
+    return inputs.estimated()
 
 
 def pending_orders(connection: Connection, chain: ChainSpec) -> int:

@@ -23,6 +23,7 @@ from keeper.flows.client import arguments, closing, perps, rates, settler, vault
 from keeper.flows.client.account import MarginAccountState, read_account
 from keeper.flows.client.arguments import Amount, Chain, Duration
 from keeper.flows.client.connection import TIMEOUT_S, USDC, Connection, Wallet
+from keeper.flows.client.cover import with_cover
 from keeper.flows.client.execution import IntentExecution
 from keeper.flows.client.intent import IntentStore, TraderIntent
 from keeper.flows.client.pending import pending_transactions
@@ -121,8 +122,8 @@ class Client:
     # ------------------------------------------------------------------ the account
 
     def show(self) -> MarginAccountState:
-        """Return balances, positions, credits and the estimated margin."""
-        return read_account(self.connection).state
+        """Return balances, positions, credits, the estimated margin and deleveraging places."""
+        return with_cover(read_account(self.connection), self._api)
 
     def deposit(self, amount: Amount, token: str = USDC, *, chain: Chain) -> str:
         """Deposit tokens from the wallet, and return the transaction's hash."""

@@ -13,6 +13,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 
 import numpy as np
 import numpy.typing as npt
@@ -27,6 +28,7 @@ from keeper.common.formatting import (
 )
 from keeper.common.json_object import Json
 from keeper.common.legs import Leg, LegKind
+from keeper.common.memoize import memoize_by_identity
 from keeper.common.units import PPM, symbol_text
 from keeper.contracts.records.positions import system_accounts
 from keeper.margin.book import Book
@@ -40,6 +42,7 @@ from keeper.node.dashboard.overview import SPARKLINE_POINTS
 from keeper.node.monitoring.alerts import Urgency
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters, RiskGroup
+from keeper.snapshot.competition.state import decode as decode_awards
 from keeper.snapshot.derive import Snapshot
 
 PRICE_FALLS_PPM = (100_000, 200_000, 300_000)
@@ -141,6 +144,13 @@ class NetworkAccounts:
         healths = self._health_history(account)
         return min(healths) if healths else None
 
+    def is_deleveraging(self, task: bytes) -> bool:
+        """Return whether a task's open award closes a position for its pool's sake."""
+        snapshots = self._snapshots()
+        newest = None if snapshots is None else snapshots.newest
+        raw = None if newest is None else newest.state.rules.get("award")
+        return raw is not None and task in _deleveraging_tasks(raw)
+
     def _health_history(self, account: bytes) -> list[int]:
         if self._snapshot is None or account not in self._snapshot.legs:
             return []
@@ -229,6 +239,11 @@ class NetworkAccounts:
         ).json()
 
 
+@partial(memoize_by_identity, maxsize=1)
+def _deleveraging_tasks(state: bytes) -> set[bytes]:
+    return {award.task.id for award in decode_awards(state).awards if award.task.pool}
+
+
 def marks_after_fall(marks: Marks, fall_ppm: int) -> Marks:
     """Return the marks after a fall of all prices except those of stablecoins."""
     table = marks.parameters
@@ -241,4 +256,4 @@ def marks_after_fall(marks: Marks, fall_ppm: int) -> Marks:
         market: price if market in stable else price * (PPM - fall_ppm) // PPM
         for market, price in marks.prices.items()
     }
-    return Marks(prices, marks.funding, table, marks.ages, marks.fixed_latency)
+    return marks.replace(prices=prices)

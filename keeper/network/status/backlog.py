@@ -32,6 +32,7 @@ from keeper.settings.rules import rules_of
 from keeper.snapshot import block_rate
 from keeper.snapshot.bounds import full_queues
 from keeper.snapshot.clearing import breakers
+from keeper.snapshot.clearing.valuation import covers_in, under_notice
 from keeper.snapshot.competition.close_plan import after_close
 from keeper.snapshot.competition.state import decode as decode_awards
 from keeper.snapshot.competition.task import LiquidationTask, Target
@@ -142,6 +143,8 @@ def _waiting_accounts(
         return set()
     is_large = book.exact(columns.MMR) >= MIN_MARGIN_UUSD
     unhealthy = book.columns.unhealthy & is_large & book.without(system_accounts(setting.network))
+    now_ms = setting.network.genesis_time_ms + snapshot.header.tick * setting.network.tick_ms
+    unhealthy &= ~under_notice(book, covers_in(snapshot.state.rules), now_ms // 1000)
     left: dict[bytes, dict[Target, int]] = {}
     for award in decode_awards(snapshot.state.rules["award"]).awards:
         if (size := done.get(award.task.id)) is not None:

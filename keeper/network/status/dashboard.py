@@ -25,6 +25,7 @@ from keeper.common.formatting import (
 from keeper.common.json_object import Json
 from keeper.common.units import ChainId
 from keeper.margin.breaker import LEVELS_BY_RULE, TripRule
+from keeper.margin.cover import CoverLevel
 from keeper.margin.marks import Marks
 from keeper.margin.report import Report
 from keeper.network.components import NodeComponents
@@ -63,6 +64,13 @@ RECENT_VIEWS = 5
 VIEW_SAMPLES = 20
 """Polls over which the view rate is measured: one minute."""
 PRICE_FALLS_PPM = (50_000, 100_000, 200_000, 300_000, 500_000)
+COVER_URGENCY = {
+    None: Urgency.UNKNOWN,
+    CoverLevel.COVERED: Urgency.FINE,
+    CoverLevel.LOW: Urgency.SOON,
+    CoverLevel.DELEVERAGING: Urgency.SOON,
+    CoverLevel.INSOLVENT: Urgency.ACT,
+}
 
 
 class NetworkDashboard:
@@ -230,6 +238,9 @@ class NetworkDashboard:
                 utilization_ppm=pool.utilization_ppm,
                 borrowing_rate_ppm=pool.borrowing_rate_ppm,
                 yield_ppm=pool.yield_ppm,
+                state=COVER_URGENCY[pool.level],
+                label=pool.level or "not measured",
+                cover_ppm=pool.cover_ppm,
             ).json()
             for pool in pool_statuses(snapshots.setting, snapshots.newest)
         ]

@@ -98,12 +98,18 @@ class NetworkEvents:
         winner = "Your keeper" if ranks[0] == self._me else keeper_name(ranks[0])
         lowest = self._accounts.lowest_health(account)
         health_note = "" if lowest is None else f" Its health had fallen to {health(lowest)}."
+        verb, why = (
+            "liquidate",
+            f"An account is liquidated below a health factor of 1.00.{health_note}",
+        )
+        if self._accounts.is_deleveraging(task):
+            verb, why = "deleverage", "A pool's cover is below 1.00. That pool pays the bonus."
         self._event_log.add(
             DashboardEvent(
                 f"award {task.hex()}",
                 Urgency.INFO,
-                f"{winner} won the auction to liquidate {short(account)}",
-                f"An account is liquidated below a health factor of 1.00.{health_note}",
+                f"{winner} won the auction to {verb} {short(account)}",
+                why,
                 account="0x" + account.hex(),
                 facts=(
                     ("Auction price", truncated_dollars(price)),

@@ -4,7 +4,9 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.ledger import LossLedger, decode
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.margin.borrowing import utilization_ppm
+from keeper.margin.cover import PoolCover
 from keeper.settings.parameters import Parameters
+from keeper.snapshot.clearing.valuation import covers_in
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.objects import PoolStatus
 
@@ -12,14 +14,17 @@ from keeper.snapshot.objects import PoolStatus
 def pool_statuses(setting: EpochSetting, snapshot: Snapshot) -> list[PoolStatus]:
     """Return the pools of a snapshot."""
     ledger = decode(snapshot.state.rules.get(LEDGER_STATE, b""))
+    covers = covers_in(snapshot.state.rules)
     return [
-        pool_status(spec.id, ledger, snapshot.parameters(setting))
+        pool_status(spec.id, ledger, snapshot.parameters(setting), covers.get(spec.id))
         for spec in setting.network.chains
         if spec.contract("Perps") is not None
     ]
 
 
-def pool_status(chain: ChainId, ledger: LossLedger, parameters: Parameters) -> PoolStatus:
+def pool_status(
+    chain: ChainId, ledger: LossLedger, parameters: Parameters, cover: PoolCover | None
+) -> PoolStatus:
     """Return one pool. Its rates are 0 under rules without a borrowing fee."""
     index, clearing = ledger.borrowing.get(chain), parameters.clearing
     return PoolStatus(
@@ -31,4 +36,8 @@ def pool_status(chain: ChainId, ledger: LossLedger, parameters: Parameters) -> P
         kink_ppm=clearing.borrowing_kink_ppm,
         kink_rate_ppm=clearing.borrowing_kink_rate_ppm if index else 0,
         max_rate_ppm=clearing.borrowing_max_rate_ppm if index else 0,
+        level=cover.level if cover else None,
+        value_uusd=cover.value if cover else None,
+        cover_ppm=cover.cover_ppm if cover else None,
+        payable_ppm=cover.payable_ppm if cover else None,
     )

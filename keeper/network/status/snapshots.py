@@ -15,6 +15,7 @@ from keeper.margin.columns import EQUITY, IMR, MMR
 from keeper.margin.proof import dumps
 from keeper.network.runners.standby.orders import KnownOrders
 from keeper.network.status.pools import pool_statuses
+from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.competition.duty_state import Roster
@@ -80,7 +81,10 @@ class SnapshotRoutes:
 
     def account(self, account: bytes) -> dict[str, Any] | None:
         """Return an account's state in the latest sealed snapshot."""
-        return None if self.sealed is None else account_of(self.sealed, account)
+        if (sealed := self.sealed) is None or (value := account_of(sealed, account)) is None:
+            return None
+        cover = account_cover(sealed.book, sealed.state.rules, account, self._time_of(sealed))
+        return value | (cover or {})
 
     def accounts_of(self, owner: bytes) -> list[dict[str, Any]] | None:
         """Return an owner's first accounts with prices and decimals; None without a snapshot."""

@@ -137,7 +137,7 @@ class MemberRow(ApiObject, rename=_KEYS):
     late_ms: int | None  # the delay of its votes after the first vote of the same kind
 
 
-class PoolRow(ApiObject):
+class PoolRow(ApiObject, rename=_KEYS):
     """A liquidity pool; see `PoolStatus`."""
 
     id: str  # the chain ID
@@ -145,6 +145,9 @@ class PoolRow(ApiObject):
     utilization_ppm: int | None  # the reserved share of its capacity
     borrowing_rate_ppm: int  # paid by positions, per year
     yield_ppm: int  # earned by lenders, per year
+    state: Urgency  # the severity of its cover
+    label: str  # the range of its cover, or `not measured`
+    cover_ppm: int | None  # its cover
 
 
 class NetworkSection(ApiObject, rename=_KEYS):

@@ -291,6 +291,18 @@ _NETWORK = {
         "Contact the operators of the members that the alert names.",
         raise_after_s=20.0,
     ),
+    "pool_insolvent": AlertKind(
+        ACT, NOTE, "pool_insolvent", "A pool cannot pay all gains.", "The pool is solvent again",
+        "Its traders' gains exceed its funds. They bear the shortfall after an hour.",
+        "Check the prices. `deposit_for` on a vault gives the pool's account funds.",
+        raise_after_s=10.0,
+    ),
+    "pool_cover": AlertKind(
+        SOON, NOTE, "pool_cover", "A pool's cover is low.", "The pool is covered again",
+        "Its cover is below 2. Below 1, keepers close the largest gains.",
+        "Find lenders for it: `keeper trade pool lend`.",
+        raise_after_s=10.0,
+    ),
     "backlog": AlertKind(
         SOON, NOTE, "backlog", "The network has a backlog.", "The backlog has cleared",
         "An unhealthy account has not been liquidated for a minute, or a queue of decisions is"

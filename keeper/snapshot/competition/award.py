@@ -157,7 +157,7 @@ class CompetitionStep:
             standby=duty_step.state,
             rates=self.sizer.awarded_rates(awards),
             stale_views=self.sizer.stale_views(),
-            hedges=broken_hedges(self.context, self.before.hedges, (award.task for award in won)),
+            hedges=broken_hedges(self.context, self.before.hedges, won, awards),
         )
         return state, self.decisions
 

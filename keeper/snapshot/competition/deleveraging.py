@@ -1,8 +1,7 @@
 """Choose the positions to close before a pool runs out (automatic deleveraging).
 
     cover below 1 ─▶ tasks for the largest gains on each market's larger side ─▶ cover 1.5
-                       └─ awarded, and half of a hedge ─▶ `BrokenHedge`
-    its account's health below 1.25 ─▶ a task for the opposite side at another venue
+                       └─ awarded, and one side of a hedge ─▶ a task for the other side
 
 These tasks are auctioned and executed like liquidations. The venue takes the bonus from the
 account, and the pool that needed the close refunds it in the ledger. Open awards count as executed.
@@ -23,7 +22,7 @@ from keeper.margin.columns import LEG_NOTIONAL
 from keeper.margin.cover import TARGET_PPM, deleveraging_queue, pool_requirement
 from keeper.snapshot.clearing.pool_value import holdings_at
 from keeper.snapshot.competition.close_plan import after_close, least_bonus, notional_of
-from keeper.snapshot.competition.state import BrokenHedge, BrokenHedges, decode
+from keeper.snapshot.competition.state import BrokenHedge, BrokenHedges, OpenAward, decode
 from keeper.snapshot.competition.task import (
     AwardedTasks,
     LiquidationTask,
@@ -41,9 +40,10 @@ MAX_TASKS = 64
 BONUS_PPM = 500
 """The pool pays about a trading fee for a close. The auction returns the excess to insurance."""
 HEDGE_HEALTH_PPM = 1_250_000
-"""Below this health, the rest of a broken hedge is closed, before it could be liquidated."""
+"""A position at an insolvent pool hedges nothing. If the account's health without it is below this,
+the other side is closed even if no keeper can close that position."""
 HEDGE_S = 86_400
-"""The time that an owner has to rebuild or close a broken hedge."""
+"""A broken hedge whose other side no keeper could close for this long is left to its owner."""
 MAX_HEDGES = 1_024
 """A view reads each broken hedge. The largest stay, so small ones cannot displace them."""
 
@@ -94,19 +94,15 @@ class Deleveraging:
                 self._closing[close.target.position] = close.size
                 if market in self._markets:
                     closes.append(close)
-                # A position at an insolvent pool hedges nothing, even if no keeper can close it.
-                if not context.covers[market[0]].pays:
+                if not context.pool_pays(market[0]) and self._becomes_weak(close.target.account):
                     certain[close.target.position] = close.size
                     _record(context, hedges, close)
-        changing = {account for _, account, _, _ in certain}
-        book = context.book
-        weak = book.columns.near(HEDGE_HEALTH_PPM) & ~book.without(at for at, _ in hedges)
-        changing.update(book.select(weak))
         others = (
             close
-            for (account, symbol), hedge in _largest_first(context, hedges)
-            if account in changing and account in context.margins
-            for close in self._other_side(account, symbol, hedge, certain)
+            for (account, symbol), hedge in _largest_first(
+                context, _still_broken(context, hedges, certain)
+            )
+            for close in self._other_side(account, symbol, hedge)
         )
         return closes[:MAX_TASKS] + list(islice(others, MAX_TASKS))
 
@@ -153,27 +149,21 @@ class Deleveraging:
             if (left := left - close.value) < smallest:
                 return
 
+    def _becomes_weak(self, account: bytes) -> bool:
+        rows = self._engine.rows(_after(self._context, account, self._closing))
+        return self._engine.margin(rows).health_ppm < HEDGE_HEALTH_PPM
+
     def _other_side(
-        self,
-        account: bytes,
-        market: bytes,
-        hedge: BrokenHedge,
-        closing: Mapping[Position, int],
+        self, account: bytes, market: bytes, hedge: BrokenHedge
     ) -> Iterator[RequiredClose]:
-        """Yield the closes that make a broken hedge neutral again, if its account needs that."""
-        engine, legs = self._engine, list[Leg]()
-        for leg in self._context.legs[account]:
-            size = min(abs(leg.size), closing.get((leg.chain, account, leg.venue, leg.market), 0))
-            legs.append(after_close(engine, engine.with_funding(leg), size) if size else leg)
-        if engine.margin(engine.rows(legs)).health_ppm >= HEDGE_HEALTH_PPM:
-            return
-        net = sum(leg.size for leg in legs if (leg.kind, leg.market) == (LegKind.PERP, market))
-        left = min(abs(net), abs(hedge.size)) if net * hedge.size < 0 else 0
-        for leg in _opposite(legs, market, hedge.size):
+        """Yield the closes that remove the exposure which deleveraging has given an account."""
+        left = abs(hedge.size)
+        for leg in _positions(self._context.legs[account], market):
+            size = min(left, abs(leg.size))
             if (
-                notional_of(engine, leg, size := min(left, abs(leg.size)))
-                >= self._min_value(leg.chain)
+                leg.size * hedge.size < 0
                 and leg.chain != hedge.pool
+                and notional_of(self._engine, leg, size) >= self._min_value(leg.chain)
                 and (leg.chain, leg.venue, market) in self._markets
                 and (leg.chain, account, leg.venue, market) not in self._closing
                 and (close := self._close(account, leg, size, hedge.pool))
@@ -207,16 +197,17 @@ class Deleveraging:
 
 
 def broken_hedges(
-    context: Context, before: BrokenHedges, awarded: Iterable[LiquidationTask]
+    context: Context, before: BrokenHedges, won: Iterable[OpenAward], awards: Iterable[OpenAward]
 ) -> BrokenHedges:
-    """Return the broken hedges after the tasks that this view has awarded."""
+    """Return the broken hedges after this view's awards `won`. `awards` are all open ones."""
     hedges = {key: at for key, at in before.items() if context.now_ms // 1000 < at.until}
-    for task in awarded:
-        if task.pool:
-            _record(context, hedges, task)
-    if len(hedges) <= MAX_HEDGES:
-        return hedges
-    return dict(_largest_first(context, hedges)[:MAX_HEDGES])
+    for award in won:
+        if award.task.pool:
+            _record(context, hedges, award.task)
+    if not hedges:
+        return {}
+    closing = {award.task.target.position: award.task.size for award in awards}
+    return dict(_largest_first(context, _still_broken(context, hedges, closing))[:MAX_HEDGES])
 
 
 def _record(
@@ -229,12 +220,32 @@ def _record(
     leg, key = _leg(context, *target.position), (target.account, target.market)
     assert leg is not None, "a close of this view has a position"
     old, size = hedges.pop(key, None), close.size if leg.size > 0 else -close.size
-    if old is not None and old.size * size < 0 and abs(size) <= abs(old.size):
-        if old.size + size:
-            hedges[key] = replace(old, size=old.size + size)
-    elif _opposite(context.legs[target.account], target.market, size):
-        total = size + (old.size if old else 0)
-        hedges[key] = BrokenHedge(ChainId(close.pool), total, context.now_ms // 1000 + HEDGE_S)
+    total = size + (old.size if old else 0)
+    if old is not None and total * size < 0:
+        hedges[key] = replace(old, size=total)
+    elif close.pool == target.chain:
+        hedges[key] = BrokenHedge(target.chain, total, context.now_ms // 1000 + HEDGE_S)
+
+
+def _still_broken(
+    context: Context, hedges: BrokenHedges, closing: Mapping[Position, int]
+) -> BrokenHedges:
+    """Return the hedges, each limited to its account's opposite exposure after some closes."""
+    broken = {}
+    for (account, market), hedge in hedges.items():
+        legs = _after(context, account, closing) if account in context.margins else []
+        net = sum(leg.size for leg in _positions(legs, market))
+        if net * hedge.size < 0:
+            broken[account, market] = replace(hedge, size=min(hedge.size, -net, key=abs))
+    return broken
+
+
+def _after(context: Context, account: bytes, closing: Mapping[Position, int]) -> list[Leg]:
+    engine, legs = context.engine, []
+    for leg in context.legs[account]:
+        size = min(abs(leg.size), closing.get((leg.chain, account, leg.venue, leg.market), 0))
+        legs.append(after_close(engine, engine.with_funding(leg), size) if size else leg)
+    return legs
 
 
 def _largest_first(
@@ -243,10 +254,8 @@ def _largest_first(
     return sorted(hedges.items(), key=lambda row: (-(context.book.mmr(row[0][0]) or 0), row[0]))
 
 
-def _opposite(legs: Sequence[Leg], market: bytes, size: int) -> list[Leg]:
-    return [
-        at for at in legs if (at.kind, at.market) == (LegKind.PERP, market) and at.size * size < 0
-    ]
+def _positions(legs: Sequence[Leg], market: bytes) -> list[Leg]:
+    return [leg for leg in legs if leg.kind is LegKind.PERP and leg.market == market]
 
 
 def _leg(

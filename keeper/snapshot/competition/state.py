@@ -105,7 +105,7 @@ class BrokenHedge:
 
     Args:
         pool: the chain of the pool that needed the close.
-        size: the closed size, negative for a short.
+        size: the closed size that the other side has yet to follow, negative for a short.
         until: the unix second until which that pool pays for closing the other side.
     """
 

@@ -43,7 +43,10 @@ def test_both_engines_agree_on_accounts_of_every_magnitude(bits):
 
     accounts = support.accounts(150, bits, 0)
     book = positions.build({name: list(map(scaled, legs)) for name, legs in accounts.items()})
-    assert columns(book, support.marks(), NUMPY) == columns(book, support.marks(), PYTHON)
+    insolvent = support.marks().replace(payable={support.CHAINS[0]: 333_333, support.CHAINS[1]: 0})
+    results = [columns(book, marks, NUMPY) for marks in (support.marks(), insolvent)]
+    assert results == [columns(book, marks, PYTHON) for marks in (support.marks(), insolvent)]
+    assert results[0] != results[1]
 
 
 def test_the_reference_equals_evaluate() -> None:

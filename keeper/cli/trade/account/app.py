@@ -10,6 +10,7 @@ the maintenance margin after offsets between venues. An `outstanding` decision i
 neither been executed nor expired.
 """
 
+from collections.abc import Mapping
 from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Any
@@ -26,7 +27,7 @@ from keeper.cli.common.output import (
     print_rows,
     print_table,
 )
-from keeper.cli.common.trader import KeyFile, Network, Rpc, named_network, open_client
+from keeper.cli.common.trader import Api, KeyFile, Network, Rpc, named_network, open_client
 from keeper.cli.trade.account import trade
 from keeper.common.amounts import dollars, format_units
 from keeper.common.errors import ConfigError
@@ -37,6 +38,7 @@ from keeper.contracts.records.perps import order_queues
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.flows.certified_state import CertifiedState, account_id, load_state, open_archive
 from keeper.flows.client import MarginAccountState
+from keeper.margin.cover import cover_text
 from keeper.settings.keys import address_of
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.summary import margin_facts
@@ -138,6 +140,8 @@ def _print_state(state: MarginAccountState) -> None:
         ("not counted", f"recently realised results on chain {chain}: cannot read its final state")
         for chain in state.unread_chains
     ]
+    rows += [("pools' cover", f"unknown: {state.cover_unknown}")] if state.cover_unknown else []
+    rows += [("warning", text) for text in state.warnings]
     print_rows("Account, estimated at the latest blocks", rows)
     balances = [
         (
@@ -184,6 +188,7 @@ def show(
     network: Network = None,
     key: KeyFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     index: Index = 0,
     as_json: JsonFlag = False,
@@ -197,11 +202,34 @@ def show(
         owner = "0x" + address_of(read_secret(key)).hex() if key and not name else name
         _show_certified(owner, home, index, as_json)
         return
-    state = open_client(network, home, rpc, key, address=name, index=index).show()
+    state = open_client(network, home, rpc, key, address=name, api=api, index=index).show()
+    value = asdict(state) | {
+        "pools": [pool.json() for pool in state.pools],
+        "deleveraging": [place.json() for place in state.deleveraging],
+    }
     if as_json:
-        print_json(asdict(state))
+        print_json(value)
     else:
         _print_state(state)
+        _print_places(value)
+
+
+def _print_places(value: Mapping[str, Any]) -> None:
+    """Print the places of an `AccountCover`."""
+    covers = {pool["chain"]: cover_text(pool["cover_ppm"]) for pool in value.get("pools", ())}
+    cells = [
+        (
+            at["chain"],
+            at["market"],
+            covers.get(at["chain"], "-"),
+            f"{at['place']} of {at['positions']}" if at["on_larger_side"] else "not on larger side",
+            dollars(at["ahead_uusd"]) if at["on_larger_side"] else "-",
+        )
+        for at in value.get("deleveraging", ())
+    ]
+    if cells:
+        columns = "chain", "market", "pool's cover", "your place", "ahead of you"
+        print_table(columns, cells, "Deleveraging, which begins below a cover of 1")
 
 
 def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
@@ -225,6 +253,7 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
     }
     if margin is not None:
         value |= margin_facts(state.engine(), legs, margin, rules=state.rules)
+        value |= state.cover_of(account) or {}
     if as_json:
         print_json(value)
         return
@@ -243,6 +272,7 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
             ("health (liquidation below 1)", health),
             ("healthy", f"unknown ({healthy} at that view)" if value["stale"] else healthy),
         ]
+    rows += [("warning", text) for text in value.get("warnings", ())]
     print_rows("Account", rows)
     columns = ("chain", "kind", "market", "size", "quote")
     cells = [
@@ -250,6 +280,7 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
         for r, leg in zip(value["legs"], legs, strict=True)
     ]
     print_table(columns, cells, "Legs")
+    _print_places(value)
     if value["orders"]:
         print_table(
             ("chain", "orders"), [tuple(r.values()) for r in value["orders"]], "To be filled"
