@@ -460,6 +460,30 @@
      }
     },
     {
+     "alert": "KeeperPoolInsolvent",
+     "expr": "keeper_trouble{kind=\"pool_insolvent\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A pool cannot pay all gains.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Check the prices. `deposit_for` on a vault gives the pool's account funds. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperPoolCover",
+     "expr": "keeper_trouble{kind=\"pool_cover\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A pool's cover is low.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Find lenders for it: `keeper trade pool lend`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperBacklog",
      "expr": "keeper_trouble{kind=\"backlog\"} > 0",
      "for": "0s",
