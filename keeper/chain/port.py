@@ -84,6 +84,10 @@ class Call:
     code: bytes = b""
 
 
+_BUILT_IN_ERRORS = ("08c379a0", "4e487b71")
+"""The selectors of `Error(string)` and `Panic(uint256)`."""
+
+
 @dataclass(frozen=True, slots=True)
 class Simulation:
     """The result of a call at a block: its return data, or the data and text of its revert.
@@ -95,6 +99,15 @@ class Simulation:
     output: bytes
     gas: int = field(default=0, compare=False)
     reason: str = field(default="", compare=False)
+
+    @property
+    def cause(self) -> str:
+        """The reason, with the selector of a custom error, which most clients leave out."""
+        selector = self.output[:4].hex()
+        is_custom = len(self.output) % 32 == 4 and selector not in _BUILT_IN_ERRORS
+        if self.ok or not is_custom or selector in self.reason:
+            return self.reason
+        return f"{self.reason}: custom error 0x{selector}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from keeper.chain.port import Fees, Header, Simulation
 from keeper.chain.preflight import Preflight
 from keeper.chain.rejections import Rejection, rejection_of
-from keeper.common.chain_facts import GWEI
+from keeper.common.chain_facts import ENDPOINT_FEE_CAP, GWEI
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import chain_name
 from keeper.common.reasons import Reason
@@ -26,6 +26,27 @@ def gas_limit(simulation: Simulation, given: int, schedule: FeeSchedule, state: 
     # An estimate is untrusted. Only since the Amsterdam fork may it exceed MAX_GAS.
     estimate = simulation.gas if state.fees.amsterdam else 0
     return min(fees.gas_limit(estimate, gas), state.head.gas_limit)
+
+
+def urgent_gas_limit(
+    request: TransactionRequest,
+    gas: int,
+    schedule: FeeSchedule,
+    state: Preflight,
+    spendable: int | None,
+) -> int:
+    """Raise the gas limit of an urgent call that states none, as far as it can be paid.
+
+    Its fee cap and `spendable` must still cover the base fee after two full blocks.
+    """
+    if not request.urgent or request.min_gas:
+        return gas
+    market = fees.cautious_fees(state.fees, state.head.base_fee)
+    first = fees.first_offer(schedule, market)
+    wei = request.fee_cap if spendable is None else min(request.fee_cap, spendable - request.value)
+    paid = (wei - market.data) // (market.base * 81 // 64 + first.tip)
+    wanted = fees.gas_limit(gas, gas * fees.URGENT_GAS_PPM // schedule.gas_ppm)
+    return max(gas, min(wanted, paid, ENDPOINT_FEE_CAP // first.max_fee, state.head.gas_limit))
 
 
 def committed(tasks: Sequence[LedgerTask], next_nonce: int, market: Fees) -> int:
@@ -102,7 +123,7 @@ def closing_change(
         detail = "the effect is there already"
         return StateChange(request.key, TaskState.SUPERSEDED, Reason.DUPLICATE, detail)
     if simulation is not None and not simulation.ok:
-        return StateChange(request.key, TaskState.DROPPED, Reason.REVERTED, simulation.reason)
+        return StateChange(request.key, TaskState.DROPPED, Reason.REVERTED, simulation.cause)
     return None
 
 

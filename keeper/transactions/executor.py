@@ -252,7 +252,7 @@ class Executor:
             if not simulation.ok:
                 return [
                     TaskOutcome(
-                        request.key, Status.REFUSED, Reason.REVERTED, detail=simulation.reason
+                        request.key, Status.REFUSED, Reason.REVERTED, detail=simulation.cause
                     )
                     for request in requests
                 ]

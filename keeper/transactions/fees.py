@@ -18,6 +18,9 @@ from keeper.common.units import PPM, Wei, ppm_ceil
 MAX_GAS = 1 << 24
 """The limit of one transaction under EIP-7825. Since Ethereum's Amsterdam fork, state creation may
 exceed it."""
+URGENT_GAS_PPM = 2_000_000
+"""An urgent call's gas limit as a share of its estimate, if it can be paid. An estimate omits the
+accrual of interest in each market that the latest block has used: up to 71 % more for a vault."""
 
 
 @dataclass(frozen=True, slots=True)

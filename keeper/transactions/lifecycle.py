@@ -32,6 +32,7 @@ from keeper.transactions.fees import (
 from keeper.transactions.ledger import Attempt, LedgerTask, NonceReleased, StateChange
 from keeper.transactions.request import TaskState, deadline_passed
 
+OUT_OF_GAS = "the transaction ran out of gas"
 MAX_IN_FLIGHT = 16
 """Unmined transactions per sender. This is reth's limit per account, the lowest of all clients."""
 _QUICK_ATTEMPTS, _MAX_REPLACE_WAIT_S = 3, 30
@@ -167,6 +168,9 @@ def _mined(task: LedgerTask, receipt: Receipt, observed: ChainObservation) -> Ac
     )
     reason = None if receipt.succeeded else Reason.REVERTED
     end, detail = TaskState.FINAL, ""
+    # Each nested call keeps back 1/64 of its gas, so such a revert uses a little less than all.
+    if not receipt.succeeded and 8 * receipt.gas_used > 7 * task.attempts[-1].gas:
+        detail = OUT_OF_GAS
     if cancels:
         reason, end, detail = Reason.PAST_DEADLINE, TaskState.SUPERSEDED, "cancelled"
     if task.state is not TaskState.MINED or task.outcome.block_hash != receipt.block.hash:

@@ -158,6 +158,9 @@ class PlannedTasks:
             if simulation is not None and simulation.ok:
                 gas = admission.gas_limit(simulation, hints.gas, hints.schedule, state)
                 later_gas = self._broadcaster.later_gas(task)
+                if not later_gas:  # the margin leaves the other tasks their share of the balance
+                    share = spendable and spendable // (len(unsigned) - len(signed))
+                    gas = admission.urgent_gas_limit(request, gas, hints.schedule, state, share)
                 offer = admission.offer(
                     request, hints.schedule, market, gas, released.get(nonce), spendable, later_gas
                 )

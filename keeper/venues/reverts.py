@@ -1,8 +1,10 @@
-"""Explain why a liquidation reverts.
+"""Explain why a liquidation or a rescue reverts.
 
 Sources: Errors.sol of aave-v3-origin 3.6.0, whose custom errors replaced the numbers of earlier
 versions, and ErrorsLib.sol of Morpho Blue 1.0.0.
 """
+
+import re
 
 from keeper.chain.port import Simulation
 from keeper.common.hashing import keccak
@@ -32,6 +34,37 @@ _TEXTS = {
     b"close: too little profit": "the sale returns too little",
 }
 _ERROR_SELECTOR = keccak(b"Error(string)")[:4]
+_RESCUE_ERRORS = (
+    ("InvalidAmount()", "26", "the amount is too small for the pool"),
+    ("ReserveInactive()", "27", "the pool's reserve is inactive"),
+    ("ReserveFrozen()", "28", "the pool's reserve is frozen"),
+    ("ReservePaused()", "29", "the pool's reserve is paused"),
+    ("NotEnoughAvailableUserBalance()", "32", "the deposit is smaller than the withdrawal"),
+    ("HealthFactorLowerThanLiquidationThreshold()", "35", "the health factor would be below 1"),
+    ("NoDebtOfSelectedType()", "39", _WRONG_DEBT),
+    ("SupplyCapExceeded()", "51", "the pool's supply cap is reached"),
+    ("LtvValidationFailed()", "57", "collateral with a loan-to-value of zero must leave first"),
+    ("FlashloanDisabled()", "91", "the debt's reserve allows no flash loans"),
+    ("NotEnoughLiquidity()", "", "the vault's markets lack the cash for the withdrawal"),
+    ("ERC4626ExceededMaxWithdraw(address,uint256,uint256)", "", "the vault pays out less now"),
+    ("EnforcedPause()", "", "the token or the vault is paused"),
+    ("ERC20InsufficientBalance(address,uint256,uint256)", "", "a token balance is too small"),
+    ("ERC20InsufficientAllowance(address,uint256,uint256)", "", "an allowance is too small"),
+)
+"""Each error's signature, its number in earlier Aave pools, and its meaning. Those without a number
+are MetaMorpho's and OpenZeppelin's. Morpho Blue's errors are readable texts."""
+_RESCUE_MEANINGS = {
+    key: f"{meaning} ({signature.partition('(')[0]})"
+    for signature, number, meaning in _RESCUE_ERRORS
+    for key in (keccak(signature.encode())[:4].hex(), number)
+}
+_ERROR_KEY = re.compile(r"\b0x([0-9a-f]{8})(?:[0-9a-f]{64})*\b|revert(?:ed)?:? (\d\d)$")
+
+
+def explain_rescue_revert(cause: str) -> str:
+    """Return the meaning of the error in a `Simulation.cause`, or that text if it is unknown."""
+    found = _ERROR_KEY.search(cause)
+    return _RESCUE_MEANINGS.get(found[1] or found[2], cause) if found else cause
 
 
 def is_venue_refusal(reason: str) -> bool:
