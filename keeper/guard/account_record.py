@@ -10,7 +10,7 @@ from keeper.common.errors import RemoteFault
 from keeper.guard.history import RouteHealth, Usage
 from keeper.guard.planner import ANY_OWN_FUNDS, AccountPlan, PlannedAccount
 from keeper.guard.port import AccountReading, RescueProgress, VenueReading
-from keeper.guard.protection import STALE_S, assess, unknown
+from keeper.guard.protection import STALE_S, assess, unknown, while_starting
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.status import AccountStatus
 
@@ -43,6 +43,7 @@ class AccountRecord:
     """One account's last reading and plan.
 
     `recorded` are the methods logged outside live mode since the account fell below its trigger.
+    `unchecked_since` is the first of the readings in a row in which a source awaited its check.
     """
 
     account: GuardedAccount
@@ -52,6 +53,15 @@ class AccountRecord:
     planned: PlannedAccount | None = None
     decision: AccountPlan | None = None
     recorded: set[RescueMethod] = field(default_factory=set)
+    unchecked_since: Instant = NEVER
+
+    def observe(self, reading: AccountReading, read_at: Instant) -> None:
+        """Take a new reading."""
+        self.reading, self.read_at = reading, read_at
+        if not any(source.is_unchecked for source in reading.sources):
+            self.unchecked_since = NEVER
+        elif self.unchecked_since == NEVER:
+            self.unchecked_since = read_at
 
     def planner_input(
         self,
@@ -89,6 +99,8 @@ class AccountRecord:
             self.planned, self.decision, progress,
             age_s=age_s, now_s=clock.unix_s(), live=live, error=problem, gas=gas,
         )  # fmt: skip
+        if live and clock.age_s(self.unchecked_since) < STALE_S:
+            protection = while_starting(protection)
         error = protection.reason if age_s > STALE_S else ""
         return AccountStatus(
             self.account, protection, self.planned, self.decision, error, None, gas, orders

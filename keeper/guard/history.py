@@ -178,6 +178,12 @@ def _is_unfinished(last: Rescue, now_s: int) -> bool:
     return last.partial and recent
 
 
+def failure_of(rescue: Rescue, progress: Mapping[bytes, RescueProgress]) -> str:
+    """Return why a rescue failed, also before that is final."""
+    detail = progress[rescue.id].detail if rescue.id in progress else ""
+    return rescue.result or detail or "the transaction reverted"
+
+
 def paused_sources(
     rescues: Sequence[Rescue], progress: Mapping[bytes, RescueProgress], now_s: int
 ) -> dict[str, str]:
@@ -199,7 +205,7 @@ def paused_sources(
         # A failure that was noticed late, such as after a rate limit, has had part of its pause.
         failed_s = min(last.ended_s, due_s(last)) or last.began_s + min(last.seconds, MIN_LATE_S)
         if now_s < failed_s + ROUTINE.pause_s(count):
-            cause = last.result or "the transaction reverted"
+            cause = failure_of(last, progress)
             paused[source] = f"attempt {count} failed ({cause}); the guard will try again"
     return paused
 

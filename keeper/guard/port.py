@@ -19,6 +19,10 @@ from keeper.guard.loans.trigger import TriggerRule
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
 from keeper.venues.trading import MarketBook
 
+NOT_READ, NOT_CHECKED = "it has not been read yet", "it was not checked yet"
+NOT_SIMULATED = "was not simulated yet"
+"""These end the reason or the warning of a source whose first check has no result yet."""
+
 
 @dataclass(frozen=True, slots=True)
 class FundingSource:
@@ -96,6 +100,11 @@ class FundingSource:
     def capacity_at(self, price_ppm: int) -> int:
         """Return its capacity once its `asset` has a fraction of today's price, rounded down."""
         return min(self.capacity, max(self.backing, self.capacity) * price_ppm // PPM)
+
+    @property
+    def is_unchecked(self) -> bool:
+        """Whether its first check has no result yet."""
+        return (self.unusable or self.warning).endswith((NOT_READ, NOT_CHECKED, NOT_SIMULATED))
 
     @property
     def taken_ppm(self) -> int:

@@ -10,11 +10,11 @@ from enum import StrEnum
 
 from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT, USD, approx_dollars, duration, percent, ratio
-from keeper.guard.history import MAX_LATE_S, MIN_LATE_S, SLOW_S, due_s
+from keeper.guard.history import MAX_LATE_S, MIN_LATE_S, SLOW_S, due_s, failure_of
 from keeper.guard.loans.gas_reserve import GasNeed
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import MINOR_DIVISOR, AccountPlan, PlannedAccount, Shortage, covered_fall
-from keeper.guard.port import AccountState, RescueProgress
+from keeper.guard.port import NOT_SIMULATED, AccountState, RescueProgress
 from keeper.guard.position import Position
 from keeper.guard.rescue import RescueMethod
 
@@ -52,6 +52,7 @@ class AccountProtection:
             account is still below its trigger after the usual time of a fast one.
         read_only: the guard can only raise alerts at its venue.
         is_uneven: its open delta calls for no order, as after growth or a move of one side.
+        is_starting: it is unknown only because a funding source awaits its first check.
     """
 
     state: ProtectionState
@@ -66,6 +67,7 @@ class AccountProtection:
     slow: bool = False
     read_only: bool = False
     is_uneven: bool = False
+    is_starting: bool = False
 
     @property
     def is_failing(self) -> bool:
@@ -84,6 +86,17 @@ class AccountProtection:
 def unknown(reason: str) -> AccountProtection:
     """Return the protection of an account without a current reading."""
     return AccountProtection(ProtectionState.UNKNOWN, reason)
+
+
+def while_starting(protection: AccountProtection) -> AccountProtection:
+    """Return a safe account's protection while a funding source awaits its first check."""
+    is_reduced = protection.state in (ProtectionState.DEGRADED, ProtectionState.UNPROTECTED)
+    if protection.endangered or not is_reduced:
+        return protection
+    return replace(
+        protection, state=ProtectionState.UNKNOWN, reason=f"its rescue {NOT_SIMULATED}",
+        shortage=Shortage.NONE, is_starting=True,
+    )  # fmt: skip
 
 
 def while_stopped(protection: AccountProtection) -> AccountProtection:
@@ -164,7 +177,7 @@ def assess(
     failed = account.usage.failed
     failing_s = now_s - failed[0].began_s if failed and endangered else 0
     if state is ProtectionState.RESCUING and failing_s > MAX_LATE_S:  # a retry gets no new time
-        state, cause = ProtectionState.OVERDUE, failed[-1].result or "the transaction reverted"
+        state, cause = ProtectionState.OVERDUE, failure_of(failed[-1], progress)
         reason += f"; every attempt has failed for {duration(failing_s)} ({cause})"
     return AccountProtection(
         state, reason, covered, shortage, endangered, health < PPM, deadline,

@@ -69,7 +69,7 @@ class GuardState:
         read_at = Instant(self.clock.now() - reading.age_s)
         for key, entry in reading.accounts.items():
             if key in self.records and not isinstance(entry, str):
-                self.records[key].reading, self.records[key].read_at = entry, read_at
+                self.records[key].observe(entry, read_at)
         self.progress.update(reading.progress)
         self.liquidations.extend(reading.liquidations)
         self.planner.observe(reading)

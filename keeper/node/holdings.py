@@ -31,6 +31,7 @@ from keeper.guard.formatting import approx_dollars, round_up
 from keeper.guard.inspection import open_ledger
 from keeper.guard.loans.gas_reserve import GasNeed, rescue_gas, transfer_gas
 from keeper.guard.loans.protocols import lending_protocol
+from keeper.guard.orders.model import Order
 from keeper.guard.rescue import Rescue, RescueState
 from keeper.guard.setup.routes import routes_to_exchange
 from keeper.guard.store import GuardStore
@@ -113,7 +114,8 @@ class _GuardUse:
 
     venues: set[str] = field(default_factory=set)
     with_orders: set[str] = field(default_factory=set)
-    order_chains: set[ChainId] = field(default_factory=set)
+    orders: list[Order] = field(default_factory=list)
+    vault_gas: Counter[ChainId] = field(default_factory=Counter)
     deposit_tokens: set[tuple[ChainId, bytes]] = field(default_factory=set)
     """The tokens that the guard can deposit at an exchange."""
     incoming: Counter[ChainId] = field(default_factory=Counter)
@@ -192,7 +194,7 @@ def _read_guard(settings: Config) -> _GuardUse:
                 if rescue.sends and not _has_left(rescue, ledger):
                     use.unsent[rescue.crossing.destination] += rescue.amount
         signed = store.signed_orders()
-        use.order_chains = {one.order.terms.chain for group in signed.values() for one in group}
+        use.orders = [one.order for group in signed.values() for one in group]
         for account in store.guarded_accounts():
             use.venues.add(account.venue)
             with suppress(ConfigError, ValueError):  # `keeper doctor` reports a malformed section
@@ -272,6 +274,10 @@ async def _read_chain(
                 )
     natives, fees = await client.balances(list(accounts.values())), await client.fees()
     estimates.observe(client.id, fees.amsterdam)  # whether the Amsterdam fork's gas costs apply
+    if guard.orders:
+        from keeper.guard.orders.funding.vault_gas import vault_gas
+
+        guard.vault_gas[client.id] = await vault_gas(client, guard.orders)
     holdings = []
     for (name, account), native in zip(accounts.items(), natives, strict=True):
         holding = AccountBalances(name, account, client.id, native, tuple(token_balances[name]))
@@ -338,11 +344,12 @@ def _gas_need(
             units = rescue_gas(
                 estimates, chain, delivers=delivers, unwinds=is_local(guard.with_orders)
             )
+            units += guard.vault_gas[chain]
             return "rescues", max(in_a_crash(units, prepaid), minimum)
-        ordered = chain in guard.order_chains
+        ordered = any(order.terms.chain == chain for order in guard.orders)
         deposits = any((chain, one.address) in guard.deposit_tokens for one, _ in holding.tokens)
         if ordered or deposits or any(crossing.origin == chain for crossing in crossings):
-            units = transfer_gas(estimates, chain, ordered=ordered)
+            units = transfer_gas(estimates, chain, ordered=ordered) + guard.vault_gas[chain]
             return "sending funds over a bridge", max(in_a_crash(units, prepaid), minimum)
     if holding.incoming:
         return "delivering a transfer", cost(RESERVE_ACTIONS, gas(CallKind.BRIDGE_DELIVERY))

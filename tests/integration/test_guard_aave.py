@@ -60,10 +60,12 @@ async def test_a_loan_is_repaid_from_local_funds_then_unwound(
         repay = AaveMarket(
             chain, AaveDeployment(chain.id, env.aave.pool.raw, b"", b""), (), b""
         ).repay(guarded.owner, debt, USD, None)
-        assert await simulate_in_order(chain, sender, [repay]), "it fails without an approval"
-        assert not await simulate_in_order(
-            chain, sender, [*approvals(repay, debt.token, 0, USD), repay]
+        assert not (await simulate_in_order(chain, sender, [repay])).ok, (
+            "it fails without an approval"
         )
+        assert (
+            await simulate_in_order(chain, sender, [*approvals(repay, debt.token, 0, USD), repay])
+        ).ok
         assert not book.rescues()
         (row,) = guard.status()
         assert row["health"] == "1.383", row

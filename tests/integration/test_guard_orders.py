@@ -221,7 +221,8 @@ async def test_an_order_that_cannot_rescue_says_why_and_is_not_green(anvil_binar
 
         async with it.guard(signed) as guard:
             guard.venues.refresh = trio.lowlevel.checkpoint  # no simulation is made
-            assert "was not simulated yet" in (await read(guard)).protection.reason
+            protection = (await read(guard)).protection
+            assert (protection.state, protection.is_starting) == (ProtectionState.UNKNOWN, True)
 
         async with it.guard(signed) as guard:
             await read(guard)

@@ -4,18 +4,19 @@ import pytest
 import trio
 
 from keeper.bridges.port import BridgeCall
-from keeper.chain.port import Call
+from keeper.chain.port import Call, Simulation
 from keeper.common.abi import balance_of
 from keeper.common.condition import check
 from keeper.common.formatting import short
 from keeper.guard.formatting import USD
 from keeper.guard.loans import directory
 from keeper.guard.loans.funding import approvals
-from keeper.guard.port import FundingSource, Reserve
+from keeper.guard.port import NOT_CHECKED, FundingSource, Reserve
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.guard.sources.own_funds import OwnFunds
 from keeper.guard.sources.port import LoanSource, SourceOffer
-from tests.support.guard_memory_chains import HOME, KEEPER, POOL, USDC, GuardEnv
+from keeper.node.dashboard.guard_alerts import AccountConditions
+from tests.support.guard_memory_chains import AWAY, HOME, KEEPER, POOL, USDC, GuardEnv
 
 HELD = Call(USDC, balance_of(KEEPER))
 
@@ -104,3 +105,32 @@ async def test_the_fee_cap_is_the_penalty_or_a_twentieth_of_a_sale_beyond_the_de
             [draft.changed(source="savings")]
         )
         assert rescue.fee_cap == venues.balances.to_wei(HOME, dollars * USD or loan.at_stake)
+
+
+async def test_a_first_check_raises_an_alert_only_if_it_does_not_end(autojump_clock, monkeypatch):
+    terms = FundingSource(RescueMethod.REPAY, "savings", "the savings", 0, 0, unusable=NOT_CHECKED)
+    monkeypatch.setattr(directory, "SOURCES", (Savings,))
+    monkeypatch.setattr(Savings, "offers", lambda *_: [SourceOffer(terms)])
+    async with GuardEnv(20_000).run() as env:
+        for state, alerts in (("unknown", []), ("unprotected", ["unprotected"])):
+            await trio.sleep(10)
+            (status,) = env.guard.statuses()
+            found = AccountConditions().step(0, [status], "0x11", live=True)
+            assert status.protection.state == state
+            assert [one.kind for one in found if one.state == "bad"] == alerts
+
+
+@pytest.mark.parametrize(("funds", "chain"), [((20_000, 0), HOME), ((0, 20_000), AWAY)])
+async def test_the_keepers_own_rescue_is_simulated(autojump_clock, funds, chain):
+    env = GuardEnv(*funds)
+    env.chains[chain].simulation = Simulation(False, b"", reason="execution reverted: 29")
+    async with env.run():
+        await trio.sleep(30)
+        protection = env.guard.statuses()[0].protection
+        assert protection.state == "degraded"
+        assert "failed: the pool's reserve is paused" in protection.reason
+        env.chains[chain].simulation = Simulation(True, b"\1", 2_000_000)
+        await trio.sleep(30)
+        (status,) = env.guard.statuses()
+        assert status.protection.state == "protected"
+        assert {need.chain: need.units for need in status.gas}[chain] == 2_500_000

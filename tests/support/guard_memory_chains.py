@@ -113,6 +113,8 @@ class MemoryChain:
         """The endpoint advances, but is so many blocks behind."""
         self.failing: set[bytes] = set()
         """The contracts whose views revert."""
+        self.simulation = Simulation(True, word(1), GAS)
+        """The result of every simulated rescue."""
         self.head_clock = HeadClock(chain)
         self.gas_price, self.native, self.requests = GWEI // 100, 10**18, 0
         for _ in range(2):
@@ -172,6 +174,10 @@ class MemoryChain:
 
     async def calls(self, calls: Sequence[Call], at: BlockRef) -> tuple[Simulation, ...]:
         return (await self.aggregate(calls)).results
+
+    async def simulate(self, call: Call) -> Simulation:
+        await self.request()
+        return self.simulation
 
     async def head(self, level: Level = Level.UNSAFE) -> Header:
         height = (await self.request()).header.ref.number

@@ -110,3 +110,25 @@ def withdraw(assets: uint256, receiver: address, owner: address) -> uint256:
     extcall IERC20(self.asset).transfer(receiver, assets)
     return assets
 """
+BUSY_VAULT = (
+    VAULT_V2.partition("@external\ndef withdraw")[0]
+    + """
+# As in MetaMorpho, a withdrawal is expensive, and takes more when mined than its estimate showed.
+used: uint256[2]
+
+@external
+def set_gas(always: uint256, when_mined: uint256):
+    self.used = [always, when_mined]
+
+@external
+def withdraw(assets: uint256, receiver: address, owner: address) -> uint256:
+    gas: uint256 = self.used[0] + (self.used[1] if tx.gasprice > block.basefee else 0)
+    for slot: uint256 in range(gas // 2_200, bound=5_000):
+        assert self.maxWithdraw[convert(slot, address)] == 0
+    if msg.sender != owner:
+        self.allowance[owner][msg.sender] -= assets
+    self.balanceOf[owner] -= assets
+    extcall IERC20(self.asset).transfer(receiver, assets)
+    return assets
+"""
+)

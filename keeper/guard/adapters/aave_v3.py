@@ -113,6 +113,21 @@ class AaveMarket:
             *(balance_read(token, reserve.a_token) for reserve in reserves),
         ]
 
+    def supply_reads(self, token: bytes) -> list[Call]:
+        """Return the reads whose outputs `supply_room` needs."""
+        pool = self._all_reserves
+        reserves = (reserve for reserve in pool.reserves if reserve.token == token)
+        totals = [Call(reserve.a_token, calldata("totalSupply()")) for reserve in reserves]
+        return totals and [aave_v3.reserve_data_read(pool, token), totals[0]]
+
+    def supply_room(self, token: bytes, outputs: Mapping[Call, bytes]) -> tuple[int, str] | None:
+        """Return the units of a token that the pool accepts, and why; None if no limit is known."""
+        try:
+            data, total = (outputs.get(call, b"") for call in self.supply_reads(token))
+            return aave_v3.supply_room(data, aave_v3.first_word(total))
+        except ValueError:
+            return None
+
     async def refresh(self, owners: Sequence[bytes], now_s: int) -> bool:
         """Load the reserves and the holdings that are missing or outdated.
 

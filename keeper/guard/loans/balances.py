@@ -23,6 +23,7 @@ from keeper.common.formatting import CHAINS
 from keeper.common.observed import Observed
 from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
 from keeper.guard.loans.gas_reserve import GasNeed
+from keeper.guard.port import NOT_READ
 from keeper.transactions.reservations import Reservation, Reservations, TokenUse
 
 IDLE_S, URGENT_S, RETRY_S = 150, 6, 10
@@ -64,7 +65,7 @@ class ChainFunds:
     native: int = 0
     tokens: Mapping[bytes, int] = field(default_factory=dict)
     read_at: Instant = NEVER
-    error: str = "it has not been read yet"
+    error: str = NOT_READ
     age: HeadAge = field(default_factory=HeadAge)
     views: Mapping[Call, Simulation] = field(default_factory=dict)
     unread: frozenset[bytes] = frozenset()

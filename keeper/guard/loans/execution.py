@@ -41,15 +41,15 @@ from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.guard.stored_time import StoredTime
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask
+from keeper.transactions.lifecycle import OUT_OF_GAS
 from keeper.transactions.request import Mode, SenderRole, Status, TaskState, TransactionRequest
 from keeper.transactions.reservations import Reservation, TokenUse
+from keeper.venues.reverts import explain_rescue_revert
 
 log = structlog.get_logger(__name__)
 
 LIFETIME_S = 300
 """A transaction that is not mined within this time is cancelled, and the guard decides again."""
-MIN_REPAYMENT_GAS = 160_000
-"""An estimate omits Morpho's accrual of interest if the market was used in the same block."""
 _KINDS = {
     RescueMethod.REPAY: CallKind.REPAYMENT,
     RescueMethod.TRANSFER: CallKind.BRIDGE_SEND,
@@ -123,6 +123,8 @@ class RescueTracker:
         self._reverted_at: dict[bytes, Instant] = {}
         self._approvals: dict[tuple[str, bytes], bytes] = {}
         """By reserve and spender, the `Rescue.approval` that is in force."""
+        self._exhausted: dict[tuple[ChainId, str], int] = {}
+        """By chain and source id, the highest gas limit that a transaction has used up."""
         self._final_blocks = {
             chain: Observed(partial(self._read_final_block, chain), clock=self._clock)
             for chain in balances.chains
@@ -201,12 +203,17 @@ class RescueTracker:
             _request(rescue, index, call, kind if index == last else None, self._role)
             for index, call in enumerate(rescue.sends)
         ]
+        if exhausted := self._exhausted.get((rescue.chain, rescue.source)):
+            need = self._balances.gas_need(rescue.chain, 2 * exhausted, rescue.sends[-1].value)
+            requests[-1] = replace(requests[-1], min_gas=need.affordable(rescue.fee_cap))
         outcomes = await self._executor.submit_together(requests, wait_for_finality=False)
         if rescue.number and not outcomes[-1].succeeded:
             await self.read_origin(rescue.chain)
         refused = [outcome for outcome in outcomes if outcome.status is Status.REFUSED]
         if refused:
-            self._refusals[rescue.id] = refused[0].detail or "the simulation failed"
+            self._refusals[rescue.id] = (
+                explain_rescue_revert(refused[0].detail) or "the simulation failed"
+            )
 
     async def read_origin(self, chain: ChainId) -> None:
         """Read a chain now, because another keeper may have used a bridge order there."""
@@ -338,7 +345,11 @@ class RescueTracker:
             self._balances.poll_faster()
             progress = RescueProgress(rescue, Phase.SENDING, blocked=self._is_stuck(rescue))
         elif had_no_effect(entry):
-            cause = entry.outcome.detail or f"the transaction was {entry.outcome.status.value}"
+            cause = explain_rescue_revert(entry.outcome.detail)
+            cause = cause or f"the transaction was {entry.outcome.status.value}"
+            if cause == OUT_OF_GAS:
+                key = chain, rescue.source
+                self._exhausted[key] = max(self._exhausted.get(key, 0), entry.attempts[-1].gas)
             progress = RescueProgress(
                 rescue, Phase.REVERTED if entry.open else Phase.FAILED, detail=cause
             )
@@ -474,5 +485,4 @@ def _request(
         key=rescue.key(index), chain=call.chain, role=role, to=call.to,
         data=call.data, deadline=rescue.deadline, fee_cap=Wei(rescue.fee_cap), value=call.value,
         why=rescue.why, kind=kind, bridge=rescue.bridge if rescue.crossing else b"", urgent=True,
-        min_gas=MIN_REPAYMENT_GAS if kind is CallKind.REPAYMENT else 0,
     )  # fmt: skip

@@ -13,7 +13,6 @@ from keeper.guard.position import TokenPosition
 UNLIMITED = 2**256 - 1
 EXPIRY_WARNING_S = 7 * 86_400
 """An owner may need days to reach a hardware wallet, or the other signers of a Safe."""
-UNCHECKED = "it was not checked yet"
 APPROVE = "approve(address,uint256)"
 
 

@@ -6,29 +6,42 @@ the gas alert and the advice of `keeper wallet balances` therefore all use the c
 
 from dataclasses import dataclass
 
-from keeper.chain.gas_estimates import CallKind, GasEstimates
+from keeper.chain.gas_estimates import MARGIN_PPM, CallKind, GasEstimates
 from keeper.common.chain_facts import GWEI, crash_fee
 from keeper.common.formatting import chain_name, gas
-from keeper.common.units import ChainId
+from keeper.common.units import ChainId, ppm_ceil
+from keeper.transactions.fees import URGENT_GAS_PPM
 
 ADVISED_RESCUES = 3
 """The advised balance pays for this many rescues in a crash. A balance below one is reported."""
 
 
+def gas_limit(simulated: int, *, varies: bool = False) -> int:
+    """Return the limit that a simulated call needs. A vault's gas `varies` with its markets."""
+    return ppm_ceil(simulated, URGENT_GAS_PPM if varies else MARGIN_PPM)
+
+
 def rescue_gas(
-    estimates: GasEstimates, chain: ChainId, *, delivers: bool = False, unwinds: bool = False
+    estimates: GasEstimates,
+    chain: ChainId,
+    *,
+    delivers: bool = False,
+    unwinds: bool = False,
+    repayment: int = 0,
+    sale: int = 0,
 ) -> int:
     """Return the gas of one rescue on the loan's chain, with each step that it may need.
 
-    A protection order counts as an unwind, because it may withdraw from a vault and swap.
+    `repayment` and `sale` are the gas limits that simulations gave. An order without a simulation
+    counts as an unwind, because it may withdraw from a vault and swap.
     """
-    units = estimates.with_approval(chain, CallKind.REPAYMENT)
+    units = repayment or estimates.with_approval(chain, CallKind.REPAYMENT)
     units += estimates.largest(chain, CallKind.BRIDGE_DELIVERY) if delivers else 0
-    return units + (estimates.units(chain, CallKind.UNWIND) if unwinds else 0)
+    return units + max(sale, estimates.units(chain, CallKind.UNWIND) if unwinds else 0)
 
 
 def transfer_gas(estimates: GasEstimates, chain: ChainId, *, ordered: bool = False) -> int:
-    """Return the gas of sending funds from a chain over a bridge.
+    """Return the gas of sending funds from a chain over a bridge, before its simulation.
 
     A bridge order needs no approval, but may withdraw from a vault, which costs about a repayment.
     """
@@ -65,6 +78,11 @@ class GasNeed:
     def advised_wei(self) -> int:
         """The balance that the owner is advised to keep."""
         return ADVISED_RESCUES * self.crash_wei
+
+    def affordable(self, fee_cap: int) -> int:
+        """Return the part of its gas that the balance and a cap pay at 1.5 times the price."""
+        wei = max(min(self.balance - self.value, fee_cap), 0)
+        return min(self.units, 2 * wei // max(3 * self.price, 1))
 
     @property
     def is_short_now(self) -> bool:

@@ -32,7 +32,7 @@ from keeper.guard.loans.liquidation_watch import LiquidationWatch
 from keeper.guard.loans.protocols import PlugInMarket
 from keeper.guard.market import LendingMarket
 from keeper.guard.port import AccountReading, Phase, RescueProgress, Reserve, VenueReading
-from keeper.guard.rescue import GuardedAccount, Rescue
+from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
 from keeper.guard.sources.keeper_funds import keep_for
 from keeper.guard.sources.port import (
     Debt,
@@ -158,7 +158,9 @@ class LendingChain:
             own = offers[key]
             keep_for(self._balances, loan, own)
             steps = frozenset(step for offer in own for step in offer.steps)
-            here = self._reading.shared(steps, partial(self._gas_need, steps))
+            limits = {one.terms.method: one.gas for one in sorted(own, key=lambda one: one.gas)}
+            needs = steps, limits.get(RescueMethod.REPAY, 0), limits.get(RescueMethod.UNWIND, 0)
+            here = self._reading.shared(needs, partial(self._gas_need, *needs))
             readings[key] = AccountReading(
                 loan.position,
                 tuple(offer.terms for offer in own),
@@ -170,9 +172,16 @@ class LendingChain:
             )
         return readings
 
-    def _gas_need(self, steps: frozenset[CallKind]) -> GasNeed:
+    def _gas_need(self, steps: frozenset[CallKind], repayment: int, sale: int) -> GasNeed:
         delivers, unwinds = CallKind.BRIDGE_DELIVERY in steps, CallKind.UNWIND in steps
-        units = rescue_gas(self._balances.gas, self.chain, delivers=delivers, unwinds=unwinds)
+        units = rescue_gas(
+            self._balances.gas,
+            self.chain,
+            delivers=delivers,
+            unwinds=unwinds,
+            repayment=repayment,
+            sale=sale,
+        )
         return self._balances.gas_need(self.chain, units)
 
     def _age(self) -> tuple[float, str]:

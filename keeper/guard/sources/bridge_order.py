@@ -19,7 +19,6 @@ from keeper.common.units import PPM, ceil_div
 from keeper.guard.background import repeat
 from keeper.guard.history import DAY_S
 from keeper.guard.loans.balances import Balances
-from keeper.guard.loans.funding import UNCHECKED
 from keeper.guard.loans.gas_reserve import transfer_gas
 from keeper.guard.loans.quotes import BridgeRoute
 from keeper.guard.orders.funding.foreign import SEARCH_S, Departures, foreign_transfer
@@ -36,7 +35,7 @@ from keeper.guard.orders.funding.transfers import (
 )
 from keeper.guard.orders.funding.watched import OrderRehearsal
 from keeper.guard.orders.model import BridgeOrder, Source
-from keeper.guard.port import FundingSource, Phase, RescueProgress
+from keeper.guard.port import NOT_CHECKED, FundingSource, Phase, RescueProgress
 from keeper.guard.position import find_token
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.guard.sources import protection_order
@@ -63,26 +62,31 @@ class BridgeOrders(SignedOrders[RouteOrder]):
         for watched in self.book.bridge_orders(loan.account):
             order, view, need = watched.order, self.book.view(watched), None
             route = next((one for one in routes.into(reading.chain) if serves(one, order)), None)
-            receiver, receiving = self._receiver(loan, order, route, reading.seconds)
+            receiver, receiving = self._receiver(loan, order, route, reading)
             if route is not None:
                 routes.keep_checked(route)
                 route.ordered, origin = view.usable, order.terms.chain
-                need = balances.gas_need(origin, transfer_gas(balances.gas, origin, ordered=True))
+                gas = watched.gas_limit or transfer_gas(balances.gas, origin, ordered=True)
+                need = balances.gas_need(origin, gas)
             current = RouteOrder(watched, view, route, receiver)
             offer = self.offer(loan, current, _terms(current, receiving, balances), receiver)
-            yield replace(offer, steps=(CallKind.BRIDGE_DELIVERY, CallKind.UNWIND), origin_gas=need)
+            yield replace(offer, steps=(CallKind.BRIDGE_DELIVERY,), origin_gas=need)
 
     def _receiver(
-        self, loan: GuardedLoan, order: BridgeOrder, route: BridgeRoute | None, seconds: int
+        self,
+        loan: GuardedLoan,
+        order: BridgeOrder,
+        route: BridgeRoute | None,
+        reading: LendingReading,
     ) -> tuple[LoanOrder | None, FundingSource | None]:
         """Return the best protection order for the token that arrives, and its terms."""
         if route is None:
             return None, None
         wanted = order.terms.owner, Source.TOKEN, route.bridge.tokens(route.crossing)[1]
-        for_fee = self.services.for_fee
+        for_fee, seconds = self.services.for_fee, reading.seconds
         receivers = [
             (one, protection_order.source_of(one, self.balances, seconds, for_fee=for_fee))
-            for one in self.book.protection_orders(loan.account, loan.market, loan.position)
+            for one in self.book.protection_orders(loan, reading.outputs)
             for terms in [one.order.terms]
             if (terms.owner, terms.funds.source, terms.funds.asset) == wanted
         ]
@@ -219,7 +223,7 @@ def _obstacle(bridged: RouteOrder, receiving: FundingSource | None) -> str:
     if receiving.unusable:
         return f"the protection order on {destination} could not use the funds"
     if quote is None or quote.reason:
-        return quote.reason if quote else UNCHECKED
+        return quote.reason if quote else NOT_CHECKED
     if quote.terms.unwraps:
         return "the token would arrive as ether, which no order can take"
     amount = min(largest_amount(order, bridged.view), quote.capacity)

@@ -1,26 +1,105 @@
 """Provide what the two sources of the keeper's own tokens share.
 
 The tokens are those of its `settlement` account. Liquidations are sent from another account, so
-they never spend what is meant for a rescue.
+they never spend what is meant for a rescue. A rescue from each funded source is simulated every
+hour. A failure is a warning, and the guard still tries the source when it is needed.
 """
 
 from abc import abstractmethod
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from functools import partial
+
+import trio
 
 from keeper.bridges.known import chain_name
+from keeper.chain.concurrent import gather
+from keeper.chain.port import Simulation
+from keeper.common.errors import RemoteFault
+from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId
+from keeper.guard.background import RECHECK
 from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.loans.balances import Balances
-from keeper.guard.loans.simulation import simulate_in_order
+from keeper.guard.loans.gas_reserve import gas_limit
+from keeper.guard.loans.quotes import CHECK_TIMED_OUT, MAX_PREPARE_S
+from keeper.guard.loans.simulation import NO_OVERRIDES, simulate_in_order
 from keeper.guard.port import FundingSource, Reserve
 from keeper.guard.position import TokenPosition
 from keeper.guard.rescue import Rescue, reserve_id
-from keeper.guard.sources.port import GuardedLoan, LendingReading, LoanSource, SourceOffer
+from keeper.guard.sources.port import (
+    ORDER_IDLE_S,
+    GuardedLoan,
+    LendingReading,
+    LoanSource,
+    SourceOffer,
+    SourceServices,
+)
+
+_Place = tuple[str, str]
+"""A venue's name and a source's id. All loans of that venue share one simulation."""
+_Sample = tuple[int, bytes, FundingSource, LendingReading]
+"""The amount, the account's key and the terms of the largest rescue at a reading."""
 
 
 class KeeperFunds(LoanSource):
     """A source that spends the keeper's tokens, and reserves them until they have left."""
+
+    def __init__(self, services: SourceServices) -> None:
+        super().__init__(services)
+        self._samples: dict[_Place, _Sample] = {}
+        self._simulations: dict[_Place, Simulation] = {}
+        self._checks = defaultdict[_Place, Schedule](lambda: Schedule(RECHECK, self.balances.clock))
+
+    def simulated(
+        self, offer: SourceOffer, loan: GuardedLoan, reading: LendingReading
+    ) -> SourceOffer:
+        """Return an offer with the gas or the failure of its last simulation."""
+        terms, place = offer.terms, (loan.account.venue.partition("/")[0], offer.terms.id)
+        amount = min(terms.capacity // 2, offer.reserve.value if offer.reserve else 0)
+        if terms.unusable or amount < max(USD, terms.minimum):
+            return offer
+        earlier = self._samples.get(place)
+        if earlier is None or earlier[3] is not reading or earlier[0] < amount:
+            self._samples[place] = amount, loan.account.key, terms, reading
+        if (result := self._simulations.get(place)) is None:
+            return offer
+        if not result.ok:
+            warning = f"a simulated rescue with {terms.name} failed: {result.reason}"
+            return replace(offer, terms=replace(terms, warning=warning))
+        if offer.origin_gas:
+            return replace(offer, origin_gas=replace(offer.origin_gas, units=gas_limit(result.gas)))
+        return replace(offer, gas=gas_limit(result.gas))
+
+    async def refresh(self) -> None:
+        """Make the simulations that are due."""
+        samples, self._samples = self._samples, {}
+        due = [place for place in samples if self._checks[place].is_due(ORDER_IDLE_S)]
+        if due:
+            await gather([partial(self._simulate_sample, place, samples[place]) for place in due])
+
+    async def _simulate_sample(self, place: _Place, sample: _Sample) -> None:
+        amount, account, terms, reading = sample
+        draft = Rescue(b"", account, terms.method, amount, 0, "", 0, terms.seconds, source=terms.id)
+        try:
+            with trio.fail_after(MAX_PREPARE_S):
+                result = await self._simulate(draft.changed(cost=terms.cost(amount)), reading)
+        except (RemoteFault, ValueError, trio.TooSlowError) as error:
+            self._checks[place].fail(str(error) or CHECK_TIMED_OUT)
+            return
+        if result.reason == NO_OVERRIDES:
+            self._checks[place].finish("")
+            return
+        # One failure may rest on a balance or a debt that has changed since its reading.
+        if result.ok or self._checks[place].failures:
+            self._simulations[place] = result
+        self._checks[place].finish(result.reason)
+
+    async def _simulate(self, draft: Rescue, reading: LendingReading) -> Simulation:
+        rescue = self.build(draft.changed(below_ppm=NO_DEBT), reading, ())
+        chain = self.balances.chains[rescue.sends[-1].chain]
+        return await simulate_in_order(chain, self.balances.account, rescue.sends)
 
     async def check(self, drafts: Sequence[Rescue], reading: LendingReading) -> None:
         """Make the requests that some drafts need."""
@@ -54,11 +133,9 @@ class KeeperFunds(LoanSource):
         """Simulate a draft's transactions, with its health factor bound lifted."""
         await self.check([draft], reading)
         try:
-            rescue = self.build(draft.changed(below_ppm=NO_DEBT), reading, ())
+            return (await self._simulate(draft, reading)).reason
         except ValueError as error:
             return str(error)
-        chain = self.balances.chains[rescue.sends[-1].chain]
-        return await simulate_in_order(chain, self.balances.account, rescue.sends)
 
     def offer(
         self, terms: FundingSource, chain: ChainId, token: bytes, debt: TokenPosition

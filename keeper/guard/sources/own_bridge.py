@@ -24,7 +24,7 @@ from keeper.guard.loans.quotes import (
     ROUTE_PREFIX,
     BridgeRoute,
 )
-from keeper.guard.port import FundingSource
+from keeper.guard.port import NOT_CHECKED, FundingSource
 from keeper.guard.position import TokenPosition, find_token
 from keeper.guard.rescue import Rescue, RescueMethod, reserve_id
 from keeper.guard.sources.keeper_funds import KeeperFunds, for_debt
@@ -54,7 +54,7 @@ class OwnBridge(KeeperFunds):
             for origin, offer in reading.shared(key, partial(self._offers, debt, reading)):
                 if not allowed or origin in allowed:
                     served.add(origin)
-                    yield for_debt(offer, debt)
+                    yield self.simulated(for_debt(offer, debt), loan, reading)
         for chain, asset in allowed if loan.position.debts else ():
             if (chain, asset) not in served and chain != reading.chain:
                 name = f"{symbol_text(asset)} from {chain_name(chain)}"
@@ -82,7 +82,7 @@ class OwnBridge(KeeperFunds):
             reason = f"{chain_name(origin)} cannot be read: {funds.error}"
             terms = _unusable(route.id, route.name, reason)
         elif quote is None or quote.reason:
-            terms = _unusable(route.id, route.name, quote.reason if quote else funding.UNCHECKED)
+            terms = _unusable(route.id, route.name, quote.reason if quote else NOT_CHECKED)
         else:
             terms = self._terms(route, quote, debt, reading)
         is_read = token in funds.tokens

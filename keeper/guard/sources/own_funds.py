@@ -52,7 +52,8 @@ class OwnFunds(KeeperFunds):
         """Yield an offer for each of a loan's debts."""
         for debt in loan.position.debts:
             key = self, debt.token, debt.blocked_reason
-            yield for_debt(reading.shared(key, partial(self._offer, debt, reading)), debt)
+            offer = reading.shared(key, partial(self._offer, debt, reading))
+            yield self.simulated(for_debt(offer, debt), loan, reading)
 
     def _offer(self, debt: TokenPosition, reading: LendingReading) -> SourceOffer:
         balances, chain = self.balances, reading.chain

@@ -90,10 +90,11 @@ class SourceOffer:
         terms: the planner's input. One that cannot be used is offered too, with its reason.
         reserve: the funds that `terms.reserve` names.
         keeper_token: the chain and the token of these funds, if they are the keeper's balance.
-        steps: what a rescue may need on the loan's chain besides a repayment, for the gas advice.
+        steps: what a rescue may need on the loan's chain besides a repayment, if not simulated.
         origin_gas: the gas that it needs on another chain.
         order: the state of its protection order or bridge order.
         is_unchecked: its first check is due, so the next reading should come soon.
+        gas: the gas limit of its simulated rescue on the loan's chain; 0 without a simulation.
     """
 
     terms: FundingSource
@@ -103,6 +104,7 @@ class SourceOffer:
     origin_gas: GasNeed | None = None
     order: SignedOrderStatus | None = None
     is_unchecked: bool = False
+    gas: int = 0
 
 
 class LoanSource(ABC):

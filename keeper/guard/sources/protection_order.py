@@ -1,6 +1,6 @@
 """Repay a loan or add collateral with an owner's funds or collateral, under a protection order."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
 from keeper.bridges.port import BridgeCall
@@ -13,6 +13,7 @@ from keeper.guard.formatting import NO_DEBT, USD, approx_dollars
 from keeper.guard.loans import funding
 from keeper.guard.loans.balances import Balances
 from keeper.guard.loans.trigger import MARGIN_PPM
+from keeper.guard.market import LendingMarket
 from keeper.guard.orders.calls import protect_call
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.orders.funding import swaps
@@ -30,10 +31,10 @@ from keeper.guard.orders.model import (
     Source,
 )
 from keeper.guard.planner.cover import stop_text
-from keeper.guard.port import FundingSource, Phase, RescueProgress
+from keeper.guard.port import NOT_CHECKED, FundingSource, Phase, RescueProgress
 from keeper.guard.position import find_token, to_unwind
 from keeper.guard.rescue import Rescue, RescueMethod
-from keeper.guard.sources.port import GuardedLoan, LendingReading, SourceOffer, SourceServices
+from keeper.guard.sources.port import Debt, GuardedLoan, LendingReading, SourceOffer, SourceServices
 from keeper.guard.sources.signed_order import SignedOrders
 from keeper.guard.unwind.routes import lifetime_s, urgency_of
 from keeper.venues.underlyings import underlying_of
@@ -60,13 +61,18 @@ class ProtectionOrders(SignedOrders[LoanOrder]):
         """Return whether a rescue uses a protection order."""
         return bool(rescue.order) and rescue.method is not RescueMethod.TRANSFER
 
+    def reads(self, markets: Mapping[bytes, LendingMarket], debts: Collection[Debt]) -> list[Call]:
+        """Return the reads of the supply caps."""
+        return self.book.supply_reads(markets)
+
     def offers(self, loan: GuardedLoan, reading: LendingReading) -> Iterator[SourceOffer]:
         """Yield an offer for each of a loan's orders."""
-        for one in self.book.protection_orders(loan.account, loan.market, loan.position):
+        for one in self.book.protection_orders(loan, reading.outputs):
             terms = source_of(one, self.balances, reading.seconds, for_fee=self.services.for_fee)
             offer = self.offer(loan, one, terms, one)
             warned = funding.with_refusal(offer.terms, reading.refusal)
-            yield replace(offer, terms=warned, steps=(CallKind.UNWIND,))
+            gas = one.watched.gas_limit
+            yield replace(offer, terms=warned, steps=() if gas else (CallKind.UNWIND,), gas=gas)
 
     def conditions(self) -> Iterator[Condition]:
         """Report the cancellations that a reorg has undone."""
@@ -112,7 +118,7 @@ class ProtectionOrders(SignedOrders[LoanOrder]):
         """Quote an order's swap and simulate its use."""
         receivers = (one.receiver for one in self.book.route_orders.values())
         receives = any(one and one.watched is current.watched for one in receivers)
-        return await _rehearse(current, receives=receives)
+        return replace(await _rehearse(current, receives=receives), needed=current.most_needed)
 
 
 def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: bool) -> FundingSource:
@@ -135,7 +141,7 @@ def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: boo
     if loan.position.health_ppm < lowest and not loan.watched.is_own:
         return replace(source, unusable=OrderProblem.INSOLVENT.sentence)
     if rehearsal is None and order.swaps:
-        return replace(source, unusable=funding.UNCHECKED)
+        return replace(source, unusable=NOT_CHECKED)
     rehearsal = rehearsal or OrderRehearsal()
     gas = rehearsal.gas or balances.gas.with_approval(chain, CallKind.REPAYMENT)
     gas_cost, fee_ppm = balances.gas_cost(chain, gas), min(limits.fee_ppm, limits.fee_cap_ppm)
@@ -161,6 +167,8 @@ def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: boo
     if rehearsal.capacity < min(view.usable, loan.most_needed):
         text = f"only {approx_dollars(capacity)} of {view.name} can be used at once"
         source = replace(source, limitation=rehearsal.limitation or text)
+    if loan.room < min(view.usable, loan.most_needed):
+        source = replace(source, limitation=loan.room_text)
     if lacks_gas := funding.missing_gas(balances, chain, gas):
         source = replace(source, unusable=lacks_gas)
     if for_fee:
@@ -294,7 +302,7 @@ async def _rehearse(loan: LoanOrder, *, receives: bool) -> OrderRehearsal:
         RemoteFault: the chain cannot be read.
     """
     order, view, result = loan.order, loan.view, OrderRehearsal()
-    size = min(loan.most_needed, view.left if receives else view.usable)
+    size = min(loan.most_needed, loan.room, view.left if receives else view.usable)
     if order.swaps and size:
         try:
             quote = await swaps.search(loan.market, order, size, view.price, view.block)
@@ -327,5 +335,5 @@ async def _rehearse(loan: LoanOrder, *, receives: bool) -> OrderRehearsal:
         if simulation.ok:
             capacity = size // divisor if failure else result.capacity
             return replace(result, capacity=capacity, gas=simulation.gas)
-        failure = failure_text(simulation.reason)
+        failure = failure_text(simulation.cause)
     return replace(result, failure=failure)

@@ -19,8 +19,9 @@ from keeper.common.units import PPM
 from keeper.guard.background import RECHECK
 from keeper.guard.formatting import duration
 from keeper.guard.loans import funding
+from keeper.guard.loans.gas_reserve import gas_limit
 from keeper.guard.market import LendingMarket
-from keeper.guard.port import FundingSource
+from keeper.guard.port import NOT_CHECKED, FundingSource
 from keeper.guard.position import Position, find_token
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.guard.sources.port import (
@@ -163,7 +164,9 @@ class UnwindOrders(LoanSource):
         self._orders[key].see(seen)
         quote = self._orders[key].quote
         terms = funding.with_refusal(self._terms(position, quote, reading), reading.refusal)
-        yield SourceOffer(terms, steps=(CallKind.UNWIND,), is_unchecked=quote is None)
+        gas = gas_limit(quote.gas) if quote else 0
+        steps = () if gas else (CallKind.UNWIND,)
+        yield SourceOffer(terms, steps=steps, is_unchecked=quote is None, gas=gas)
 
     def _terms(
         self, position: Position, quote: UnwindQuote | None, reading: LendingReading
@@ -173,7 +176,7 @@ class UnwindOrders(LoanSource):
             RescueMethod.UNWIND, UNWIND_ID, "the unwind order", 0, reading.seconds
         )
         if quote is None or quote.reason:
-            return replace(source, unusable=quote.reason if quote else funding.UNCHECKED)
+            return replace(source, unusable=quote.reason if quote else NOT_CHECKED)
         order = quote.signed.order
         if (left_s := order.until - reading.funds.timestamp) < 0:
             return replace(source, unusable="the order has expired")

@@ -43,6 +43,7 @@ from keeper.guard.unwind.routes import (
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.collateral_sales import Sales
 from keeper.venues.port import outputs
+from keeper.venues.reverts import explain_rescue_revert
 from keeper.venues.routes.onchain import UniswapRoute
 from keeper.venues.routes.port import RouteSource
 from keeper.venues.tokens import decode_symbol, symbol_read
@@ -471,7 +472,9 @@ async def _simulated(
     if result.ok:
         return replace(quote, gas=result.gas)
     hint = "; the pool may lack the cash" if "underflow" in result.reason else ""
-    return replace(quote, reason=f"{_SIMULATION_FAILED}: {result.reason}{hint}")
+    return replace(
+        quote, reason=f"{_SIMULATION_FAILED}: {explain_rescue_revert(result.cause)}{hint}"
+    )
 
 
 async def _shortlist(

@@ -141,7 +141,9 @@ class AccountConditions:
             venue = status.account.venue if accounts_of[status.account.owner] > 1 else ""
             if status.protection.state is ProtectionState.PROTECTED:
                 found += _passed(subject, venue)
-            elif status.planned is None and not status.error and now - self._started < STALE_S:
+            elif status.protection.is_starting or (
+                status.planned is None and not status.error and now - self._started < STALE_S
+            ):
                 unread = "the guarded accounts have not been read yet"
                 found.append(Condition("unread", subject, State.UNKNOWN, unread, venue=venue))
                 found += _passed(subject, venue, 0)[1:]

@@ -28,7 +28,7 @@ BORROW_TOPIC = type_hash("Borrow(address,address,address,uint256,uint8,uint256,u
 _GET_RESERVE_DATA = calldata("getReserveData(address)", bytes(20))[:4]
 _RESERVE_DATA = ("uint256",) * 6 + ("uint40", "uint16") + ("address",) * 4 + ("uint128",) * 3
 """`getReserveData`, alike in every version: 0 configuration, 7 id, 8 aToken."""
-ACTIVE, PAUSED, FLASH_LOANS = 1 << 56, 1 << 60, 1 << 63
+ACTIVE, FROZEN, PAUSED, FLASH_LOANS = 1 << 56, 1 << 57, 1 << 60, 1 << 63
 """Bits of a reserve's configuration (ReserveConfiguration.sol)."""
 GRACE = "is in its grace period after a pause"
 """A state in which debts can be repaid but not liquidated."""
@@ -164,6 +164,21 @@ def _with_configuration(reserve: AaveReserve, bits: int) -> AaveReserve:
         category=field(168, 8),
         has_ltv=field(0) > 0,
     )
+
+
+def supply_room(data: bytes, supplied: int) -> tuple[int, str] | None:
+    """Return the units that a reserve still accepts and what limits them; None without a limit.
+
+    `data` answers a `reserve_data_read`, and `supplied` is the aToken's total supply.
+    """
+    stored = decode_output(_RESERVE_DATA, data)
+    bits, treasury = stored[0], stored[12] * stored[1] // 10**27
+    if bits & FROZEN:
+        return 0, "its reserve is frozen"
+    if not (cap := (bits >> 116 & (1 << 36) - 1) * 10 ** (bits >> 48 & 0xFF)):
+        return None
+    # Interest accrues until the supply is mined: a millionth of the cap allows for some minutes.
+    return max(cap - supplied - treasury - cap // PPM, 0), "of its supply cap"
 
 
 STATE_READS = 3

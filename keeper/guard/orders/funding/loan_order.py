@@ -1,17 +1,20 @@
 """Join a protection order with the prices of its loan at one reading."""
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 
+from keeper.chain.port import Call
 from keeper.chain.reads import head_since
 from keeper.common.units import PPM
 from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.guard.formatting import approx_dollars
+from keeper.guard.formatting import USD, approx_dollars
 from keeper.guard.loans import funding
 from keeper.guard.market import LendingMarket
 from keeper.guard.orders.funding.flash_loans import read_cash
 from keeper.guard.orders.funding.watched import OrderRehearsal, OrderView, WatchedOrder, priced_by
 from keeper.guard.orders.model import (
     PRICE_SCALE,
+    UNLIMITED,
     OrderAction,
     ProtectionOrder,
     Source,
@@ -31,6 +34,7 @@ class LoanOrder:
         market, position: the loan.
         token: the price of what the order repays or supplies; None if the loan has no such part.
         unusable: why the order cannot be used, apart from its rehearsal.
+        room, room_text: the asset units that the venue accepts as collateral, and a clause on that.
     """
 
     watched: WatchedOrder[ProtectionOrder]
@@ -39,6 +43,22 @@ class LoanOrder:
     position: Position
     token: TokenPosition | None
     unusable: str
+    room: int = UNLIMITED
+    room_text: str = ""
+
+    def within_cap(self, outputs: Mapping[Call, bytes]) -> "LoanOrder":
+        """Return an order that adds collateral with the limit that a reading shows at its venue."""
+        market, token, supplies = self.market, self.token, self.order.action == OrderAction.SUPPLY
+        if not (supplies and token and isinstance(market, AaveMarket)):
+            return self
+        if (found := market.supply_room(token.token, outputs)) is None:
+            return self
+        units, cause = found
+        is_full = (value := token.value_of(units)) < USD
+        amount = "no more" if is_full else f"only {approx_dollars(value)} more of"
+        text = f"the venue accepts {amount} {token.symbol} because {cause}"
+        room, unusable = units * PRICE_SCALE // self.view.price, self.unusable or text * is_full
+        return replace(self, room=room, room_text=text, unusable=unusable)
 
     @property
     def order(self) -> ProtectionOrder:
@@ -82,8 +102,8 @@ class LoanOrder:
 
     @property
     def capacity(self) -> int:
-        """The asset units that passed the rehearsal and that the order's limits allow."""
-        return min(self.view.left, (self.watched.rehearsal or OrderRehearsal()).capacity)
+        """The asset units that passed the rehearsal and that its limits and its venue allow."""
+        return min(self.view.left, self.room, (self.watched.rehearsal or OrderRehearsal()).capacity)
 
     def debt_limitation(self, funds: int) -> str:
         """Return a clause if the order's debt is only a part of the loan, and below some µUSD."""

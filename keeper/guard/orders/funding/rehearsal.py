@@ -7,6 +7,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.guard.orders.errors import problem_of
 from keeper.guard.orders.funding.watched import OrderView
+from keeper.venues.reverts import explain_rescue_revert
 
 REHEARSED_DIVISORS = (1, 3, 10)
 """A vault can pay out less than it reports, so a failed rehearsal is repeated with less."""
@@ -30,4 +31,6 @@ async def simulate(chain: Chain, call: Call, view: OrderView) -> Simulation:
 def failure_text(revert: str) -> str:
     """Return why a rehearsal reverted, as a clause."""
     problem = problem_of(revert)
-    return problem.sentence if problem else f"its simulation failed: {revert}"
+    return (
+        problem.sentence if problem else f"its simulation failed: {explain_rescue_revert(revert)}"
+    )

@@ -4,7 +4,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from keeper.chain.port import Call
 from keeper.common.schedule import Schedule
+from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.background import RECHECK
 from keeper.guard.loans.balances import Balances
 from keeper.guard.loans.gas_reserve import rescue_gas
@@ -17,13 +19,14 @@ from keeper.guard.orders.funding.watched import OrderView, WatchedOrder
 from keeper.guard.orders.model import (
     BridgeOrder,
     Order,
+    OrderAction,
     ProtectionOrder,
     SignedProtectOrder,
     Source,
 )
 from keeper.guard.port import FundingSource
-from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueState
+from keeper.guard.sources.port import GuardedLoan
 
 SUPERSEDED = "another keeper or the owner acted first"
 OrderKey = tuple[bytes, bytes]
@@ -104,12 +107,24 @@ class OrderFunding:
             spare_wei = max(funds.native - balances.gas_need(terms.chain, units).advised_wei, 0)
         return watched.view(funds, spare_wei)
 
-    def protection_orders(
-        self, account: GuardedAccount, market: LendingMarket, position: Position
-    ) -> list[LoanOrder]:
-        """Return a loan's protection orders, with its prices."""
+    def supply_reads(self, markets: Mapping[bytes, LendingMarket]) -> list[Call]:
+        """Return the reads that show how much collateral the accounts' venues accept."""
         return [
-            loan_order(watched, self.view(watched), account, market, position)
+            call
+            for key, group in self._watched.items()
+            if isinstance(market := markets.get(key), AaveMarket)
+            for one in group
+            if isinstance(one.order, ProtectionOrder) and one.order.action == OrderAction.SUPPLY
+            for call in market.supply_reads(one.order.token)
+        ]
+
+    def protection_orders(
+        self, loan: GuardedLoan, outputs: Mapping[Call, bytes]
+    ) -> list[LoanOrder]:
+        """Return a loan's protection orders, with its prices and the outputs of `supply_reads`."""
+        account, market, position = loan.account, loan.market, loan.position
+        return [
+            loan_order(watched, self.view(watched), account, market, position).within_cap(outputs)
             for watched in self._watched.get(account.key, ())
             if isinstance(watched.order, ProtectionOrder)
         ]

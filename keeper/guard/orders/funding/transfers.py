@@ -17,7 +17,7 @@ from keeper.guard.orders.errors import OrderProblem, problem_of
 from keeper.guard.orders.funding.loan_order import LoanOrder
 from keeper.guard.orders.funding.rehearsal import REHEARSED_DIVISORS, failure_text, simulate
 from keeper.guard.orders.funding.watched import OrderRehearsal, OrderView, WatchedOrder
-from keeper.guard.orders.model import UNLIMITED, BridgeKind, BridgeOrder
+from keeper.guard.orders.model import UNLIMITED, BridgeKind, BridgeOrder, Source
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,14 +116,14 @@ async def rehearse(
 ) -> OrderRehearsal:
     """Simulate a small transfer of an order, which shows a paused or blocking token.
 
-    If its vault does not report its liquidity, larger transfers are tried first.
+    From a vault, larger transfers are tried first: they take more gas, and it may lack the cash.
 
     Raises:
         RemoteFault: the chain cannot be read.
     """
-    view = replace(view, withdrawable=view.held) if view.is_estimate else view
+    view = replace(view, withdrawable=view.reported)
     order, largest, failure = watched.order, largest_amount(watched.order, view), ""
-    divisors = REHEARSED_DIVISORS if view.is_estimate else ()
+    divisors = REHEARSED_DIVISORS if order.terms.funds.source == Source.SHARES else ()
     for units in dict.fromkeys(max(order.min_amount, largest // by, 1) for by in (*divisors, 100)):
         if units > largest:
             break
@@ -133,5 +133,5 @@ async def rehearse(
         result = await simulate(chain, Call(call.to, call.data, order.terms.owner), view)
         if result.ok or problem_of(result.reason) is OrderProblem.RACE:
             return OrderRehearsal(capacity=units if failure else UNLIMITED, gas=result.gas)
-        failure = failure_text(result.reason)
+        failure = failure_text(result.cause)
     return OrderRehearsal(failure)

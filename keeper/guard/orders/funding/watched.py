@@ -12,6 +12,7 @@ from keeper.guard.background import RECHECK
 from keeper.guard.formatting import approx_dollars, duration
 from keeper.guard.loans.balances import ChainFunds
 from keeper.guard.loans.funding import EXPIRY_WARNING_S
+from keeper.guard.loans.gas_reserve import gas_limit
 from keeper.guard.orders import reads
 from keeper.guard.orders.condition import condition_text
 from keeper.guard.orders.errors import OrderProblem
@@ -26,7 +27,7 @@ from keeper.guard.orders.model import (
     Source,
 )
 from keeper.guard.orders.typed_data import digest
-from keeper.guard.port import FundingSource, SignedOrderStatus
+from keeper.guard.port import NOT_READ, NOT_SIMULATED, FundingSource, SignedOrderStatus
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.rescue import reserve_id
 from keeper.guard.sources.port import ORDER_FAULTY_S
@@ -59,6 +60,7 @@ class OrderView:
         last_transfer: of its owner to its destination; for a bridge order only.
         block: the number of that block.
         symbol: of its asset.
+        reported: `withdrawable` as its vault reports it, whatever a rehearsal has shown.
     """
 
     name: str
@@ -75,6 +77,7 @@ class OrderView:
     is_estimate: bool = False
     block: int = 0
     symbol: str = ""
+    reported: int = 0
 
     @property
     def funds(self) -> int:
@@ -110,6 +113,7 @@ class OrderRehearsal:
         quote: the routes of its swap.
         gas: of the simulation; 0 if there was none.
         limitation: why the capacity is limited, if that is known.
+        needed: the asset amount that its loan could need at that time.
     """
 
     failure: str = ""
@@ -117,6 +121,7 @@ class OrderRehearsal:
     quote: SwapQuote | None = None
     gas: int = 0
     limitation: str = ""
+    needed: int = UNLIMITED
 
 
 @dataclass(eq=False, slots=True)
@@ -170,6 +175,12 @@ class WatchedOrder(Generic[OrderT]):
         return self.order.terms.owner == self.keeper
 
     @property
+    def gas_limit(self) -> int:
+        """The gas limit that its last rehearsal calls for; 0 if nothing was simulated."""
+        gas = self.rehearsal.gas if self.rehearsal else 0
+        return gas_limit(gas, varies=self.order.terms.funds.source == Source.SHARES)
+
+    @property
     def reserve(self) -> str:
         """The id of its funds, which other orders may share."""
         terms = self.order.terms
@@ -197,7 +208,7 @@ class WatchedOrder(Generic[OrderT]):
         if funds is None:
             return replace(view, unusable=f"keeper.toml has no endpoint of {chain}")
         if funds.error or None in results:
-            cause = funds.error or "it has not been read yet"
+            cause = funds.error or NOT_READ
             return replace(view, unusable=f"{chain} cannot be read: {cause}")
         is_blocked = self._blocklist is not None and any(outputs.pop())
         standing = reads.standing(self.signed, outputs[0], funds.timestamp)
@@ -210,7 +221,7 @@ class WatchedOrder(Generic[OrderT]):
             allowance=UNLIMITED if self.is_own else available.allowance,
             left=min(standing.daily_left, standing.total_left), total_left=standing.total_left,
             unusable=self._obstacle(standing, available, funds.age.stale, is_blocked=is_blocked),
-            block=funds.number,
+            block=funds.number, reported=available.withdrawable,
         )  # fmt: skip
         if 0 <= (left_s := terms.until - funds.timestamp) < EXPIRY_WARNING_S:
             view = replace(view, warning=f"the order for {view.name} expires in {duration(left_s)}")
@@ -258,7 +269,7 @@ class WatchedOrder(Generic[OrderT]):
         if source.unusable or source.warning:
             return source
         if self.rehearsal is None:
-            return replace(source, warning=f"the order for {view.name} was not simulated yet")
+            return replace(source, warning=f"the order for {view.name} {NOT_SIMULATED}")
         if self.rehearsals.failing_s < ORDER_FAULTY_S:
             return source
         text = f"no endpoint has answered a simulation of the order for {view.name}"
