@@ -13,7 +13,6 @@ from dataclasses import dataclass
 import trio
 
 from keeper.common.units import ChainId
-from keeper.contracts.port import Call
 from keeper.contracts.records.escrow import Flow
 from keeper.devnet.batch_sender import BatchSender, broadcast
 from keeper.devnet.cluster import Cluster
@@ -100,14 +99,6 @@ class FlowActors:
                     transaction("Escrow", leg.escrow, function, *flow.entry(index), gas=GAS_LIMIT)
                 )
         return await self.send(sends)
-
-    async def call(self, calls: Sequence[Call], address: bytes) -> None:
-        """Send calls as one party, in order on each chain."""
-        sends: dict[ChainId, dict[bytes, list[BatchCall]]] = {}
-        for call in calls:
-            batch = sends.setdefault(call.chain, {}).setdefault(address, [])
-            batch.append(BatchCall(call.to, call.data, gas=GAS_LIMIT))
-        await self.send(sends)
 
     def contract(self, chain: ChainId, name: str) -> bytes:
         """Return a contract of a chain."""

@@ -8,7 +8,7 @@ A leg is late if its payer placed a security deposit but did not lock the amount
 another payer did. It forfeits the deposit, and has its bit set in `late_mask`.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call, Records, Tables
@@ -22,6 +22,9 @@ from keeper.contracts.records.escrow import (
 )
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.settlement.flow import COMMIT
+
+ALREADY_PAID = ("escrow: nothing locked", "escrow: paid already")
+"""The reasons for which one of these calls reverts after a member has sent it."""
 
 
 def payments(spec: NetworkSpec, tables: Tables, flow: bytes) -> list[Call]:
@@ -48,6 +51,17 @@ def payments(spec: NetworkSpec, tables: Tables, flow: bytes) -> list[Call]:
     return calls
 
 
+def compensated_legs(
+    late: EscrowedLeg, legs: Mapping[int, EscrowedLeg], late_mask: int
+) -> list[int]:
+    """Return the indices of the legs that share a late leg's deposit."""
+    return [
+        index
+        for index, other in sorted(legs.items())
+        if other.leg.payer != late.leg.payer and not late_mask >> index & 1
+    ]
+
+
 def _pay_call(escrowed: EscrowedLeg) -> Call:
     data = encode_call("Escrow", "pay", escrowed.flow, escrowed.leg.struct)
     return Call(escrowed.leg.chain, escrowed.leg.escrow, data)
@@ -64,10 +78,9 @@ def _compensation_calls(
     """Yield the unpaid shares of a forfeited deposit."""
     # The terms (epoch, number and deadlines) and the legs together determine the flow's id.
     terms, ordered = escrowed.terms.struct, [legs[at].leg.struct for at in sorted(legs)]
-    for beneficiary, other in sorted(legs.items()):
-        is_ineligible = other.leg.payer == escrowed.leg.payer or late_mask >> beneficiary & 1
+    for beneficiary in compensated_legs(escrowed, legs, late_mask):
         key = (escrowed.flow, escrowed.index.to_bytes(32, "big"), beneficiary.to_bytes(32, "big"))
-        if is_ineligible or records.get(escrowed.leg.escrow, COMPENSATED_TOPIC, *key) is not None:
+        if records.get(escrowed.leg.escrow, COMPENSATED_TOPIC, *key) is not None:
             continue
         data = encode_call("Escrow", "compensate", terms, ordered, escrowed.index, beneficiary)
         yield Call(escrowed.leg.chain, escrowed.leg.escrow, data)

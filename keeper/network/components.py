@@ -10,6 +10,7 @@ from keeper.chain.index.watcher import Watcher
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
+from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.recorder import CompetitionRecorder
 from keeper.network.runners.standby.service import StandbyService
 from keeper.node.monitoring.restarts import Restarter
@@ -45,6 +46,7 @@ class NodeComponents:
             it.
         random_bytes: the source of nonces.
         restarter: isolates the failures of components other than consensus.
+        decided_flows: the flows that members still have to pay out.
     """
 
     home: Path
@@ -63,6 +65,7 @@ class NodeComponents:
     record: Callable[[int], BinaryIO] | None = None
     random_bytes: Callable[[int], bytes] = os.urandom
     restarter: Restarter = field(default_factory=Restarter)
+    decided_flows: DecidedFlows = field(default_factory=DecidedFlows)
 
     def announce_cut(self, snapshot: Snapshot) -> None:
         """Tell each watcher which of its blocks is in the cut of a finalized snapshot."""

@@ -323,7 +323,7 @@ class _FlowsScenario:
         return make_flow(self.cluster.spec.id, terms, legs, min_lock_s=lock_s - pledge_s)
 
     async def _finish(self, played: ScenarioFlow, outcome: int, seconds: float) -> None:
-        """Wait for a flow's outcome on every chain, then send the resulting payments."""
+        """Wait for a flow's outcome on every chain, and until members have paid it out."""
         flow = played.flow
 
         async def settled() -> bool:
@@ -332,10 +332,13 @@ class _FlowsScenario:
         await until(f"the outcome of the flow {played.description}", settled, seconds)
         if set((await self.actors.outcomes(flow)).values()) != {outcome}:
             raise LocalError(f"the flow {played.description} has another outcome")
-        facts = await read_chains(self.cluster)
-        # A table holds a chain's latest contract events.
-        tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
-        await self.actors.call(payments(self.cluster.spec, tables, flow.id), self.twin.owner)
+
+        async def paid() -> bool:
+            facts = await read_chains(self.cluster)
+            tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
+            return not payments(self.cluster.spec, tables, flow.id)
+
+        await until(f"the payments of the flow {played.description}", paid, 60)
 
     async def _offer_states(
         self, facts: Mapping[ChainId, ChainFacts]

@@ -1,4 +1,4 @@
-"""Send several sealed decisions in one transaction, through the public contract Multicall3.
+"""Send several calls in one transaction, through the public contract Multicall3.
 
     run the batch ─┬─ no output ─▶ the chain has no Multicall3
                    └─ leave out the calls that fail ─▶ send, each may fail ─▶ the receipt's leaves
@@ -17,7 +17,7 @@ from typing import Protocol, runtime_checkable
 import trio
 
 from keeper.chain.evm.multicall import MULTICALL3
-from keeper.chain.port import BlockRef, Call, Chain, Simulation
+from keeper.chain.port import BlockRef, Call, Chain, Log, Simulation
 from keeper.chain.rate_limit import Priority, priority
 from keeper.common.abi import decode_output
 from keeper.common.hashing import keccak
@@ -28,7 +28,7 @@ from keeper.network.duties.used_leaves import leaves_in
 from keeper.transactions.executor import Executor
 from keeper.transactions.fees import MAX_GAS
 from keeper.transactions.preparation import PreparedTransaction
-from keeper.transactions.profiles import SETTLEMENT_PROFILE
+from keeper.transactions.profiles import SETTLEMENT_PROFILE, TransactionProfile
 from keeper.transactions.request import TaskOutcome
 
 BATCHED_KINDS = frozenset({"Credit", "Release", "Transfer"})
@@ -54,11 +54,15 @@ class SentBatch:
         refusals: position → revert reason of each call that was left out; "" if it gave none.
         outcome: of the transaction with the other calls; None if there was none.
         used: the leaves that the transaction has used.
+        logs: those of the transaction.
+        outputs: the simulated results of its calls.
     """
 
     refusals: dict[int, str]
     outcome: TaskOutcome | None = None
     used: frozenset[bytes] = frozenset()
+    logs: Sequence[Log] = ()
+    outputs: Sequence[bytes] = ()
 
 
 def aggregate3(calls: Sequence[ContractCall], *, may_fail: bool) -> bytes:
@@ -76,14 +80,13 @@ def _words(*numbers: int) -> bytes:
     return b"".join(number.to_bytes(32) for number in numbers)
 
 
-def _refusals(output: bytes, count: int) -> dict[int, str] | None:
-    """Return the failures in a batch's output, or None if Multicall3 has not produced it."""
+def _results(output: bytes, count: int) -> Sequence[tuple[bool, bytes]]:
+    """Return each call's success and output, or nothing if Multicall3 has not produced them."""
     try:
         (rows,) = decode_output(["(bool,bytes)[]"], output)
     except ValueError:
-        return None
-    failed = {at: _reason(data) for at, (succeeded, data) in enumerate(rows) if not succeeded}
-    return failed if len(rows) == count else None
+        return ()
+    return rows if len(rows) == count else ()
 
 
 def _reason(data: bytes) -> str:
@@ -103,9 +106,16 @@ class LimitedCalls(Protocol):
 
 
 class ChainBatches:
-    """Sends the batches of one chain."""
+    """Sends the batches of one chain. The profile's fee cap applies to each call."""
 
-    def __init__(self, chain: Chain, executor: Executor) -> None:
+    def __init__(
+        self,
+        chain: Chain,
+        executor: Executor,
+        profile: TransactionProfile = SETTLEMENT_PROFILE,
+        why: str = "",
+    ) -> None:
+        self._profile, self._why = profile, why
         self._chain, self._executor = chain, executor
         self._gas_per_call: dict[frozenset[bytes], tuple[int, float]] = {}
         """The functions of a batch → the gas for each of its calls, and until when it is tried."""
@@ -118,7 +128,7 @@ class ChainBatches:
         Raises:
             RemoteFault: the chain cannot be read.
         """
-        chain, role = self._chain, SETTLEMENT_PROFILE.role
+        chain, role = self._chain, self._profile.role
         sender = self._executor.address(chain.id, role)
         with priority(Priority.EXECUTOR):
             state = await self._executor.signing_state(chain.id, role)
@@ -131,11 +141,12 @@ class ChainBatches:
             gas = per_call * len(calls) or MAX_GAS
             while True:
                 ran = await chain.call_within(batch, head, gas)
-                refusals = _refusals(ran.output, len(calls)) if ran.ok else None
-                if gas == MAX_GAS or (refusals is not None and all(refusals.values())):
+                results = _results(ran.output, len(calls)) if ran.ok else ()
+                refusals = {at: _reason(data) for at, (ok, data) in enumerate(results) if not ok}
+                if gas == MAX_GAS or (results and all(refusals.values())):
                     break
                 gas = MAX_GAS  # a call that runs out of gas gives no reason
-            if refusals is None:
+            if not results:
                 return None if ran.ok else SentBatch({})
             if not (calls := [call for at, call in enumerate(calls) if at not in refusals]):
                 return SentBatch(refusals)
@@ -147,7 +158,8 @@ class ChainBatches:
                 self._gas_per_call[functions] = gas // len(calls), trio.current_time() + _ESTIMATE_S
         simulation = Simulation(ok=True, output=b"", gas=gas)
         prepared = PreparedTransaction(state, simulation, done=False, at=trio.current_time())
-        return await self._submit(calls, prepared, ppm_ceil(gas, GAS_PPM), refusals)
+        sent = await self._submit(calls, prepared, ppm_ceil(gas, GAS_PPM), refusals)
+        return replace(sent, outputs=[data for ok, data in results if ok])
 
     async def _submit(
         self,
@@ -160,13 +172,13 @@ class ChainBatches:
         call = ContractCall(chain.id, MULTICALL3, aggregate3(calls, may_fail=True))
         deadline = prepared.state.head.timestamp + LIFETIME_S
         key = keccak(b"batch" + _words(chain.id, deadline) + call.data)
-        profile = replace(SETTLEMENT_PROFILE, cap_usd=SETTLEMENT_PROFILE.cap_usd * len(calls))
-        request = profile.request(key, call, deadline, f"relay {len(calls)} decisions")
+        profile = replace(self._profile, cap_usd=self._profile.cap_usd * len(calls))
+        request = profile.request(key, call, deadline, self._why or f"relay {len(calls)} decisions")
         outcome = await executor.submit(
             replace(request, min_gas=gas), wait_for_finality=False, assumed=prepared
         )
         receipt = None
         if outcome.succeeded:
             receipt = executor.mined_receipt(key) or await chain.receipt(outcome.transaction)
-        used = frozenset(leaf for _, leaf in leaves_in(receipt.logs if receipt else ()))
-        return SentBatch(refusals, outcome, used)
+        logs = receipt.logs if receipt else ()
+        return SentBatch(refusals, outcome, frozenset(leaf for _, leaf in leaves_in(logs)), logs)

@@ -20,16 +20,13 @@ from keeper.common.memoize import memoize_by_identity
 from keeper.contracts.records.positions import system_accounts
 from keeper.margin.positions import Bools
 from keeper.network.components import NodeComponents
-from keeper.network.duties.activation import Activator
 from keeper.network.duties.authorization import Authorizations
 from keeper.network.duties.awards import AwardRunner
 from keeper.network.duties.bridges import BridgeRelayers
+from keeper.network.duties.due_calls.sender import DueCallSender
 from keeper.network.duties.false_heads import FalseHeadReporter
-from keeper.network.duties.fees import FeeDistributor
 from keeper.network.duties.headers import HeaderLog
-from keeper.network.duties.order_fills import TradeFiller
 from keeper.network.duties.relayer import DecisionRelayer
-from keeper.network.duties.vault_upkeep import VaultUpkeep
 from keeper.network.epoch.catch_up import EpochCatchUp
 from keeper.network.epoch.next_committee import NextCommitteeKeygen
 from keeper.network.epoch.registry import CommitteeRegistry
@@ -203,32 +200,15 @@ class MemberWork:
             allowance=parts.standby.allowance,
             watchers=parts.watchers,
         )
-        # This executes traders' pending orders at the network's own venues, for a fee.
-        self.trades = TradeFiller(
-            parts.network,
+        self.due_calls = DueCallSender(
+            setting,
             parts.watchers,
             parts.executor,
-            parts.network.account(parts.keys.address),
             self.session.me,
-            committee.size,
+            parts.decided_flows,
             parts.metrics,
             earned=partial(EventLog(parts.store).record_earning, kind=EarningKind.FILL_FEES),
         )
-        # This activates the next committee on every chain after its timelock.
-        self.activator = Activator(
-            parts.network, parts.watchers, parts.executor, self.session.me, committee.size
-        )
-        # This finishes the vaults' queued decisions, and moves balances to a replacement vault.
-        self.vault_upkeep = VaultUpkeep(
-            parts.network,
-            parts.parameters,
-            parts.watchers,
-            parts.executor,
-            self.session.me,
-            committee.size,
-        )
-        # This splits the auction prices that a venue has collected.
-        self.fees = FeeDistributor(setting, parts.watchers, parts.executor, self.session.me)
         self.award_runner = AwardRunner(
             parts.network,
             authorizations,
@@ -255,10 +235,7 @@ class MemberWork:
                 ("reveal exchange", self._reveals),
                 ("bridge relayer", self.bridge_relayers),
                 ("false head reporter", self.false_heads),
-                ("committee activator", self.activator),
-                ("trade filler", self.trades),
-                ("vault upkeep", self.vault_upkeep),
-                ("fee distributor", self.fees),
+                ("due calls", self.due_calls),
                 ("Bitcoin payer", self.payer),
                 ("routing runner", self.routing),
                 ("award runner", self.award_runner),
@@ -300,9 +277,7 @@ class MemberWork:
         record = partial(self.parts.recorder.on_final, setting, payloads=payloads)
         self.parts.restarter.call("recorder", record, snapshot)
         for name, component in (
-            ("committee activator", self.activator),
-            ("vault upkeep", self.vault_upkeep),
-            ("fee distributor", self.fees),
+            ("due calls", self.due_calls),
             ("decision relayer", self.decision_relayer),
             ("Bitcoin payer", self.payer),
             ("standby service", self.parts.standby),

@@ -52,7 +52,7 @@ from keeper.contracts.records.escrow import (
 )
 from keeper.flows.certified_state import CertifiedState, latest_table, load_state, open_archive
 from keeper.flows.client.connection import Connection, ContractCall
-from keeper.flows.payments import payments
+from keeper.flows.payments import ALREADY_PAID, payments
 from keeper.flows.terms import (
     MAX_LEGS,
     MAX_WAIT_S,
@@ -359,7 +359,8 @@ def pay(
         try:
             sent += connection.transact(call.chain, [ContractCall(call.to, call.data)], "pay a leg")
         except LocalError as error:  # one failed payment must not block the others
-            refused.append((call.chain, str(error)))
+            if not any(reason in str(error) for reason in ALREADY_PAID):
+                refused.append((call.chain, str(error)))
     if as_json:
         rows = [{"chain": chain, "error": error} for chain, error in refused]
         print_json({"flow": flow, "transactions": sent, "refused": rows})

@@ -6,7 +6,7 @@ from keeper.chain.index.accounts import IndexedBlock
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.common.units import ChainId
 from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED
-from keeper.network.duties.activation import may_begin
+from keeper.network.duties.due_calls.upkeep import may_begin
 from tests.support.clearing_model import FIRST_NETWORK, NETWORK, A, B, address
 
 EPOCH, READY_AT = 2, 50

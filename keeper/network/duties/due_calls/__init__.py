@@ -1,0 +1,10 @@
+"""Send every contract call that is due and open to anyone, under any rule set.
+
+    orders.py    Perps.fill                          ─┐
+    payouts.py   Escrow.pay, compensate               ├─▶ schedule.py ─▶ sender.py
+    upkeep.py    vaults, fees, funding, the committee ┘   whose turn?    simulate, send
+
+A *due call* needs no seal, and completes a step that a user or the committee has begun. If members
+left it unsent, the user could choose its time, which is a free option. The three sources list
+candidates. A simulation at the chain's head shows which of them are due.
+"""

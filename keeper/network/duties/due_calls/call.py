@@ -1,0 +1,127 @@
+"""Describe a due call, and how members handle each function."""
+
+from collections.abc import Hashable, Mapping
+from dataclasses import dataclass, field
+
+from keeper.common.units import ChainId
+from keeper.contracts import encode_call
+from keeper.contracts.records.events import signed
+from keeper.settings.network import ChainSpec
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.derive import Snapshot
+from keeper.transactions.profiles import (
+    ACTIVATION_PROFILE,
+    TRADE_PROFILE,
+    VAULT_UPKEEP_PROFILE,
+    TransactionProfile,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Kind:
+    """The handling of one contract function.
+
+    Args:
+        contract: the name of its contract.
+        purpose: the transaction's description for the operator.
+        profile: the transaction's lifetime and fee cap.
+        every_s: the time before the first simulation and between two; 0 for every new block.
+        concurrent: a member's calls in flight on one chain, so that others are not starved.
+        doublings: how often the pause after an attempt doubles. Six give about 15 minutes.
+    """
+
+    contract: str
+    purpose: str
+    profile: TransactionProfile = VAULT_UPKEEP_PROFILE
+    every_s: float = 0
+    concurrent: int = 16
+    doublings: int = 6
+
+
+KINDS: Mapping[str, Kind] = {
+    "fill": Kind("Perps", "fill the orders of", TRADE_PROFILE, concurrent=256, doublings=0),
+    "pay": Kind("Escrow", "pay a leg of the flow", doublings=2),
+    "compensate": Kind("Escrow", "share a forfeited deposit"),
+    "activate": Kind("Committee", "activate the next committee", ACTIVATION_PROFILE, doublings=0),
+    "finish": Kind("Vault", "finish the queued payment"),
+    "move": Kind("Vault", "move to the next vault a balance of"),
+    "distribute": Kind("Perps", "split the collected auction prices"),
+    "settle": Kind("Perps", "record a market's funding", every_s=3_600),
+    "wind_down": Kind("Perps", "close at a retired feed a position of", every_s=3_600),
+    "sweep": Kind("Bonds", "sweep the slashed bonds", every_s=3_600),
+}
+"""By function, the most urgent first."""
+
+
+@dataclass(frozen=True, slots=True)
+class Check:
+    """A call is not worth its gas while a result is in `idle`.
+
+    That is the result of the view `data` of the same contract, or else the call's own.
+    """
+
+    idle: range
+    data: bytes = b""
+
+    def passes(self, output: bytes) -> bool:
+        """Return whether this result makes the call due."""
+        return signed(output, 0) not in self.idle
+
+
+@dataclass(frozen=True, slots=True)
+class DueCall:
+    """A call that is due if it succeeds at the chain's head, and passes its check there.
+
+    Args:
+        chain, to, function, arguments: the call; `function` is a key of `KINDS`.
+        occasion: tells calls with the same data apart. Each occasion has its own turns.
+        first: this number modulo the committee's size is the member that goes first.
+        check: a further condition.
+        times: how often it is repeated in one transaction.
+        delay_s: the wait before the first member's turn.
+        turn_s: added to each turn, if the other members cannot see at once that it was sent.
+        urgent: it is simulated in every block, however long it has reverted.
+    """
+
+    chain: ChainId
+    to: bytes
+    function: str
+    arguments: tuple[Hashable, ...] = ()
+    occasion: int = 0
+    first: int = field(default=0, compare=False)
+    check: Check | None = field(default=None, compare=False)
+    times: int = field(default=1, compare=False)
+    delay_s: float = field(default=0, compare=False)
+    turn_s: float = field(default=0, compare=False)
+    urgent: bool = field(default=False, compare=False)
+
+    @property
+    def data(self) -> bytes:
+        """The call data."""
+        return encode_call(KINDS[self.function].contract, self.function, *self.arguments)
+
+    @property
+    def description(self) -> str:
+        """The purpose, with the account, flow or payment that the call concerns."""
+        ids = (one for one in self.arguments[:1] if isinstance(one, bytes) and any(one))
+        return " ".join((KINDS[self.function].purpose, *(f"0x{one.hex()[:16]}" for one in ids)))
+
+
+def first_for(subject: bytes) -> int:
+    """Return a `first` that spreads accounts, flows or payments evenly over the members."""
+    return int.from_bytes(subject[:4])
+
+
+def worth_gas_uusd(parameters: Parameters, chain: ChainId) -> int:
+    """Return the least value for which members send a call: about 20 times its gas."""
+    own = parameters.margin.chain_of.get(chain)
+    return max(1, parameters.clearing.transfer_minimum, own.transfer_minimum if own else 0)
+
+
+def token_value_uusd(snapshot: Snapshot, spec: ChainSpec, token: bytes, amount: int) -> int:
+    """Return the value of tokens, rounded down; 0 if they are unlisted or have no price."""
+    listed = next((listed for listed in spec.tokens if listed.address == token), None)
+    price = None if listed is None else snapshot.state.prices.get(listed.asset)
+    if listed is None or price is None:
+        return 0
+    return int(amount * price.price_e8 // 10 ** (listed.decimals + 2))

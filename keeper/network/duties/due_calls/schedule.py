@@ -1,0 +1,98 @@
+"""Decide when one member simulates and sends the calls of one function on one chain. No I/O.
+
+    listed ─▶ simulated ─┬─ succeeds ─▶ this member's turn? ─▶ sent ─▶ simulated again
+                         └─ reverts, or fails its check ─▶ simulated again in a later block
+
+Each function and chain has its own schedule, so that no flood or halted chain delays the others.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from heapq import nsmallest
+
+from keeper.common.round_robin import RoundRobin, turn_of
+from keeper.network.duties.due_calls.call import Check, DueCall, Kind
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
+
+BATCH_SIZE = 64
+"""Calls simulated in one poll: this member's own and the least recently simulated first."""
+MAX_PAUSE_S = 900
+"""A call that is not urgent waits half of its age for its next simulation, up to this long."""
+
+
+@dataclass(slots=True)
+class _Entry:
+    call: DueCall
+    listed_at: float
+    simulate_at: float
+    block: object = None
+    """The head at its last simulation."""
+    is_due: bool = False
+    failed_check: Check | None = None
+
+
+class CallSchedule:
+    """The schedule of the member with index `me` of `size`."""
+
+    def __init__(self, kind: Kind, me: int, size: int) -> None:
+        self._kind, self._me, self._size = kind, me, size
+        self._turns = RoundRobin[DueCall](size, doublings=kind.doublings, batch=MAX_IN_FLIGHT)
+        self._entries: dict[DueCall, _Entry] = {}
+        self._sending: set[DueCall] = set()
+
+    def update(self, calls: Iterable[DueCall], now: float) -> None:
+        """Replace the listed calls."""
+        before, self._entries = self._entries, {}
+        for call in calls:
+            entry = before.get(call) or _Entry(call, now, now + self._kind.every_s)
+            entry.call, self._entries[call] = call, entry
+
+    def to_simulate(self, head: object, now: float) -> list[DueCall]:
+        """Return the calls to simulate at this head.
+
+        Those that were not worth their gas come last, because anyone can leave thousands of them.
+        """
+
+        def rank(entry: _Entry) -> tuple[bool, float]:
+            is_left = entry.failed_check is not None and entry.failed_check == entry.call.check
+            return is_left, entry.simulate_at + self._turn(entry.call) * self._turns.turn_length
+
+        waiting = (
+            entry
+            for call, entry in self._entries.items()
+            if now >= entry.simulate_at and entry.block != head and call not in self._sending
+        )
+        return [entry.call for entry in nsmallest(BATCH_SIZE, waiting, rank)]
+
+    def simulated(
+        self, call: DueCall, head: object, now: float, *, succeeds: bool, passes: bool
+    ) -> None:
+        """Record whether a call succeeds at the head, and whether it passes its check."""
+        entry = self._entries[call]
+        entry.block, entry.is_due = head, succeeds and passes
+        entry.failed_check = call.check if succeeds and not passes else None
+        is_prompt = call.urgent or entry.is_due
+        pause = 0 if is_prompt else min((now - entry.listed_at) / 2, MAX_PAUSE_S)
+        entry.simulate_at = now + max(pause, self._kind.every_s)
+
+    def start(self, now: float) -> list[DueCall]:
+        """Return the calls that this member sends now. Each must be reported to `finish`."""
+        due = [entry.call for entry in self._entries.values() if entry.is_due]
+        self._turns.set_ready(due, now)
+        started = []
+        for call in due:
+            turn = self._turn(call)
+            due_at = self._turns.due_at(call, turn) + call.delay_s + turn * call.turn_s
+            has_room = len(self._sending) < self._kind.concurrent
+            if now >= due_at and has_room and call not in self._sending:
+                self._turns.record_attempt(call, now, self._kind.every_s)
+                self._sending.add(call)
+                started.append(call)
+        return started
+
+    def finish(self, call: DueCall) -> None:
+        """Record that an attempt has ended, with any result."""
+        self._sending.discard(call)
+
+    def _turn(self, call: DueCall) -> int:
+        return turn_of(self._me, self._size, call.first)

@@ -1,0 +1,180 @@
+"""List the maintenance calls of the network's contracts, from final blocks.
+
+Committee.activate   the next committee's timelock has ended on every chain
+Vault.finish         a decided payment has waited in the vault's queue
+Vault.move           a vault is being replaced
+Perps.distribute     the pot of auction prices is worth splitting
+Perps.settle         a market without trades has accrued funding that margins omit
+Perps.wind_down      a market's feed is retired
+Bonds.sweep          slashed bonds wait for the insurance fund
+
+Calls that concern less than their gas is worth are left out. An attacker could otherwise make
+members pay for a thousand accounts of one cent.
+"""
+
+from collections.abc import Iterator, Mapping
+from itertools import islice
+
+from keeper.chain.index.accounts import IndexedBlock
+from keeper.chain.index.table import Table
+from keeper.common.round_robin import TURN_S
+from keeper.common.units import ChainId, ceil_div
+from keeper.contracts import encode_call
+from keeper.contracts.records import perps, vault
+from keeper.contracts.records.committee import installed, pending
+from keeper.contracts.records.positions import pot_account
+from keeper.margin.columns import LEG_NOTIONAL
+from keeper.network.duties.due_calls.call import (
+    Check,
+    DueCall,
+    first_for,
+    token_value_uusd,
+    worth_gas_uusd,
+)
+from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.clearing.veto import legitimate_leaves
+from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.rotation import rotation_of
+
+MOVE_DELAY_S = 7 * TURN_S
+"""The wait of a balance with a pending payment, enough for a sealed decision to arrive. Then the
+balance moves, and the payment is decided again."""
+TRANSACTIONS_PER_SPLIT = 5
+"""A split costs its own call, and then one vault transfer for each of its four receivers."""
+MAX_WOUND_DOWN = 256
+"""The positions of a stale market that members try to close in an hour, largest accounts first."""
+MARKETS_S = 60
+"""The interval of `market_calls`, which reads all positions."""
+_FUNDING_ONE = 10**12
+
+
+def upkeep_calls(
+    setting: EpochSetting,
+    snapshot: Snapshot,
+    spec: ChainSpec,
+    blocks: Mapping[ChainId, IndexedBlock | None],
+) -> Iterator[DueCall]:
+    """Yield a chain's calls that need no pass over positions. `blocks` are the last final ones."""
+    network, parameters, block = setting.network, snapshot.parameters(setting), blocks.get(spec.id)
+    if block is None:
+        return
+    table, now = block.table, network.clock(block.number, block.timestamp)
+    rotation, committee = rotation_of(snapshot.state), spec.contract("Committee")
+    if rotation and rotation.group_key and committee:
+        epoch = rotation.epoch + 1
+        change = None if installed(spec, table, epoch) else pending(spec, table, epoch)
+        if change and now >= change.ready_at and may_begin(network, blocks, epoch):
+            members = tuple(member.address for member in rotation.selected)
+            yield DueCall(spec.id, committee, "activate", (members,), change.ready_at, spec.id)
+    # A queued payment that consensus did not decide was signed with a stolen key.
+    legitimate = legitimate_leaves(snapshot.state.rules)
+    for one in vault.vaults(spec, table):
+        for leaf in vault.finishable_leaves(table, one.vault, now):
+            if leaf in legitimate:
+                yield DueCall(spec.id, one.vault, "finish", (leaf,), first=first_for(leaf))
+    for one in vault.migrating_vaults(spec, table, now):
+        yield from _moves(snapshot, one, table, max(1, parameters.clearing.transfer_minimum))
+    if venue := spec.contract("Perps"):
+        pot, least = (
+            perps.realised_of(spec, table, pot_account(network, venue)),
+            min_pot(parameters),
+        )
+        if pot >= least:
+            yield DueCall(spec.id, venue, "distribute", first=pot, check=Check(range(least)))
+    if bonds := spec.contract("Bonds"):
+        least_wei = worth_gas_uusd(parameters, spec.id) * parameters.competition.bond_per_unit
+        slashed = Check(range(least_wei), encode_call("Bonds", "insurance"))
+        yield DueCall(spec.id, bonds, "sweep", first=setting.epoch, check=slashed)
+
+
+def market_calls(
+    setting: EpochSetting, snapshot: Snapshot, spec: ChainSpec, table: Table
+) -> Iterator[DueCall]:
+    """Yield a chain's calls for the markets with open positions."""
+    venue, book, parameters = spec.contract("Perps"), snapshot.book, snapshot.parameters(setting)
+    if venue is None:
+        return
+    everyone, indices = book.without(()), perps.funding(spec, table)
+    positions = book.open_positions(everyone, lambda key: key[1] == spec.id)
+    for key, notional in book.sum_by_key(LEG_NOTIONAL, positions).items():
+        market = key[3]
+        price = snapshot.state.prices.get(market)
+        if price is None or price.stale:
+            owners = book.owners(book.open_positions(everyone, key.__eq__))
+            for account in islice(book.largest(owners), MAX_WOUND_DOWN):
+                arguments = account, market
+                yield DueCall(spec.id, venue, "wind_down", arguments, first=first_for(account))
+        elif notional:
+            # At this change of the index, the positions' funding is worth the gas.
+            unit = 10 ** (parameters.margin.market_of[market].decimals + 2)
+            least, index = worth_gas_uusd(parameters, spec.id), indices.get(market, 0)
+            step = ceil_div(least * _FUNDING_ONE * price.price_e8, notional * unit)
+            current = encode_call("Perps", "funding_index", market)
+            yield DueCall(
+                spec.id,
+                venue,
+                "settle",
+                (bytes(32), market),
+                occasion=index,
+                first=index,
+                check=Check(range(index - step + 1, index + step), current),
+                turn_s=parameters.margin.chain_of[spec.id].finality_s + MARKETS_S,
+            )
+
+
+def min_pot(parameters: Parameters) -> int:
+    """Return the smallest pot that is split, µUSD. Its transfers may be on any chain."""
+    chains = parameters.margin.chain_of
+    return TRANSACTIONS_PER_SPLIT * max(worth_gas_uusd(parameters, chain) for chain in chains)
+
+
+def may_begin(
+    network: NetworkSpec, newest_blocks: Mapping[ChainId, IndexedBlock | None], epoch: int
+) -> bool:
+    """Return whether a change is ready on every chain, or is already installed on one.
+
+    The old key expires on a chain soon after the change, and the new key works only once all chains
+    have changed, so a halted chain could otherwise block the others.
+
+    Args:
+        network: the contents of network.json.
+        newest_blocks: the latest finalized block of each chain.
+        epoch: the next epoch.
+    """
+    ready = []
+    for spec in network.chains:
+        if spec.ledger:  # a Bitcoin-family chain, which has no contracts
+            continue
+        newest = newest_blocks.get(spec.id)
+        if newest is None:
+            ready.append(False)
+            continue
+        if installed(spec, newest.table, epoch) is not None:
+            return True
+        change = pending(spec, newest.table, epoch)
+        # `clock` selects the block's number or timestamp, whichever the contracts count time in.
+        now = network.clock(newest.number, newest.timestamp)
+        ready.append(change is not None and now >= change.ready_at)
+    return all(ready)
+
+
+def _moves(snapshot: Snapshot, spec: ChainSpec, table: Table, least: int) -> Iterator[DueCall]:
+    """Yield the balances to move out of a replaced vault."""
+    paying = {
+        decision.fields[0]
+        for decision in snapshot.state.outstanding
+        if decision.contract == spec.vault and decision.kind in ("Release", "Transfer")
+    }
+    requested = {(one.account, one.token) for one in vault.withdraw_requests(spec, table)}
+    for account, token, amount in vault.balances(spec, table):
+        if token_value_uusd(snapshot, spec, token, amount) >= least:
+            waits = account in paying or (account, token) in requested
+            yield DueCall(
+                spec.id,
+                spec.vault,
+                "move",
+                (account, token),
+                first=first_for(account),
+                delay_s=MOVE_DELAY_S * waits,
+            )
