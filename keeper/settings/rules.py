@@ -211,6 +211,18 @@ class Rules:
     """A view reads a sample of the flows, and large flows, commits and aborts take turns."""
     commits_expire: bool = False
     """A flow commits only soon after its deadline for locking."""
+    checks_flow_trades: bool = False
+    """A flow's opening needs room in the pool's credit, and no tripped breaker. Otherwise a flow
+    can open a position beyond the pool's limit, also during a pause."""
+    adds_reserved_margin: bool = False
+    """The margin of a flow's opening adds to that of the account's positions. Otherwise an owner
+    can withdraw half of its margin before a flow's opening is filled."""
+    counts_closes_once: bool = False
+    """A position counts once against the limit on flows. Otherwise flows that close the same
+    position can use up that limit, and other flows abort."""
+    excuses_blocked_payers: bool = False
+    """A payer is not late if a breaker, a stale price or a liquidation keeps it from locking its
+    trade. Otherwise a payer that cannot lock loses its flow's deposit."""
     standby_orders: bool = False
     """Keepers bid for the duty to serve standby orders."""
     shares_compensation: bool = False
@@ -223,6 +235,9 @@ class Rules:
     """A newcomer needs half of the median member's bond. Otherwise minimum bonds buy a quorum."""
     keeps_seat_price: bool = False
     """The price of a seat does not fall when members leave."""
+    admits_members: bool = False
+    """Governance can list the keepers that may have seats. Otherwise refundable bonds can buy a
+    quorum, which controls all funds."""
     retains_leavers: bool = False
     """If more members leave than one change may replace, some stay for another epoch."""
     keeps_ceremony_date: bool = False
@@ -354,6 +369,11 @@ RULES_4 = replace(
     shares_tasks_among_chains=True,
     frees_excused_locks=True,
     merges_penalties=True,
+    checks_flow_trades=True,
+    adds_reserved_margin=True,
+    counts_closes_once=True,
+    excuses_blocked_payers=True,
+    admits_members=True,
     borrowing_fee=True,
     redeems_for_tokens=True,
     carries_small_losses=True,

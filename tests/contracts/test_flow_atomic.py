@@ -15,7 +15,8 @@ from keeper.contracts.records.escrow import FlowTerms
 from keeper.flows.payments import payments
 from keeper.margin.breaker import BreakerLevel
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.settlement.flow import ABORT, COMMIT, STALL_S, FlowRule, FlowState
+from keeper.snapshot.flow_state import FlowState
+from keeper.snapshot.settlement.flow import ABORT, COMMIT, STALL_S, FlowRule
 from tests.support.contracts import EPOCH, NETWORK, ContractEnv, Reverted
 from tests.support.flow_net import (
     ACTORS,

@@ -11,6 +11,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import leaves
 from keeper.contracts.records.escrow import SIDE_BITS, Flow, FlowLeg
 from keeper.contracts.records.perps import reserved_credit
+from keeper.settings.rules import rules_of
 from keeper.snapshot.clearing.outstanding import ActiveLimits
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
 from tests.contracts.test_flow_reductions import (
@@ -120,7 +121,9 @@ def clearing_context(net: Net) -> Any:
     """Return the context that the clearing rules read: the network, its tables and clocks."""
     clocks = {ChainId(env.chain): env.now for env in net.envs}
     tables = net.records()
-    return SimpleNamespace(network=net.spec, tables=tables, clocks=clocks)
+    return SimpleNamespace(
+        network=net.spec, tables=tables, clocks=clocks, rules=rules_of(net.rule_set)
+    )
 
 
 def double_price(net: Net) -> None:

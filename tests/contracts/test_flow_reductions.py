@@ -13,7 +13,8 @@ from keeper.contracts.records.perps import legs, order_queues
 from keeper.flows.offers import open_obligations
 from keeper.flows.payments import payments
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.settlement.flow import ABORT, COMMIT, FlowState
+from keeper.snapshot.flow_state import FlowState
+from keeper.snapshot.settlement.flow import ABORT, COMMIT
 from tests.support.contracts import (
     E8,
     EPOCH,

@@ -20,6 +20,7 @@ from keeper.snapshot.competition.payout import PayoutState
 from keeper.snapshot.competition.state import AwardState, Charge, OpenAward, Round, SealedCharge
 from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.decisions import AgreedPrice, CutBlock, Decision
+from keeper.snapshot.flow_state import FlowRow, FlowState
 from keeper.snapshot.governance import GovernanceState
 from keeper.snapshot.header import (
     DECISIONS_CODEC,
@@ -30,7 +31,6 @@ from keeper.snapshot.header import (
 )
 from keeper.snapshot.registry import RegisteredAccount
 from keeper.snapshot.rotation import Rotation
-from keeper.snapshot.settlement.flow import FlowRow, FlowState
 from keeper.snapshot.state import SnapshotState, decode_state
 from p2p.types import Member
 from tests.support.shared_data import FORMAT_1

@@ -156,7 +156,7 @@ class ActiveLimits(Mapping[bytes, Limits]):
         self, context: Context, decisions: Iterable[Decision], *, with_reserved: bool = True
     ) -> None:
         self._venues: list[tuple[Place, perps.CreditsInForce, Mapping[bytes, int]]] = []
-        clocks = context.clocks
+        self._context, clocks = context, context.clocks
         for spec in context.network.chains:
             records, now = context.tables.get(spec.id), clocks.get(spec.id)
             if records is not None and now is not None and (venue := spec.contract("Perps")):
@@ -175,8 +175,10 @@ class ActiveLimits(Mapping[bytes, Limits]):
     def __getitem__(self, account: bytes) -> Limits:
         limits: dict[Place, int] = {}
         for place, granted, reserved in self._venues:
-            credit = granted.get(account)
-            if limit := max(credit.limit if credit else 0, reserved.get(account, 0)):
+            credit, for_flow = granted.get(account), reserved.get(account, 0)
+            if for_flow and self._context.rules.adds_reserved_margin:
+                for_flow += self._credit_in_use(account, place)
+            if limit := max(credit.limit if credit else 0, for_flow):
                 limits[place] = limit
         for decision in self._coming.get(account, ()):
             place = decision.chain, decision.contract
@@ -184,6 +186,16 @@ class ActiveLimits(Mapping[bytes, Limits]):
         if not limits:
             raise KeyError(account)
         return limits
+
+    def _credit_in_use(self, account: bytes, place: Place) -> int:
+        """Return the initial margin of an account's positions at a venue, by its flat ratios."""
+        context, used = self._context, 0
+        for leg in context.legs.get(account, ()):
+            market = context.parameters.margin.market_of.get(leg.market)
+            if (leg.chain, leg.venue) == place and market and leg.market in context.prices:
+                value = abs(leg.size) * context.prices[leg.market].price_e8 * market.initial_ppm
+                used += ceil_div(value, 10 ** (market.decimals + 2) * PPM)
+        return used
 
     def __iter__(self) -> Iterator[bytes]:
         groups = (group for _, *both in self._venues for group in both)

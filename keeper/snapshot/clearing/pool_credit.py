@@ -12,15 +12,16 @@ that a position has no price at all.
 """
 
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.leaves import CREDIT_LEAF
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
-from keeper.contracts.records.ledger import LossLedger
+from keeper.contracts.records.ledger import LossLedger, decode
 from keeper.contracts.records.perps import CreditLimit
 from keeper.contracts.records.pool import PoolShares
-from keeper.contracts.records.positions import pool_account
+from keeper.contracts.records.positions import LEDGER_STATE, pool_account
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import MAX_PER_ACCOUNT, Queues
@@ -32,6 +33,7 @@ from keeper.snapshot.clearing.outstanding import field_int
 from keeper.snapshot.clearing.pool_value import holdings_at, pool_value
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision
 from keeper.snapshot.dust import DUST_UUSD
+from keeper.snapshot.flow_state import FLOW_STATE, FlowState
 
 LIFETIME_S = 3_600
 """Lifetime of a pool's credit. It can be long, because traders' credits expire within minutes of
@@ -72,14 +74,14 @@ def serve_pools(
             _stale_value(context, holdings.held_back),
             _credits(context, spec, records),
         )
+        for_flows = _held_for_flows(context, spec.id)
         markets = (*holdings.held_back, *holdings.asset_values)
         if not stale_positions and not any(map(context.is_disputed, markets)):
-            now = clock.at_cut(context, spec.id)
-            active_limit = max((limit.limit for limit in granted if limit.expiry >= now), default=0)
+            active_limit = _active_limit(context, spec.id, granted)
             # `at_risk` is the pool's loss on the open positions if prices gap.
             at_risk = perps.at_risk(spec, records)
             uncollected = _uncollected(context, spec.id, value.low, balances)
-            needed = max(active_limit, at_risk, uncollected)
+            needed = max(max(active_limit, at_risk) + for_flows, uncollected)
             ledger, value = lenders.serve(spec, records, ledger, value, needed)
             values[spec.id] = value.low + stale_holdings  # `low` counts bad debts as lost
             leaving = _leaving(ledger, spec.id, value.low)
@@ -87,10 +89,52 @@ def serve_pools(
             uses[spec.id] = PoolUse(value.low, reserved, _limit(max(0, value.low - leaving)))
         if len(decisions) < capacity:
             free = value.low - _leaving(ledger, spec.id, value.low) - stale_positions
-            decisions += _renewal(context, spec, granted, max(0, free))
+            decisions += _renewal(context, spec, granted, max(0, free - for_flows))
     if context.rules.borrowing_fee:
         ledger = charge_borrowing(context, ledger, uses)
     return decisions, ledger, values
+
+
+@dataclass(frozen=True, slots=True)
+class PoolRoom:
+    """The risk that a pool can take, µUSD.
+
+    Args:
+        free: its value without queued withdrawals and doubtful amounts.
+        limit: the credit that this value allows.
+        granted: the highest credit that is, or may still come, in force.
+    """
+
+    free: int
+    limit: int
+    granted: int
+
+
+def pool_room(context: Context, spec: ChainSpec) -> PoolRoom:
+    """Return a pool's room before any of it is held for flows."""
+    holdings, free = holdings_at(context)[spec.id], 0
+    if not holdings.has_unpriced:
+        ledger = decode(context.previous_states.get(LEDGER_STATE, b""))
+        ledger = ledger.advance(context.tables, context.clocks)
+        low = pool_value(holdings, ledger, pool_account(context.network, spec.id)).low
+        low -= _stale_value(context, holdings.asset_values)
+        free = max(
+            0, low - _leaving(ledger, spec.id, low) - _stale_value(context, holdings.held_back)
+        )
+    granted = _credits(context, spec, context.tables[spec.id])
+    return PoolRoom(free, _limit(free), _active_limit(context, spec.id, granted))
+
+
+def _active_limit(context: Context, chain: ChainId, granted: Sequence[CreditLimit]) -> int:
+    now = clock.at_cut(context, chain)
+    return max((credit.limit for credit in granted if credit.expiry >= now), default=0)
+
+
+def _held_for_flows(context: Context, chain: ChainId) -> int:
+    """Return the risk of the flows' openings, which the venue fills beyond the credit, µUSD."""
+    state = context.rules.checks_flow_trades and context.previous_states.get(FLOW_STATE)
+    openings = FlowState.decode(state).openings if state else ()
+    return sum(one.risk for one in openings if one.chain == chain)
 
 
 def zero_credits(context: Context) -> list[Decision]:

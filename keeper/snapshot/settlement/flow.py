@@ -19,16 +19,15 @@ only after that, from a chain that had stalled, can only abort, because the othe
 outcome is sealed again until each chain has taken it, even by a later committee, so a chain that
 was unreachable for a day gets the same outcome.
 
-A flow that reduces positions must also fit within governance's limit (reductions.py). No flow
+Trades must fit within governance's limit (reductions.py) and the pool's (openings.py). No flow
 commits while one of its chains is halted for broken finality. If that lasts past the lock
 deadline, the flow aborts, which is safe regardless of that chain's later state. Sources: Herlihy,
 Liskov, Shrira (arXiv:1905.09743), docs/explanation/flows.md.
 """
 
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
-from keeper.common.codec import Codec
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import FLOW_OUTCOME
 from keeper.contracts.records.escrow import (
@@ -43,12 +42,15 @@ from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues, in_turns, shuffled
 from keeper.snapshot.breaker_levels import finality_broken
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
+from keeper.snapshot.flow_state import FLOW_STATE, FlowRow, FlowState
 from keeper.snapshot.settlement.flow_sample import largest_flows, sampled
+from keeper.snapshot.settlement.openings import Openings, is_blocked
 from keeper.snapshot.settlement.reductions import (
     Windows,
-    current_windows,
     is_tradable,
-    reserve_capacity,
+    opens,
+    position_size,
+    trading_account,
 )
 
 COMMIT, ABORT = 1, 2
@@ -68,38 +70,6 @@ MAX_PER_VIEW = 32
 """Maximum outcome decisions per view: a small part of a proposal's capacity."""
 DELIVERY_BLOCKS = 600
 """Lifetime on contracts that count blocks. An undelivered outcome is then sealed again."""
-
-
-@dataclass(frozen=True, slots=True)
-class FlowRow:
-    """A decided flow: its id, its outcome, and one bit per late leg."""
-
-    flow: bytes
-    outcome: int
-    late: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class FlowState:
-    """The decided flows by id, and the value that flows have traded per market in this period.
-
-    A window is (chain, market, the period's number, the µUSD traded in it).
-    """
-
-    rows: tuple[FlowRow, ...] = ()
-    windows: tuple[tuple[ChainId, bytes, int, int], ...] = ()
-
-    def encode(self) -> bytes:
-        """Return the canonical bytes."""
-        return _CODEC.encode(self)
-
-    @staticmethod
-    def decode(raw: bytes) -> "FlowState":
-        """Return the state that `encode` wrote, or raise ValueError."""
-        return _CODEC.decode(raw)
-
-
-_CODEC = Codec[FlowState](FlowState)
 
 
 @dataclass(slots=True)
@@ -196,23 +166,60 @@ def _deadline_passed(context: Context, chains: Iterable[ChainId], until: int) ->
 
 
 def apply_limits(
-    context: Context, row: FlowRow, records: FlowRecords, windows: Windows
+    context: Context, row: FlowRow, records: FlowRecords, windows: Windows, openings: Openings
 ) -> FlowRow | None:
     """Return a flow's outcome, or None while it waits to commit.
 
-    It waits while one of its chains is halted, or while governance's limit is used up.
+    It waits until its deadline while one of its chains is halted, or a limit or a breaker stops one
+    of its trades. For a pool's lower credit to become final, it waits up to `STALL_S` longer.
     """
+    if row.outcome == ABORT or records.settled:
+        openings.release(row.flow)
+        return row
     chains = {leg.chain for leg in records.known_legs}
     halted = any(finality_broken(context, chain) for chain in chains)
-    if (
-        row.outcome == ABORT
-        or records.settled
-        or (not halted and reserve_capacity(context, windows, records.known_legs))
-    ):
-        return row
     stalled = context.now_ms > (records.terms.lock_by + STALL_S) * 1000
+    if not halted and (held := openings.hold(row.flow, records.known_legs)) is not None:
+        if not openings.have_room(held):
+            if not stalled:
+                return None
+        elif windows.reserve(records.known_legs):
+            openings.commit(held)
+            return row
+    openings.release(row.flow)
     expired = stalled or _deadline_passed(context, chains, records.terms.lock_by)
     return FlowRow(row.flow, ABORT) if expired else None
+
+
+def _liquidated_legs(
+    context: Context, waiting: Mapping[bytes, FlowRecords]
+) -> Iterator[tuple[bytes, int]]:
+    """Yield the pledged closes whose position an award in this view's cut has left too small."""
+    awards = context.executed if waiting and context.rules.excuses_blocked_payers else ()
+    closed = {(d.chain, d.fields[1], d.fields[3]) for d in awards if d.kind == "Award"}
+    for flow, records in waiting.items() if closed else ():
+        for leg in (one.leg for one in records.unlocked if not opens(context, one.leg)):
+            position = leg.chain, trading_account(context, leg), leg.market
+            if position in closed and position_size(context, leg) < leg.amount:
+                yield flow, leg.index
+
+
+def _excused(
+    context: Context, row: FlowRow, records: FlowRecords, liquidated: Container[tuple[bytes, int]]
+) -> FlowRow:
+    """Return an outcome in which no leg is late that the venue would not let its payer lock."""
+    if not row.late or records.settled or not context.rules.excuses_blocked_payers:
+        return row
+    blocked = sum(
+        1 << leg.index
+        for leg in records.known_legs
+        if leg.vault == context.network.chain(leg.chain).contract("Perps")
+        and leg.market in context.prices
+        and (
+            is_blocked(context, leg) if opens(context, leg) else (row.flow, leg.index) in liquidated
+        )
+    )
+    return replace(row, late=row.late & ~blocked)
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,7 +229,7 @@ class FlowRule(DecisionRule):
     Invariants: a flow has one outcome for ever; COMMIT only if every leg is locked in the tables.
     """
 
-    name: str = "flow"
+    name: str = FLOW_STATE
 
     def initial(self) -> bytes:
         """Return the state before the first view."""
@@ -233,11 +240,11 @@ class FlowRule(DecisionRule):
         before = FlowState.decode(state)
         decided = {row.flow for row in before.rows}
         largest = largest_flows(context, decided)
-        waiting = pending_flows(context, (*decided, *largest))
+        held = {one.flow for one in before.openings if not one.committed}
+        waiting = pending_flows(context, (*decided, *largest, *held, *dict(before.liquidated)))
         rows = [row for row in before.rows if row.flow in waiting]
-        windows = current_windows(
-            context, {(chain_id, name): usage for chain_id, name, *usage in before.windows}
-        )
+        windows, openings = Windows(context, before), Openings(context, before.openings, waiting)
+        liquidated = {*before.liquidated, *_liquidated_legs(context, waiting)}
         undecided = shuffled(context, waiting.keys() - decided, bytes)
         undecided.sort(key=set(largest).__contains__, reverse=True)
         outcomes_now = (
@@ -248,8 +255,10 @@ class FlowRule(DecisionRule):
             # Before rule set 3, commits also count against the places for aborts.
             taken = aborts if context.rules.bounds_flow_work else len(rows)
             fits = len(rows) < MAX_FLOWS and (row.outcome == COMMIT or taken < MAX_FLOWS // 2)
-            if fits and (allowed := apply_limits(context, row, waiting[row.flow], windows)):
-                rows.append(allowed)
+            if fits and (
+                allowed := apply_limits(context, row, waiting[row.flow], windows, openings)
+            ):
+                rows.append(_excused(context, allowed, waiting[row.flow], liquidated))
                 aborts += allowed.outcome == ABORT
         # Outstanding decisions are sealed, and not yet executed or expired.
         in_flight = {d.leaf for d in context.outstanding if d.kind == "FlowOutcome"}
@@ -265,8 +274,8 @@ class FlowRule(DecisionRule):
         in_order = _by_priority(context, [row for row in due if due[row]], largest)
         decisions = queues.fitting(decision for row in in_order for decision in due[row])
         rows.sort(key=lambda row: row.flow)
-        window_rows = tuple((*key, *usage) for key, usage in sorted(windows.items()))
-        after = FlowState(tuple(rows), window_rows)
+        excuses = tuple(sorted(leg for leg in liquidated if leg[0] in waiting)[:MAX_FLOWS])
+        after = FlowState(tuple(rows), windows.rows(), openings.rows(), windows.closes(), excuses)
         return after.encode(), tuple(sorted(decisions, key=lambda decision: decision.order))
 
 

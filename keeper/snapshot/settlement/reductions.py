@@ -10,16 +10,18 @@ any amount at the oracle price, so flows have the same limit as liquidations
 opens it is locked in escrow. An account that has become liquidatable since then opens nothing.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable
+from dataclasses import replace
 
 from keeper.common.legs import LegKind
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts.records.escrow import FlowLeg
 from keeper.snapshot.decisions import Context
+from keeper.snapshot.flow_state import CountedClose, FlowState
 
 Market = tuple[ChainId, bytes]
-Windows = dict[Market, tuple[int, int]]
-"""Chain and market → the window by its number, and what flows have traded in it, µUSD."""
+MAX_COUNTED_CLOSES = 1_024
+"""Positions whose closes the state records. Each close of a further position counts in full."""
 
 
 def is_tradable(context: Context, legs: Iterable[FlowLeg]) -> bool:
@@ -33,8 +35,8 @@ def is_tradable(context: Context, legs: Iterable[FlowLeg]) -> bool:
         # In a leg that trades, the field `vault` names the venue.
         if leg.trades and (leg.vault != venue or leg.market not in markets):
             return False
-        if _opens(context, leg):
-            account = _account(context, leg)
+        if opens(context, leg):
+            account = trading_account(context, leg)
             if context.rules.ignores_forged_events and account in context.forgery.recipients:
                 return False  # the credit that the leg reserved may be forged
             margin = context.margins.get(account)
@@ -59,24 +61,25 @@ def traded_values(context: Context, legs: Iterable[FlowLeg]) -> dict[Market, int
             return None
         unit = 10 ** (context.parameters.margin.market_of[leg.market].decimals + 2)
         key = (leg.chain, leg.market)
-        size = leg.amount if _opens(context, leg) else min(leg.amount, _position_size(context, leg))
+        size = leg.amount if opens(context, leg) else min(leg.amount, position_size(context, leg))
         values[key] = values.get(key, 0) + ceil_div(size * price.price_e8, unit)
     return values
 
 
-def _opens(context: Context, leg: FlowLeg) -> bool:
+def opens(context: Context, leg: FlowLeg) -> bool:
     """Return whether a leg opens a position."""
     return bool(leg.opens) and context.network.contracts.flows_open_positions
 
 
-def _account(context: Context, leg: FlowLeg) -> bytes:
+def trading_account(context: Context, leg: FlowLeg) -> bytes:
     """Return the margin account that trades. The leg's `receiver` holds its index."""
-    number = leg.account if _opens(context, leg) else int.from_bytes(leg.receiver, "big")
+    number = leg.account if opens(context, leg) else int.from_bytes(leg.receiver, "big")
     return context.network.account(leg.payer, number)
 
 
-def _position_size(context: Context, leg: FlowLeg) -> int:
-    account = _account(context, leg)
+def position_size(context: Context, leg: FlowLeg) -> int:
+    """Return the unsigned size of the position that a leg trades."""
+    account = trading_account(context, leg)
     place = (leg.chain, leg.vault, leg.market, LegKind.PERP)
     for position in context.legs.get(account, ()):
         if (position.chain, position.venue, position.market, position.kind) == place:
@@ -84,26 +87,61 @@ def _position_size(context: Context, leg: FlowLeg) -> int:
     return 0
 
 
-def current_windows(context: Context, windows: Mapping[Market, Sequence[int]]) -> Windows:
-    """Return the current windows and drop the others, leaving at most one per market."""
-    return {
-        key: (number, value)
-        for key, (number, value) in windows.items()
-        if number == _window_number(context, key[0])
-    }
+class Windows:
+    """The value that flows have traded in each market's current window, during one view."""
 
+    def __init__(self, context: Context, state: FlowState) -> None:
+        self._context = context
+        self._traded = {
+            (chain, market): value
+            for chain, market, number, value in state.windows
+            if number == _window_number(context, chain)
+        }
+        self._closes = {
+            (one.chain, one.market, one.account): one
+            for one in state.closes
+            if one.window == _window_number(context, one.chain)
+        }
 
-def reserve_capacity(context: Context, windows: Windows, legs: Iterable[FlowLeg]) -> bool:
-    """Return whether the legs' trades fit in the windows, and reserve the capacity if so."""
-    values = traded_values(context, legs)
-    if values is None:
-        return False
-    limit = context.parameters.liquidation.window_value
-    after = {key: value + windows.get(key, (0, 0))[1] for key, value in values.items()}
-    if any(value > limit for value in after.values()):
-        return False
-    windows |= {key: (_window_number(context, key[0]), value) for key, value in after.items()}
-    return True
+    def rows(self) -> tuple[tuple[ChainId, bytes, int, int], ...]:
+        """Return the windows for the state."""
+        return tuple(
+            (chain, market, _window_number(self._context, chain), value)
+            for (chain, market), value in sorted(self._traded.items())
+        )
+
+    def closes(self) -> tuple[CountedClose, ...]:
+        """Return the counted closes for the state."""
+        return tuple(one for _, one in sorted(self._closes.items()))
+
+    def reserve(self, legs: Iterable[FlowLeg]) -> bool:
+        """Return whether the legs' trades fit in the windows, and reserve the capacity if so."""
+        context, closes = self._context, dict(self._closes)
+        if context.rules.counts_closes_once:
+            legs = [self._uncounted(leg, closes) for leg in legs]
+        values = traded_values(context, legs)
+        if values is None:
+            return False
+        after = {key: value + self._traded.get(key, 0) for key, value in values.items()}
+        if any(value > context.parameters.liquidation.window_value for value in after.values()):
+            return False
+        self._traded, self._closes = self._traded | after, closes
+        return True
+
+    def _uncounted(
+        self, leg: FlowLeg, closes: dict[tuple[ChainId, bytes, bytes], CountedClose]
+    ) -> FlowLeg:
+        """Return a close as far as earlier ones leave its position open, and add it to them."""
+        context = self._context
+        if not leg.trades or opens(context, leg):
+            return leg
+        key = leg.chain, leg.market, trading_account(context, leg)
+        before = closes.get(key) or CountedClose(*key, _window_number(context, leg.chain), 0, 0)
+        largest = max(before.largest, position_size(context, leg))
+        amount = min(leg.amount, largest - before.closed)
+        if amount and (key in closes or len(closes) < MAX_COUNTED_CLOSES):
+            closes[key] = replace(before, closed=before.closed + amount, largest=largest)
+        return replace(leg, amount=amount)
 
 
 def _window_number(context: Context, chain: ChainId) -> int:

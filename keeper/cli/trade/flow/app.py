@@ -64,7 +64,7 @@ from keeper.flows.terms import (
     token_text,
 )
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.settlement.flow import FlowState
+from keeper.snapshot.flow_state import FlowState
 
 app = typer.Typer(
     no_args_is_help=True, help="Run atomic flows, which settle on all chains or on none."

@@ -1,0 +1,94 @@
+"""Run a member's `DueCallSender` against a stub chain, on trio's virtual clock."""
+
+from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
+from typing import Any
+
+import trio
+
+from keeper.chain.index.accounts import IndexedBlock
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
+from keeper.chain.port import BlockRef, Simulation
+from keeper.common.metrics import Metrics
+from keeper.common.units import BlockNumber, ChainId
+from keeper.network.duties.due_calls.payouts import DecidedFlows
+from keeper.network.duties.due_calls.sender import DueCallSender
+from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.transactions.request import Status, TaskOutcome, TransactionRequest
+
+
+@dataclass
+class StubChain:
+    """A chain without Multicall3, with an executor. Each log is a block, and calls succeed."""
+
+    logs: list[IndexedLog] = field(default_factory=list)
+    final: int = 0
+    time: int = 1_700_000_000
+    branch: bytes = b""
+    """Stands for the hash of every block."""
+    mines: bool = True
+    result: int = 0
+    sent: list[tuple[float, TransactionRequest]] = field(default_factory=list)
+    id = ChainId(0)
+
+    @property
+    def newest(self) -> IndexedBlock:
+        return IndexedBlock(self.final, b"", self.time, EMPTY_TABLE.apply(self.logs[: self.final]))
+
+    @property
+    def ref(self) -> BlockRef:
+        return BlockRef(self.id, BlockNumber(len(self.logs)), self.branch)
+
+    def answer(self, data: bytes) -> int | None:
+        """Return a call's result, or None if it reverts."""
+        return self.result
+
+    async def head(self) -> Any:
+        return self
+
+    async def by_number(self, numbers: Any) -> Any:
+        return [self]
+
+    async def span(self, addresses: Any, first: int, last: BlockRef, topics: Any) -> Any:
+        logs = self.logs[max(0, first - 1) : last.number]
+        return last.number, [o for o in logs if o.address in addresses and o.topics[0] in topics]
+
+    async def calls(self, calls: Any, at: BlockRef) -> list[Simulation]:
+        answers = (self.answer(call.data) for call in calls)
+        return [Simulation(one is not None, (one or 0).to_bytes(32)) for one in answers]
+
+    def address(self, *_: object) -> None: ...
+
+    async def signing_state(self, *_: object) -> None: ...
+
+    async def submit_together(self, requests: Any, **_: object) -> list[TaskOutcome]:
+        self.sent += [(trio.current_time(), request) for request in requests]
+        if not self.mines:
+            await trio.sleep_forever()
+        return [TaskOutcome(request.key, Status.SUCCEEDED) for request in requests]
+
+
+class StubWatcher(SimpleNamespace):
+    @property
+    def head(self) -> Any:
+        return self.chain.ref
+
+
+async def run_member(
+    setting: EpochSetting,
+    chain: Any,
+    seconds: float,
+    snapshot: Snapshot | None = None,
+    me: int = 0,
+    size: int = 4,
+) -> list[TransactionRequest]:
+    """Return what a member sends within some seconds. `chain` stands for all of the chains."""
+    watcher: Any = StubWatcher(chain=chain, index=chain, time=chain.time)
+    watchers, began = {spec.id: watcher for spec in setting.network.chains}, len(chain.sent)
+    setting = replace(setting, members=setting.members[:size])
+    sender = DueCallSender(setting, watchers, chain, me, DecidedFlows(), Metrics())
+    if snapshot is not None:
+        sender.on_final(snapshot)
+    with trio.move_on_after(seconds):
+        await sender.run()
+    return [request for _, request in chain.sent[began:]]
