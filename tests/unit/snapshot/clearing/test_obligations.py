@@ -37,7 +37,7 @@ def test_the_zero_account_takes_no_share_of_a_short_pool_from_rule_set_2(
         balances=SimpleNamespace(spendable=lambda *_: [100]),
         pool=b"pool",
         spec=SimpleNamespace(id=B),
-        context=SimpleNamespace(rules=rules_of(rule_set)),
+        context=SimpleNamespace(rules=rules_of(rule_set), pool_pays=lambda _: True),
     )
     shares = transfer.VenueClearing._payouts(
         clearing, b"venue", {ALICE: 200 * USD, bytes(32): 200 * USD}
