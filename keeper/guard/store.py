@@ -1,9 +1,9 @@
-"""Store guarded accounts, their owners' orders, and rescues in `guard.db`.
+"""Store guarded accounts, their owners' intents and orders, and rescues in `guard.db`.
 
 In table and column names, `ward` means a guarded account.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
@@ -11,6 +11,7 @@ import msgspec
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueState
+from keeper.guard.setup.intent import Intent
 from keeper.guard.unwind.order import SignedOrder
 
 if TYPE_CHECKING:
@@ -31,6 +32,7 @@ _SIGNED_TABLE = """CREATE TABLE guard_signed (
 _OPTIONS_TABLE = """CREATE TABLE guard_order_options (
     account BLOB NOT NULL, purpose TEXT NOT NULL, body BLOB NOT NULL,
     PRIMARY KEY (account, purpose))"""
+_INTENT_TABLE = "CREATE TABLE guard_intent (owner BLOB PRIMARY KEY, body BLOB NOT NULL)"
 _ENDED_TABLE = """CREATE TABLE guard_ended (
     number INTEGER PRIMARY KEY, owner BLOB NOT NULL, digest BLOB NOT NULL UNIQUE,
     block INTEGER NOT NULL, body TEXT NOT NULL)"""
@@ -40,7 +42,7 @@ _ENDED_UNWIND_TABLE = """CREATE TABLE guard_ended_unwind (
 MAX_ENDED = 64
 """The ended orders that are kept for one owner. Each adds a call to a renewal's reading."""
 UNCANCELLED = 0
-"""The block of an ended order whose account was removed without a cancellation."""
+"""The block of an ended order that was taken out of use without a cancellation."""
 _SAVE_SIGNED = "INSERT OR REPLACE INTO guard_signed (account, digest, body) VALUES (?, ?, ?)"
 MAX_SIGNED = 16
 """The protection orders and bridge orders of one account. Each adds calls to every reading."""
@@ -58,6 +60,7 @@ class GuardStore:
         store.table("guard", 1, *_TABLES)
         store.table("guard_signed", 1, _SIGNED_TABLE, added=True)
         store.table("guard_order_options", 1, _OPTIONS_TABLE, added=True)
+        store.table("guard_intent", 1, _INTENT_TABLE, added=True)
         store.table("guard_ended", 1, _ENDED_TABLE, added=True)
         store.table("guard_ended_unwind", 1, _ENDED_UNWIND_TABLE, added=True)
 
@@ -161,17 +164,27 @@ class GuardStore:
         self._edits += 1
 
     def order_options(self, account: GuardedAccount, purpose: str) -> dict[str, Any]:
-        """Return the command's options with which an account's orders were last signed."""
+        """Return the options that release 0.3 stored for an account's `funds` or `sales`."""
         query = "SELECT body FROM guard_order_options WHERE account = ? AND purpose = ?"
         return next(iter(self._read(dict[str, Any], query, account.key, purpose)), {})
 
-    def save_order_options(
-        self, account: GuardedAccount, purpose: str, options: Mapping[str, Any]
-    ) -> None:
-        """Replace the options that `order_options` returns."""
-        row = account.key, purpose, encode(dict(options))
+    def intent(self, owner: bytes) -> Intent | None:
+        """Return an address's intent, if one is stored."""
+        intents = self._read(Intent, "SELECT body FROM guard_intent WHERE owner = ?", owner)
+        return intents[0] if intents else None
+
+    def save_intent(self, intent: Intent) -> None:
+        """Store an address's intent in place of the previous one."""
+        row = intent.owner, encode(intent)
         with self._store.durable() as connection:
-            connection.execute("INSERT OR REPLACE INTO guard_order_options VALUES (?, ?, ?)", row)
+            connection.execute("INSERT OR REPLACE INTO guard_intent VALUES (?, ?)", row)
+        self._edits += 1
+
+    def remove_intent(self, owner: bytes) -> None:
+        """Forget an address's intent."""
+        with self._store.durable() as connection:
+            connection.execute("DELETE FROM guard_intent WHERE owner = ?", (owner,))
+        self._edits += 1
 
     def replace_accounts(
         self, orders: Sequence[tuple[GuardedAccount, "model.SignedProtectOrder[model.Order]"]]

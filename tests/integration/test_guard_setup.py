@@ -200,35 +200,36 @@ async def test_orders_are_printed_signed_copied_replaced_and_cancelled(
         await stage.weth.tx("mint", owner, 5 * ETHER)
         renewal = await keeper(*add[:5], "--funds", "base:USDC")
         assert "warning: USDC on Arbitrum One: No new order uses these funds" in renewal
-        assert "the new orders keep the earlier --executor" in renewal
+        assert standby in str(printed_json(renewal)["requests"])
         assert "leave it out" not in renewal
         renewal = await keeper(*add[:5], "--funds", "base:USDC", "--executor", stranger)
         assert f"to keep it, repeat with --executor {standby}" in renewal.lower()
         await keeper(*add[:5], *key, "--funds", "base:WETH", "--publish", "--max", "40000")
-        (order,) = stored(home)
+        order, swap = stored(home)
+        assert await stage.weth.call("allowance", owner, PROTECT) == swap.terms.limits.total
         assert (order.action, order.terms.executors) == (OrderAction.SUPPLY, ())
         assert order.terms.limits.fee_ppm == 3_000
         query = {"fromBlock": "0x0", "topics": ["0x" + reads.PUBLISHED.hex()]}
-        assert len(await harness.anvil.rpc.call("eth_getLogs", [query])) == 1
+        assert len(await harness.anvil.rpc.call("eth_getLogs", [query])) == 2
         explained = await fresh("guard", "explain", owner, "--home", tmp_path / "standby")
         assert "cancelled" in explained, "the standby's copies were replaced on chain"
         copy.write_text(await keeper("guard", "export", owner))
         await keeper(*take, tmp_path / "standby")
-        assert stored(tmp_path / "standby") == [order]
+        assert stored(tmp_path / "standby") == [order, swap]
         assert "$40,000" in await keeper("guard", "list", "--home", tmp_path / "standby")
 
         # A revocation from another home also ends the options, which may name a stolen keeper.
-        assert "keep the earlier --publish" in await keeper(*add[:5], "--funds", "base:WETH")
+        assert "Anyone." in await keeper(*add[:5], "--funds", "base:WETH")
         await keeper("guard", "revoke", owner, *key, "--home", tmp_path / "standby")
-        assert "keep the earlier" not in await keeper(*add[:5], "--funds", "base:WETH")
+        assert "Anyone." not in await keeper(*add[:5], "--funds", "base:WETH")
         printed = await keeper("guard", "revoke", owner)
         assert "the orders that this keeper had on Base are revoked" in printed
         assert "revoke all" in printed_json(printed)["requests"][0]["text"], "newer ones may exist"
         await keeper(*add[:5], *key, "--funds", "base:WETH")
-        (order,) = stored(home)
+        order, swap = stored(home)
         assert order.terms.executors
-        assert calls.cancel_call(order).data.hex() in await keeper("guard", "remove", owner)
-        assert "cancel 1 earlier order" in await keeper("guard", "remove", owner, *key)
+        assert calls.cancel_call(order, swap).data.hex() in await keeper("guard", "remove", owner)
+        assert "cancel 2 earlier orders" in await keeper("guard", "remove", owner, *key)
 
         # A home without orders also cancels unwind orders, and goes on after a chain without gas.
         pool = stage.aave.pool.raw

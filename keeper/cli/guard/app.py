@@ -30,6 +30,7 @@ from keeper.cli.guard.add import add
 from keeper.cli.guard.backtest import backtest
 from keeper.cli.guard.options import Address, OneVenue
 from keeper.cli.guard.order import deploy_helper, order
+from keeper.cli.guard.remove import remove
 from keeper.common.units import symbol_text
 from keeper.guard.formatting import approx_dollars, duration, ratio
 from keeper.guard.orders.model import Source
@@ -182,7 +183,7 @@ def history(home: Home = Path(), as_json: JsonFlag = False) -> None:
     _print_list(rows, "Rescues", "no rescue was needed yet", as_json)
 
 
-app.command()(orders.remove)
+app.command()(remove)
 app.command()(orders.revoke)
 app.command()(orders.export)
 app.command()(orders.serve)

@@ -1,4 +1,4 @@
-"""`keeper guard revoke`, `remove`, `export` and `serve`: end, copy or execute signed orders."""
+"""`keeper guard revoke`, `export` and `serve`: end, copy or execute signed orders."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -16,9 +16,8 @@ from keeper.chain.evm.client import EvmChain
 from keeper.cli.common import reload
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import print_progress, whole_session_of
-from keeper.cli.common.output import Home, console, print_json, print_rows
-from keeper.cli.guard import groups
-from keeper.cli.guard.options import Address, OneVenue
+from keeper.cli.common.output import Home, console, print_json
+from keeper.cli.guard.options import Address
 from keeper.cli.guard.owner_wallet import (
     DEFAULT_PORT,
     Browser,
@@ -30,20 +29,17 @@ from keeper.cli.guard.owner_wallet import (
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.formatting import chain_name
 from keeper.common.hex_input import parse_address_option, read_address
-from keeper.common.text import printable
 from keeper.common.units import ChainId
 from keeper.guard.discovery.funds import is_contract_wallet
 from keeper.guard.discovery.search import noting, on_each_chain
 from keeper.guard.loans.protocols import BUILT_IN
 from keeper.guard.market import read_outputs
-from keeper.guard.orders import calls, reads
+from keeper.guard.orders import reads
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.copies import exported_accounts, owners_orders
-from keeper.guard.setup.drafts import draft_file, forget_draft
-from keeper.guard.setup.requests import OwnerRequests, by_allowance, unwind_cancel_call
-from keeper.guard.setup.search import Chains
-from keeper.guard.setup.text import date_text
+from keeper.guard.setup.requests import OwnerRequests, by_allowance
+from keeper.guard.setup.search import Chains, stored_intent
 from keeper.guard.setup.wallet import WalletPage, WalletRequest
 from keeper.guard.store import UNCANCELLED, GuardStore
 from keeper.guard.unwind.order import SignedOrder
@@ -57,7 +53,8 @@ REVOCATION_GAS = 100_000
 """About twice the gas of a revocation, because wallets offer more than the current fee."""
 
 
-def _chain_of(guard: GuardContext, account: GuardedAccount) -> ChainId:
+def chain_of(guard: GuardContext, account: GuardedAccount) -> ChainId:
+    """Return the chain of a loan."""
     return ChainId(int(guard.venue(account.venue)["chain"]))
 
 
@@ -79,7 +76,7 @@ def _known_unwinds(
         for account in store.guarded_accounts()
         if account.owner == owner
         and (unwind := store.order(account))
-        and _chain_of(guard, account) == chain
+        and chain_of(guard, account) == chain
     ] + [
         one.order
         for one in store.all_ended(with_uncancelled=True)
@@ -87,7 +84,8 @@ def _known_unwinds(
     ]
 
 
-def _sent_on(request: WalletRequest) -> ChainId:
+def sent_on(request: WalletRequest) -> ChainId:
+    """Return the chain of a transaction."""
     assert isinstance(request.content, BridgeCall)
     return request.content.chain
 
@@ -96,10 +94,10 @@ async def _open_on_readable_chains(
     session: Session, requests: Sequence[WalletRequest], failures: dict[str, str]
 ) -> list[WalletRequest]:
     """Return the requests that are not done yet, in order, without those of a chain that fails."""
-    found, chains = list[WalletRequest](), session.chains(map(_sent_on, requests))
+    found, chains = list[WalletRequest](), session.chains(map(sent_on, requests))
 
     async def check(chain: EvmChain) -> None:
-        local = [one for one in requests if _sent_on(one) == chain.id]
+        local = [one for one in requests if sent_on(one) == chain.id]
         found.extend(await open_requests(session, local, waits=len(chains) == 1))
 
     await on_each_chain(chains, check, failures)
@@ -120,12 +118,15 @@ async def revoke(
     --browser or --key, the transactions are printed. The accounts stay under guard.
     """
     guard, owner = GuardContext(home, whole_session_of), parse_address_option(address, "ADDRESS")
+    with guard.open_database() as store:
+        if (payer := stored_intent(store, owner).payer) != owner:
+            command = f"keeper guard revoke {to_checksum_address(payer)}"
+            print_progress(f"warning: the orders of its payer stay valid until `{command}`")
     wallet, failures = OwnerWallet.of(owner, browser, port, key), dict[str, str]()
     session = guard.session
     covered, allowances = set(guard.settings.endpoints), dict[str, str]()
 
     async def run(chains: Chains, store: GuardStore) -> bool:
-        accounts = [account for account in store.guarded_accounts() if account.owner == owner]
         ask = OwnerRequests(chains, store, owner)
         facts: dict[ChainId, tuple[bytes, bool, int]] = {}
         unwinds: dict[ChainId, list[WalletRequest]] = {}
@@ -148,7 +149,8 @@ async def revoke(
             facts[chain.id] = epoch, is_contract, balance
 
         await on_each_chain(chains, read, failures)
-        stored = [signed.order for signed in owners_orders(store, accounts)]
+        stored = [signed.order for signed in owners_orders(store, store.guarded_accounts())]
+        stored = [order for order in stored if order.terms.owner == owner]
         queued = any(is_contract for _, is_contract, _ in facts.values())
         requests: list[WalletRequest] = []
         removals: list[WalletRequest] = []
@@ -183,10 +185,10 @@ async def revoke(
                     " gas and this keeper has none of its orders"
                 )
         # The page stops at a request that the wallet cannot send, so those come last.
-        requests = sorted(requests + removals, key=lambda one: _sent_on(one) in lacking_gas)
+        requests = sorted(requests + removals, key=lambda one: sent_on(one) in lacking_gas)
         rows = [
             (chain_name(chain), "Your orders there stay valid until you can pay for the gas.")
-            for chain in sorted(lacking_gas.intersection(map(_sent_on, requests)))
+            for chain in sorted(lacking_gas.intersection(map(sent_on, requests)))
         ]
         page = WalletPage(
             "Revoke your orders",
@@ -199,7 +201,7 @@ async def revoke(
             requests = await _open_on_readable_chains(session, requests, failures)
             return await wallet.ask(replace(page, requests=requests), guard.session)
         for request in requests:  # a failure ends only the requests of its own chain
-            if (name := chain_name(_sent_on(request))) not in failures | allowances:
+            if (name := chain_name(sent_on(request))) not in failures | allowances:
                 with noting(allowances if request in removals else failures, name):
                     await wallet.fulfil(replace(page, requests=[request]), guard.session)
         return True
@@ -238,150 +240,6 @@ async def revoke(
             " contract, or for a pool that this home does not know; see"
             " docs/how-to/unwind-orders.md"
         )
-
-
-@asynchronous
-async def remove(
-    address: Address,
-    venue: OneVenue = "",
-    browser: Browser = False,
-    key: KeyFile = None,
-    port: Port = DEFAULT_PORT,
-    home: Home = Path(),
-) -> None:
-    """Stop guarding an account. A rescue that is under way is still completed.
-
-    Its orders stay valid until they are cancelled on chain. With --browser or --key, the command
-    does that first; otherwise it prints the transactions.
-    """
-    guard, owner = GuardContext(home, whole_session_of), parse_address_option(address, "ADDRESS")
-    with guard.open_database() as store:
-        if _was_removed(guard, store, owner, guard.section(venue)):
-            wallet = OwnerWallet.of(owner, browser, port, key)
-            with guard.user_errors():
-                await _cancel_again(guard, store, owner, wallet)
-            return
-        account = guard.account(address, venue)
-        wallet = OwnerWallet.of(owner, browser, port, key)
-        others = [other for other in store.guarded_accounts() if other.key != account.key]
-        shared, unwind = owners_orders(store, others), store.order(account)
-        orders = [one.order for one in owners_orders(store, [account]) if one not in shared]
-
-        async def cancel() -> None:
-            chains = guard.session.chains()
-            ask = OwnerRequests(chains, store, account.owner)
-            requests, unchecked = await _undone(guard.session, store, owner)
-            if unchecked:
-                console(err=True).print(printable(f"warning: {unchecked}"), markup=False)
-            deploying = {
-                chain
-                for chain in chains
-                if any(request.content == calls.deploy_call(chain) for request in requests)
-            }
-            requests += ask.cancellations(orders, deploying)
-            if unwind:
-                requests.append(ask.unwind_cancellation(_chain_of(guard, account), unwind))
-            page = WalletPage(
-                "Cancel your orders", f"They protect your position at {account.venue}.", [],
-                requests, to_checksum_address(account.owner),
-            )  # fmt: skip
-            await wallet.fulfil(page, guard.session)
-
-        if wallet.is_present:
-            with guard.user_errors():
-                await cancel()
-        else:  # a repeated command can still cancel them
-            store.end_signed(orders, UNCANCELLED)
-            if unwind and account.venue in guard.settings.venues:
-                store.end_unwind(_chain_of(guard, account), unwind, UNCANCELLED)
-        store.remove_account(account)
-        forget_draft(draft_file(guard, account.owner), [account.venue])
-        groups.drop_groups(store, lambda pair: any(leg.account == account.key for leg in pair.legs))
-    console().print(f"{to_checksum_address(account.owner)} is no longer under guard")
-    if not wallet.is_present and (orders or unwind):
-        transactions = [
-            calls.cancel_call(*(one for one in orders if one.terms.chain == chain))
-            for chain in dict.fromkeys(order.terms.chain for order in orders)
-        ]
-        until = [order.terms.until for order in orders]
-        if unwind:
-            row = guard.settings.venues.get(account.venue, {})
-            transactions.append(unwind_cancel_call(ChainId(row.get("chain", 0)), unwind))
-            until.append(unwind.order.until)
-        _offer_cancellation(transactions, max(until))
-
-
-def _was_removed(guard: GuardContext, store: GuardStore, owner: bytes, venue: str) -> bool:
-    """Return whether an owner has ended orders, and no account at a venue or, without one, at all.
-
-    Raises:
-        ConfigError: the venue is unknown.
-    """
-    venues = [account.venue for account in store.guarded_accounts() if account.owner == owner]
-    is_guarded = venue in venues if venue else bool(venues)
-    if is_guarded or all(one.owner != owner for one in store.all_ended(with_uncancelled=True)):
-        return False
-    if venue and not guard.is_exchange(venue):
-        guard.venue(venue)
-    return True
-
-
-async def _undone(
-    session: Session, store: GuardStore, owner: bytes, *, with_uncancelled: bool = False
-) -> tuple[list[WalletRequest], str]:
-    """Return the cancellations that a reorg has undone, and which chains could not be checked."""
-    ask = OwnerRequests(chains := session.chains(), store, owner)
-    ended = store.all_ended(with_uncancelled=with_uncancelled)
-    requests, failures = list[WalletRequest](), dict[str, str]()
-
-    async def check(chain: EvmChain) -> None:
-        read = partial(ask.repeated_cancellations, chain.id, ended)
-        requests.extend(await session.step(read, chain=chain.id, waits=len(chains) == 1))
-
-    await on_each_chain(chains, check, failures)
-    return requests, "; ".join(
-        f"earlier cancellations on {chain} were not checked: {cause}"
-        for chain, cause in failures.items()
-    )
-
-
-async def _cancel_again(
-    guard: GuardContext, store: GuardStore, owner: bytes, wallet: OwnerWallet
-) -> None:
-    """Cancel the orders of removed accounts that are still valid, or valid again after a reorg."""
-    address = to_checksum_address(owner)
-    requests, unchecked = await _undone(guard.session, store, owner, with_uncancelled=True)
-    used = sorted(set(map(_sent_on, requests)))
-    is_contract = partial(is_contract_wallet, owner=owner)
-    are_contracts = [await guard.session.read(chain, is_contract) for chain in used]
-    page = WalletPage(
-        "Cancel your orders",
-        "This keeper no longer uses them, but they are valid.",
-        [],
-        requests,
-        address,
-        queued=any(are_contracts),
-    )
-    is_done = await wallet.fulfil(page, guard.session)
-    if unchecked:
-        raise UnreachableError(unchecked, remedy="repeat the command")
-    if is_done:
-        left = ", ".join(one.venue for one in store.guarded_accounts() if one.owner == owner)
-        state = f"is under guard only at {left}" if left else "is not under guard"
-        console().print(f"{address} {state}. The cancellations that this home saw are in effect.")
-
-
-def _offer_cancellation(transactions: Sequence[BridgeCall], until: int) -> None:
-    print_rows(
-        f"Its orders stay valid until {date_text(until)}. To cancel them, the owner sends",
-        [
-            (
-                f"on {chain_name(call.chain)}",
-                f"0x{call.data.hex()} to {to_checksum_address(call.to)}",
-            )
-            for call in transactions
-        ],
-    )
 
 
 def export(address: Address, home: Home = Path()) -> None:

@@ -115,6 +115,15 @@ async def is_contract_wallet(chain: EvmChain, owner: bytes) -> bool:
     return bool(code) and not code.startswith(_DELEGATION)
 
 
+async def wallet_owners(chain: EvmChain, wallet: bytes) -> list[bytes]:
+    """Return the owners that a Safe or a proxy such as DSProxy reports; none for other accounts."""
+    reads = [Call(wallet, calldata(function)) for function in ("getOwners()", "owner()")]
+    several, single = await read_outputs(chain, reads)
+    words = several[64:] or single[:32]  # an array begins with its offset and its length
+    owners = [words[start + 12 : start + 32] for start in range(0, len(words) - 31, 32)]
+    return list(filter(any, owners))
+
+
 async def find_funds(
     session: Session,
     sections: Mapping[str, Section],
@@ -122,12 +131,15 @@ async def find_funds(
     named: Mapping[ChainId, Collection[bytes]],
     dollars: Collection[tuple[ChainId, bytes]] = (),
     earlier: Collection[tuple[ChainId, bytes]] = (),
+    *,
+    in_events: bool = True,
 ) -> FoundFunds:
     """Return an owner's funds.
 
     `named` has further tokens or vaults to read on each chain. Those among `dollars` count as one
     dollar if no oracle has their price, as the built-in stablecoins do. `earlier` has the vaults of
-    the owner's orders, which may be gifts like those that Morpho's API lists.
+    the owner's orders, which may be gifts like those that Morpho's API lists. Without
+    `in_events`, no vault is searched in past events.
     """
     found = FoundFunds()
 
@@ -152,7 +164,7 @@ async def find_funds(
                     find = partial(morpho_api.find_morpho_vaults, url, chain.id, owner)
                     listed += await session.step(find)
         with noting(found.failures, part := f"other vaults on {known.chain_name(chain.id)}"):
-            logs = await logs_about(session, chain, _DEPOSIT_TOPIC, owner)
+            logs = await logs_about(session, chain, _DEPOSIT_TOPIC, owner) if in_events else ()
             for log in list({log.address: log for log in logs}.values())[-MAX_DEPOSITS:]:
                 with noting(found.failures, part):
                     if await step(_is_own, log, owner):

@@ -1,6 +1,6 @@
 """Find an owner's loans at the configured venues and at the known deployments."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -17,7 +17,7 @@ from keeper.guard.discovery.search import (
     venues_on,
 )
 from keeper.guard.loans.protocols import lending_protocol
-from keeper.guard.market import LendingProtocol, read_position
+from keeper.guard.market import LendingMarket, LendingProtocol, read_outputs
 from keeper.guard.position import Position
 from keeper.transactions.session import Session
 from keeper.venues import morpho_api
@@ -28,40 +28,76 @@ from keeper.venues.settings import venues_of
 
 @dataclass(slots=True)
 class FoundLoans:
-    """The positions with debt by their `--venue`, and why a chain or venue was not read."""
+    """The positions with debt by owner and `--venue`, and why a chain or venue was not read."""
 
-    loans: dict[str, Position] = field(default_factory=dict)
+    loans: dict[tuple[bytes, str], Position] = field(default_factory=dict)
     failures: dict[str, str] = field(default_factory=dict)
 
+    def of(self, owner: bytes) -> dict[str, Position]:
+        """Return one owner's loans by `--venue`, the largest first."""
+        return {venue: loan for (who, venue), loan in self.loans.items() if who == owner}
 
-async def find_loans(session: Session, sections: Mapping[str, Section], owner: bytes) -> FoundLoans:
-    """Return an owner's loans, the largest first."""
-    found = FoundLoans()
 
-    async def search_venue(chain: EvmChain, name: str, row: Section) -> None:
+async def find_loans(
+    session: Session,
+    sections: Mapping[str, Section],
+    owners: Sequence[bytes],
+    skipped: Collection[tuple[bytes, str]] = (),
+    markets: dict[str, LendingMarket] | None = None,
+) -> FoundLoans:
+    """Return some owners' loans. A market is read for all of them at once.
+
+    Args:
+        session: has the chains.
+        sections: the configured venues.
+        owners: the addresses.
+        skipped: the (owner, venue) that need not be read.
+        markets: by venue, those of earlier searches, whose caches save requests. It is filled in.
+    """
+    found, opened = FoundLoans(), {} if markets is None else markets
+
+    async def search_venue(chain: EvmChain, name: str, row: Section, now_s: int) -> None:
         protocol = lending_protocol(str(row.get("kind")))
         if protocol is None:
             return
         spec = venues_of({name: row}, "keeper.toml")[0].parsed
-        for market_id in await _market_ids(session, chain, protocol, row, spec, owner):
+        used = await _market_ids(session, chain, protocol, row, spec, owners)
+        for market_id in dict.fromkeys(market_id for _, market_id in used):
             venue = f"{name}/0x{market_id.hex()}" if market_id else name
+            asked = [o for o in owners if (o, market_id) in used and (o, venue) not in skipped]
+            if not asked:
+                continue
             with noting(found.failures, venue):
-                read = partial(read_position, protocol.open(spec, chain, market_id), owner)
-                position = await session.step(read, chain=chain.id)
-                if position.debts:
-                    found.loans[venue] = position
+                market = opened.setdefault(venue, protocol.open(spec, chain, market_id))
+                read = partial(_positions, market, asked, now_s)
+                for position in await session.step(read, chain=chain.id):
+                    if isinstance(position, str):
+                        found.failures[venue] = position
+                    elif position.debts:
+                        found.loans[position.owner, venue] = position
 
     async def search(chain: EvmChain) -> None:
-        await session.step(chain.head, chain=chain.id)  # a chain that is down is named only once
+        head = await session.step(chain.head, chain=chain.id)  # a chain that is down is named once
         for name, row in (
             await session.read(chain.id, partial(venues_on, sections=sections))
         ).items():
             with noting(found.failures, name):
-                await search_venue(chain, name, row)
+                await search_venue(chain, name, row, head.timestamp)
 
     await on_each_chain(session.chains(), search, found.failures)
     found.loans = dict(sorted(found.loans.items(), key=lambda loan: (-loan[1].debt, loan[0])))
     return found
+
+
+async def _positions(
+    market: LendingMarket, owners: Sequence[bytes], now_s: int
+) -> list[Position | str]:
+    await market.refresh(owners, now_s)
+    while True:
+        outputs = await read_outputs(market.chain, market.reads(owners))
+        positions = market.positions(owners, outputs, now_s)
+        if not await market.refresh(owners, now_s):
+            return positions
 
 
 async def _market_ids(
@@ -70,20 +106,26 @@ async def _market_ids(
     protocol: LendingProtocol,
     row: Section,
     spec: Any,
-    owner: bytes,
-) -> Sequence[bytes]:
+    owners: Sequence[bytes],
+) -> list[tuple[bytes, bytes]]:
+    """Return (owner, market id) of the markets in which an owner may have a loan."""
     if not protocol.has_markets:
-        return (b"",)
+        return [(owner, b"") for owner in owners]
+    used: list[tuple[bytes, bytes]] = []
     if isinstance(spec, MorphoSpec):
         # Most endpoints refuse a query over all blocks, so Morpho's API comes first.
         if known_name(row):
             with suppress(RemoteFault):
-                url = morpho_api.MORPHO_API
-                find = partial(morpho_api.find_morpho_markets, url, chain.id, owner)
-                return await session.step(find, waits=False)
-        logs = await logs_about(session, chain, BORROW_TOPIC, owner, spec.blue)
-        return list(dict.fromkeys(log.topics[1] for log in logs))
+                for owner in owners:
+                    url = morpho_api.MORPHO_API
+                    find = partial(morpho_api.find_morpho_markets, url, chain.id, owner)
+                    used += [(owner, one) for one in await session.step(find, waits=False)]
+                return used
+        logs = await logs_about(session, chain, BORROW_TOPIC, *owners, contract=spec.blue)
+        return [(log.topics[2][12:], log.topics[1]) for log in logs]
     if protocol.survey is None:
         raise ValueError("its plug-in cannot list an owner's markets")
-    survey = partial(protocol.survey, spec, chain, owner, (), "")
-    return (await session.step(survey, chain=chain.id)).market_ids
+    for owner in owners:
+        survey = partial(protocol.survey, spec, chain, owner, (), "")
+        used += [(owner, one) for one in (await session.step(survey, chain=chain.id)).market_ids]
+    return used

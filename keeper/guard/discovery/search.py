@@ -59,14 +59,15 @@ async def code_at(chain: EvmChain, address: bytes) -> bytes:
 
 
 async def logs_about(
-    session: Session, chain: EvmChain, event: bytes, owner: bytes, contract: bytes = b""
+    session: Session, chain: EvmChain, event: bytes, *owners: bytes, contract: bytes = b""
 ) -> tuple[Log, ...]:
-    """Return all logs of an event whose second indexed argument is the owner, in one query.
+    """Return all logs of an event whose second indexed argument is an owner, in one query.
 
     Raises:
         RemoteFault: no endpoint allows so wide a query.
     """
-    topics = [codec.to_hex(event), None, codec.to_hex(bytes(12) + owner)]
+    words = [codec.to_hex(bytes(12) + owner) for owner in owners]
+    topics = [codec.to_hex(event), None, words if len(words) > 1 else words[0]]
     address = {"address": codec.to_hex(contract)} if contract else {}
 
     async def query(first: str) -> tuple[Log, ...]:

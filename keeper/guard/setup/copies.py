@@ -17,8 +17,9 @@ from keeper.guard.orders.model import Order, ProtectionOrder, SignedProtectOrder
 from keeper.guard.orders.typed_data import digest, dumps, loads
 from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.setup.grant import purpose_of
-from keeper.guard.setup.search import loan_of
+from keeper.guard.setup.facts import is_sale
+from keeper.guard.setup.intent import LoanIntent
+from keeper.guard.setup.search import loan_of, stored_intent
 from keeper.guard.setup.text import date_text
 from keeper.guard.store import GuardStore
 
@@ -45,14 +46,15 @@ class ExportedAccount(msgspec.Struct, frozen=True):
 def owners_orders(
     store: GuardStore, accounts: Sequence[GuardedAccount]
 ) -> list[SignedProtectOrder[Order]]:
-    """Return the orders that the accounts' owners have signed, each once."""
+    """Return the orders that the accounts' owners and payers have signed, each once."""
     stored = store.signed_orders()
+    payers = {one.owner: intent.payer for one in accounts if (intent := store.intent(one.owner))}
     return list(
         dict.fromkeys(
             signed
             for account in accounts
             for signed in stored.get(account.key, ())
-            if signed.order.terms.owner == account.owner
+            if signed.order.terms.owner in (account.owner, payers.get(account.owner))
         )
     )
 
@@ -103,8 +105,10 @@ def read_orders(
             row.venue: (row.settings, [loads(json.dumps(order)) for order in row.orders])
             for row in msgspec.json.decode(text, type=list[ExportedAccount])
         }
-        signers = {one.order.terms.owner for _, orders in by_venue.values() for one in orders}
-        if signers != {owner}:
+        orders = [one.order for _, some in by_venue.values() for one in some]
+        loans = [order for order in orders if isinstance(order, ProtectionOrder)]
+        payers = {order.terms.owner for order in loans if order.loan.borrower == owner}
+        if not orders or {order.terms.owner for order in orders} - {owner, *payers}:
             raise ValueError(f"its orders are not those of {to_checksum_address(owner)}")
     except (OSError, ValueError, RecursionError, msgspec.DecodeError) as error:
         raise ConfigError(
@@ -147,14 +151,27 @@ def usable_copies(
     return usable
 
 
+def _purpose_of(order: Order) -> object:
+    """Return what a new order must share with an account's earlier ones to replace them."""
+    funds = order.terms.funds
+    if isinstance(order, ProtectionOrder) and is_sale(order):
+        return funds.asset, order.action
+    return "funds"
+
+
 def save_copies(
     store: GuardStore, account: GuardedAccount, orders: Sequence[SignedProtectOrder[Order]]
 ) -> None:
     """Store copied orders in place of the account's earlier ones for the same purposes."""
-    purposes = {purpose_of(signed.order) for signed in orders}
+    purposes = {_purpose_of(signed.order) for signed in orders}
     earlier = [signed.order for signed in owners_orders(store, [account])]
-    store.remove_signed(account, *(digest(one) for one in earlier if purpose_of(one) in purposes))
+    store.remove_signed(account, *(digest(one) for one in earlier if _purpose_of(one) in purposes))
     try:
         store.save_signed(account, *orders)
     except ValueError as error:
         raise ConfigError(str(error), where="--orders") from error
+    # Without choices of its own, the account takes those that the copies show.
+    chosen = LoanIntent(daily_limit=account.settings.daily_limit)
+    intent = stored_intent(store, account.owner).with_loans({account.venue: chosen})
+    payers = (one.order.terms.owner for one in orders if not is_sale(one.order))
+    store.save_intent(msgspec.structs.replace(intent, payer=next(payers, intent.payer)))

@@ -1,12 +1,13 @@
 """Have an owner's wallet grant the planned orders, and publish them if the owner wants."""
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from eth_utils.address import to_checksum_address
+from msgspec import structs
 
 from keeper.bridges.port import BridgeCall
 from keeper.common.clock import CLOCK
@@ -14,15 +15,19 @@ from keeper.guard.formatting import approx_dollars
 from keeper.guard.history import DAY_S
 from keeper.guard.orders import calls
 from keeper.guard.orders.funding.published import LOOKBACK_S
-from keeper.guard.orders.model import Order, ProtectionOrder, SignedProtectOrder, Source
+from keeper.guard.orders.model import Order, ProtectionOrder, SignedProtectOrder
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup import text as order_text
 from keeper.guard.setup.context import GuardContext
+from keeper.guard.setup.difference import OrderPlan
 from keeper.guard.setup.drafts import DRAFT_S, PUBLISHED_KEY, draft_file, read_draft, write_draft
+from keeper.guard.setup.facts import is_sale, is_stop_loss
+from keeper.guard.setup.intent import Sale
 from keeper.guard.setup.plan import PlannedOrder
+from keeper.guard.setup.records import save_accounts, save_choices
 from keeper.guard.setup.requests import OwnerRequests, by_allowance
-from keeper.guard.setup.search import Chains, OrderPlan
+from keeper.guard.setup.search import Chains
 from keeper.guard.setup.wallet import Wallet, WalletPage, WalletRequest
 from keeper.guard.store import GuardStore
 from keeper.settings import keys
@@ -36,15 +41,8 @@ PUBLISH_GAS = 200_000
 _STORED = "Your keeper has stored the new orders."
 
 
-async def grant_orders(
-    guard: GuardContext,
-    plan: OrderPlan,
-    wallet: Wallet,
-    *,
-    publish: bool,
-    on_stored: Callable[[], None] = lambda: None,
-) -> bool:
-    """Get a plan's orders signed, approved and stored. Return False if requests were only printed.
+async def grant_orders(guard: GuardContext, plan: OrderPlan, wallet: Wallet) -> bool:
+    """Store a plan's accounts, orders and intent. Return False if requests were only printed.
 
     Replaced orders are cancelled only after the new ones are stored. A Safe's requests and printed
     ones may be sent when no command runs, so their cancellations are asked for separately.
@@ -54,26 +52,18 @@ async def grant_orders(
     """
     session = guard.session
     with guard.open_database() as store:
-        for account in {planned.account for planned in plan.keeper_orders}:
-            stored = store.signed_orders().get(account.key, ())
-            earlier = [one.order for one in stored if one.order.terms.owner == guard.address]
-            store.remove_signed(account, *map(digest, earlier))
-        for planned in plan.keeper_orders:
-            store.save_signed(planned.account, SignedProtectOrder(planned.order))
-        if not plan.orders:
-            return True
-        draft = draft_file(guard, plan.planners[0].payer)
-        plan = replace(plan, orders=_drafted(draft, plan))
-
-        owner, postponed, chains = plan.planners[0].payer, list[Order](), session.chains()
+        save_accounts(store, plan.intent, [planner.account for planner in plan.planners])
+        owner, postponed, chains = plan.facts.signer, list[Order](), session.chains()
+        plan = resumed(plan, draft := draft_file(guard, owner))
+        published = [one.order for one in plan.orders if _is_published(plan, one)]
 
         async def grant() -> bool:
             ask = OwnerRequests(chains, store, owner)
             requests, ending, changes = await _requests(guard, plan, ask, store)
             for name, text in changes:
                 session.report(f"warning: {name}: {text}")
-            if wallet.is_present and not plan.is_queued:
-                requests += ask.cancellations(ending, {o.order.terms.chain for o in plan.orders})
+            if wallet.is_present and plan.orders and not plan.is_queued:
+                requests += ask.cancellations(ending, {o.order.terms.chain for o in plan.standing})
             else:
                 postponed[:] = ending
             unpaid = (
@@ -81,28 +71,33 @@ async def grant_orders(
                 if plan.is_queued
                 else []
             )
-            page = _page(plan, guard.address, [r for r in requests if r not in unpaid], changes)
-            if not await wallet.fulfil(page, session):
-                return False
-            on_stored()
+            if requests:
+                page = _page(plan, guard.address, [r for r in requests if r not in unpaid], changes)
+                if not await wallet.fulfil(page, session):
+                    return False
+            save_choices(store, plan, session.report)
             advice = " Your contract wallet holds too little, so use another account."
             unpaid = [replace(request, text=request.text + advice) for request in unpaid]
             for request in unpaid:
                 text = f"warning: the keeper's account {to_checksum_address(guard.address)} needs"
-                text += f" gas{', also to publish the orders' * publish}. {request.text}"
+                text += f" gas{', also to publish the orders' * bool(published)}. {request.text}"
                 session.report(text)
             if unpaid and postponed:  # the cancellations do not wait for the keeper's gas
                 if not await cancel():
                     return False
                 postponed.clear()
-            page = WalletPage("Send gas to your keeper", _STORED, [], unpaid, page.account)
+            page = WalletPage(
+                "Send gas to your keeper", _STORED, [], unpaid, to_checksum_address(owner)
+            )
             return await wallet.without_signatures().fulfil(page, session)
 
         async def cancel() -> bool:
             requests = OwnerRequests(chains, store, owner).cancellations(postponed)
-            session.report("note: the new orders are stored")
+            if plan.orders:
+                session.report("note: the new orders are stored")
+            intro = _STORED if plan.orders else "No loan needs them any longer."
             page = WalletPage(
-                "Cancel your earlier orders", _STORED, [], requests, to_checksum_address(owner),
+                "Cancel your earlier orders", intro, [], requests, to_checksum_address(owner),
                 plan.is_queued,
             )  # fmt: skip
             return await wallet.without_signatures().fulfil(page, session)
@@ -113,10 +108,26 @@ async def grant_orders(
         for account, order in _replaced(plan, store):
             if order not in postponed:  # it is not cancelled, because another loan uses it
                 store.remove_signed(account, digest(order))
-        if publish:
-            await _publish(guard, store, draft, [planned.order for planned in plan.orders])
+        if published:
+            await _publish(guard, store, draft, published)
         with guard.user_errors():
-            return not postponed or await cancel()
+            if postponed and not await cancel():
+                return False
+        for loan in plan.facts.loans:
+            if plan.intent.of(loan.account.venue).excluded:
+                store.remove_account(loan.account)
+        return True
+
+
+def _is_published(plan: OrderPlan, planned: PlannedOrder) -> bool:
+    sale = _sale_of(plan, planned)
+    return (sale or plan.intent.of(planned.account.venue)).terms.publish
+
+
+def _sale_of(plan: OrderPlan, planned: PlannedOrder) -> Sale | None:
+    job = planned.funds.symbol, is_stop_loss(planned.order)
+    sales = plan.intent.of(planned.account.venue).sales if is_sale(planned.order) else ()
+    return next((one for one in sales if (one.collateral, bool(one.stop_loss)) == job), None)
 
 
 async def _unaffordable(
@@ -132,55 +143,57 @@ async def _unaffordable(
     ]
 
 
-def _drafted(path: Path, plan: OrderPlan) -> list[PlannedOrder]:
-    """Return a plan's orders as an unfinished run with the same options made them; store them."""
+def resumed(plan: OrderPlan, path: Path) -> OrderPlan:
+    """Return a plan with the orders of an unfinished run for the same choices; write the draft."""
+    options = {planner.account.venue: planner.options for planner in plan.planners}
 
     def name(planned: PlannedOrder) -> str:
-        terms, planner = planned.order.terms, plan.planners[0]
-        parts = planned.account, planner.options, terms.epoch, terms.funds.approved_token
-        return f"{planned.account.venue}\n{order_text.order_title(planned)} {parts}"
+        terms, account = planned.order.terms, planned.account
+        limit = plan.intent.of(account.venue).daily_limit  # a fitted limit moves with the prices
+        settings = structs.replace(account.settings, daily_limit=limit)
+        choices = _sale_of(plan, planned) or options[account.venue]
+        account = structs.replace(account, settings=settings)
+        parts = account, choices, terms.epoch, terms.funds.approved_token
+        return f"{account.venue}\n{order_text.order_title(planned)} {parts}"
 
-    earlier = read_draft(path)
     # An order's salt is the time at which it was planned.
-    oldest = CLOCK.unix() - min(DRAFT_S, plan.planners[0].options.days * 86_400 // 2)
-    earlier = {key: order for key, order in earlier.items() if order.terms.salt > oldest}
-    orders = [replace(one, order=earlier.get(name(one), one.order)) for one in plan.orders]
+    earlier = {
+        key: order
+        for key, order in read_draft(path).items()
+        if CLOCK.unix() - order.terms.salt
+        < min(DRAFT_S, (order.terms.until - order.terms.salt) // 2)
+    }
+
+    def drafted(planned: PlannedOrder) -> PlannedOrder:
+        order = earlier.get(name(planned), planned.order)
+        is_outgrown = 3 * order.terms.limits.daily < 2 * planned.order.terms.limits.daily
+        return planned if is_outgrown else replace(planned, order=order)
+
+    unfinished = [one for one in plan.kept if one.order in earlier.values()]
+    orders = [*unfinished, *map(drafted, plan.orders)]
     # The orders of other loans stay, because this run may have failed to find those loans.
-    venues = {planner.account.venue for planner in plan.planners}
-    draft = {key: one for key, one in earlier.items() if key.partition("\n")[0] not in venues}
-    draft |= {name(one): one.order for one in orders}
-    write_draft(path, draft)
-    return orders
-
-
-def purpose_of(order: Order) -> object:
-    """Return what a new order must share with an account's earlier ones to replace them."""
-    funds = order.terms.funds
-    if isinstance(order, ProtectionOrder) and funds.source is Source.COLLATERAL:
-        return funds.asset, order.action
-    return "funds"
+    draft = {key: one for key, one in earlier.items() if key.partition("\n")[0] not in options}
+    if orders:
+        write_draft(path, draft | {name(one): one.order for one in orders})
+    return replace(plan, orders=orders, kept=[one for one in plan.kept if one not in unfinished])
 
 
 def _stored_orders(plan: OrderPlan, store: GuardStore) -> list[tuple[GuardedAccount, Order]]:
     """Return the owner's stored orders on the chains that were read, each with its account."""
-    first, stored = plan.planners[0], store.signed_orders()
+    facts, stored = plan.facts, store.signed_orders()
     return [
         (account, signed.order)
         for account in store.guarded_accounts()
         for signed in stored.get(account.key, ())
-        if signed.order.terms.owner == first.payer and signed.order.terms.chain in first.epochs
+        if signed.order.terms.owner == facts.signer and signed.order.terms.chain in facts.epochs
     ]
 
 
 def _replaced(plan: OrderPlan, store: GuardStore) -> list[tuple[GuardedAccount, Order]]:
-    """Return those of `_stored_orders` that a new order of the same account replaces."""
-    new = [planned.order for planned in plan.orders]
-    purposes = {(planned.account.key, purpose_of(planned.order)) for planned in plan.orders}
-    return [
-        (account, order)
-        for account, order in _stored_orders(plan, store)
-        if order not in new and (account.key, purpose_of(order)) in purposes
-    ]
+    """Return those of `_stored_orders` that the plan ends."""
+    ending = {(account.key, order) for account, order in plan.ending}
+    ending -= {(planned.account.key, planned.order) for planned in plan.orders}
+    return [held for held in _stored_orders(plan, store) if (held[0].key, held[1]) in ending]
 
 
 async def _requests(
@@ -190,20 +203,20 @@ async def _requests(
 
     The orders to cancel include any whose cancellation a reorg has undone.
     """
-    found, new = plan.planners[0].found, [planned.order for planned in plan.orders]
+    found, new = plan.facts.found, [planned.order for planned in plan.orders]
     step, undone = guard.session.step, list[Order]()
-    for chain in plan.planners[0].epochs:
+    for chain in plan.facts.epochs:
         undone += await step(partial(ask.review_orders, chain), chain=chain)
     replaced = _replaced(plan, store)
     kept = new + [held[1] for held in _stored_orders(plan, store) if held not in replaced]
     requests, estimates = [], stored_gas_estimates(guard.settings.store_file)
-    for chain in dict.fromkeys(order.terms.chain for order in new):
+    for chain in dict.fromkeys(one.order.terms.chain for one in plan.standing):
         local = [planned for planned in plan.orders if planned.order.terms.chain == chain]
         requests.append(ask.deployment(chain))
         for sharing in by_allowance([one for one in kept if one.terms.chain == chain]).values():
-            if planned := next((one for one in local if one.order in sharing), None):
+            if planned := next((one for one in plan.standing if one.order in sharing), None):
                 requests += await step(partial(ask.approval, planned, sharing), chain=chain)
-        if found.is_contract[chain]:
+        if local and found.is_contract[chain]:
             requests.append(ask.presignature(local))
         else:
             for order in dict.fromkeys(one.order for one in local):
@@ -211,16 +224,20 @@ async def _requests(
         gas = partial(ask.gas, chain, guard.address, kept, estimates)
         requests.append(await step(gas, chain=chain))
     ending = list(dict.fromkeys(order for _, order in replaced if order not in kept))
+    undone += [order for loan in plan.facts.loans for order in loan.retired]
     undone = [order for order in undone if order not in kept]
-    sales = [one for one in kept if one not in new and purpose_of(one) != "funds"]
-    return requests, ending + undone, order_text.renewal_rows(new, ending, sales, found.funds)
+    renewed = {planned.account.key for planned in plan.orders}
+    lost = [order for account, order in replaced if order in ending and account.key in renewed]
+    standing = [planned.order for planned in plan.standing]
+    sales = [one for one in kept if new and one not in new and is_sale(one)]
+    return requests, ending + undone, order_text.renewal_rows(standing, lost, sales, found.funds)
 
 
 def _page(
     plan: OrderPlan, keeper: bytes, requests: Sequence[WalletRequest], changes: order_text.Rows
 ) -> WalletPage:
     first = plan.planners[0]
-    distinct = list({planned.order: planned for planned in plan.orders}.values())
+    distinct = list({planned.order: planned for planned in plan.standing}.values())
     accounts = [
         order_text.loan_row(planner.position)
         if planner.position

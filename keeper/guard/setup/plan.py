@@ -5,7 +5,7 @@ token that arrives gets a protection order.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from decimal import Context, Decimal
 
 from msgspec import structs
@@ -32,13 +32,16 @@ from keeper.guard.orders.model import (
     Source,
     Terms,
 )
-from keeper.guard.position import Position, TokenPosition, find_token, to_unwind
+from keeper.guard.position import Position, TokenPosition, find_token
 from keeper.guard.rescue import GuardedAccount
+from keeper.guard.sale_cover import default_slippage_ppm
+from keeper.guard.setup.facts import ENDED_PPM
+from keeper.guard.setup.intent import AUTO_FUNDS
 from keeper.guard.setup.routes import OrderRoute
 
 OPEN_FEE_PPM, OPEN_FIXED_FEE = 3_000, 2 * USD
 """The default fee of an order that others may execute. It pays a rollup's gas on a calm day."""
-AUTO_FUNDS = "auto"
+DEFAULT_SLIPPAGE_PPM = 10_000
 TOTAL_DAYS = 3
 """By default an order may use its daily limit this often, and no larger approval is asked for."""
 MAX_CHOSEN, DUST_DIVISOR = 3, 100
@@ -69,6 +72,7 @@ class OrderOptions:
         days: until the orders expire.
         sell: the symbol of the collateral that may be sold.
         stop_loss: the price in the debt's token at which it is sold, or 0.
+        fits_slippage: a sale of a collateral's token may lose a part of the loan's penalty instead.
     """
 
     funds: tuple[str, ...]
@@ -82,6 +86,7 @@ class OrderOptions:
     days: int
     sell: str
     stop_loss: Decimal
+    fits_slippage: bool = field(default=False, repr=False)  # drafts are stored under the `repr`
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,10 +115,11 @@ class OrderPlanner:
         account, options: the account and the owner's choices.
         position, loan: its loan, and the contract's name for it. Both are None at an exchange.
         found: the funds of the payer, who signs the orders.
-        payer: the account's owner, or this keeper's guard account.
+        payer: the account's owner, another wallet, or this keeper's guard account.
         routes: the bridges to the account.
         epochs: the payer's epoch on each chain that answered.
         now_s: unix seconds.
+        share_ppm: the account's share of the funds, which the payer's loans divide by their debt.
     """
 
     account: GuardedAccount
@@ -125,6 +131,16 @@ class OrderPlanner:
     routes: Sequence[OrderRoute]
     epochs: Mapping[ChainId, int]
     now_s: int
+    share_ppm: int = PPM
+
+    def with_limit(self, daily_limit: int) -> "OrderPlanner":
+        """Return the planner for another daily limit."""
+        settings = structs.replace(self.account.settings, daily_limit=daily_limit)
+        return replace(self, account=structs.replace(self.account, settings=settings))
+
+    def share_of(self, funds: OwnerFunds) -> int:
+        """Return the µUSD of some funds that this account can count on."""
+        return funds.value * self.share_ppm // PPM
 
     def obstacle(self, funds: OwnerFunds) -> str:
         """Return why no order can use some funds for this account, or an empty string."""
@@ -139,7 +155,7 @@ class OrderPlanner:
             return f"no oracle has a price of {funds.asset.symbol}"
         if position is not None and funds.chain == position.chain:
             return "" if self._use(funds) else f"no oracle on {here} prices it and the debt"
-        route, is_contract = self._route(funds), self.found.is_contract
+        route, is_contract = self.route(funds), self.found.is_contract
         if route is None:
             return (
                 f"no CCTP or Across bridge takes {funds.asset.symbol} from {here} to this account"
@@ -155,28 +171,32 @@ class OrderPlanner:
                 f"the address is a contract wallet on {chain_name(present)} and does not exist on"
                 f" {chain_name(absent)}; deploy the same wallet there first"
             )
-        arrival = self._balance(position.chain, route.arrives)
+        arrival = self.balance(position.chain, route.arrives)
         if arrival is None or arrival.asset.decimals != funds.asset.decimals:
             return f"the token that arrives on {chain_name(position.chain)} has other decimals"
         return self.obstacle(arrival)
 
-    def _route(self, funds: OwnerFunds) -> OrderRoute | None:
+    def route(self, funds: OwnerFunds) -> OrderRoute | None:
+        """Return the bridge that takes some funds to the account."""
         origin = funds.chain, funds.asset.token
         return next((route for route in self.routes if (route.origin, route.token) == origin), None)
 
-    def _balance(self, chain: ChainId, token: bytes) -> OwnerFunds | None:
+    def balance(self, chain: ChainId, token: bytes) -> OwnerFunds | None:
+        """Return the payer's balance of a token, if it was read."""
         return next((f for f in self.found.funds if (f.chain, f.token) == (chain, token)), None)
 
-    def _use(self, funds: OwnerFunds) -> tuple[OrderAction, TokenPosition, bytes] | None:
+    def _use(
+        self, funds: OwnerFunds, *, sells: bool = False
+    ) -> tuple[OrderAction, TokenPosition, bytes] | None:
         """Return what funds on the loan's chain do, to which token, and the pool that prices it."""
         assert self.position is not None
         assert self.loan is not None
         debt, same = self.position.debts[0], find_token(self.position.debts, funds.asset.token)
         if same and self._is_large(same):
             return OrderAction.REPAY, same, ZERO
-        if collateral := find_token(self.position.collaterals, funds.asset.token):
+        if not sells and (collateral := find_token(self.position.collaterals, funds.asset.token)):
             return OrderAction.SUPPLY, collateral, ZERO
-        owed = self._balance(funds.chain, debt.token)
+        owed = self.balance(funds.chain, debt.token)
         pools = [pool for pool in funds.priced_by if owed and pool in owed.priced_by]
         if not pools:
             return (OrderAction.REPAY, same, ZERO) if same else None
@@ -188,10 +208,11 @@ class OrderPlanner:
         largest = self.position.debts[0]
         return debt.value >= min(self.account.settings.daily_limit, largest.value // 2)
 
-    def _repays_directly(self, funds: OwnerFunds) -> bool:
+    def repays_directly(self, funds: OwnerFunds) -> bool:
+        """Return whether some funds repay a large debt without a swap."""
         if self.position is None:
             return True
-        route = None if funds.chain == self.position.chain else self._route(funds)
+        route = None if funds.chain == self.position.chain else self.route(funds)
         token = route.arrives if route else funds.asset.token
         debt = find_token(self.position.debts, token)
         return debt is not None and self._is_large(debt)
@@ -211,18 +232,18 @@ class OrderPlanner:
             for funds in self.found.funds
             if funds.value * DUST_DIVISOR >= daily and not self.obstacle(funds)
         ]
-        usable.sort(key=lambda funds: (not self._repays_directly(funds), -funds.value))
+        usable.sort(key=lambda funds: (not self.repays_directly(funds), -funds.value))
         # A possible gift is chosen in addition to other funds, and never in their place.
         gifts = [funds for funds in usable if funds.may_be_gift]
         own = [funds for funds in usable if not funds.may_be_gift]
-        if sum(funds.value for funds in own[:MAX_CHOSEN]) < daily:
+        if sum(map(self.share_of, own[:MAX_CHOSEN])) < daily:
             # Small balances of the debt's token must not keep out a large one of another token.
             own[MAX_CHOSEN - 1 :] = sorted(own[MAX_CHOSEN - 1 :], key=lambda funds: -funds.value)
         chosen: list[OwnerFunds] = []
         for funds in filter((own[:MAX_CHOSEN] + gifts[:MAX_CHOSEN]).__contains__, usable):
             # Other tokens are sold or pledged only if the debt's own do not cover one day.
-            enough = self._total() if self._repays_directly(funds) else daily
-            if sum(earlier.value for earlier in chosen if earlier in own) < enough:
+            enough = self._total() if self.repays_directly(funds) else daily
+            if sum(self.share_of(earlier) for earlier in chosen if earlier in own) < enough:
                 chosen.append(funds)
         return chosen
 
@@ -269,40 +290,26 @@ class OrderPlanner:
         """
         home = self.position and self.position.chain
         local = [funds for funds in chosen if funds.chain == home]
-        remote = [(funds, self._route(funds)) for funds in chosen if funds.chain != home]
+        remote = [(funds, self.route(funds)) for funds in chosen if funds.chain != home]
         for _, route in remote if self.position else ():
             assert self.position is not None
             assert route is not None
-            local += filter(None, [self._balance(self.position.chain, route.arrives)])
-        return [
-            *(self.protection(funds, bridged=bool(remote)) for funds in dict.fromkeys(local)),
-            *(self._bridge(funds, route) for funds, route in remote if route),
-        ]
+            local += filter(None, [self.balance(self.position.chain, route.arrives)])
+        orders = []
+        for funds in dict.fromkeys(local):
+            orders.append(self.protection(funds, bridged=bool(remote)))
+            # Aave can refuse more collateral at any time, for example at its supply cap.
+            sale = self._use(funds, sells=True)
+            if sale and sale != self._use(funds) and self.loan and not self.loan.is_morpho:
+                orders.append(self.protection(funds, bridged=bool(remote), sells=True))
+        return orders + [self._bridge(funds, route) for funds, route in remote if route]
 
-    def with_fitted_limit(self, chosen: Sequence[OwnerFunds]) -> "OrderPlanner":
-        """Return a planner whose daily limit allows one rescue and a quarter with some funds.
-
-        Added collateral does less than a repayment, and a token can fall with the collateral.
-        """
-        position, settings = self.position, self.account.settings
-        if position is None:
-            return self
-        trigger, target = position.rule.trigger_and_target(settings, 0)
-        rescue = to_unwind(position.debt, min(position.health_ppm, trigger), target, 0, 0)
-        if sum(funds.value for funds in chosen if self._repays_directly(funds)) >= rescue:
-            return self
-        limit, held = settings.daily_limit, sum(funds.value for funds in chosen)
-        for planned in self.funding_orders(chosen):
-            order, token = planned.order, planned.token
-            if isinstance(order, ProtectionOrder) and token:
-                effect_ppm = position.price_at(planned.funds.asset.symbol, trigger)
-                if order.action == OrderAction.SUPPLY:
-                    effect_ppm = effect_ppm * token.threshold_ppm // target
-                needed = min(ceil_div(rescue * PPM, max(effect_ppm, 1)) * 5 // 4, held)
-                if effect_ppm < PPM and needed > limit:
-                    limit = round_up(ceil_div(needed, USD)) * USD
-        settings = structs.replace(settings, daily_limit=limit)
-        return replace(self, account=structs.replace(self.account, settings=settings))
+    def _sale_slippage_ppm(self) -> int:
+        assert self.position is not None
+        options = self.options
+        return (
+            default_slippage_ppm(self.position) if options.fits_slippage else options.slippage_ppm
+        )
 
     def _total(self) -> int:
         return self.options.total or TOTAL_DAYS * self.account.settings.daily_limit
@@ -330,9 +337,11 @@ class OrderPlanner:
             self.now_s + self.options.days * 86_400, self.epochs[funds.chain], self.now_s,
         )  # fmt: skip
 
-    def protection(self, funds: OwnerFunds, *, bridged: bool = False) -> PlannedOrder:
+    def protection(
+        self, funds: OwnerFunds, *, bridged: bool = False, sells: bool = False
+    ) -> PlannedOrder:
         """Return the order that repays or adds collateral with funds on the loan's chain."""
-        use, options, position = self._use(funds), self.options, self.position
+        use, options, position = self._use(funds, sells=sells), self.options, self.position
         assert use is not None
         assert position is not None
         assert self.loan is not None
@@ -341,10 +350,11 @@ class OrderPlanner:
         # early as the order allows.
         seconds = _SLOW_BRIDGE_S if bridged and not options.anyone else _BRIDGE_S
         below, target = position.rule.trigger_and_target(self.account.settings, seconds)
+        slippage_ppm = self._sale_slippage_ppm() if sells else options.slippage_ppm
         limits = self._limits(funds.asset, token.units(options.fixed_fee), options.fee_ppm)
         order = ProtectionOrder(
             self._terms(funds, limits, anyone=options.anyone), self.loan, action, token.token,
-            below, _with_room(target), options.slippage_ppm * (price_pool != ZERO), price_pool,
+            below, _with_room(target), slippage_ppm * (price_pool != ZERO), price_pool,
         )  # fmt: skip
         return PlannedOrder(self.account, order, funds, token, place_of(position))
 
@@ -360,11 +370,11 @@ class OrderPlanner:
         )  # fmt: skip
         return PlannedOrder(self.account, order, funds, None, route.text)
 
-    def sale(self) -> PlannedOrder | None:
+    def sale(self, *, checked: bool = True) -> PlannedOrder | None:
         """Return the order that sells collateral, or None if the loan lacks the named one.
 
         Raises:
-            ConfigError: the loan cannot have such a stop loss.
+            ConfigError: it is `checked`, and the loan cannot have such a stop loss.
         """
         position, loan, options = self.position, self.loan, self.options
         if position is None or loan is None:
@@ -390,13 +400,17 @@ class OrderPlanner:
         rule = position.rule
         order = ProtectionOrder(
             terms, loan, OrderAction.REPAY, debt.token, rule.unwind_below_ppm,
-            _with_room(rule.unwind_below_ppm + rule.step_ppm), options.slippage_ppm,
+            _with_room(rule.unwind_below_ppm + rule.step_ppm), self._sale_slippage_ppm(),
             loan.venue if is_aave else ZERO,
         )  # fmt: skip
         if options.stop_loss:
+            problem, remedy = stop_loss_problem(options.stop_loss, position, sold)
+            if problem and checked:
+                raise ConfigError(problem, where="--stop-loss", remedy=remedy)
+            price = options.stop_loss.scaleb(debt.decimals - sold.decimals)
             order = replace(
-                order, action=OrderAction.CLOSE, below_ppm=ANY_HEALTH, above_ppm=ANY_HEALTH,
-                stop_price=_stop_price(options.stop_loss, position, sold),
+                order, action=OrderAction.CLOSE, below_ppm=ENDED_PPM, above_ppm=ANY_HEALTH,
+                stop_price=int(price * PRICE_SCALE),
             )  # fmt: skip
         return PlannedOrder(self.account, order, funds, debt, place_of(position))
 
@@ -411,21 +425,22 @@ def number_text(number: Decimal) -> str:
     return f"{number.normalize(Context(prec=6)):,f}"
 
 
-def _stop_price(price: Decimal, position: Position, sold: TokenPosition) -> int:
+def stop_loss_problem(
+    price: Decimal, position: Position, sold: TokenPosition, *, may_be_due: bool = False
+) -> tuple[str, str]:
+    """Return why a loan cannot have a stop loss at a price, and the remedy; or empty texts."""
     debt, move = position.debts[0], position.liquidating_move
     now = Decimal(sold.price) / debt.price
     lowest = Decimal(move.price if move and move.token is sold and not move.rises else 0)
     if len(position.debts) > 1:
-        problem, remedy = "a stop loss closes a loan with one debt only", "repay the others first"
-    elif not lowest / debt.price < price < now:
-        problem = f"{price:,f} is not between the liquidation price and today's price"
-        remedy = (
-            f"give the price of {sold.symbol} in {debt.symbol},"
-            f" between {number_text(lowest / debt.price)} and {number_text(now)}"
-        )
-    else:
-        return int(price.scaleb(debt.decimals - sold.decimals) * PRICE_SCALE)
-    raise ConfigError(problem, where="--stop-loss", remedy=remedy)
+        return "a stop loss closes a loan with one debt only", "repay the others first"
+    if lowest / debt.price < price and (may_be_due or price < now):
+        return "", ""
+    return (
+        f"{price:,f} is not between the liquidation price and today's price",
+        f"give the price of {sold.symbol} in {debt.symbol},"
+        f" between {number_text(lowest / debt.price)} and {number_text(now)}",
+    )
 
 
 def _with_room(target_ppm: int) -> int:

@@ -45,6 +45,7 @@ from keeper.guard.orders.model import (
     Source,
 )
 from keeper.guard.orders.typed_data import typed_data
+from keeper.guard.setup.facts import is_sale
 from keeper.guard.setup.plan import PlannedOrder
 from keeper.guard.setup.text import order_title, token_text
 from keeper.guard.setup.wallet import WalletRequest
@@ -146,18 +147,22 @@ class OwnerRequests:
         self, planned: PlannedOrder, sharing: Sequence[Order]
     ) -> list[WalletRequest]:
         """Return the requests for an allowance that covers all orders that share it."""
-        order, funds, needed = planned.order, planned.funds, 0
+        order, funds, amounts = planned.order, planned.funds, defaultdict[object, int](int)
         for one in sharing:
             standing, price = (
                 await self.standing(SignedProtectOrder(one)),
                 one.terms.funds.min_share_price,
             )
             left = 0 if standing.problem in ENDED else standing.total_left
-            needed += round_up(ceil_div(left * PRICE_SCALE, price)) if price else left
+            units = round_up(ceil_div(left * PRICE_SCALE, price)) if price else left
+            # A loan's orders to add a token and to sell it are alternatives.
+            use = one if isinstance(one, BridgeOrder) or is_sale(one) else one.loan
+            amounts[use] = max(amounts[use], units)
+        needed = sum(amounts.values())
         asset, chain = funds.asset, self._chains[order.terms.chain]
         what = token_text(asset, needed)
         if funds.kind is FundsKind.VAULT:
-            worth = round_up(needed * asset.amount // funds.balance)
+            worth = round_up(needed * asset.amount // max(funds.balance, 1))
             what = f"{funds.symbol} worth {token_text(asset, worth)}"
         elif order.terms.funds.share != ZERO:
             what += " of your deposit at Aave"

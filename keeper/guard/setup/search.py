@@ -1,61 +1,45 @@
-"""Read an owner's loans and its funds on all chains, and plan the orders for them."""
+"""Read an address's facts: its loans, a signer's funds on all chains, and the signed orders."""
 
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
+from itertools import islice
+
+from eth_utils.address import to_checksum_address
 
 from keeper.bridges import known
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
+from keeper.chain.reads import read
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.formatting import chain_name
 from keeper.common.hex_input import read_address
-from keeper.common.units import ChainId
+from keeper.common.units import PPM, ChainId
 from keeper.guard.chain_names import chain_id
-from keeper.guard.discovery.funds import FoundFunds, FundsKind, OwnerFunds, find_funds
+from keeper.guard.discovery.funds import FoundFunds, find_funds
+from keeper.guard.discovery.loans import find_loans
 from keeper.guard.discovery.search import noting, unsearched
+from keeper.guard.formatting import USD
+from keeper.guard.history import usage_of
 from keeper.guard.loans.protocols import BUILT_IN
-from keeper.guard.market import read_outputs
 from keeper.guard.orders import reads
-from keeper.guard.orders.model import Loan, Order, ProtectionOrder, Source
+from keeper.guard.orders.errors import OrderProblem
+from keeper.guard.orders.model import Loan, Order, ProtectionOrder, SignedProtectOrder, Source
+from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.position import Position
-from keeper.guard.rescue import GuardedAccount
-from keeper.guard.setup import text as order_text
+from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, Rescue, RescueState
+from keeper.guard.setup.adoption import adopted, from_options
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.setup.drafts import (
-    draft_file,
-    read_draft,
-)
-from keeper.guard.setup.plan import AUTO_FUNDS, OrderOptions, OrderPlanner, PlannedOrder
+from keeper.guard.setup.drafts import draft_file, read_draft
+from keeper.guard.setup.facts import LoanFacts, OrderFacts, OwnerFacts, has_ended
+from keeper.guard.setup.intent import Intent
 from keeper.guard.setup.routes import routes_to_chain, routes_to_exchange, takes_deposit_orders
-from keeper.transactions.session import Session
+from keeper.guard.store import UNCANCELLED, GuardStore
 
-KEEPER_ORDER_DAYS = 3_650
-"""Orders for the keeper's own wallet protect no funds from its key, so they need no renewal."""
 Chains = Mapping[ChainId, EvmChain]
-
-
-@dataclass(frozen=True, slots=True)
-class OrderPlan:
-    """The planner of each account, and the orders for the owner's and for the keeper's wallet."""
-
-    planners: Sequence[OrderPlanner]
-    orders: Sequence[PlannedOrder]
-    keeper_orders: Sequence[PlannedOrder]
-
-    @property
-    def is_queued(self) -> bool:
-        """Whether the owner is a contract wallet, whose other owners may confirm later."""
-        return any(self.planners[0].found.is_contract[one.order.terms.chain] for one in self.orders)
-
-    def funds_rows(self) -> order_text.Rows:
-        """Return the owner's funds, and what could not be searched."""
-        used = [planned.funds for planned in self.orders]
-        return order_text.funds_rows(self.planners, used) + [
-            (part, f"{gap}. --funds CHAIN:0x… names funds directly.")
-            for part, gap in unsearched(self.planners[0].found.failures).items()
-        ]
+DEFAULT_SETTINGS = GuardSettings(PPM, 1_500_000, 10_000 * USD)
 
 
 def loan_of(guard: GuardContext, account: GuardedAccount) -> Loan | None:
@@ -67,166 +51,194 @@ def loan_of(guard: GuardContext, account: GuardedAccount) -> Loan | None:
     return Loan(read_address(row.get("pool") or row["blue"]), account.owner, market)
 
 
-async def plan_orders(
-    guard: GuardContext,
-    accounts: Sequence[GuardedAccount],
-    options: OrderOptions,
-    fitted: Collection[bytes] = (),
-) -> OrderPlan | None:
-    """Return the orders for some accounts of one owner, or None if no venue supports orders.
+def takes_orders(guard: GuardContext, account: GuardedAccount) -> bool:
+    """Return whether orders can serve an account."""
+    return bool(loan_of(guard, account)) or takes_deposit_orders(guard.settings, account)
 
-    `fitted` has the keys of the accounts whose daily limit may be raised to suit the funds.
+
+def stored_intent(store: GuardStore, owner: bytes) -> Intent:
+    """Return an address's intent, with an entry for each of its guarded accounts."""
+    intent = store.intent(owner) or Intent(owner, owner)
+    return intent.with_loans(
+        {
+            one.venue: from_options(
+                owner, one.settings.daily_limit, store.order_options(one, "funds")
+            )
+            for one in store.guarded_accounts()
+            if one.owner == owner and one.venue not in intent.loans
+        }
+    )
+
+
+def new_account(intent: Intent, venue: str, position: Position) -> GuardedAccount:
+    """Return a loan that is not guarded yet, with the address's settings as far as they suit it."""
+    limit = intent.of(venue).daily_limit or DEFAULT_SETTINGS.daily_limit
+    floor = intent.floor_ppm if intent.floor_ppm <= position.health_ppm else PPM
+    target = DEFAULT_SETTINGS.target_ppm if intent.target_ppm is None else intent.target_ppm
+    if position.rule.is_mostly_correlated:
+        floor, target = PPM, AUTO
+    return GuardedAccount(intent.owner, venue, GuardSettings(floor, target, limit), intent.sources)
+
+
+async def find_accounts(guard: GuardContext, owner: bytes) -> list[GuardedAccount]:
+    """Return an address's guarded loans, and the others that are not excluded. Nothing is stored.
 
     Raises:
-        ConfigError: the options name something that no account can use.
+        ConfigError, UnreachableError: there is none.
     """
-    accounts = [
-        account
-        for account in accounts
-        if loan_of(guard, account) or takes_deposit_orders(guard.settings, account)
-    ]
-    if not accounts:
-        return None
-    owner = accounts[0].owner
+    await guard.session.check_chain_ids()
+    found = await find_loans(guard.session, guard.settings.venues, [owner])
+    failures = unsearched(found.failures).values()
     with guard.open_database() as store:
-        earlier = [
-            signed.order
-            for account in accounts
-            for signed in store.signed_orders().get(account.key, ())
-            if signed.order.terms.owner == owner
-        ]
-    # The first run of a renewal moves expired orders out of use. The draft still has their vaults.
-    seen = [*earlier, *read_draft(draft_file(guard, owner)).values()]
-    with guard.user_errors():
-        planners = await _planners(guard, accounts, owner, options, seen)
-    unread = {order.terms.chain for order in earlier} - planners[0].epochs.keys()
-    if unread and AUTO_FUNDS in (text.strip().lower() for text in options.funds):
-        raise UnreachableError(
-            f"{chain_name(min(unread))} cannot be read, so new orders would leave out the funds"
-            " that earlier orders use there",
-            remedy="repeat the command later, or name other funds with --funds",
-        )
-    if options.funds or not (options.sell or options.stop_loss or options.keeper_funds):
-        chosen = _chosen_funds(planners, options.funds or [AUTO_FUNDS])
-        planners = [
-            planner.with_fitted_limit(funds) if planner.account.key in fitted else planner
-            for planner, funds in zip(planners, chosen, strict=True)
-        ]
-        accounts = [planner.account for planner in planners]
-    orders = _funding_orders(planners, options.funds)
-    if options.sell or options.stop_loss:
-        sales = list(filter(None, (planner.sale() for planner in planners)))
-        if not sales or (options.stop_loss and len(sales) > 1):
-            raise ConfigError(
-                "a stop loss is for one loan"
-                if sales
-                else f"no loan has the collateral {options.sell!r}",
-                where="--sell, --stop-loss",
-                remedy="`keeper guard explain` shows the collateral; --venue selects a loan",
-            )
-        orders += sales
-    own: list[PlannedOrder] = []
-    if options.keeper_funds:
-        with guard.user_errors():
-            keeper_planners = await _planners(guard, accounts, guard.address, options, ())
-        own = _funding_orders(list(map(_for_keeper, keeper_planners)), options.keeper_funds)
-    plan = OrderPlan(planners, orders, [one for one in own if _needs_order(one)])
-    if options.funds and not orders:
-        found = "; ".join(f"{name}: {text}" for name, text in plan.funds_rows())
-        raise ConfigError(
-            f"the address has no funds that an order can use{f' ({found})' * bool(found)}",
+        intent = stored_intent(store, owner)
+        stored = {one.venue: one for one in store.guarded_accounts() if one.owner == owner}
+    accounts = []
+    for name, position in found.of(owner).items():
+        if (venue := guard.section(name)) in stored:
+            accounts.append(stored.pop(venue))
+        elif intent.of(venue).excluded:
+            guard.session.report(f"note: a loan is excluded; --venue {venue} guards it again")
+        elif not has_ended(position):
+            accounts.append(new_account(intent, guard.propose_venue(name), position))
+    for venue, account in stored.items():
+        with suppress(ConfigError):  # it is at an exchange, or its section was removed
+            if not {venue, known.chain_name(guard.venue(venue)["chain"])} & found.failures.keys():
+                accounts.append(account)
+    if not accounts:
+        places = ", ".join(map(known.chain_name, guard.settings.endpoints)) or "no chain"
+        raise (UnreachableError if failures else ConfigError)(
+            "; ".join(
+                [f"no loan of {to_checksum_address(owner)} was found on {places}", *failures]
+            ),
             where="ADDRESS",
-            remedy="name a token that it will hold, as in --funds base:USDC, or allow a sale of"
-            " collateral with --sell",
+            remedy="check the address and the chains in keeper.toml, or name the venue with"
+            " --venue. For a loan in a Safe or a proxy, give its address, and yours as --payer",
         )
-    return plan
+    for failure in failures:
+        guard.session.report(f"warning: {failure}; a loan there is not guarded")
+    return accounts
 
 
-def _for_keeper(planner: OrderPlanner) -> OrderPlanner:
-    """Return a planner for the keeper's own wallet, from which native tokens can be sent too."""
-    native = [
-        replace(funds, kind=FundsKind.NATIVE, symbol=funds.symbol[1:])
-        for funds in planner.found.funds
-        if funds.symbol == "W" + (known.native_symbol(funds.chain) or "ETH")
-    ]
-    options = replace(
-        planner.options, fee_ppm=0, fixed_fee=0, executors=(planner.payer,), anyone=False,
-        days=KEEPER_ORDER_DAYS, total=KEEPER_ORDER_DAYS * planner.account.settings.daily_limit,
-    )  # fmt: skip
-    found = replace(planner.found, funds=[*planner.found.funds, *native])
-    return replace(planner, options=options, found=found, routes=())
-
-
-def _needs_order(planned: PlannedOrder) -> bool:
-    """Return False for the keeper's balance of the debt's token, with which it repays directly."""
-    order = planned.order
-    assert isinstance(order, ProtectionOrder)
-    return bool(order.swaps or order.action or order.terms.funds.source is not Source.TOKEN)
-
-
-def _chosen_funds(planners: Sequence[OrderPlanner], texts: Sequence[str]) -> list[list[OwnerFunds]]:
-    """Return each account's funds for some `--funds`, each of which must suit at least one."""
-    chosen: list[list[OwnerFunds]] = [[] for _ in planners]
-    for text in texts:
-        refusals = []
-        for planner, funds in zip(planners, chosen, strict=True):
-            try:
-                funds += planner.chosen(text)
-            except ConfigError as error:
-                refusals.append(error)
-        if len(refusals) == len(planners):
-            raise refusals[0]
-    return [list(dict.fromkeys(funds)) for funds in chosen]
-
-
-def _funding_orders(planners: Sequence[OrderPlanner], texts: Sequence[str]) -> list[PlannedOrder]:
-    return [
-        planned
-        for planner, funds in zip(planners, _chosen_funds(planners, texts), strict=True)
-        for planned in planner.funding_orders(funds)
-    ]
-
-
-async def _planners(
+async def read_facts(
     guard: GuardContext,
     accounts: Sequence[GuardedAccount],
-    payer: bytes,
-    options: OrderOptions,
-    earlier: Sequence[Order],
-) -> list[OrderPlanner]:
-    settings, session = guard.settings, guard.session
-    positions = {
-        account: await guard.position(account) for account in accounts if loan_of(guard, account)
-    }
-    positions = {account: position for account, position in positions.items() if position.debts}
-    routes = {
-        account: routes_to_chain(settings, account, positions[account].chain)
-        if account in positions
-        else routes_to_exchange(settings, account)
+    signer: bytes = b"",
+    texts: Sequence[str] = (),
+    positions: Mapping[str, Position] | None = None,
+) -> OwnerFacts:
+    """Return the facts of those of one owner's accounts that orders can serve.
+
+    Args:
+        guard: the home.
+        accounts: at least one. They need not be stored.
+        signer: by default the intent's payer.
+        texts: `--funds` that replace those of the intent.
+        positions: by venue, those of a running guard. It also does without the search for vaults
+            in all past events, which would burden its endpoints.
+
+    Raises:
+        ConfigError: a text names a chain without an endpoint.
+        UnreachableError: a loan's chain cannot be read.
+    """
+    owner, now_s = accounts[0].owner, CLOCK.unix_s()
+    accounts = [account for account in accounts if takes_orders(guard, account)]
+    with guard.open_database() as store:
+        intent, stored, rescues = (
+            stored_intent(store, owner),
+            store.signed_orders(),
+            store.rescues(),
+        )
+        signer = signer or intent.payer
+        ended = store.ended_orders(signer)
+        sale_options = {one.venue: store.order_options(one, "sales") for one in accounts}
+    signed = {
+        account: [one for one in stored.get(account.key, ()) if one.order.terms.owner == signer]
         for account in accounts
     }
-    named = _named_tokens(guard, [*options.funds, *options.keeper_funds], list(positions.values()))
-    bridged = {(route.origin, route.token) for some in routes.values() for route in some}
-    for chain, token in bridged:
+    in_use = [one for some in signed.values() for one in some]
+    retired = [
+        order
+        for order, block in ended.items()
+        if block == UNCANCELLED
+        and isinstance(order, ProtectionOrder)
+        and all(one.order != order for one in in_use)
+    ]
+    # The first run of a renewal moves expired orders out of use. The draft still has their vaults.
+    drafted = list(read_draft(draft_file(guard, signer)).values())
+    with guard.user_errors():
+        loans = [await _loan(guard, account, positions or {}) for account in accounts]
+        names = [text for one in accounts for text in intent.of(one.venue).funds]
+        names = [text for text in names if _has_endpoint(guard, text)]
+        earlier = [*(one.order for one in in_use), *drafted]
+        found = await _funds(guard, signer, loans, texts or names, earlier, positions is None)
+        orders = [*in_use, *map(SignedProtectOrder, retired)]
+        epochs, states = await _read_orders(guard, found, signer, orders)
+    for index, loan in enumerate(loans):
+        if loan.position and loan.position.chain not in epochs:
+            cause = found.failures[known.chain_name(loan.position.chain)]
+            raise UnreachableError(f"{chain_name(loan.position.chain)} cannot be read: {cause}")
+        own = [rescue for rescue in rescues if rescue.account == loan.account.key]
+        loans[index] = replace(
+            loan,
+            signed=[states[one.order] for one in signed[loan.account]],
+            retired=[
+                order
+                for order in retired
+                if order.loan == loan.loan and states[order].total_left and states[order].left_s > 0
+            ],
+            spent=_spent(own, now_s),
+        )
+    facts = OwnerFacts(intent, signer, guard.address, loans, found, epochs, now_s)
+    return replace(facts, intent=adopted(facts, sale_options, drafted))
+
+
+def _spent(rescues: Sequence[Rescue], now_s: int) -> int:
+    """Return the use of a daily limit, if all rescues that are not final yet succeed."""
+    applied = {
+        one.id: RescueProgress(one, Phase.APPLIED)
+        for one in rescues
+        if one.state is RescueState.OPEN
+    }
+    usage = usage_of(rescues, applied, now_s)
+    return usage.spent + usage.unused
+
+
+async def _loan(
+    guard: GuardContext, account: GuardedAccount, positions: Mapping[str, Position]
+) -> LoanFacts:
+    if (loan := loan_of(guard, account)) is None:
+        return LoanFacts(account, None, None, routes_to_exchange(guard.settings, account))
+    position = positions.get(account.venue) or await guard.position(account)
+    routes = routes_to_chain(guard.settings, account, position.chain)
+    return LoanFacts(account, position, loan, routes)
+
+
+async def _funds(
+    guard: GuardContext,
+    signer: bytes,
+    loans: Sequence[LoanFacts],
+    texts: Sequence[str],
+    earlier: Sequence[Order],
+    in_events: bool,
+) -> FoundFunds:
+    named = _named_tokens(guard, texts, [loan.position for loan in loans if loan.position])
+    bridged = {(route.origin, route.token) for loan in loans for route in loan.routes}
+    for chain, token in bridged | {(one.terms.chain, one.terms.funds.asset) for one in earlier}:
         named.get(chain, []).append(token)
     vaults = [
         (order.terms.chain, order.terms.funds.share)
         for order in earlier
         if order.terms.funds.source is Source.SHARES
     ]
-    found = await find_funds(session, settings.venues, payer, named, bridged, vaults)
-    epochs = await _epochs(session, found, payer)
-    for position in positions.values():
-        if position.chain not in epochs:
-            cause = found.failures[known.chain_name(position.chain)]
-            raise UnreachableError(f"{chain_name(position.chain)} cannot be read: {cause}")
-    return [
-        OrderPlanner(
-            account, options, positions.get(account), loan_of(guard, account), found, payer,
-            routes[account], epochs, CLOCK.unix_s(),
-        )
-        for account in accounts
-    ]  # fmt: skip
+    venues = guard.settings.venues
+    return await find_funds(
+        guard.session, venues, signer, named, bridged, vaults, in_events=in_events
+    )
+
+
+def _has_endpoint(guard: GuardContext, text: str) -> bool:
+    place = text.strip().rpartition(":")[0]
+    return not place or chain_id(place) in guard.settings.endpoints
 
 
 def _named_tokens(
@@ -241,7 +253,7 @@ def _named_tokens(
             named.get(crossing.origin, []).append(bridge.tokens(crossing)[0])
     for text in texts:
         place, _, token = text.strip().rpartition(":")
-        if place and chain_id(place) not in named:
+        if not _has_endpoint(guard, text):
             raise ConfigError(
                 f"this home has no endpoint for the chain {place!r}",
                 where="--funds",
@@ -252,12 +264,45 @@ def _named_tokens(
     return named
 
 
-async def _epochs(session: Session, found: FoundFunds, payer: bytes) -> dict[ChainId, int]:
+async def _read_orders(
+    guard: GuardContext,
+    found: FoundFunds,
+    signer: bytes,
+    orders: Sequence[SignedProtectOrder[Order]],
+) -> tuple[dict[ChainId, int], dict[Order, OrderFacts]]:
+    """Return the signer's epochs and its orders' facts, with one call for each chain."""
     epochs = {}
-    for chain, client in session.chains().items():
-        if (name := known.chain_name(chain)) not in found.failures:
-            with noting(found.failures, name):
-                read = partial(read_outputs, client, [reads.epoch_read(payer)])
-                (output,) = await session.step(read, chain=chain)
-                epochs[chain] = reads.epoch_of(output)
-    return epochs
+    states = {one.order: OrderFacts.unused(one.order, CLOCK.unix_s()) for one in orders}
+    for chain, client in guard.session.chains().items():
+        if (name := known.chain_name(chain)) in found.failures:
+            continue
+        local = {
+            one: (reads.standing_read(one), *reads.funds_reads(one.order))
+            for one in orders
+            if one.order.terms.chain == chain
+        }
+        calls = [reads.epoch_read(signer), *(call for some in local.values() for call in some)]
+        with noting(found.failures, name):
+            state = await guard.session.step(partial(read, client, calls), chain=chain)
+            outputs = (result.output if result.ok else b"" for result in state.results)
+            epochs[chain] = reads.epoch_of(next(outputs))
+            for one, some in local.items():
+                own = list(islice(outputs, len(some)))
+                states[one.order] = _order_facts(one, own, state.timestamp)
+    return epochs, states
+
+
+def _order_facts(
+    signed: SignedProtectOrder[Order], outputs: Sequence[bytes], now_s: int
+) -> OrderFacts:
+    order = signed.order
+    standing, funds = reads.standing(signed, outputs[0], now_s), reads.available(order, outputs[1:])
+    facts = replace(OrderFacts.unused(order, now_s), allowance=funds.allowance)
+    if standing.problem is OrderProblem.NOT_DEPLOYED:
+        return facts
+    problem = None if standing.problem is OrderProblem.DAILY_LIMIT else standing.problem
+    if funds.problem is OrderProblem.SHARE_PRICE:
+        problem = problem or funds.problem
+    return replace(
+        facts, daily_left=standing.daily_left, total_left=standing.total_left, problem=problem
+    )

@@ -5,7 +5,7 @@ import json
 import pytest
 from typer.testing import CliRunner
 
-from keeper.cli.guard.add import parse_source
+from keeper.cli.guard.accounts import parse_source
 from keeper.cli.guard.options import settings_of
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError

@@ -1,6 +1,5 @@
 """Which orders `keeper guard add` plans, and what it says about them."""
 
-import time
 from dataclasses import replace
 from decimal import Decimal
 from types import SimpleNamespace
@@ -11,16 +10,11 @@ from keeper.bridges import known
 from keeper.common.errors import ConfigError
 from keeper.guard.adapters.hyperliquid_deposits import FORWARDER, hook_data
 from keeper.guard.discovery.funds import FoundFunds, FundsKind, OwnerFunds
-from keeper.guard.orders.model import ANY_HEALTH, PRICE_SCALE, BridgeKind, Loan
-from keeper.guard.planner import PlannedAccount, plan
-from keeper.guard.port import FundingSource
+from keeper.guard.orders.model import PRICE_SCALE, BridgeKind, Loan
 from keeper.guard.position import Position, TokenPosition
-from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod
-from keeper.guard.setup.drafts import forget_draft
-from keeper.guard.setup.grant import _drafted
+from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.guard.setup.plan import OrderOptions, OrderPlanner
 from keeper.guard.setup.routes import routes_to_chain, routes_to_exchange, takes_deposit_orders
-from keeper.guard.setup.search import OrderPlan
 from keeper.guard.setup.text import funds_rows, order_rows, order_title, renewal_rows
 
 BASE, ARBITRUM, USD = 8453, 42161, 10**6
@@ -86,7 +80,10 @@ def planned(plans, text="auto"):
             [held("WBTC", 90_000), held("USDC", 500)],
             ["repay with USDC on Base", "repay with WBTC on Base"],
         ),
-        ([held("WETH", 8_000), held("USDC", 99)], ["add collateral with WETH on Base"]),
+        (
+            [held("WETH", 8_000), held("USDC", 99)],
+            ["add collateral with WETH on Base", "repay with WETH on Base"],
+        ),
         (
             [held("USDT", 9_000, ARBITRUM), held("WETH", 9_000, ARBITRUM)],
             ["repay with USDT on Base", "bridge USDT on Arbitrum One"],
@@ -200,7 +197,7 @@ def test_a_stop_loss_is_priced_in_the_debts_token():
     deposit = held("WETH", 20_000, kind=FundsKind.A_TOKEN, token=A_TOKEN, pool=POOL)
     sale = planner(deposit, stop_loss=Decimal("1650.5")).sale()
     assert sale.order.stop_price * 10**18 // PRICE_SCALE == 1_650_500_000
-    assert (sale.order.below_ppm, sale.order.terms.funds.share) == (ANY_HEALTH, A_TOKEN)
+    assert (sale.order.below_ppm, sale.order.terms.funds.share) == (1_000 * 10**6, A_TOKEN)
     assert "WETH at 1,650.5 USDC or less" in dict(order_rows(sale, KEEPER))["When"]
     for price in (1_400, 2_000):
         with pytest.raises(ConfigError, match="not between the liquidation price and today's"):
@@ -212,33 +209,3 @@ def test_named_funds_that_are_missing_come_with_the_chains_that_were_not_read():
     plans.found.failures["arbitrum"] = "no answer"
     with pytest.raises(ConfigError, match="arbitrum was not searched: no answer"):
         plans.chosen("arbitrum:USDC")
-
-
-def test_the_default_limit_allows_a_full_rescue_with_added_collateral():
-    loan = Position(OWNER, BASE, 1_383_333, (token("USDC", 100_000),), (token("WETH", 166_667),))
-    ether, dollars = held("WETH", 500_000), held("USDC", 30_000)
-    plans = replace(planner(ether, dollars), position=loan)
-    assert plans.with_fitted_limit([dollars, ether]) == plans
-    (one,) = plans.with_fitted_limit([ether]).funding_orders([ether])
-    source = FundingSource(
-        RescueMethod.REPAY, "", "", ether.asset.value_of(one.order.terms.limits.daily), 4, "ether",
-        threshold_ppm=830_000, asset="WETH",
-    )  # fmt: skip
-    account = PlannedAccount(one.account.settings, loan, [source])
-    (decision,) = plan([account], {"ether": ether.value})
-    assert 1.2 < decision.available / decision.full_rescue < 1.4
-
-
-def test_finishing_one_venue_keeps_the_draft_of_another(tmp_path):
-    path, now_s = tmp_path / "draft.json", int(time.time())
-
-    def salt(venue, later_s):
-        account = GuardedAccount(OWNER, venue, ACCOUNT.settings)
-        plans = replace(planner(held("USDC", 9_000)), account=account, now_s=now_s + later_s)
-        return _drafted(path, OrderPlan([plans], planned(plans), []))[0].order.terms.salt - now_s
-
-    assert (salt("a", 0), salt("b", 0)) == (0, 0)
-    forget_draft(path, ["b"])
-    assert (salt("a", 1), salt("b", 1)) == (0, 1)
-    forget_draft(path, ["a", "b"])
-    assert not path.exists()

@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 
 import msgspec
 import pytest
+from tests.support.intents import Owner
 
 from keeper.chain.port import Simulation
 from keeper.common.errors import RemoteFault
@@ -17,7 +18,6 @@ from keeper.guard.orders.funding.cancellations import CancellationWatch
 from keeper.guard.orders.model import SignedProtectOrder
 from keeper.guard.setup.grant import grant_orders
 from keeper.guard.setup.requests import OwnerRequests
-from keeper.guard.setup.search import OrderPlan
 from keeper.guard.store import MAX_ENDED, GuardStore
 from keeper.guard.unwind.order import SignedOrder, UnwindOrder
 from tests.unit.guard.setup.test_plan import (
@@ -202,8 +202,9 @@ async def test_a_renewed_loan_leaves_a_shared_bridge_order_to_the_other_loan(sto
         session=MagicMock(step=AsyncMock(return_value=[])),
         settings=SimpleNamespace(home=tmp_path, store_file=tmp_path / "keeper.db"),
     )
-    plans = planner(held("USDC", 40_000))
+    owner = Owner(held("USDC", 40_000))
+    owner.store(shared.order)
     wallet = Mock(fulfil=AsyncMock(return_value=True))  # it does all requests
     wallet.without_signatures.return_value = wallet
-    assert await grant_orders(guard, OrderPlan([plans], planned(plans), []), wallet, publish=False)
+    assert await grant_orders(guard, owner.plan(), wallet)
     assert store.signed_orders() == {other.key: [shared]}

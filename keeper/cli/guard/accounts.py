@@ -1,0 +1,166 @@
+"""Give an account the settings of `keeper guard add`: floor, target, limit and sources."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from eth_utils.address import to_checksum_address
+from msgspec.structs import replace
+
+from keeper.cli.guard import margin, report
+from keeper.cli.guard.options import (
+    settings_of,
+)
+from keeper.common.errors import ConfigError
+from keeper.common.units import ChainId, symbol
+from keeper.guard.chain_names import chain_id
+from keeper.guard.formatting import NO_DEBT, USD, ratio, round_up
+from keeper.guard.planner import needed_limit
+from keeper.guard.position import Position
+from keeper.guard.rescue import GuardedAccount, GuardSettings
+from keeper.guard.service import Guard
+from keeper.guard.setup.context import GuardContext, read_status
+from keeper.guard.setup.intent import FOLLOWS_LOAN, Intent
+from keeper.guard.setup.search import (
+    new_account,
+)
+from keeper.guard.status import AccountStatus
+
+
+@dataclass(frozen=True, slots=True)
+class AccountOptions:
+    """The texts of `--from`, `--floor`, `--target` and `--max`. None keeps a stored value."""
+
+    sources: tuple[str, ...] = ()
+    floor: str | None = None
+    target: str | None = None
+    daily_limit: str | None = None
+
+    @property
+    def limit(self) -> int | None:
+        """The daily limit of the intent, if one is given."""
+        if self.daily_limit is None:
+            return None
+        if self.daily_limit.strip().lower() == "auto":
+            return FOLLOWS_LOAN
+        return settings_of(None, None, self.daily_limit).daily_limit
+
+    def apply(
+        self, intent: Intent, accounts: Sequence[GuardedAccount], *, is_whole: bool
+    ) -> Intent:
+        """Return an intent that includes some accounts; with `is_whole`, also later loans."""
+        limit = {} if self.limit is None else {"daily_limit": self.limit}
+        intent = intent.changed((one.venue for one in accounts), excluded=False, **limit)
+        if not is_whole:
+            return intent
+        settings = accounts[0].settings
+        return replace(
+            intent,
+            all_loans=True,
+            default=replace(intent.default, **limit),
+            floor_ppm=settings.floor_ppm if self.floor else intent.floor_ppm,
+            target_ppm=settings.target_ppm if self.target else intent.target_ppm,
+            sources=accounts[0].sources if self.sources else intent.sources,
+        )
+
+    async def account(
+        self,
+        guard: GuardContext,
+        intent: Intent,
+        venue: str,
+        defaults: GuardSettings | None,
+        *,
+        fit: bool,
+    ) -> tuple[GuardedAccount, report.Rows]:
+        """Return an account with its new settings, and its report. Nothing is stored.
+
+        Args:
+            guard: the home.
+            intent: that of the account's address.
+            venue: its `--venue`.
+            defaults: the settings in a copy of orders, which replace the stored ones.
+            fit: raise a new account's default limit, so that it allows a full rescue.
+        """
+        owner, is_exchange = intent.owner, guard.is_exchange(venue)
+        name = (
+            await margin.account_venue(guard, owner, venue)
+            if is_exchange
+            else guard.propose_venue(venue)
+        )
+        with guard.open_database() as store:
+            guarded = {(one.owner, one.venue): one for one in store.guarded_accounts()}
+        stored = guarded.get((owner, name))
+        earlier = defaults or (stored.settings if stored else None)
+        typed = partial(
+            settings_of, self.floor, self.target, self.daily_limit if self.limit else None
+        )
+        sources = stored.sources if stored else () if is_exchange else intent.sources
+        if self.sources:
+            everything = [text.lower() for text in self.sources] == ["all"]
+            sources = () if everything else tuple(map(parse_source, self.sources))
+            sources = sources if is_exchange else guard.bridged_sources(sources)
+        settings = typed(earlier or (margin.DEFAULTS if is_exchange else None))
+        account = GuardedAccount(owner, name, settings, sources)
+        is_default = not (earlier or self.limit or intent.of(name).daily_limit)
+
+        async def explain_new(running: Guard) -> report.Rows:
+            def change(settings: GuardSettings) -> AccountStatus:
+                nonlocal account
+                account = replace(account, settings=settings)
+                running.try_settings(account)
+                return read_status(running, account)
+
+            status = read_status(running, account)
+            assert status.planned is not None
+            if not earlier and isinstance(state := status.planned.state, Position):
+                status = change(typed(new_account(intent, name, state).settings))
+            if (is_default and fit) or self.limit == FOLLOWS_LOAN:
+                assert status.planned is not None
+                assert status.decision is not None
+                # A rescue that starts below the trigger, or that pays fees, needs more.
+                needed = round_up(needed_limit(status.planned, status.decision) * 5 // 4) * USD
+                if needed > account.settings.daily_limit:
+                    status = change(replace(account.settings, daily_limit=needed))
+            margin.check_account(status)
+            _check_change(status, stored, is_exchange=is_exchange)
+            return report.explanation_in(guard, running, status)
+
+        await guard.session.check_chain_ids()
+        rows = await guard.inspect(explain_new, account)
+        return account, rows
+
+
+def parse_source(text: str) -> tuple[ChainId, bytes]:
+    """Return (chain, asset) of `42161:USDC` or `arbitrum:USDC`.
+
+    Raises:
+        ConfigError: it has another form.
+    """
+    name, colon, asset = text.partition(":")
+    chain = chain_id(name)
+    if not colon or chain is None or not asset.isascii() or not 0 < len(asset) <= 32:
+        raise ConfigError(
+            f"{text!r} is not CHAIN:ASSET", where="--from", remedy="for example 42161:USDC"
+        )
+    return chain, symbol(asset)
+
+
+def _check_change(
+    status: AccountStatus, stored: GuardedAccount | None, *, is_exchange: bool
+) -> None:
+    """Refuse a likely mistake: a new account without debt, or a floor above its health factor."""
+    assert status.planned is not None
+    account, health = status.account, status.planned.state.health_ppm
+    if stored is None and health >= NO_DEBT and not is_exchange:
+        raise ConfigError(
+            f"{to_checksum_address(account.owner)} owes nothing at {account.venue}",
+            where="ADDRESS",
+            remedy="check that this address borrows at this venue",
+        )
+    floor = account.settings.floor_ppm
+    if health < floor and (stored is None or floor > stored.settings.floor_ppm):
+        raise ConfigError(
+            f"its health factor is {ratio(health)}, already below the floor {ratio(floor)}",
+            where="--floor",
+            remedy=f"choose a floor below {ratio(health)}, or repay some of its debt first",
+        )

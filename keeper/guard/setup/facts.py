@@ -1,0 +1,105 @@
+"""Define the facts from which orders are planned."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from keeper.common.units import PPM, ChainId
+from keeper.guard.discovery.funds import FoundFunds
+from keeper.guard.orders.errors import OrderProblem
+from keeper.guard.orders.model import UNLIMITED, Loan, Order, ProtectionOrder, Source
+from keeper.guard.position import Position
+from keeper.guard.rescue import GuardedAccount
+from keeper.guard.setup.intent import Intent
+from keeper.guard.setup.routes import OrderRoute
+
+ENDED_PPM = 1_000 * PPM
+"""The health factor from which a loan counts as repaid. A repayment often leaves some interest."""
+
+
+def has_ended(position: Position) -> bool:
+    """Return whether a loan is repaid."""
+    return not position.debts or position.health_ppm >= ENDED_PPM
+
+
+def is_sale(order: Order) -> bool:
+    """Return whether an order sells collateral."""
+    return order.terms.funds.source is Source.COLLATERAL
+
+
+def is_stop_loss(order: Order) -> bool:
+    """Return whether an order sells collateral at a price."""
+    return isinstance(order, ProtectionOrder) and is_sale(order) and bool(order.stop_price)
+
+
+@dataclass(frozen=True, slots=True)
+class OrderFacts:
+    """A signed order as its chain shows it. Amounts are units of its asset.
+
+    Args:
+        order: the order.
+        daily_left, total_left: the rest of its limits.
+        left_s: the time until it expires.
+        allowance: what the contract may take.
+        problem: a reason against it that only a new order removes.
+    """
+
+    order: Order
+    daily_left: int
+    total_left: int
+    left_s: int
+    allowance: int = UNLIMITED
+    problem: OrderProblem | None = None
+
+    @classmethod
+    def unused(cls, order: Order, now_s: int) -> "OrderFacts":
+        """Return the facts of an order that is approved and was never used."""
+        terms = order.terms
+        return cls(order, terms.limits.daily, terms.limits.total, terms.until - now_s)
+
+
+@dataclass(frozen=True, slots=True)
+class LoanFacts:
+    """One account.
+
+    Args:
+        account: with its stored or first settings.
+        position, loan: its loan, and the contract's name for it. Both are None at an exchange.
+        routes: the bridges to it.
+        signed: the signer's stored orders for it, oldest first.
+        retired: its orders that the keeper no longer uses, and that are still valid on chain.
+        spent: the µUSD that count against its daily limit.
+    """
+
+    account: GuardedAccount
+    position: Position | None
+    loan: Loan | None
+    routes: Sequence[OrderRoute] = ()
+    signed: Sequence[OrderFacts] = ()
+    retired: Sequence[Order] = ()
+    spent: int = 0
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether it is a repaid loan."""
+        return self.position is not None and has_ended(self.position)
+
+
+@dataclass(frozen=True, slots=True)
+class OwnerFacts:
+    """Some accounts of one address, and the funds of one signer.
+
+    Args:
+        intent: the one under which the stored orders were signed.
+        signer, keeper: the wallet that is asked, and this keeper's guard account.
+        loans: the accounts that orders can serve.
+        found, epochs: the signer's funds, and its epoch on each chain that answered.
+        now_s: unix seconds.
+    """
+
+    intent: Intent
+    signer: bytes
+    keeper: bytes
+    loans: Sequence[LoanFacts]
+    found: FoundFunds
+    epochs: Mapping[ChainId, int]
+    now_s: int

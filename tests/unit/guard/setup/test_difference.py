@@ -1,0 +1,185 @@
+"""How the plan follows an owner's loans and funds."""
+
+import random
+import time
+from decimal import Decimal
+
+import pytest
+
+from keeper.guard.orders.model import OrderAction
+from keeper.guard.planner import PlannedAccount, plan
+from keeper.guard.port import FundingSource
+from keeper.guard.rescue import RescueMethod
+from keeper.guard.setup.adoption import adopted, from_options
+from keeper.guard.setup.comparison import Change
+from keeper.guard.setup.difference import plan_orders
+from keeper.guard.setup.drafts import forget_draft
+from keeper.guard.setup.grant import resumed
+from keeper.guard.setup.intent import Intent, LoanIntent
+from keeper.guard.setup.text import order_title
+from tests.support.intents import Owner
+from tests.unit.guard.setup.test_plan import (
+    ARBITRUM,
+    BASE,
+    KEEPER,
+    OWNER,
+    USD,
+    WBTC,
+    held,
+    in_vault,
+)
+
+STOP = Decimal(1_650)
+
+
+def signed(*funds, **options):
+    owner = Owner(*funds)
+    owner.sign(**options)
+    return owner
+
+
+def titles(orders):
+    return list(map(order_title, orders))
+
+
+def test_interest_and_further_funds_ask_for_no_signature():
+    owner = signed(held("USDC", 9_000))
+    owner.borrow(18_000, USDC=12_500)
+    owner.funds = in_vault(90_000), held("USDC", 8_000)
+    assert not owner.plan().differences
+    assert len(owner.plan(funds=("auto",)).ending) == 1, "a given option signs anew"
+
+
+@pytest.mark.parametrize(("limit", "daily"), [(None, [130_000]), (10_000 * USD, [])])
+def test_a_grown_loan_raises_only_a_limit_that_the_owner_did_not_choose(limit, daily):
+    owner = signed(held("USDC", 200_000), daily_limit=limit)
+    owner.borrow(400_000, USDC=220_000)
+    step = owner.sign()
+    assert [one.order.terms.limits.daily // USD for one in step.orders] == daily
+    assert len(step.ending) == len(daily)
+
+
+@pytest.mark.parametrize("health", [1.01, 1.119])
+def test_one_rescue_asks_for_no_signature(health):
+    owner = Owner(held("USDC", 200_000))
+    owner.borrow(200_000, USDC=100_000)
+    limits = owner.sign().orders[0].order.terms.limits
+    repaid = int(100_000 * (1 - health / 1.5))
+    owner.borrow(int(100_000 * health / 0.83), USDC=100_000 - repaid)
+    owner.change(spent=repaid * USD)
+    owner.change_orders(daily_left=limits.daily - repaid * USD)
+    assert not owner.plan().differences
+
+
+def test_a_collateral_token_can_be_added_twice_or_sold():
+    owner = Owner(ether := held("WETH", 500_000))
+    owner.borrow(166_667, USDC=100_000)
+    supply, swap = owner.sign().orders
+    assert (supply.order.action, swap.order.action) == (OrderAction.SUPPLY, OrderAction.REPAY)
+    source = FundingSource(
+        RescueMethod.REPAY, "", "", ether.asset.value_of(supply.order.terms.limits.daily), 4,
+        "ether", threshold_ppm=830_000, asset="WETH",
+    )  # fmt: skip
+    account = PlannedAccount(supply.account.settings, owner.loans["base"].position, [source])
+    (decision,) = plan([account], {"ether": ether.value})
+    assert 2 < decision.available / decision.full_rescue < 3.5
+    owner.change(signed=owner.loans["base"].signed[:1])  # as release 0.3 signed it
+    step = owner.sign()
+    assert (titles(step.orders), step.ending) == (["repay with WETH on Base"], [])
+
+
+def test_only_the_changed_loan_is_signed_for():
+    owner = signed(held("USDC", 90_000))
+    owner.borrow(20_000, "morpho", USDC=9_000)
+    step = owner.sign()
+    assert ([one.account.venue for one in step.orders], step.ending) == (["morpho"], [])
+    excluded = plan_orders(owner.intent.changed(["morpho"], excluded=True), owner.facts)
+    assert [account.venue for account, _ in excluded.ending] == ["morpho"]
+    owner.borrow(20_000, USDC=1)  # the interest that a repayment has left
+    step = owner.sign()
+    assert (step.orders, [account.venue for account, _ in step.ending]) == ([], ["base"])
+
+
+def test_orders_wait_for_missing_funds_and_follow_moved_ones():
+    owner = signed(in_vault(9_000))
+    owner.funds = (in_vault(9_000, available=0),)
+    assert not owner.plan().differences
+    owner.funds += (held("USDC", 9_000, ARBITRUM),)
+    assert titles(owner.sign().orders) == ["repay with USDC on Base", "bridge USDC on Arbitrum One"]
+    owner.funds = ()
+    del owner.epochs[ARBITRUM]
+    assert not owner.plan().ending
+
+
+def test_a_lowered_allowance_needs_no_signature():
+    owner = signed(held("USDC", 9_000))
+    owner.change_orders(allowance=100 * USD)
+    assert [one.change for one in owner.plan().differences] == [Change.APPROVE]
+
+
+def test_an_expiring_sale_is_renewed_with_its_terms():
+    owner = signed(sell="weth", terms={"slippage": 7_000})
+    owner.change_orders(left_s=86_400)
+    (sale,) = owner.sign().orders
+    assert sale.order.slippage_ppm == 7_000
+    assert len(owner.sign(sell="none").ending) == 1
+
+
+def test_a_stop_loss_grows_and_ends_with_its_loan():
+    owner = signed(stop_loss=STOP)
+    owner.borrow(80_000, USDC=48_000)
+    (stop,) = owner.sign().orders
+    assert stop.order.terms.limits.total == 41 * 10**18
+    for debts in ({"USDC": 40_000, "USDT": 5_000}, {"USDC": 60_000}, {"USDT": 40_000}):
+        owner.borrow(80_000, **debts)
+        assert [one.change for one in owner.plan().differences] == [Change.CHOOSE]
+    owner.borrow(80_000)
+    assert len(owner.sign().ending) == 1
+    owner.borrow(80_000, USDC=48_000)
+    assert not owner.plan().orders
+
+
+def test_orders_without_an_intent_are_kept_and_renewed_alike():
+    terms = {"executors": ["0x" + WBTC.hex()], "fee": 1_000, "days": 30}
+    owner = Owner(held("USDC", 9_000, ARBITRUM))
+    before = owner.sign(funds=("auto",), stop_loss=STOP, terms=terms).orders
+    owner.intent = Intent(OWNER, OWNER, loans={"base": from_options(OWNER, 10_000 * USD, {})})
+    owner.intent, owner.now_s = adopted(owner.facts, {}), before[0].order.terms.salt
+    assert not owner.plan().differences
+    owner.change_orders(left_s=0)
+    assert [one.order for one in owner.plan().orders] == [one.order for one in before]
+    owner.epochs = {BASE: 1, ARBITRUM: 4}
+    owner.intent = adopted(owner.facts, {})
+    assert owner.intent.of("base") == LoanIntent(daily_limit=10_000 * USD)
+    assert {one.order.terms.executors for one in owner.plan().orders} == {(KEEPER,)}
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_one_step_removes_every_difference(seed):
+    rng, owner = random.Random(seed), Owner()
+    for _ in range(12):
+        size = lambda: rng.choice([0, 300, 9_000, 40_000, 500_000])  # noqa: E731
+        owner.funds = (
+            held("USDC", size()), held("WETH", size()), held("WBTC", size()), in_vault(size()),
+            held("USDC", size(), ARBITRUM),
+        )  # fmt: skip
+        debts = {rng.choice(["USDC", "USDT"]): debt} if (debt := size()) else {}
+        owner.borrow(2 * debt + 10, rng.choice(["base", "morpho"]), **debts)
+        owner.sign()
+        assert not owner.plan().orders
+
+
+def test_finishing_one_venue_keeps_the_draft_of_another(tmp_path):
+    path, now_s = tmp_path / "draft.json", int(time.time())
+
+    def salt(venue, later_s):
+        owner = Owner(held("USDC", 90_000))
+        owner.loans, owner.now_s = {}, now_s + later_s
+        owner.borrow(200_000, venue, USDC=100_000 + 5_000 * later_s)
+        return resumed(owner.plan(), path).orders[0].order.terms.salt - now_s
+
+    assert (salt("a", 0), salt("b", 0)) == (0, 0)
+    forget_draft(path, ["b"])
+    assert (salt("a", 1), salt("b", 1)) == (0, 1)
+    forget_draft(path, ["a", "b"])
+    assert not path.exists()
