@@ -246,7 +246,7 @@ class DutyStep:
             cap = max_penalty(context.network, chain, context.parameters)
             of_chain = [miss for miss in misses if miss.duty.chain == chain]
             for miss, shared in shared_penalties(of_chain, cap, self._judged_before(chain)):
-                self._charge(miss.duty, shared, miss.owner)
+                self._charge(miss.duty, shared or miss.duty.lock, miss.owner if shared else None)
                 del misses[miss]
         self.state = replace(self.state, misses=tuple(misses))
 
@@ -281,8 +281,7 @@ class DutyStep:
 
     def _charge(self, duty: DutyAward, shared: int, owner: bytes | None) -> None:
         """Charge a lock in two parts, because `Bonds.vy` gives a beneficiary half of a charge."""
-        if shared or not duty.lock:
-            self._missed(Charge(duty.id, duty.keeper, shared, owner or bytes(20)))
+        self._missed(Charge(duty.id, duty.keeper, shared, owner or bytes(20)))
         if rest := duty.lock - shared:
             self._missed(Charge(keccak(duty.id), duty.keeper, rest, bytes(20)))
         compensation = owner_share(shared // self._rules.bond_per_unit) if owner else 0

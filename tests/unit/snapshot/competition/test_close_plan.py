@@ -8,6 +8,7 @@ import pytest
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM
+from keeper.contracts.records.positions import pool_account
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.liquidation import bonus_ppm
 from keeper.margin.marks import Marks
@@ -345,3 +346,14 @@ def test_bonuses_leave_a_solvent_account_solvent_also_in_two_rounds_of_awards():
 def test_an_account_without_equity_pays_only_the_floor(thousands, rate):
     account = Account([thousands], health=0)
     assert account.closes(within_equity=True) == {0: PositionClose(account.legs[0].size, rate)}
+
+
+@pytest.mark.parametrize("thousands", [1, 20, 1_000])
+def test_the_built_in_policy_bids_for_a_bonus_at_the_floor(thousands):
+    env = network_with([thousands], health=0.001, rule_set=4)
+    env.deposit(pool_account(env.network, A), A, 10**6 * USD)  # an empty pool would deleverage it
+    env.view()
+    env.auction(dict.fromkeys(env.addresses, policy_bids(env)))
+    (award,) = env.competition.awards
+    assert award.task.value == thousands * 1_000 * USD
+    assert award.task.bonus == max(5 * USD, thousands * 1_000 * MIN_HEDGE_BONUS_PPM)
