@@ -10,7 +10,7 @@ from keeper.common.errors import RemoteFault
 from keeper.guard.history import RouteHealth, Usage
 from keeper.guard.planner import ANY_OWN_FUNDS, AccountPlan, PlannedAccount
 from keeper.guard.port import AccountReading, RescueProgress, VenueReading
-from keeper.guard.protection import STALE_S, assess, unknown, while_starting
+from keeper.guard.protection import STALE_S, assess, unknown
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.status import AccountStatus
 
@@ -99,8 +99,6 @@ class AccountRecord:
             self.planned, self.decision, progress,
             age_s=age_s, now_s=clock.unix_s(), live=live, error=problem, gas=gas,
         )  # fmt: skip
-        if live and clock.age_s(self.unchecked_since) < STALE_S:
-            protection = while_starting(protection)
         error = protection.reason if age_s > STALE_S else ""
         return AccountStatus(
             self.account, protection, self.planned, self.decision, error, None, gas, orders

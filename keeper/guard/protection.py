@@ -91,7 +91,7 @@ def unknown(reason: str) -> AccountProtection:
 def while_starting(protection: AccountProtection) -> AccountProtection:
     """Return a safe account's protection while a funding source awaits its first check."""
     is_reduced = protection.state in (ProtectionState.DEGRADED, ProtectionState.UNPROTECTED)
-    if protection.endangered or not is_reduced:
+    if protection.endangered or protection.open_delta or not is_reduced:
         return protection
     return replace(
         protection, state=ProtectionState.UNKNOWN, reason=f"its rescue {NOT_SIMULATED}",

@@ -220,9 +220,13 @@ class HookDeposits:
         """Return what a deposit needs on each origin that has funds or an order for an account."""
         balances, funding = self._evm.balances, self._evm.order_funding()
         orders = funding.bridge_orders(account) if funding else ()
-        ordered = {one.order.terms.chain for one in orders}
+        by_gas = sorted(orders, key=lambda one: one.gas_limit)
+        ordered = {one.order.terms.chain: one.gas_limit for one in by_gas}
         return tuple(
-            balances.gas_need(chain, transfer_gas(balances.gas, chain, ordered=chain in ordered))
+            balances.gas_need(
+                chain,
+                ordered.get(chain) or transfer_gas(balances.gas, chain, ordered=chain in ordered),
+            )
             for chain in self._origins
             if (chain in ordered and balances.funds[chain].timestamp)  # the chain has been read
             or (_may_use(account, chain) and self._usdc_balance(chain) >= MIN_DEPOSIT)

@@ -121,7 +121,8 @@ def _claim(draft: PlanInProgress, source: FundingSource, reserves: Mapping[str, 
     # A rest is not rounded up if other funds already lift the account above its trigger.
     if is_too_small and _shortfall(draft, source, draft.trigger):
         shortfall = source.minimum * ROUNDED_UP_PERCENT // 100
-    return min(shortfall, source.capacity, allowed)
+    limits = (limit - draft.drawn.get(key, 0) for key, limit in source.shared_limits)
+    return min(shortfall, source.capacity, allowed, *limits)
 
 
 def _divide_reserve(
@@ -169,6 +170,8 @@ def _grant(draft: PlanInProgress, source: FundingSource, amount: int) -> int:
         elif draft.actions[0].amount * MINOR_DIVISOR < amount:
             draft.actions[0] = _action(draft, source, amount)
     draft.repaid[source.repays] = draft.repaid.get(source.repays, 0) + amount
+    for key, _ in source.shared_limits:
+        draft.drawn[key] = draft.drawn.get(key, 0) + amount
     draft.covered += as_repayment(draft, source, amount)
     draft.committed += amount + (cost if source.method is RescueMethod.TRANSFER else 0)
     return amount

@@ -109,8 +109,8 @@ class PlanInProgress:
 
     `share` is its part of the reserves, in proportion to its debt. `covered` is the amount that
     this plan has given it so far, and `committed` is that amount plus the cost of transfers.
-    `repaid` is what the plan has given to each debt, by token. `awaited` is the part of `covered`
-    that earlier transfers will bring.
+    `repaid` is what the plan has given to each debt, by token, and `drawn` what it takes of each
+    shared limit. `awaited` is the part of `covered` that earlier transfers will bring.
     """
 
     account: PlannedAccount
@@ -123,6 +123,7 @@ class PlanInProgress:
     committed: int = 0
     awaited: int = 0
     is_contested: bool = False
+    drawn: dict[str, int] = field(default_factory=dict)
     repaid: dict[bytes, int] = field(default_factory=dict)
     actions: list[Action] = field(default_factory=list)
     obstacles: list[tuple[Shortage, str]] = field(default_factory=list)

@@ -248,8 +248,8 @@ def _terms(
         return source
     terms, (origin, destination) = quote.terms, (order.terms.chain, order.destination)
     arriving = amount_after_fees(terms, min(largest_amount(order, view), quote.capacity))
-    # The receiving order first spends what the owner has there.
-    room = min(receiver.view.allowance, receiver.capacity) - receiver.view.held
+    # The planner subtracts this loan's part of the funds there, by the limits that both share.
+    room = min(receiver.view.allowance, receiver.capacity)
     steps = (
         (origin, _send_gas(bridged, balances)),
         (destination, balances.gas.largest(destination, CallKind.BRIDGE_DELIVERY)),

@@ -189,7 +189,7 @@ class SignedOrders(LoanSource, Generic[Current]):
             return min(watched.rehearsals.retry_s, ORDER_FAULTY_S)
         # A swap's capacity is in asset units, of which the loan needs more as their price falls.
         has_moved = abs(view.price - before.price) * 10 > before.price
-        has_grown = isinstance(current, LoanOrder) and current.most_needed * 4 > result.needed * 5
+        has_grown = current.most_needed * 4 > result.needed * 5
         if has_moved or has_grown or not before.name or view.usable > 2 * before.usable:
             return URGENT.max_s
         return ORDER_NEAR_S if is_near else ORDER_IDLE_S

@@ -28,7 +28,7 @@ class RouteOrder:
     view: OrderView
     route: BridgeRoute | None
     receiver: LoanOrder | None
-    swaps = False
+    swaps, most_needed = False, 0
 
     @property
     def unusable(self) -> str:

@@ -26,6 +26,7 @@ from keeper.guard.loans.balances import Balances, ChainFunds
 from keeper.guard.margin.venue import ActionResponse, with_action
 from keeper.guard.orders.calls import contract_address
 from keeper.guard.orders.funding.service import OrderFunding
+from keeper.guard.orders.funding.watched import OrderRehearsal
 from keeper.guard.orders.model import (
     BridgeKind,
     BridgeOrder,
@@ -390,6 +391,13 @@ class OrderEnv(DepositEnv):
         self.balances.funds[BASE] = replace(FUNDS, tokens={}, timestamp=now_s, views=views)
         await self.deposits.refresh(urgent=False)
         return self.deposits.sources(ACCOUNT, direct=True)[-1]
+
+
+async def test_the_gas_of_an_ordered_deposit_is_that_of_its_simulation():
+    stage = OrderEnv()
+    await stage.ordered()
+    stage.watched.rehearsal = OrderRehearsal(gas=1_000_000)
+    assert [need.units for need in stage.deposits.gas_needs(ACCOUNT)] == [1_250_000]
 
 
 async def test_a_bridge_order_deposits_the_owners_funds_once_among_keepers():

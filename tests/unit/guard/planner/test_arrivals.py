@@ -86,3 +86,9 @@ def test_the_last_dollars_are_not_bridged_at_half_their_value():
     decision = decide(1_110_000, SOURCES, None, SETTINGS, RICH | {"here": 0, "far": 5 * USD})
     assert not decision.actions
     assert "only $5.00 of bridged USDC" in decision.why
+
+
+def test_a_transfer_brings_only_what_the_receiving_order_can_still_use():
+    sources = [replace(one, shared_limits=(("order", 2_000 * USD),)) for one in SOURCES]
+    decision = decide(1_110_000, sources, None, SETTINGS, RICH | {"here": 500 * USD})
+    assert (actions(decision), decision.available) == ([("here", 500), ("far", 1_500)], 2_000 * USD)
