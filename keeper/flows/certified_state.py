@@ -46,7 +46,7 @@ from keeper.settings.rules import Rules, rules_of
 from keeper.snapshot import governance
 from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.archive import Archive, ArchivedView
-from keeper.snapshot.clearing.outstanding import bitcoin_releases, deduct_releases
+from keeper.snapshot.clearing.outstanding import deduct_releases, deducted_releases
 from keeper.snapshot.clearing.valuation import covers_in
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.objects import AccountCover
@@ -115,7 +115,7 @@ class CertifiedState:
         """Return the legs that count for an account's health."""
         legs = accounts(self.spec, self.tables, self.agreed.rules).get(account, ())
         in_flight = self.agreed.outstanding if self.rules.deducts_unmined_releases else ()
-        releases = bitcoin_releases(self.spec, in_flight).get(account, ())
+        releases = deducted_releases(self.spec, in_flight).get(account, ())
         return deduct_releases(self.spec, account, legs, releases)
 
     def engine(self) -> Engine:

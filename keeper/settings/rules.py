@@ -65,6 +65,9 @@ class Rules:
     deleverages: bool = False
     """Keepers close the largest gains at a pool whose cover is below 1, at the pool's expense.
     Otherwise traders' gains can outgrow their pool."""
+    deducts_releases: bool = False
+    """A withdrawal lowers its account's health as soon as it is granted. Otherwise withdrawn tokens
+    count until their payment is final, and a liquidation comes late."""
     discounts_exits: bool = False
     """Collateral in an exit secures nothing for an account with obligations."""
     challenges_large_exits_first: bool = False
@@ -358,6 +361,7 @@ RULES_4 = replace(
     max_outstanding=350_000,
     counts_payable_gains=True,
     deleverages=True,
+    deducts_releases=True,
     values_debtors_as_paid=True,
     counts_deposits_once=True,
     chunked_state=True,

@@ -33,7 +33,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import rules_of
 from keeper.snapshot import block_rate, dust, forgery, governance
-from keeper.snapshot.clearing.outstanding import bitcoin_releases
+from keeper.snapshot.clearing.outstanding import deducted_releases
 from keeper.snapshot.clearing.recovery import collateral_corrections
 from keeper.snapshot.clearing.valuation import COVER_KEY, covers_in, encode_covers, with_covers
 from keeper.snapshot.cut import choose_cut
@@ -395,8 +395,9 @@ def _prepare(
         small = dust.advance(before.get(dust.STATE_KEY, b""), parameters, prices, setting.rule_set)
         sources = replace(sources, dust=small)
     if rules.deducts_unmined_releases:
-        unused = (decision for decision in in_flight if not is_used(decision, at_cut))
-        sources = replace(sources, releases=bitcoin_releases(network, unused))
+        releases = concatenate.from_iterable(deducted_releases(network, in_flight).values())
+        unused = (decision for decision in releases if not is_used(decision, at_cut))
+        sources = replace(sources, releases=deducted_releases(network, unused))
     cache = parent.cache
     legs, changed = legs_at(network, sources, (cache.sources, parent.legs) if cache else None)
     small_accounts = dust.small_accounts(

@@ -66,7 +66,7 @@ class LegSources:
         ledger: the parent's encoded ledger of settled profits and losses.
         corrections: account → collateral to add, negative to subtract (see recovery.py).
         dust: the dust filter; None under rule set 1.
-        releases: account → the releases in flight to deduct (see `bitcoin_releases`).
+        releases: account → the releases in flight to deduct (see `deducted_releases`).
     """
 
     tables: Mapping[ChainId, Table]

@@ -90,18 +90,18 @@ def reserved_tokens(context: Context, decisions: Iterable[Decision]) -> dict[Hol
     return reserved
 
 
-def bitcoin_releases(
+def deducted_releases(
     network: NetworkSpec, decisions: Iterable[Decision]
 ) -> dict[bytes, list[Decision]]:
-    """Return account → its releases on Bitcoin-family chains.
+    """Return account → its releases whose tokens no longer count for its health.
 
-    They cannot expire or be cancelled, and their payee can keep them from being mined for days.
-    From rule set 3 on, their coins therefore no longer count for the account's health.
+    From rule set 3 on these are the releases on Bitcoin-family chains, which can stay unmined for
+    days. Rule set 4 adds those of accounts with positions, and marks them by `holds`.
     """
     chains = {spec.id for spec in network.chains if spec.ledger}
-    if not chains:
-        return {}
-    return payments_of(d for d in decisions if d.kind == "Release" and d.chain in chains)
+    return payments_of(
+        d for d in decisions if d.kind == "Release" and (d.holds or d.chain in chains)
+    )
 
 
 def legs_after_releases(

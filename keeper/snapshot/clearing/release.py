@@ -318,4 +318,15 @@ def _decision(context: Context, request: WithdrawRequest) -> Decision:
         key=request.chain.to_bytes(8, "big") + request.account + request.token + request.vault,
         fields=(*request_fields, expiry),
         expiry=expiry,
+        holds=_holds(context, request),
     )
+
+
+def _holds(context: Context, request: WithdrawRequest) -> tuple[tuple[bytes, int], ...]:
+    """Return the value of a release if its account's positions must do without it at once."""
+    spec, legs = context.network.chain(request.chain), context.legs.get(request.account, ())
+    has_position = any(leg.size for leg in legs if leg.kind is LegKind.PERP)
+    if not (context.rules.deducts_releases and has_position) or spec.ledger:
+        return ()
+    tokens = (token for token in spec.tokens if token.address == request.token)
+    return tuple((request.account, value_uusd(at, request.amount, context.prices)) for at in tokens)

@@ -51,7 +51,9 @@ def still_payable(context: Context, account: bytes, debt: int) -> int:
         return debt
     engine = context.engine
     gain = engine.margin(engine.rows(_positions(context, account))).equity
-    return min(debt, collateral_value(context, account) + max(0, gain))
+    # The legs omit these tokens, but their release may still be cancelled or expire.
+    released = sum(value for at in context.deducted.get(account, ()) for _, value in at.holds)
+    return min(debt, collateral_value(context, account) + released + max(0, gain))
 
 
 def collateral_value(context: Context, account: bytes, chain: ChainId | None = None) -> int:

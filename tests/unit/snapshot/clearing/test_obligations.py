@@ -6,12 +6,16 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.common.legs import Leg, LegKind
+from keeper.common.units import symbol
+from keeper.contracts.records.positions import SystemAccount, system_account
+from keeper.margin.book import Book
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import rules_of
 from keeper.snapshot.clearing import conservation, exit_challenge, transfer
 from keeper.snapshot.clearing.outstanding import worst_requirement
+from keeper.snapshot.clearing.pool_value import deficits
 from keeper.snapshot.summary import account_of
 from tests.support import margin_books
 from tests.support.clearing_model import ETH, UNIT, USD, USDC, A, B, ClearingEnv, trader
@@ -107,3 +111,36 @@ def test_from_rule_set_3_on_a_credit_of_zero_in_flight_hides_no_position(rule_se
         env.view()
     in_flight = [d for d in env.snapshot.state.outstanding if d.fields[0] == ALICE]
     assert [decision.chain for decision in in_flight] == granted
+
+
+@pytest.mark.parametrize(("rule_set", "counted"), [(3, 1_000), (4, 500)])
+def test_from_rule_set_4_on_a_granted_withdrawal_lowers_the_health_at_once(rule_set, counted):
+    env = with_expired_credits(rule_set, {B: 2})
+    env.request_withdraw(ALICE, A, 500 * USD)
+    (release,) = (one for one in env.view().decisions if one.kind == "Release")
+    assert env.view().margins[ALICE].equity == pytest.approx(counted * USD, rel=0.01)
+    env.bring(release)
+    assert env.view().margins[ALICE].equity == pytest.approx(500 * USD, rel=0.01)
+
+
+def test_insurance_pays_no_debt_that_an_undelivered_withdrawal_covers():
+    env = with_expired_credits(4, {B: 2})
+    insurance = system_account(env.network, SystemAccount.INSURANCE)
+    env.deposit(insurance, A, 1_000 * USD)
+    env.request_withdraw(ALICE, A, 500 * USD)
+    assert "Release" in {one.kind for one in env.view().decisions}
+    env.chains[B].set_position(ALICE, ETH, 2 * UNIT, -4_800 * USD)
+    env.close(ALICE)
+    for _ in range(16):
+        for decision in env.view().decisions:
+            env.bring(decision)
+    assert (env.balance(ALICE, A), env.balance(insurance, A)) == (500 * USD, 1_000 * USD)
+
+
+@pytest.mark.parametrize(("rule_set", "is_short"), [(3, True), (4, False)])
+def test_from_rule_set_4_on_a_debt_that_transfers_can_collect_is_no_deficit(rule_set, is_short):
+    env, weth = ClearingEnv(), symbol("WETH")
+    marks = Marks(dict.fromkeys((ETH, weth), 2_000 * 10**8), {}, env.parameters.margin, {B: 0})
+    held = Leg(B, VENUE, weth, LegKind.COLLATERAL, 10**18)  # it pays $1,900
+    book = Book(marks, {ALICE: (Leg(B, VENUE, ETH, LegKind.PERP, 0, -1_900 * USD), held)})
+    assert bool(deficits(env.network, env.parameters, book, rules_of(rule_set))[ALICE]) is is_short

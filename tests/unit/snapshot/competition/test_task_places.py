@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.competition import task
 from tests.support.clearing_model import BTC, ETH, NETWORK, UNIT, USD, A, B, ClearingEnv, trader
 
@@ -46,5 +47,7 @@ def test_from_rule_set_4_on_blocked_hedges_hide_no_smaller_account(
         env.chains[chain].set_position(trader(number), ETH, size * UNIT, quote)
     for account, margin in env.view().margins.items():
         env.deposit(account, A, margin.requirement - 10 * USD)
+    for chain in (A, B):
+        env.deposit(pool_account(network, chain), A, 1_000_000 * USD)
     env.view()
     assert [one.target.account for one in env.competition.tasks] == liquidated
