@@ -11,7 +11,8 @@ from keeper.cli.common.output import (
     JsonFlag,
 )
 from keeper.cli.devnet.lifetime import CACHE, devnet_folder, run_devnet, stop_on_signal
-from keeper.devnet import control, rehearsal
+from keeper.common.errors import ConfigError
+from keeper.devnet import control, guard_trial, rehearsal
 from keeper.devnet.feeds import (
     PLAYGROUND_REPUBLISH_S,
     Feeds,
@@ -30,6 +31,12 @@ def only_chains(
     coins: Annotated[
         bool, typer.Option("--coins", help="Add a Litecoin chain to the plan; needs litecoind.")
     ] = False,
+    loan: Annotated[
+        bool,
+        typer.Option(
+            "--loan", help="Instead, set up an Aave v3 loan and a keeper's home, to try the guard."
+        ),
+    ] = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Run two chains with test tokens and price feeds, to rehearse deploying a network.
@@ -38,8 +45,19 @@ def only_chains(
     the shell variables that the guides use. It starts no keepers, and runs until Ctrl-C or
     `keeper devnet down`.
     """
+    if loan and coins:
+        raise ConfigError(
+            "these options exclude each other", where="--loan, --coins", remedy="give one of them"
+        )
     with devnet_folder(directory) as folder, Progress(as_json=as_json) as progress:
-        run_devnet(partial(_run_chains, folder, progress, coins))
+        run = _run_trial if loan else partial(_run_chains, coins=coins)
+        run_devnet(partial(run, folder, progress))
+
+
+async def _run_trial(folder: Path, progress: Progress) -> None:
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(stop_on_signal, folder, nursery.cancel_scope)
+        await guard_trial.run(folder, CACHE, progress.announce)
 
 
 async def _run_chains(folder: Path, progress: Progress, coins: bool) -> None:

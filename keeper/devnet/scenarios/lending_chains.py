@@ -68,9 +68,13 @@ class GuardStage:
         return self.harness.anvil
 
     async def price(self, dollars: int) -> None:
+        """Set the price of ether."""
+        await self.price_e8(dollars * E8)
+
+    async def price_e8(self, price: int) -> None:
         """Move the swap pool's price first and the oracle's second, as in a real market."""
-        await self.dex.move(self.weth, self.usdc, (ETHER, dollars * USD))
-        await self.feed.tx("set_answer", dollars * E8)
+        await self.dex.move(self.weth, self.usdc, (ETHER * E8, price * USD))
+        await self.feed.tx("set_answer", price)
 
     def faucet_assets(self) -> ChainSpec:
         """Return the chain with the token that `keeper devnet fund` mints."""
