@@ -1,15 +1,17 @@
-"""The guard scenario's chains and keeper stay usable after its report, as `--keep` needs."""
+"""The guard's devnets that keep running: the scenario with `--keep`, and the tutorial's trial."""
 
 import json
 import re
 from pathlib import Path
 
 import pytest
+import trio
 
 from keeper.cli.devnet.app import CACHE
 from keeper.devnet.chains import free_port
 from keeper.devnet.scenarios import guard
 from keeper.web.client import request
+from tests.support.browser import chromium
 from tests.support.shared_data import ROOT
 from tests.support.shell import Shell
 from tests.support.timeouts import fail_after
@@ -48,28 +50,40 @@ async def test_the_dashboard_and_the_commands_work_after_the_report(tmp_path: Pa
     assert all(line.endswith("of the unguarded twin's debt") for line in liquidations)
 
 
-async def test_the_tutorial_sets_up_an_own_home_and_stops_the_devnet(tmp_path, monkeypatch):
+async def test_the_tutorials_trial_signs_on_the_page_and_survives_two_falls(tmp_path, monkeypatch):
     page = (ROOT / "docs/tutorials/guard-a-position.md").read_text(encoding="utf-8")
-    start, status, down = re.findall(r"`(keeper devnet .*?)`", page)
+    start, shock, down = re.findall(r"`(keeper devnet .*?)`", page)
     (steps,) = re.findall(r"```bash\n(.*?)```", page, re.DOTALL)
-    init, append, add, fund, rehearse = steps.splitlines()
-    monkeypatch.setenv("KEEPER_PASSWORD", "a password")
-    shell = Shell(tmp_path)
+    enter, add, run = steps.splitlines()
+    monkeypatch.setenv("BROWSER", "true")
+    shell, log = Shell(tmp_path), tmp_path / "devnet.log"
 
-    async def types(line):
-        return await shell.types(f"bash -c '{line}'")
+    def sign(url):
+        with chromium(tmp_path) as browser:
+            browser.look(1_080)
+            browser.open(url)
+            browser.wait("return !document.querySelector('#start').hidden")
+            browser.picture(tmp_path / "trial.png")
+            assert browser.text("[data-kind=acts] b") == "$1,619"
+            browser.click("#start")
+            browser.wait("return document.querySelector('#say').innerText.startsWith('Done')")
 
-    async with shell.terminal(start, "runs until Ctrl-C", 300) as (devnet, output):
-        assert "every assertion holds" in output, output
-        variables, tables = shell.shell["env"], await types(status)
-        assert re.search(r"0 +│ yes", tables), tables
-        variables |= {f"RPC_{id_}": url for id_, url in re.findall(r"(\d+) │ (http\S+)", tables)}
-        (variables["BORROWER"],) = re.findall(r"guarded account: (0x\w+)", output)
-        created = await types(f"{init} --http-port {free_port()}")
-        (variables["GUARD_ACCOUNT"],) = re.findall(r"guard account +(0x\w+)", created)
-        for line in (append, add, fund):
-            await types(line)
-        assert "works" in await types(rehearse)
-        await types(down)
+    async def shown(text):
+        with fail_after(90):
+            while text not in log.read_text():  # noqa: ASYNC110 polls another process
+                await trio.sleep(0.2)
+
+    async with shell.terminal(start, "Ctrl-C ends it", 300) as (devnet, _):
+        line = f"bash -c '{enter} && exec {add} --port {free_port()}'"
+        async with shell.terminal(line, "continue at") as (command, output):
+            await trio.to_thread.run_sync(sign, re.search(r"continue at (\S+)", output)[1])
+            assert await command.wait() == 0
+        async with shell.terminal(f"bash -c '{enter} && exec {run}'", ""):
+            await shell.types(shock)
+            await shown("rescue: the guard repays")
+            await shell.types(shock)
+            await shown("of the unguarded twin's debt")
+        assert "guarded account's debt" not in log.read_text()
+        await shell.types(down)
         with fail_after(60):
             assert await devnet.wait() == 0

@@ -303,6 +303,7 @@ async def test_a_safe_with_two_owners_confirms_later(anvil_binary, tmp_path, mon
         def visit(url):
             with chromium(tmp_path) as browser:
                 wallet.open(browser, url)
+                browser.click("#terms summary")
                 assert "does not exist on Arbitrum" in browser.text("#sections")
                 wallet.answer_until(browser, "Waiting for the wallet's other owners")
                 assert not stored(tmp_path / "home")

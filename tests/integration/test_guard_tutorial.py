@@ -104,7 +104,7 @@ async def test_the_tutorial_guards_a_loan_with_funds_from_another_chain(
         await step("init", "--quick-keys", "--http-port", port)
         stage.localize(home)
         assert "unprotected: no keeper is running" in await step("guard add", run=in_browser)
-        for text in ("Owes 12,000 USDC against 10 WETH", "USDC on Arbitrum", "at most $42.00"):
+        for text in ("12,000 USDC against 10 WETH", "USDC on Arbitrum", "at most $42.00"):
             assert text in shown[0]
         assert config.load(home).venues["base"]["liquidate"] is False
         for token in usdc.values():

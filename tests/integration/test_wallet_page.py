@@ -27,6 +27,7 @@ from tests.unit.flows.standing.test_statement import CLAIM, SECRET
 KEY = b"\x07" * 32
 ACCOUNT = Account.from_key(KEY).address
 MARKUP = "<img src=x onerror=alert(1)>"
+FAST_TIMERS = "const later = setTimeout; window.setTimeout = (run, ms) => later(run, ms / 10);"
 TYPED = {
     "types": {
         "EIP712Domain": [{"name": "chainId", "type": "uint256"}],
@@ -113,6 +114,7 @@ def batch_trial(**wallet_options):
 def test_batches_fall_back_to_single_transactions_and_send_nothing_twice(tmp_path, monkeypatch):
     ready = {"0x2105": {"atomic": {"status": "ready"}}}
     with chromium(tmp_path) as browser:
+        browser.cdp("Page.addScriptToEvaluateOnNewDocument", source=FAST_TIMERS)
         for options, interruption, confirmations in (
             ({"capabilities": BATCHING}, "", 3),
             ({"capabilities": {"0x1": BATCHING["0x0"]}}, "", 5),

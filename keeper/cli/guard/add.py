@@ -16,6 +16,7 @@ from keeper.cli.common.options import AMOUNT, amount_option, duration_option, pe
 from keeper.cli.common.output import Home, JsonFlag, console
 from keeper.cli.guard import report
 from keeper.cli.guard.accounts import AccountOptions
+from keeper.cli.guard.choices import choices_file, decided_plan
 from keeper.cli.guard.options import (
     DEFAULT_DAILY_LIMIT,
     DEFAULT_FLOOR,
@@ -227,7 +228,7 @@ async def add(
         intent = stored_intent(store, owner)
     paying = parse_address_option(payer, "--payer") if payer else intent.payer
     signer = signer_of(guard, intent, paying, edit, venue or "")
-    wallet = OwnerWallet.of(signer, browser, port, key, signatures or ())
+    wallet = OwnerWallet.of(signer, browser, port, key, signatures or (), decides=True)
     copied = read_orders(orders_file, owner) if orders_file else {}
     if venue and len(copied) == 1:  # this home has its own name for the venue
         copied = dict.fromkeys([venue], *copied.values())
@@ -259,6 +260,8 @@ async def add(
         if is_whole:
             intent = replace(intent, default=edit.for_later_loans(intent.default))
         plan = plan_orders(intent, facts, edit.renewed(venues))
+        plan = await decided_plan(guard, wallet, plan, edit, venues, is_whole=is_whole)
+        intent = plan.intent
         await validate_plan(guard, plan)
         fitted = {planner.account.key: planner.account for planner in plan.planners}
         accounts = [fitted.get(one.key, one) for one in accounts]
@@ -284,6 +287,7 @@ async def add(
         reports[-1][first_step:first_step] = await _offer(guard, plan_orders(intent, facts))
     if plan:  # until here, an interrupted command resumes with the same orders
         forget_draft(draft_file(guard, signer), venues)
+        choices_file(guard, signer).unlink(missing_ok=True)
     report.print_reports(reports, as_json=as_json)
 
 

@@ -1,7 +1,7 @@
 """Have an owner's wallet grant the planned orders, and publish them if the owner wants."""
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -11,7 +11,6 @@ from msgspec import structs
 
 from keeper.bridges.port import BridgeCall
 from keeper.common.clock import CLOCK
-from keeper.guard.formatting import approx_dollars
 from keeper.guard.history import DAY_S
 from keeper.guard.orders import calls
 from keeper.guard.orders.funding.published import LOOKBACK_S
@@ -24,6 +23,7 @@ from keeper.guard.setup.difference import OrderPlan
 from keeper.guard.setup.drafts import DRAFT_S, PUBLISHED_KEY, draft_file, read_draft, write_draft
 from keeper.guard.setup.facts import is_sale, is_stop_loss
 from keeper.guard.setup.intent import Sale
+from keeper.guard.setup.page import plan_page
 from keeper.guard.setup.plan import PlannedOrder
 from keeper.guard.setup.records import save_accounts, save_choices
 from keeper.guard.setup.requests import OwnerRequests, by_allowance
@@ -62,7 +62,7 @@ async def grant_orders(guard: GuardContext, plan: OrderPlan, wallet: Wallet) -> 
             requests, ending, changes = await _requests(guard, plan, ask, store)
             for name, text in changes:
                 session.report(f"warning: {name}: {text}")
-            if wallet.is_present and plan.orders and not plan.is_queued:
+            if wallet.is_present and plan.planners and not plan.is_queued:
                 requests += ask.cancellations(ending, {o.order.terms.chain for o in plan.standing})
             else:
                 postponed[:] = ending
@@ -72,7 +72,7 @@ async def grant_orders(guard: GuardContext, plan: OrderPlan, wallet: Wallet) -> 
                 else []
             )
             if requests:
-                page = _page(plan, guard.address, [r for r in requests if r not in unpaid], changes)
+                page = plan_page(plan, [r for r in requests if r not in unpaid], changes)
                 if not await wallet.fulfil(page, session):
                     return False
             save_choices(store, plan, session.report)
@@ -145,6 +145,14 @@ async def _unaffordable(
 
 def resumed(plan: OrderPlan, path: Path) -> OrderPlan:
     """Return a plan with the orders of an unfinished run for the same choices; write the draft."""
+    plan, draft = with_draft(plan, read_draft(path))
+    if plan.orders:
+        write_draft(path, draft)
+    return plan
+
+
+def with_draft(plan: OrderPlan, stored: Mapping[str, Order]) -> tuple[OrderPlan, dict[str, Order]]:
+    """Return a plan with a draft's orders for the same choices, and the draft that follows."""
     options = {planner.account.venue: planner.options for planner in plan.planners}
 
     def name(planned: PlannedOrder) -> str:
@@ -159,7 +167,7 @@ def resumed(plan: OrderPlan, path: Path) -> OrderPlan:
     # An order's salt is the time at which it was planned.
     earlier = {
         key: order
-        for key, order in read_draft(path).items()
+        for key, order in stored.items()
         if CLOCK.unix() - order.terms.salt
         < min(DRAFT_S, (order.terms.until - order.terms.salt) // 2)
     }
@@ -173,9 +181,8 @@ def resumed(plan: OrderPlan, path: Path) -> OrderPlan:
     orders = [*unfinished, *map(drafted, plan.orders)]
     # The orders of other loans stay, because this run may have failed to find those loans.
     draft = {key: one for key, one in earlier.items() if key.partition("\n")[0] not in options}
-    if orders:
-        write_draft(path, draft | {name(one): one.order for one in orders})
-    return replace(plan, orders=orders, kept=[one for one in plan.kept if one not in unfinished])
+    kept = [one for one in plan.kept if one not in unfinished]
+    return replace(plan, orders=orders, kept=kept), draft | {name(o): o.order for o in orders}
 
 
 def _stored_orders(plan: OrderPlan, store: GuardStore) -> list[tuple[GuardedAccount, Order]]:
@@ -231,43 +238,6 @@ async def _requests(
     standing = [planned.order for planned in plan.standing]
     sales = [one for one in kept if new and one not in new and is_sale(one)]
     return requests, ending + undone, order_text.renewal_rows(standing, lost, sales, found.funds)
-
-
-def _page(
-    plan: OrderPlan, keeper: bytes, requests: Sequence[WalletRequest], changes: order_text.Rows
-) -> WalletPage:
-    first = plan.planners[0]
-    distinct = list({planned.order: planned for planned in plan.standing}.values())
-    accounts = [
-        order_text.loan_row(planner.position)
-        if planner.position
-        else (planner.account.venue, "An account at an exchange.")
-        for planner in plan.planners
-    ]
-    cost = approx_dollars(sum(map(order_text.max_cost, distinct)))
-    return WalletPage(
-        "Protect your position" + "s" * (len(accounts) > 1),
-        f"Your funds stay in {to_checksum_address(first.payer)} until an order below needs them."
-        f" All these orders together can cost you at most {cost} in fees and slippage, at today's"
-        " prices. A sale can cost more while its oracle's price is below the market's."
-        " The contract that enforces them has not been audited: a fault in it could lose"
-        " what you approve. You can revoke all orders at any time.",
-        [
-            ("What is protected", accounts),
-            *([("Check your earlier orders", changes)] if changes else []),
-            *([("Your funds", rows)] if (rows := plan.funds_rows()) else []),
-            *(
-                (
-                    f"Order {number}: {order_text.order_title(one)}",
-                    order_text.order_rows(one, keeper),
-                )
-                for number, one in enumerate(distinct, 1)
-            ),
-        ],
-        requests,
-        to_checksum_address(first.payer),
-        queued=plan.is_queued,
-    )
 
 
 async def _publish(

@@ -228,7 +228,8 @@ class OwnerRequests:
             self._save(planned, verified_signature("order", typed_data(order), answer, self._owner))
             return True
 
-        text = f"Sign the order to {order_title(planned[0])}. It costs no gas."
+        daily = token_text(planned[0].funds.asset, order.terms.limits.daily)
+        text = f"Sign the order to {order_title(planned[0])}, up to {daily} a day. It costs no gas."
         return WalletRequest(text, typed_data(order), check)
 
     def presignature(self, planned: Sequence[PlannedOrder]) -> WalletRequest:

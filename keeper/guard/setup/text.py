@@ -13,8 +13,8 @@ from keeper.bridges.quotes import amount_text
 from keeper.common.formatting import chain_name
 from keeper.guard.discovery.funds import FundsKind, OwnerFunds
 from keeper.guard.formatting import USD, approx_dollars, ratio, round_up
+from keeper.guard.orders.condition import stop_price_text
 from keeper.guard.orders.model import (
-    PRICE_SCALE,
     BridgeOrder,
     Order,
     OrderAction,
@@ -54,15 +54,17 @@ def funds_text(funds: OwnerFunds) -> str:
     return f"{funds.asset.symbol}{place[funds.kind]} on {chain_name(funds.chain)}"
 
 
+def amounts_text(parts: Sequence[TokenPosition]) -> str:
+    """Return a loan's debts or collaterals, such as `10 WETH and 0.5 cbBTC`."""
+    return " and ".join(
+        f"{number_text(Decimal(part.amount).scaleb(-part.decimals))} {part.symbol}"
+        for part in parts
+    )
+
+
 def loan_row(position: Position) -> tuple[str, str]:
     """Return a loan's place, and its debt, collateral and health factor."""
-    debts, collaterals = (
-        " and ".join(
-            f"{number_text(Decimal(part.amount).scaleb(-part.decimals))} {part.symbol}"
-            for part in parts
-        )
-        for parts in (position.debts, position.collaterals)
-    )
+    debts, collaterals = amounts_text(position.debts), amounts_text(position.collaterals)
     price = position.liquidation_price
     return (
         place_of(position),
@@ -194,9 +196,7 @@ def _condition_text(planned: PlannedOrder) -> str:
     if token is None or isinstance(order, BridgeOrder):
         text = "Whenever the keeper decides, because that chain cannot see your position."
     elif order.stop_price:
-        price = (Decimal(order.stop_price) / PRICE_SCALE).scaleb(asset.decimals - token.decimals)
-        stop = f"{number_text(price)} {token.symbol}"
-        text = f"Only while the oracle prices {asset.symbol} at {stop} or less."
+        text = f"Only while the oracle prices {stop_price_text(order, asset, token)}."
     else:
         text = (
             f"Only while the health factor is below {ratio(order.below_ppm)}."

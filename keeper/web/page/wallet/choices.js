@@ -34,6 +34,7 @@ function buildLoan(loan, chosen) {
   $(".sales", card).append(...loan.collaterals.map(
     (symbol) => checkbox(symbol, `Sell ${symbol} as a last resort`, chosen.sell.includes(symbol))));
   $(".stop", card).hidden = !loan.stop && chosen.stop_loss === null;
+  $(".stop .name", card).textContent = loan.stop?.label ?? "Stop loss";
   $(".unit", card).textContent = loan.stop?.unit ?? "";
   field("stops", card).checked = chosen.stop_loss !== null;
   linkSlider($(".stop", card), loan.stop?.range, chosen.stop_loss ?? loan.stop?.suggested ?? "");
@@ -55,6 +56,7 @@ export function buildForm({ payer, loans, funds, choices }, onChange) {
   $("#more-funds").hidden = !$("#more-funds label");
   for (const name of ["total", "days"]) field(name).value = choices[name];
   $("#choices").addEventListener("input", onChange);
+  $("#assumes").hidden = !loans.some((loan) => loan.chart);
   $("#choices").hidden = false;
 }
 

@@ -80,7 +80,7 @@ async function beginSigning() {
     $("#batches").append(link);
   }
   await refresh();
-  $("#final").hidden = !page.form;
+  $("#final").hidden = ended || !page.form;
   $("#requests").hidden = !page.requests.length;
   if (page.form) $("#requests").scrollIntoView();
   follow().catch((error) => end(error.message));
@@ -113,7 +113,7 @@ function showProgress(latest) {
 
 function end(text) {
   if (!ended) say(text);
-  ended = $("#start").disabled = true;
+  ended = $("#start").disabled = $("#final").hidden = true;
 }
 
 /** Return an open request, with the transactions that can share its batch. Only one that any account
