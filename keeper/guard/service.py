@@ -10,7 +10,7 @@ from contextlib import closing
 import trio
 
 from keeper.chain.rate_limit import Priority, priority
-from keeper.common.clock import CLOCK, Clock
+from keeper.common.clock import CLOCK, Clock, Instant
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.guard.account_record import AccountRecord, VenueFeed
@@ -56,13 +56,15 @@ class Guard:
         blocking: Blocking = trio.to_thread.run_sync,
         background: bool = False,
     ) -> None:
-        self._store, self.venues, self._background = store, venues, background
+        self.store, self.venues, self._background = store, venues, background
         self.mode, self.live = mode, mode is Mode.LIVE
         self.journal = RescueJournal(store, blocking, clock)
         self._hedges = Hedges(store, venues, self.status_of, clock, blocking, live=self.live)
         self.hedging, self.carry = self._hedges.monitor, self._hedges.carry
         self._state = GuardState(self.journal, self._hedges, clock, live=self.live)
         self.progress, self.liquidations = self._state.progress, self._state.liquidations
+        self.advice = self._state.advice
+        """By account key, how the orders differ from the intent. `setup/` fills it in."""
         self._loops: dict[GuardedVenue, VenueLoop] = {}
         self._version: tuple[int, int] | None = None
         self.owners: frozenset[bytes] = frozenset()
@@ -72,7 +74,7 @@ class Guard:
 
     def close(self) -> None:
         """Close the database."""
-        self._store.close()
+        self.store.close()
 
     @property
     def accounts(self) -> list[GuardedAccount]:
@@ -81,11 +83,11 @@ class Guard:
 
     def reload(self) -> None:
         """Load the changes that commands made to the accounts."""
-        version = self._store.version()
+        version = self.store.version()
         if version != self._version:
             self._version = version
             self.hedging.reload()
-            self.watch(self._store.guarded_accounts())
+            self.watch(self.store.guarded_accounts())
 
     def watch(self, accounts: Sequence[GuardedAccount]) -> None:
         """Replace the set of guarded accounts."""
@@ -175,9 +177,13 @@ class Guard:
         record = self._state.records.get(key)
         return None if record is None else self._state.status(record)
 
-    def statuses(self) -> list[AccountStatus]:
-        """Return the current status of every account."""
-        return [self._state.status(record) for record in self._state.records.values()]
+    def statuses(self, *, advised: bool = True) -> list[AccountStatus]:
+        """Return the current status of every account, by default with the `advice`."""
+        return [self._state.status(one, advised=advised) for one in self._state.records.values()]
+
+    def read_at(self, key: bytes) -> Instant:
+        """Return the time that an account's last reading shows."""
+        return self._state.records[key].read_at
 
     def status(self) -> list[Json[GuardRow]]:
         """Return the `guards` of /status."""

@@ -13,9 +13,9 @@ from keeper.guard.journal import RescueJournal
 from keeper.guard.planner import AccountPlan, PlannedAccount, plan
 from keeper.guard.planner.cover import shocked_account, shocked_value
 from keeper.guard.port import LiquidationEvent, Phase, RescueProgress, Reserve, VenueReading
-from keeper.guard.protection import AccountProtection
+from keeper.guard.protection import STALE_S, AccountProtection, while_starting
 from keeper.guard.rescue import GuardedAccount, Rescue
-from keeper.guard.status import AccountStatus
+from keeper.guard.status import AccountStatus, OrderAdvice
 
 KEPT_LIQUIDATIONS = 1_000
 """The dashboard takes liquidations every few seconds; this bounds them if it does not run."""
@@ -59,6 +59,7 @@ class GuardState:
     ) -> None:
         self.journal, self.planner, self.clock, self.live = journal, planner, clock, live
         self.records: dict[bytes, AccountRecord] = {}
+        self.advice: dict[bytes, OrderAdvice] = {}
         self.feeds: list[VenueFeed] = []
         self.progress: dict[bytes, RescueProgress] = {}
         self.liquidations: deque[LiquidationEvent] = deque(maxlen=KEPT_LIQUIDATIONS)
@@ -129,10 +130,13 @@ class GuardState:
         }
         return shocked[key], plan(list(shocked.values()), values)[list(shocked).index(key)]
 
-    def status(self, record: AccountRecord) -> AccountStatus:
-        """Return an account's present status."""
+    def status(self, record: AccountRecord, *, advised: bool = True) -> AccountStatus:
+        """Return an account's present status, by default with the advice on its orders."""
         status = record.status(self.progress, self.clock, live=self.live)
         if status.planned is None:
             return status
         reviewed = self.planner.review(record.account.key, status.protection)
-        return status if reviewed is status.protection else replace(status, protection=reviewed)
+        if self.live and self.clock.age_s(record.unchecked_since) < STALE_S:
+            reviewed = while_starting(reviewed)
+        status = status if reviewed is status.protection else replace(status, protection=reviewed)
+        return status.advised(self.advice.get(record.account.key)) if advised else status

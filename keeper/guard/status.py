@@ -5,6 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
+from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
 from keeper.common.json_object import ApiObject, Json
 from keeper.common.metrics import Metrics
@@ -23,6 +24,21 @@ MAX_SHOWN_UUSD = 10**15
 
 
 @dataclass(frozen=True, slots=True)
+class OrderAdvice:
+    """The result of comparing an account's orders with its owner's intent.
+
+    Args:
+        cause: the differences, as clauses.
+        remedy: the step that removes them and protects the account, if signing can.
+        degrades: the differences reduce a protection that the funding sources alone show as whole.
+    """
+
+    cause: str = ""
+    remedy: Remedy | None = None
+    degrades: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class AccountStatus:
     """What is known about one account. `planned` and `decision` are None before its first reading.
 
@@ -38,6 +54,19 @@ class AccountStatus:
     fault: RemoteFault | None = None
     gas: tuple[GasNeed, ...] = ()
     orders: tuple[SignedOrderStatus, ...] = ()
+    advice: OrderAdvice | None = None
+
+    def advised(self, advice: OrderAdvice | None) -> "AccountStatus":
+        """Return the status with the advice on its orders."""
+        if advice is None:
+            return self
+        protection, state = self.protection, self.protection.state
+        if advice.degrades and state is ProtectionState.PROTECTED:
+            state = ProtectionState.DEGRADED
+        if advice.cause and state in (ProtectionState.DEGRADED, ProtectionState.UNPROTECTED):
+            reason = f"{protection.reason}; {advice.cause}"
+            protection = replace(protection, state=state, reason=reason)
+        return replace(self, protection=protection, advice=advice)
 
     @property
     def venue_name(self) -> str:

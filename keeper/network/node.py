@@ -318,6 +318,7 @@ class Node(BaseNode):
                 nursery.start_soon(restarting, "dashboard", self.overview.run)
                 nursery.start_soon(self.venues.run)
                 nursery.start_soon(self.guard.run)
+                nursery.start_soon(self._watch_intents)
                 nursery.start_soon(self._serve_published_orders)
                 nursery.start_soon(self._serve_standby_orders)
                 nursery.start_soon(self._report_liveness)

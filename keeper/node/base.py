@@ -15,6 +15,7 @@ from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
+from keeper.guard.background import TICK_S
 from keeper.guard.status import GuardRow
 from keeper.guard.wiring import build_guard
 from keeper.liquidator.manager import VenueManager
@@ -158,7 +159,7 @@ class BaseNode(ABC):
     def _record_header(self, network: bytes) -> dict[str, str]:
         return {"network": network.hex(), "keeper": self.keys.address.hex()}
 
-    def _add_guard(self, chains: Mapping[ChainId, Chain]) -> None:
+    def _add_guard(self, chains: Mapping[ChainId, EvmChain]) -> None:
         funding_account = account_of(self.keys, SenderRole.SETTLEMENT)
         self.guard = build_guard(self.config, chains, self.executor, funding_account, self.metrics)
         self._guard_chains = chains
@@ -170,6 +171,16 @@ class BaseNode(ABC):
                 f"{self.dashboard.name()}: {title}", *rest
             ),
         )
+
+    async def _watch_intents(self) -> None:
+        """Follow the loans of the guarded addresses, once there is one."""
+        while not self.guard.owners:  # noqa: ASYNC110 another process adds them
+            await trio.sleep(TICK_S)
+        from keeper.guard.setup.watch import IntentWatch  # other keepers do not load its code
+
+        watch = IntentWatch(self.config.home, self.guard, self._guard_chains)
+        self._guard_dashboard.intents = watch
+        await watch.run(searches=self.config.guard.search_loans)
 
     async def _serve_published_orders(self) -> None:
         """Execute other people's published orders, if the settings ask for it."""

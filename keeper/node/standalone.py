@@ -179,6 +179,7 @@ class StandaloneNode(BaseNode):
                 log.info("keeper_started", alone=True, mode=self.config.node.mode, http=server.port)
                 nursery.start_soon(self.venues.run)
                 nursery.start_soon(self.guard.run)
+                nursery.start_soon(self._watch_intents)
                 nursery.start_soon(self._serve_published_orders)
                 nursery.start_soon(self._report_liveness)
 

@@ -129,6 +129,17 @@ class Session:
         return sorted(unknown - self._identified)
 
 
+class SharedSession(Session):
+    """A session that reads with a running keeper's clients. Its steps wait out no outage."""
+
+    def __init__(self, chains: Mapping[ChainId, EvmChain]) -> None:
+        self._chains, self._endpoints = dict(chains), dict.fromkeys(chains, ())
+        self._identified, self._notes = set(chains), None
+        self.report = lambda _: None
+        self.steps = Steps(self.report)
+        self.step = self.steps.run
+
+
 class _StepRpc:
     def __init__(self, session: Session, chain: ChainId, block: int | None) -> None:
         self._session, self._chain, self.name = session, chain, chain_name(chain)

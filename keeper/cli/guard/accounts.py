@@ -101,6 +101,7 @@ class AccountOptions:
             sources = sources if is_exchange else guard.bridged_sources(sources)
         settings = typed(earlier or (margin.DEFAULTS if is_exchange else None))
         account = GuardedAccount(owner, name, settings, sources)
+        fit |= intent.all_loans and not is_exchange
         is_default = not (earlier or self.limit or intent.of(name).daily_limit)
 
         async def explain_new(running: Guard) -> report.Rows:

@@ -35,6 +35,7 @@ from keeper.guard.protection import coverage_text, move_text, rising_token, whil
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext, read_status
+from keeper.guard.setup.review import review_once
 from keeper.guard.setup.text import date_text
 from keeper.guard.status import FALLS_PPM, AccountStatus, as_reported
 from keeper.node.dashboard.guard_alerts import gas_remedy, remedy_of
@@ -65,6 +66,7 @@ async def explain_accounts(context: GuardContext, accounts: Sequence[GuardedAcco
     reported = ask_if_running(settings) if is_running(settings.home) else None
 
     async def explain(guard: Guard) -> list[Rows]:
+        await review_once(context, guard, accounts)
         statuses = [as_reported(read_status(guard, account), reported) for account in accounts]
         return [explanation_in(context, guard, status) for status in statuses]
 
@@ -223,7 +225,9 @@ def _todo_steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[s
     venue = guard.venues.for_account(status.account)
     address = guard.venues.funding_address
     remedies = [gas_remedy(need, address) for need in status.gas if need.is_short]
-    if status.protection.shortage in (Shortage.FUNDS, Shortage.LIMIT):
+    if status.advice and status.advice.remedy:
+        remedies.append(status.advice.remedy)
+    elif status.protection.shortage in (Shortage.FUNDS, Shortage.LIMIT):
         remedies.append(remedy_of(status, address, live=True))
     if not guard.live:
         remedies.append(remedy_of(status, address, live=False))

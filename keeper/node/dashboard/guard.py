@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from keeper.common.clock import CLOCK, Clock
-from keeper.common.condition import Condition, Remedy, bad, check, graded, ok, unknown
+from keeper.common.condition import Condition, Remedy, Reporter, bad, check, graded, ok, unknown
 from keeper.common.formatting import (
     CHAINS,
     MAX_HEALTH,
@@ -104,6 +104,7 @@ class GuardDashboard:
     ) -> None:
         self._guard, self._events, self._announce, self._clock = guard, events, announce, clock
         self._accounts = AccountConditions()
+        self.intents: Reporter | None = None
         self._samples: dict[bytes, deque[tuple[float, int]]] = defaultdict(
             lambda: deque(maxlen=SPARKLINE_POINTS)
         )
@@ -215,6 +216,7 @@ class GuardDashboard:
         statuses = guard.statuses()
         yield from self._accounts.step(self._clock.now(), statuses, address, live=guard.live)
         yield from carry_conditions(guard)
+        yield from self.intents.conditions() if self.intents else ()
         if lending := lending_of(guard.venues):
             yield from lending.conditions()
         error = guard.journal.writes.failure

@@ -52,14 +52,18 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
         )
     if not live:
         return Remedy("Let the keeper send transactions:", "keeper mode live")
+    if status.advice and status.advice.remedy and protection.shortage is not Shortage.GAS:
+        return status.advice.remedy
     if protection.shortage is Shortage.LIMIT and status.planned and status.decision:
         limit = needed_limit(status.planned, status.decision)
         command = f"keeper guard add {owner} --venue {account.venue} --max {limit}"
         return Remedy("Raise the daily limit:", command + " --browser" * bool(status.orders))
     if protection.shortage is Shortage.GAS:
         return gas_remedy(next(need for need in status.gas if need.is_short), funding_address)
+    if status.orders and status.advice:
+        return Remedy("No new order would help. Remove the cause, or add funds to your wallet.")
     if status.orders:
-        text = "Add funds, or sign and approve the orders again, with your earlier options:"
+        text = "Add funds, or sign what has changed:"
         return Remedy(text, f"keeper guard add {owner} --venue {account.venue} --browser")
     if protection.shortage is Shortage.FUNDS:
         for source in status.planned.sources if status.planned else ():

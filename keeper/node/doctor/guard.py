@@ -11,6 +11,8 @@ from keeper.guard.margin.directory import AllVenues
 from keeper.guard.margin.venue import KeyCheck, MarginVenue
 from keeper.guard.protection import ProtectionState, while_stopped
 from keeper.guard.service import Guard
+from keeper.guard.setup.context import GuardContext
+from keeper.guard.setup.review import review_once
 from keeper.guard.status import AccountStatus, as_reported
 from keeper.guard.wiring import has_guarded_accounts
 from keeper.node.dashboard.guard_alerts import remedy_of
@@ -32,6 +34,7 @@ async def examine(
     """Return one finding per guarded account. `reported` is the /status of a running keeper."""
 
     async def findings(guard: Guard) -> list[Finding]:
+        await review_once(GuardContext(config.home, lambda _: session), guard, guard.accounts)
         address = guard.venues.funding_address
         graded = [
             grade_account(as_reported(status, reported), address, live=guard.live, running=running)

@@ -70,6 +70,25 @@ _GUARD = {
         "`keeper guard explain ADDRESS` shows what is short.",
         raise_after_s=20.0,
     ),
+    "unguarded": AlertKind(
+        ACT, MAY_FAIL, "guard", "A loan is not guarded.", "The loan is guarded, excluded or repaid",
+        "A guarded address has a further loan. It is only a note if you named single venues, none"
+        " of them is repaid, and the last search found the loan above its trigger.",
+        "Run the alert's command, which guards the loan or excludes it.",
+        raise_after_s=12.0,
+    ),
+    "orders": AlertKind(
+        SOON, NOTE, "orders", "Orders differ from their loan.", "The orders suit the loan again",
+        "A protected loan has ended or changed since its orders were signed.",
+        "Run the alert's command, which signs and cancels only the difference.",
+        raise_after_s=30.0,
+    ),
+    "unsearched": AlertKind(
+        SOON, NOTE, "unsearched", "New loans may go unnoticed.", "Loans are searched again",
+        "The search for a guarded address's loans or funds fails.",
+        "Remove the cause that the alert names.",
+        raise_after_s=600.0,
+    ),
     # The owner gets one message, when the rescue has worked.
     "rescuing": AlertKind(
         SOON, MAY_FAIL, "guard", "A rescue is under way.", "The rescue has ended",

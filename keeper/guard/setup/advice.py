@@ -1,0 +1,154 @@
+"""Find the command that ends an account's alert, by planning what it would sign. No I/O."""
+
+import shlex
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from decimal import Decimal
+from itertools import product
+
+from keeper.common.condition import Remedy
+from keeper.common.errors import ConfigError
+from keeper.common.formatting import chain_name
+from keeper.common.units import PPM, ChainId
+from keeper.guard.formatting import USD, approx_dollars, round_up
+from keeper.guard.setup.comparison import Change, Difference
+from keeper.guard.setup.difference import OrderPlan, plan_orders, planner_of
+from keeper.guard.setup.edits import NONE, IntentEdit
+from keeper.guard.setup.facts import LoanFacts, OwnerFacts, is_sale
+from keeper.guard.setup.intent import AUTO_FUNDS
+from keeper.guard.setup.limits import fitted_limit, one_rescue
+from keeper.guard.status import OrderAdvice
+
+SIGN = "Sign what has changed:"
+
+
+@dataclass(frozen=True, slots=True)
+class AccountNeed:
+    """The running guard's view of one account.
+
+    Args:
+        venue: its `--venue`, which differs from the account's while it has no section.
+        is_short: its sources do not protect it, or it is not guarded.
+        failing: the (chain, token) of the funds none of whose orders works.
+    """
+
+    venue: str
+    is_short: bool = False
+    failing: Collection[tuple[ChainId, bytes]] = ()
+
+
+def options_text(edit: IntentEdit) -> str:
+    """Return the options of an advised edit, quoted for a shell."""
+    words = [word for text in edit.funds or () for word in ("--funds", text)]
+    words += ["--max", str(edit.daily_limit // USD)] if edit.daily_limit else []
+    words += [word for name, value in edit.terms.items() for word in (f"--{name}", str(value))]
+    words += ["--sell", edit.sell] if edit.sell else []
+    if edit.stop_loss is not None:
+        words += ["--stop-loss", f"{edit.stop_loss.normalize():f}" if edit.stop_loss else NONE]
+    return shlex.join(words)
+
+
+def advise(facts: OwnerFacts, loan: LoanFacts, need: AccountNeed) -> OrderAdvice:
+    """Return an account's differences, and the step that protects it."""
+    venue, intent = loan.account.venue, facts.intent
+    differences = [one for one in plan_orders(intent, facts).differences if one.venue == venue]
+    cause = "; ".join(dict.fromkeys(one.text for one in differences))
+    step = _for_sales(facts, loan, differences)
+    pays = facts.signer == (intent.payer if loan.position else intent.owner)
+    if step is None and need.is_short and pays and not loan.has_ended:
+        step = _for_shortage(facts, loan, need)
+    if step is None and differences:
+        only_cancels = all(one.change is Change.CANCEL for one in differences)
+        step = "Cancel what is left:" if only_cancels else SIGN, IntentEdit()
+    if step is None:
+        return OrderAdvice()
+    text, edit = step
+    # Without --venue, one step serves all loans. It must not sign for those that use no orders.
+    others = [one for one in facts.loans if one is not loan and one.position]
+    is_whole = (
+        edit == IntentEdit()
+        and loan.position is not None
+        and (intent.all_loans or bool(others))
+        and all(one.has_ended or intent.of(one.account.venue).has_orders for one in others)
+    )
+    place = "" if is_whole else f"--venue {shlex.quote(need.venue)}"
+    words = "keeper guard add", f"0x{intent.owner.hex()}", place, options_text(edit), "--browser"
+    remedy = Remedy(text, " ".join(filter(None, words)))
+    return OrderAdvice(cause, remedy, degrades=any(one.sale for one in differences))
+
+
+def _for_sales(
+    facts: OwnerFacts, loan: LoanFacts, differences: Sequence[Difference]
+) -> tuple[str, IntentEdit] | None:
+    """Return the step for differences of sales that a command without options leaves."""
+    position = loan.position
+    if position is None or not differences:
+        return None
+    if any(one.change is Change.CHOOSE for one in differences):
+        text = "Give --stop-loss another price, or replace it by a sale as the last resort:"
+        sell = position.collaterals[0].symbol if position.collaterals else ""
+        return text, IntentEdit(sell=sell, stop_loss=Decimal(0))
+    if facts.signer == facts.intent.payer:
+        return None
+    # Only an option for sales makes the command ask the borrower, and not the payer.
+    sales = [one.sale for one in differences if one.sale]
+    sales += () if loan.has_ended else facts.intent.of(loan.account.venue).sales
+    if not sales:
+        return SIGN, IntentEdit(stop_loss=Decimal(0))
+    return SIGN, IntentEdit(sell=sales[0].collateral, stop_loss=sales[0].stop_loss or None)
+
+
+def _for_shortage(
+    facts: OwnerFacts, loan: LoanFacts, need: AccountNeed
+) -> tuple[str, IntentEdit] | None:
+    """Return the smallest change of the intent that pays for a rescue, or else a sale."""
+    venue, position = loan.account.venue, loan.position
+    planner, plans = planner_of(facts.intent, facts, loan), []
+    needed = one_rescue(planner)
+    for edit in _edits(facts, loan, need):
+        with suppress(ConfigError):
+            plans.append((edit, edit.plan(facts, [venue])))
+
+    def worth(plan: OrderPlan) -> tuple[int, bool]:
+        own = [one for one in plan.kept if one.account.venue == venue]
+        fails = any((one.funds.chain, one.funds.token) in need.failing for one in own)
+        return min(plan.covers[venue], needed), not fails
+
+    edit, plan = max(plans, key=lambda pair: worth(pair[1]))  # the first of the best
+    sells = any(is_sale(one.order) and one.account.venue == venue for one in plan.standing)
+    if plan.covers[venue] >= needed or sells or position is None:
+        if all(one.venue != venue for one in plan.differences):
+            return None
+        return SIGN if edit == IntentEdit() else "Sign orders that pay for a rescue:", edit
+    missing = (needed - plan.covers[venue]) * PPM // max(planner.share_ppm, 1)
+    text = (
+        f"Add {approx_dollars(round_up(missing))} of {position.debts[0].symbol} to"
+        f" 0x{facts.signer.hex()} on {chain_name(position.chain)}"
+    )
+    if facts.signer != facts.intent.owner or not position.collaterals:
+        return f"{text}, and then run:", edit
+    sale = replace(edit, sell=position.collaterals[0].symbol, terms={})
+    return f"{text} and leave out --sell, or allow a sale as the last resort:", sale
+
+
+def _edits(facts: OwnerFacts, loan: LoanFacts, need: AccountNeed) -> Iterator[IntentEdit]:
+    """Yield the changes of the intent that could help, the smallest first."""
+    yield IntentEdit()
+    chosen = facts.intent.of(loan.account.venue)
+    if loan.position is None or (chosen.sales and not chosen.funds):
+        return
+    planner = planner_of(facts.intent, facts, loan)
+    working = [one for one in facts.found.funds if (one.chain, one.token) not in need.failing]
+    planner = replace(planner, found=replace(facts.found, funds=working))
+    best = planner.with_limit(fitted_limit(planner, ())).chosen(AUTO_FUNDS)
+    limit = fitted_limit(planner, best, loan.spent)
+    named = tuple(f"{one.chain}:0x{one.token.hex()}" for one in best)
+    if need.failing and not named:
+        return
+    for funds, total, daily in product(
+        [named] if need.failing else [None, (AUTO_FUNDS,)],
+        [0, limit] if 0 < chosen.terms.total < limit else [0],
+        [None, limit] if 0 < chosen.daily_limit < limit else [None],
+    ):
+        yield IntentEdit(funds, daily_limit=daily, terms={"total": total // USD} if total else {})

@@ -1,0 +1,165 @@
+"""Compare one address's orders with its loans, for a running keeper or for a report."""
+
+import shlex
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+from keeper.bridges.known import chain_name
+from keeper.common.condition import Remedy
+from keeper.common.errors import FlowkeeperError, UnreachableError
+from keeper.common.formatting import short
+from keeper.common.units import ChainId
+from keeper.guard.discovery.loans import find_loans
+from keeper.guard.formatting import approx_dollars, ratio
+from keeper.guard.orders.typed_data import digest
+from keeper.guard.planner import Shortage
+from keeper.guard.position import Position
+from keeper.guard.protection import ProtectionState
+from keeper.guard.rescue import GuardedAccount, RescueMethod
+from keeper.guard.service import Guard
+from keeper.guard.setup.advice import AccountNeed, advise
+from keeper.guard.setup.context import GuardContext
+from keeper.guard.setup.facts import LoanFacts, OwnerFacts, has_ended, is_sale
+from keeper.guard.setup.intent import Intent
+from keeper.guard.setup.search import new_account, read_facts, stored_intent
+from keeper.guard.status import AccountStatus, OrderAdvice
+
+Loans = Mapping[str, Position]
+"""Loans by their `--venue`."""
+
+
+def position_of(status: AccountStatus) -> Position | None:
+    """Return an account's loan at its last reading, if it is one."""
+    state = status.planned.state if status.planned else None
+    return state if isinstance(state, Position) else None
+
+
+def is_repaid(status: AccountStatus) -> bool:
+    """Return whether an account's last reading shows a repaid loan."""
+    position = position_of(status)
+    return position is not None and not position.is_reloading and has_ended(position)
+
+
+def unguarded(context: GuardContext, intent: Intent, found: Loans) -> Loans:
+    """Return those of an address's loans that are neither guarded, excluded nor repaid."""
+    return {
+        name: position
+        for name, position in found.items()
+        if context.section(name) not in intent.loans and not has_ended(position)
+    }
+
+
+def unguarded_text(position: Position) -> str:
+    """Return the clause that names a loan which is not guarded."""
+    return (
+        f"{short(position.owner)} owes {approx_dollars(position.debt)} at {position.place}, with a"
+        f" health factor of {ratio(position.health_ppm)}, and this loan is not guarded"
+    )
+
+
+def guard_remedy(owner: bytes, name: str, advice: Mapping[str, OrderAdvice]) -> Remedy:
+    """Return the step that guards a further loan, with orders if the address uses them."""
+    command = f"keeper guard add 0x{owner.hex()} --venue {shlex.quote(name)}"
+    return advice.get(name, OrderAdvice()).remedy or Remedy("Guard it:", command)
+
+
+async def review_orders(
+    context: GuardContext, statuses: Sequence[AccountStatus], new: Loans
+) -> dict[str, OrderAdvice]:
+    """Return by `--venue` the advice for an address's accounts and for its unguarded loans.
+
+    An address that has never had orders costs no request.
+
+    Raises:
+        FlowkeeperError: a chain with its loans or orders cannot be read.
+    """
+    owner = statuses[0].account.owner
+    with context.open_database() as store:
+        intent, stored = stored_intent(store, owner), store.signed_orders()
+        signers = {one.order.terms.owner for s in statuses for one in stored.get(s.account.key, ())}
+        wallets = dict.fromkeys((intent.payer, owner))
+        signers = signers.union(filter(store.ended_orders, wallets)) - {context.address}
+    known = {one.account.venue: one for one in statuses if one.planned}
+    names = {context.propose_venue(name): name for name in new}
+    positions = {venue: new[name] for venue, name in names.items()}
+    accounts = [status.account for status in known.values()]
+    accounts += [new_account(intent, *loan) for loan in positions.items()]
+    positions |= {venue: read for venue, one in known.items() if (read := position_of(one))}
+    advice: dict[str, OrderAdvice] = {}
+    for signer in (wallet for wallet in wallets if wallet in signers and accounts):
+        facts = await read_facts(context, accounts, signer, positions=positions)
+        _validate_complete(facts)
+        for loan in facts.loans:
+            name = names.get(venue := loan.account.venue, venue)
+            need = _need(known[venue], loan, facts) if venue in known else AccountNeed(name, True)
+            found = advise(facts, loan, need)
+            if name not in advice or found.degrades or not advice[name].remedy:
+                advice[name] = found
+    return advice
+
+
+def _validate_complete(facts: OwnerFacts) -> None:
+    used = {one.order.terms.chain for loan in facts.loans for one in loan.signed}
+    for name in map(chain_name, sorted(used - facts.epochs.keys())):
+        cause = facts.found.failures.get(name, "it has no endpoint")
+        raise UnreachableError(f"{name} cannot be read: {cause}")
+
+
+def _need(status: AccountStatus, loan: LoanFacts, facts: OwnerFacts) -> AccountNeed:
+    protection, venue = status.protection, status.account.venue
+    if loan.signed or facts.intent.of(venue).has_orders:
+        is_short = protection.state is not ProtectionState.PROTECTED
+    else:  # an account that uses the keeper's funds goes on using them
+        is_short = protection.state is ProtectionState.UNPROTECTED
+        is_short &= protection.shortage is Shortage.FUNDS
+    unusable = {order.digest for order in status.orders if order.unusable}
+    fails = defaultdict[tuple[ChainId, bytes], list[bool]](list)
+    for one in loan.signed if all(not need.is_short for need in status.gas) else ():
+        if not is_sale(one.order):
+            is_sound = bool(one.allowance and one.daily_left and not one.problem)
+            funds = one.order.terms.chain, one.order.terms.funds.approved_token
+            fails[funds].append(is_sound and digest(one.order) in unusable)
+    return AccountNeed(venue, is_short, [funds for funds, some in fails.items() if all(some)])
+
+
+def by_account(
+    statuses: Sequence[AccountStatus], advice: Mapping[str, OrderAdvice], new: Loans
+) -> dict[bytes, OrderAdvice]:
+    """Return the advice by account key. A repaid loan is degraded while another is unguarded."""
+    found = {}
+    for status in statuses:
+        account = status.account
+        if new and is_repaid(status):
+            name, position = next(iter(new.items()))
+            remedy = guard_remedy(account.owner, name, advice)
+            found[account.key] = OrderAdvice(unguarded_text(position), remedy, degrades=True)
+        elif account.venue in advice:
+            found[account.key] = advice[account.venue]
+    return found
+
+
+async def review_once(
+    context: GuardContext, guard: Guard, accounts: Sequence[GuardedAccount]
+) -> None:
+    """Give a command's guard the advice of a running one, where that can change a report."""
+    owners = {account.owner for account in accounts}
+    for owner in sorted(owners) if context.settings.guard.search_loans else ():
+        statuses = [one for one in guard.statuses() if one.account.owner == owner]
+        if not any(map(_may_differ, statuses)):
+            continue
+        new: Loans = {}
+        if any(map(is_repaid, statuses)):
+            found = await find_loans(context.session, context.settings.venues, [owner])
+            new = unguarded(context, stored_intent(guard.store, owner), found.of(owner))
+        advice: Mapping[str, OrderAdvice] = {}
+        with suppress(FlowkeeperError):  # the accounts' own states name a chain that fails
+            advice = await review_orders(context, statuses, new)
+        guard.advice.update(by_account(statuses, advice, new))
+
+
+def _may_differ(status: AccountStatus) -> bool:
+    sources = status.planned.sources if status.planned else ()
+    sells = any(source.order and source.method is RescueMethod.UNWIND for source in sources)
+    is_short = status.protection.state in (ProtectionState.DEGRADED, ProtectionState.UNPROTECTED)
+    return sells or is_short or is_repaid(status)
