@@ -39,7 +39,7 @@ def scanned(spec, records, settled, loss, gain):
     for (chain, venue, account), amount in settled.items():
         if (chain, venue) == (spec.id, spec.contract("Perps")):
             amounts[account] = amounts.get(account, 0) - amount
-    return {account for account, due in amounts.items() if due and not -loss < due < gain}
+    return {account: due for account, due in amounts.items() if due and not -loss < due < gain}
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -67,7 +67,7 @@ def test_every_branch_of_a_ledger_equals_a_plain_mapping(seed):
         assert ledger.amounts.changed(before.amounts) == {k for k, _ in old.items() ^ new.items()}
         limits = random.randrange(9), random.choice([0, 1, 5, 2**256])
         found = large_results(spec, model.table, ledger.amounts, *limits)
-        assert found.keys() == scanned(spec, model.table, new, *limits)
+        assert found == scanned(spec, model.table, new, *limits)
         versions.append((ledger, new, model.table))
 
 
