@@ -53,7 +53,7 @@ class BatchSender:
     def __init__(
         self, rpc: Rpc, chain: ChainId, secret: bytes, wait_s: float = RECEIPT_TIMEOUT_S
     ) -> None:
-        self.rpc, self.chain, self._secret, self._wait_s = rpc, chain, secret, wait_s
+        self.rpc, self.chain, self._secret, self.wait_s = rpc, chain, secret, wait_s
         self._lock = trio.Lock()
         self.address = address_of(secret)
 
@@ -129,14 +129,11 @@ class BatchSender:
         return ready
 
     async def _signed(self, calls: Sequence[BatchCall]) -> list[str]:
-        first = await self.nonce()
-        requests = [("eth_gasPrice", ()), ("eth_maxPriorityFeePerGas", ())]
-        price, tip = await self.rpc.batch(requests)
-        if isinstance(price, RpcError):
-            raise price
-        tip = _FALLBACK_TIP_WEI if isinstance(tip, RpcError) else max(1, int(tip, 16))
-        offer = FeeOffer(tip=Wei(tip), max_fee=Wei(2 * int(price, 16) + tip))
-        return [self._sign(first + at, call, offer) for at, call in enumerate(calls)]
+        return self.sign_from(await self.nonce(), calls, await _fee_offer(self.rpc))
+
+    def sign_from(self, nonce: int, calls: Sequence[BatchCall], offer: FeeOffer) -> list[str]:
+        """Return raw transactions from a nonce on. The calls must have gas limits."""
+        return [self._sign(at, call, offer) for at, call in enumerate(calls, nonce)]
 
     def _sign(self, nonce: int, call: BatchCall, offer: FeeOffer) -> str:
         unsigned = UnsignedTransaction(
@@ -154,8 +151,30 @@ class BatchSender:
         async with self._lock:  # concurrent callers would read the same nonce
             while len(mined) < len(calls):
                 raws = await self._signed(await self._estimate_independent(calls[len(mined) :]))
-                mined += await broadcast(self.rpc, raws, wait_s=self._wait_s)
+                mined += await broadcast(self.rpc, raws, wait_s=self.wait_s)
         return mined
+
+
+async def _fee_offer(rpc: Rpc) -> FeeOffer:
+    price, tip = await rpc.batch([("eth_gasPrice", ()), ("eth_maxPriorityFeePerGas", ())])
+    if isinstance(price, RpcError):
+        raise price
+    tip = _FALLBACK_TIP_WEI if isinstance(tip, RpcError) else max(1, int(tip, 16))
+    return FeeOffer(tip=Wei(tip), max_fee=Wei(2 * int(price, 16) + tip))
+
+
+async def send_together(rpc: Rpc, sends: Sequence[tuple[BatchSender, Sequence[BatchCall]]]) -> None:
+    """Send calls with gas limits from many keys, none of which has an unmined transaction.
+
+    One request reads all nonces, because a busy local chain takes a second for each answer.
+    """
+    requests = [("eth_getTransactionCount", [to_hex(key.address), "latest"]) for key, _ in sends]
+    offer, raws = await _fee_offer(rpc), list[str]()
+    for (key, calls), nonce in zip(sends, await rpc.batch(requests), strict=True):
+        if isinstance(nonce, RpcError):
+            raise nonce
+        raws += key.sign_from(int(nonce, 16), calls, offer)
+    await broadcast(rpc, raws, wait_s=max(key.wait_s for key, _ in sends))
 
 
 async def broadcast(

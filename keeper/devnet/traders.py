@@ -21,7 +21,7 @@ from keeper.chain.concurrent import gather
 from keeper.chain.web3_contracts import bulk_call_data
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId, ceil_div, symbol
-from keeper.devnet.batch_sender import BatchSender, broadcast
+from keeper.devnet.batch_sender import BatchSender, send_together
 from keeper.devnet.cluster import Cluster, scaled_timeout
 from keeper.devnet.crowd import CROWD_OWNER, granted_credits, send_for_crowd
 from keeper.devnet.sizing import KEYED_TRADERS, added_margin_ppm, pool_funds
@@ -130,18 +130,18 @@ class TraderActions:
         return self.cluster.spec.account(_contract(self.venue, "Perps"))
 
     def _wallet(self, trader: Trader, chain: ChainId) -> BatchSender:
-        return BatchSender(self.cluster.chains[chain].rpc, chain, trader.secret)
+        deployer = self.cluster.wallets[chain]
+        return BatchSender(deployer.rpc, chain, trader.secret, deployer.wait_s)
 
     async def _send_as_traders(
         self, chain: ChainId, sends: Sequence[tuple[Trader, Sequence[BatchCall]]]
     ) -> None:
-        raws: list[str] = []
-        for trader, calls in sends:
-            if trader.secret:
-                limited = [replace(call, gas=GAS) for call in calls]
-                raws += await self._wallet(trader, chain).sign(limited)
-        if raws:
-            await broadcast(self.cluster.chains[chain].rpc, raws)
+        if keyed := [
+            (self._wallet(trader, chain), [replace(call, gas=GAS) for call in calls])
+            for trader, calls in sends
+            if trader.secret and calls
+        ]:
+            await send_together(self.cluster.chains[chain].rpc, keyed)
         crowd = [call for trader, calls in sends if not trader.secret for call in calls]
         await send_for_crowd(self.cluster.wallets[chain], crowd)
 
