@@ -1,11 +1,11 @@
-"""The attack table of the auction docs is complete and names tests that exist."""
+"""The table of attacks on the auctions is complete and names tests that exist."""
 
 import ast
 from itertools import takewhile
 from pathlib import Path
 
 TESTS = Path(__file__).resolve().parents[3]
-PAGE = TESTS.parent / "docs" / "explanation/auctions.md"
+PAGE = Path(__file__).with_name("attacks.md")
 HEAD = "| attack | answer | test | twin |"
 WANTED = (
     *("shill second bid", "selective non-reveal", "late bid", "bond used twice"),
