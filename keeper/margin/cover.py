@@ -24,13 +24,13 @@ from keeper.margin.engine import health_ppm
 from keeper.margin.latency import latency_haircut
 from keeper.margin.marks import RateKey
 from keeper.margin.positions import Ints
+from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import MarginParameters
+from keeper.settings.venue_gaps import gap_ppm
 
 WARNING_PPM, TARGET_PPM = 2_000_000, 1_500_000
 RESERVED_PPM = 2_500_000
 """Lenders cannot take a pool's cover below this, however old the venue's own figure of risk is."""
-MAX_MOVE_PPM = 200_000
-"""A venue admits positions whose move of 50 % its pool can pay, so new ones cause no warning."""
 NOTICE_S = 600
 """For this long after a pool has become insolvent, its unpayable gains liquidate no account. A
 wrong price passes, or keepers close the account's hedge without a charge."""
@@ -99,23 +99,24 @@ def payable_shares(covers: Covers) -> dict[ChainId, int]:
     return {chain: pool.payable_ppm for chain, pool in covers.items() if pool.payable_ppm < PPM}
 
 
-def move_ppm(parameters: MarginParameters, chain: ChainId, market: bytes) -> int:
+def move_ppm(parameters: MarginParameters, spec: ChainSpec, market: bytes) -> int:
     """Return the price move that a pool must withstand until keepers can close positions again.
 
-    It is the maintenance ratio plus the latency haircut. Closing needs no bridge.
+    It is the maintenance ratio plus the latency haircut. Closing needs no bridge. The venue's gap
+    limits it, so that no opening which the venue admits takes the cover below `RESERVED_PPM`.
     """
-    times, listing = parameters.chain_of[chain], parameters.market_of[market]
+    times, listing = parameters.chain_of[spec.id], parameters.market_of[market]
     underlying = parameters.underlying_of[listing.underlying]
     latency = latency_haircut(parameters.latency, underlying, times.finality_s + times.execution_s)
-    return min(MAX_MOVE_PPM, listing.maintenance_ppm + latency)
+    return min(gap_ppm(spec, market) * PPM // RESERVED_PPM, listing.maintenance_ppm + latency)
 
 
 def pool_requirement(
-    parameters: MarginParameters, chain: ChainId, exposures: Mapping[bytes, int]
+    parameters: MarginParameters, spec: ChainSpec, exposures: Mapping[bytes, int]
 ) -> int:
     """Return a pool's requirement, given the traders' net value in each market."""
     return sum(
-        ppm_ceil(abs(net), move_ppm(parameters, chain, market)) for market, net in exposures.items()
+        ppm_ceil(abs(net), move_ppm(parameters, spec, market)) for market, net in exposures.items()
     )
 
 

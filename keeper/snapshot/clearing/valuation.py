@@ -75,7 +75,9 @@ def _covers(context: Context) -> Covers:
         pool, account = holdings[chain], pool_account(network, chain)
         insured = pool.bad_debt * min(fund, bad_debt) // max(1, bad_debt)
         value = pool_value(pool, ledger, account).low + insured
-        cover = PoolCover(value, pool_requirement(context.parameters.margin, chain, pool.exposures))
+        cover = PoolCover(
+            value, pool_requirement(context.parameters.margin, network.chain(chain), pool.exposures)
+        )
         if value < 0:
             gains = sum(net_gains(book, chain)[book.without([account])].tolist())
             since = covers_in(context.previous_states).get(chain, cover).insolvent_since

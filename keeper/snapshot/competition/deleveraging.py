@@ -121,7 +121,9 @@ class Deleveraging:
             if position[0] == chain and position[3] in nets and (leg := _leg(context, *position)):
                 closed = notional_of(self._engine, leg, min(size, abs(leg.size)))
                 nets[leg.market] -= closed if leg.size > 0 else -closed
-        requirement = pool_requirement(context.parameters.margin, chain, nets)
+        requirement = pool_requirement(
+            context.parameters.margin, context.network.chain(chain), nets
+        )
         if not requirement or value >= requirement:
             return
         for market, net in sorted(nets.items()):
