@@ -317,7 +317,8 @@ def next_members(
     if network.hub not in context.tables:
         return ()
     selected_peers = {member.address: member.peer_id for member in selected}
-    bonds = bonded(network, context.tables)
+    posted, admits = bonded(network, context.tables), context.parameters.rotation.admits
+    bonds = {keeper: bond for keeper, bond in posted.items() if admits(keeper)}
     # A newcomer needs half the median member's bond, from rule set 2 on.
     min_bond = seat_price([bonds[member][0] for member in old if member in bonds], context.rule_set)
     eligible = {
@@ -330,6 +331,8 @@ def next_members(
     # as possible then stay for another epoch.
     may_stay = context.rules.retains_leavers and any(member not in bonds for member in old)
     leaving = departing(network, context.tables, old) if may_stay else {}
+    # A member that governance has removed from the list is replaced in the same way.
+    leaving |= {member: posted[member] for member in old if member in posted and not admits(member)}
     reserve = sorted(
         leaving.keys() - excluded,
         key=lambda keeper: (keeper not in selected_peers, -leaving[keeper][0], keeper),

@@ -1,4 +1,4 @@
-"""Compute the bond that a committee seat requires, and the cost of a third of the seats.
+"""Compute the bond that a committee seat requires, and the cost of buying seats.
 
 Every member has one vote, so a seat must cost about as much as the sitting members have at stake.
 From rule set 2 on, a newcomer needs half of the median member's bond. The up to f Byzantine members
@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from statistics import median_high
 
 from keeper.settings.rules import rules_of
-from p2p.consensus.quorum import faults
+from p2p.consensus.quorum import faults, quorum
 
 
 def seat_price(member_bonds: Sequence[int], rule_set: int) -> int:
@@ -19,7 +19,14 @@ def seat_price(member_bonds: Sequence[int], rule_set: int) -> int:
     return median_high(member_bonds) // 2
 
 
-def takeover_cost(member_bonds: Sequence[int], seats: int, min_bond: int, rule_set: int) -> int:
+def takeover_cost(
+    member_bonds: Sequence[int],
+    seats: int,
+    min_bond: int,
+    rule_set: int,
+    *,
+    of_quorum: bool = False,
+) -> int:
     """Return the total bond with which an outsider gets a third of the seats.
 
     With that many seats, more than f, it can stop consensus. The outsider takes free seats first
@@ -31,9 +38,14 @@ def takeover_cost(member_bonds: Sequence[int], seats: int, min_bond: int, rule_s
         seats: maximum committee size.
         min_bond: the minimum of the Bonds contract.
         rule_set: the rule set in force.
+        of_quorum: buy a quorum instead, which controls all funds.
     """
     honest, bought = sorted(member_bonds, reverse=True), list[int]()
-    while len(bought) <= faults(max(1, len(honest) + len(bought))):
+
+    def needed(size: int) -> int:
+        return quorum(size) if of_quorum else faults(size) + 1
+
+    while len(bought) < needed(max(1, len(honest) + len(bought))):
         price = max(min_bond, seat_price([*honest, *bought], rule_set))
         if honest and len(honest) + len(bought) >= seats:
             price = max(price, honest.pop() + 1)
@@ -42,11 +54,14 @@ def takeover_cost(member_bonds: Sequence[int], seats: int, min_bond: int, rule_s
     return sum(bought)
 
 
-def describe_takeover(founders: int, seats: int, min_bond: int, rule_set: int) -> str:
-    """Return a sentence on the cost of a third of the seats in a new network; `min_bond` in wei."""
+def describe_takeover(
+    founders: int, seats: int, min_bond: int, rule_set: int, *, of_quorum: bool = False
+) -> str:
+    """Return a sentence on the `takeover_cost` of a new network; `min_bond` in wei."""
     seats, large = max(seats, founders), 100 * min_bond
     low, high = (
-        takeover_cost([bond] * founders, seats, min_bond, rule_set) for bond in (min_bond, large)
+        takeover_cost([bond] * founders, seats, min_bond, rule_set, of_quorum=of_quorum)
+        for bond in (min_bond, large)
     )
     return (
         f"{low / 10**18:g} in bonds if each founder posts the minimum of {min_bond / 10**18:g},"

@@ -12,8 +12,11 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.head_age import HeadAge
 from keeper.cli.main import app
 from keeper.cli.network import app as network_cli
+from keeper.common.abi import word
 from keeper.common.errors import LocalError
 from keeper.common.units import symbol
 from keeper.contracts import deploy_data, encode_call
@@ -21,8 +24,10 @@ from keeper.contracts.records.committee import committee_of
 from keeper.contracts.records.events import unsigned
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
-from keeper.network.deploy import deployment
+from keeper.network.deploy import deployment, plan_parameters
+from keeper.network.deploy.contract_calls import transaction, view
 from keeper.network.deploy.contracts import install_committee
+from keeper.network.deploy.creation import HOURLY_LIMIT_UUSD
 from keeper.network.epoch.ceremony import terms_of
 from keeper.network.verify import contracts as network_contracts
 from keeper.network.verify.contracts import (
@@ -31,6 +36,7 @@ from keeper.network.verify.contracts import (
     first_epoch,
     guard_changes,
 )
+from keeper.network.verify.founder import key_text
 from keeper.settings import network
 from keeper.settings.keys import address_of
 from keeper.settings.parameters import Parameters
@@ -103,7 +109,18 @@ async def found_by_record(hub, spec, outcome, monkeypatch):
     assert key in "".join(output.split())
     assert f"chain {VENUE}: registered" in output
     after = json.loads(await invoke("verify", outcome[1], "--json"))
-    assert after["first group key"].startswith(f"0x{key}, NOT CHECKED")
+    assert after["first group key"].startswith(f"0x{key}, made by the 4 first members")
+    kept = Path(outcome[1]).with_suffix(".record")
+    kept.unlink()
+    await invoke("verify", outcome[1], "--strict", code=1)
+    kept.write_bytes(record.encode())
+    first = (
+        int(GENERATED["group_key"], 16),
+        committee.config,
+        *("0x" + one.hex() for one in operators),
+    )
+    with pytest.raises(LocalError, match="not those of the record"):  # the founder's own key
+        key_text(spec, first, kept)
     made = {"group_key": "0x" + key, "config": "0x" + committee.config.hex()}
     made["members"] = ["0x" + operator.hex() for operator in operators]
     monkeypatch.setattr(network_cli, "fetch", lambda *_: {"generated": made})
@@ -224,6 +241,39 @@ async def a_founders_own_committee_is_refused(venue, spec, file):
     await venue.rpc.call("evm_revert", [before])
 
 
+async def the_founders_other_choices_are_named(hub, spec, file, monkeypatch):
+    before, chain = await hub.rpc.call("evm_snapshot"), spec.chain(HUB)
+    founder, initial = (
+        BatchSender(hub.rpc, hub.chain, hub.key(0)),
+        Parameters.decode(spec.parameters),
+    )
+    breaker, guard = ("Breaker", chain.contract("Breaker")), (founder.address, True)
+    await founder.send(
+        transaction(*breaker, "announce", await view(hub.rpc, *breaker, "guard_change", *guard))
+    )
+    head = await hub.rpc.call("eth_getBlockByNumber", ["latest", False])
+    await hub.rpc.call("evm_mine", [int(head["timestamp"], 16) + initial.breakers.step_delay_s])
+    await hub.mine(80)
+    await founder.send(transaction(*breaker, "set_guard", *guard))
+    unlisted = replace(initial, rotation=replace(initial.rotation, admitted=()))
+    await founder.send(
+        transaction(*breaker, "inflow", word(chain.tokens[0].address), 1),
+        transaction(*breaker, "propose_parameters", unlisted.encode()),
+    )
+    await install_committee(
+        {HUB: founder}, [chain], epoch=1, members=[founder.address], group_key=1, config=b"\1" * 32
+    )
+    with monkeypatch.context() as patch:
+        patch.setattr(plan_parameters, "faults", lambda *_: ())  # the feeds are three days old
+        patch.setattr(EvmChain, "head_age", HeadAge(900, "the newest block is 900 s old"))
+        rows = json.loads(await invoke("verify", file, "--json"))
+    for text in ("which is not a vault", "more USDC than its vaults hold", "is not on the list"):
+        assert text in rows["deployment"]
+    assert "ANOTHER LIST" in rows["members"]
+    assert "900 s old" in rows["stale state"]
+    await hub.rpc.call("evm_revert", [before])
+
+
 def test_every_chain_needs_the_same_first_committee():
     honest = (7, b"config", "0xa", "0xb")
     assert committee_row({HUB: honest, VENUE: honest}) == "registered"
@@ -252,7 +302,8 @@ async def test_a_network_is_deployed_from_one_file(
     async with chain_of(anvil_binary, HUB) as hub, chain_of(anvil_binary, VENUE) as venue:
         key.write_text(hub.key(0).hex())
         chains = [f"--chain={one.chain}={one.url}#X-Key=0123456789KEY" for one in (hub, venue)]
-        await invoke("new", str(file), *chains)
+        listed = ",".join("0x" + BatchSender.account(hub.key(6 + at)).hex() for at in range(4))
+        await invoke("new", str(file), *chains, "--members", listed)
         assert "choose another" in await invoke("new", str(file), *chains, code=1)
         assert "add a token" in await invoke("verify", str(file), code=1)
         text = file.read_text()
@@ -313,6 +364,7 @@ async def test_a_network_is_deployed_from_one_file(
         assert "WARNING" not in verified
         await looser_limits_are_named(hub, spec)
         await a_founders_own_committee_is_refused(venue, spec, str(file))
+        await the_founders_other_choices_are_named(hub, spec, str(file), monkeypatch)
         assert "already deployed" in await invoke("deploy", str(file), "--key", str(key), code=1)
         monkeypatch.setattr(network_cli, "fetch", lambda *_: {"generated": None})
         assert "no key yet" in await invoke("found", str(file), "--key", str(key), code=1)
@@ -322,6 +374,9 @@ async def test_a_network_is_deployed_from_one_file(
         await found_by_record(hub, spec, ("found", str(file), "--key", str(key)), monkeypatch)
         after = json.loads(await invoke("verify", str(file), "--json", "--strict"))
         assert "the 4 members have 400" in after["a third of the seats"]
+        assert after["a quorum without a list"].startswith("325 in bonds")
+        assert all(member in after["members"].lower() for member in listed.split(","))
+        assert after[f"hourly limits on chain {HUB}"] == f"USDC ${HOURLY_LIMIT_UUSD // 10**6:,}"
         await an_edited_descriptor_is_named(spec, file)
         file.write_text(text.replace('# native_usd = "3000"', 'native_usd = "2000"'))
         assert "WARNING: native_usd is $2,000, but" in await invoke("verify", str(file))

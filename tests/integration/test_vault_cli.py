@@ -5,6 +5,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -28,6 +29,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.transactions import session_sender
 from keeper.transactions.calls import BatchCall
+from keeper.transactions.notes import PendingTransactions
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
 
@@ -104,6 +106,22 @@ class Member:
     async def run_json(self, *arguments: str) -> Any:
         """Return the JSON output of a command."""
         return json.loads(await self.run(*arguments, "--json"))
+
+
+async def check_that_a_discarded_vote_is_cast_again(anvil, members, vault, *chain):
+    *others, late = members
+    saved = await anvil.rpc.call("evm_snapshot", [])
+    with patch.object(PendingTransactions, "drop"):  # as if the command had been interrupted
+        await late.run("hand-over", vault, *chain)
+    for member in others[:2]:
+        await member.run("hand-over", vault, *chain)
+    await anvil.rpc.call("anvil_setBlockTimestampInterval", [0])  # the election does not end
+    for member in others:
+        await member.run("hand-over", "none", *chain)
+    await late.run("hand-over", vault, *chain)
+    assert "voted already" in await late.run("hand-over", vault, *chain, code=1)
+    await anvil.rpc.call("anvil_removeBlockTimestampInterval", [])
+    await anvil.rpc.call("evm_revert", [saved])
 
 
 async def check_that_failing_tokens_are_skipped(
@@ -183,6 +201,7 @@ async def test_a_vault_is_migrated_by_commands(
         other = Member(anvil, tmp_path / "other", tmp_path / "other.json")
         assert "has no breaker" in await other.run("hand-over", vault, *chain, code=1)
         assert "no vault on chain 5" in await first.run("show", "--chain", "5", code=1)
+        await check_that_a_discarded_vote_is_cast_again(anvil, members, vault, *chain)
         assert "waiting for a quorum" in await first.run("hand-over", vault, *chain)
         assert "voted already" in await first.run("hand-over", vault, *chain, code=1)
         await second.run("hand-over", vault, *chain)

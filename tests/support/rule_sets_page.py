@@ -1,13 +1,12 @@
 """The page docs/reference/rule-sets.md, made from the records `Rules` and `Contracts`."""
 
-import ast
-import inspect
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict
 from itertools import pairwise
 
 from keeper.contracts.releases import DEFECTS
 from keeper.settings.contract_versions import CONTRACT_VERSIONS, Contracts
+from keeper.settings.rule_changes import SAFETY_RULES, field_texts
 from keeper.settings.rules import RULES, Rules
 
 
@@ -19,7 +18,8 @@ def rule_sets() -> str:
         "This page is generated from the records `Rules` and `Contracts`. The rest of the manual",
         "describes the newest of each. A network on an older one lacks every change that is listed",
         "for the later ones. Governance can [change the rule set](../how-to/upgrade.md), but a",
-        "network keeps the contracts with which it was deployed.",
+        "network keeps the contracts with which it was deployed. `keeper network verify` reports a",
+        "missing change with ⚠ as unsafe.",
         *_changes("Rule set", Rules, RULES),
         *_changes("Contract version", Contracts, CONTRACT_VERSIONS),
         "",
@@ -42,21 +42,12 @@ def rule_sets() -> str:
 def _changes(
     title: str, record: type, versions: Mapping[int, Rules] | Mapping[int, Contracts]
 ) -> Iterator[str]:
-    texts = _docstrings(record)
+    texts = field_texts(record)
     for earlier, number in reversed(list(pairwise(versions))):
         yield from ("", f"## {title} {number}", "", "| Field | Change |", "|---|---|")
         before = asdict(versions[earlier])
         for name, value in asdict(versions[number]).items():
             if value != before[name]:
                 amounts = "" if value is True else f" It is {value:,} instead of {before[name]:,}."
-                yield f"| `{name}` | {texts[name]}{amounts} |"
-
-
-def _docstrings(record: type) -> dict[str, str]:
-    """Return the text below each field of a dataclass."""
-    (definition,) = ast.parse(inspect.getsource(record)).body
-    return {
-        ast.unparse(field.target): " ".join(ast.literal_eval(text.value).split())
-        for field, text in pairwise(ast.iter_child_nodes(definition))
-        if isinstance(field, ast.AnnAssign) and isinstance(text, ast.Expr)
-    }
+                mark = " ⚠" * (name in SAFETY_RULES)
+                yield f"| `{name}`{mark} | {texts[name]}{amounts} |"

@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated
 
+import trio
 import typer
 
 from keeper.cli.common.amounts import with_chain_ids
@@ -33,14 +34,8 @@ from keeper.network.deploy import (
     plan_parameters,
 )
 from keeper.network.deploy.network_plan import NetworkPlan
-from keeper.network.verify.contracts import (
-    COMPLETE,
-    NO_BOND,
-    REGISTERED,
-    SEATS,
-    UNPROVEN_ROW,
-    deployed_rows,
-)
+from keeper.network.verify.deployed import SEATS, deployed_rows, is_unfit, members_text
+from keeper.network.verify.founder import unadmitted_members
 from keeper.network.verify.plan import (
     check_pins,
     check_plan,
@@ -68,6 +63,10 @@ def new(
     path: File,
     chain: Annotated[list[str], typer.Option("--chain", help="CHAIN=URL, once for each chain.")],
     hub: Annotated[int, chain_option("Chain that holds the bonds; the first by default.")] = 0,
+    members: Annotated[
+        str | None,
+        typer.Option(help="The operator addresses that may have seats, with commas. Recommended."),
+    ] = None,
 ) -> None:
     """Write a commented plan file for these chains."""
     try:
@@ -79,7 +78,13 @@ def new(
         chains = []
     if not chains or not all(url for _, url in chains):
         raise ConfigError("--chain is ID=URL", remedy="for instance --chain 1=https://rpc.example")
-    text = network_plan.template(path.stem, hub or chains[0][0], chains)
+    try:
+        listed = (
+            () if members is None else network_plan.read_members(members.replace(",", " ").split())
+        )
+    except ValueError as error:
+        raise ConfigError(str(error), where="--members") from error
+    text = network_plan.template(path.stem, hub or chains[0][0], chains, listed)
     try:
         with open(path, "x", opener=partial(os.open, mode=0o600)) as file:
             file.write(text)  # endpoint URLs may contain API keys
@@ -103,10 +108,14 @@ async def verify(
         typer.Option(
             "--strict",
             help="Exit with status 1 for a warning about the plan, unsafe, unproven or undeployed"
-            " contracts, a chain without a committee, or a member with no bond left to slash. An"
-            " unbonding member can still be slashed.",
+            " contracts, a chain without a committee, a stale endpoint, a member with no bond left"
+            " to slash, or a list of members without the ceremony's record.",
         ),
     ] = False,
+    record: Annotated[
+        Path | None,
+        typer.Option(help="The first ceremony's record; by default NAME.record beside the plan."),
+    ] = None,
     as_json: JsonFlag = False,
 ) -> None:
     """Measure the chains and check that the network can work there; status 1 if it cannot.
@@ -125,8 +134,11 @@ async def verify(
     if deployment.progress_file(path).exists():
         rows["deployment"] = "interrupted: repeat `keeper network deploy` to finish it"
     if deployed is not None:
-        rows |= await deployed_rows(session, plan, timings, parameters, deployed)
+        if record is None and deployment.record_file(path).exists():
+            record = deployment.record_file(path)
+        rows |= await deployed_rows(session, plan, timings, parameters, deployed, record)
     warning = plan_parameters.bond_value_warning(plan, timings)
+    warning = f"{plan_parameters.free_coins_warning(plan)} {warning}".strip()
     if as_json:
         print_json(rows | ({"warning": warning} if warning else {}))
     else:
@@ -135,10 +147,8 @@ async def verify(
         console(err=as_json).print(f"[bold yellow]WARNING: {warning}[/]", soft_wrap=True)
     if rows["unsafe_contracts"]:
         console(err=as_json).print(f"[bold red]{UNSAFE}[/]", soft_wrap=True)
-    unfit = rows["unsafe_contracts"] or rows["deployment"] != COMPLETE or NO_BOND in rows
-    unfit = unfit or UNPROVEN_ROW in rows or rows.get("committee") != REGISTERED
     unchecked_pin = any(ledger.spec.start_block and not ledger.rpc for ledger in plan.ledgers)
-    if strict and (unfit or warning or unchecked_pin):
+    if strict and (is_unfit(plan, rows) or warning or unchecked_pin):
         raise typer.Exit(1)
 
 
@@ -183,6 +193,7 @@ async def deploy(
             remedy="remove the chain, or accept this risk with --quorum-can-take-bitcoin",
         )
     timings, parameters, _ = await check_plan(session, plan)
+    typer.echo(f"members: {members_text(parameters)}", err=True)
     await deployment.deploy(session, path, plan, timings, parameters, read_secret(key))
     typer.echo(f"{descriptor_file}: give it to keepers (keeper init --network) and traders")
 
@@ -233,6 +244,9 @@ async def found(
             )
         first = await first_committee.from_status(session, spec, generated)
         typer.echo("The key comes from one keeper. Use --record to verify it.", err=True)
+    addresses = ["0x" + member.address.hex() for member in first.committee.members]
+    if unadmitted := "; ".join(unadmitted_members(spec, addresses)):
+        raise ConfigError(unadmitted, remedy="register a key that the listed operators made")
     bonds = [first.bonds[member.address][0] for member in first.committee.members]
     seats = max(Parameters.decode(spec.parameters).rotation.seats, spec.committee_size)
     cost = takeover_cost(bonds, seats, plan.min_bond, spec.rule_set)
@@ -243,4 +257,6 @@ async def found(
     for chain in plan.chains:
         await first_committee.register(session, chain.id, spec, first, secret)
         typer.echo(f"chain {chain.id}: registered", err=True)
+    if record is not None:
+        deployment.record_file(path).write_bytes(await trio.Path(record).read_bytes())
     deployment.forget_notes(path)

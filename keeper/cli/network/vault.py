@@ -19,6 +19,7 @@ from typing import Annotated, Any
 import typer
 
 from keeper.chain.gas_estimates import CallKind
+from keeper.chain.port import Call
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import (
     call_view,
@@ -107,6 +108,26 @@ class _ChainVaults:
         """Send one call and return its hash."""
         call = BatchCall(to, encode_call(name, function, *args), min_gas=MIN_GAS)
         return (await send(self.settings, self.id, key, [call]))[0]
+
+    async def vote(self, key: bytes, successor: bytes) -> str:
+        """Cast a vote that counts now, and return its hash.
+
+        An interrupted command resumes its vote, which a new epoch or election may have discarded.
+        """
+        vault, data = self.current.vault, encode_call("Vault", "hand_over", successor)
+        call, again = (
+            BatchCall(vault, data, min_gas=MIN_GAS),
+            Call(vault, data, keys.address_of(key)),
+        )
+        before = (await self.session.read(self.id, lambda on: on.head())).ref
+        (mined,) = await self.session.send(self.id, key, [call])
+        is_resumed = mined.block.number <= before.number
+        if (
+            is_resumed
+            and (await self.session.read(self.id, lambda on: on.simulate(again, before))).ok
+        ):
+            (mined,) = await self.session.send(self.id, key, [call])
+        return "0x" + mined.transaction.hex()
 
 
 @app.command()
@@ -213,7 +234,7 @@ async def hand_over(
                 err=True,
             )
     own_keys = keys.load(vaults.settings.keys, vaults.settings.password())
-    sent = await vaults.send(own_keys.operator, old.vault, "Vault", "hand_over", to)
+    sent = await vaults.vote(own_keys.operator, to)
     voted_for, ready, _ = await vaults.read(old.vault, "Vault", "successor")
     decided = bool(ready) and bytes.fromhex(voted_for[2:]) == to
     if as_json:

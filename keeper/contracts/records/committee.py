@@ -19,6 +19,8 @@ from keeper.contracts.port import Records
 from keeper.contracts.records import bonds
 from keeper.contracts.records.events import WORD_BYTES, rows, unsigned
 from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.settings.parameters.rotation import RotationParameters
 from keeper.settings.rules import RULE_SETS
 from p2p.identity import is_peer_id
 from p2p.types import Committee, Member
@@ -113,11 +115,24 @@ def unique_by_peer_id(
     }
 
 
+def first_rotation(network: NetworkSpec) -> RotationParameters | None:
+    """Return the parameters that admit the first members; None if the network has none."""
+    return Parameters.decode(network.parameters).rotation if network.parameters else None
+
+
+def first_bonds(
+    network: NetworkSpec, tables: Mapping[ChainId, Records]
+) -> dict[bytes, tuple[int, bytes]]:
+    """Return the same as `bonded` for the keepers that may be first members."""
+    rotation, keepers = first_rotation(network), bonded(network, tables)
+    return {one: bond for one, bond in keepers.items() if not rotation or rotation.admits(one)}
+
+
 def candidates(
     network: NetworkSpec, tables: Mapping[ChainId, Records]
 ) -> tuple[Member, ...] | None:
     """Return the first committee, sorted by address, or None while too few keepers are bonded."""
-    keepers = unique_by_peer_id(bonded(network, tables))
+    keepers = unique_by_peer_id(first_bonds(network, tables))
     if len(keepers) < network.committee_size:
         return None
     largest = sorted(keepers, key=lambda keeper: (-keepers[keeper][0], keeper))
@@ -214,6 +229,14 @@ def registered_committee(
     numbers = range(1, RULE_SETS[-1] + FUTURE_RULE_SETS + 1)
     tried = (committee_of(network, epoch.number, members, number) for number in numbers)
     return next((committee for committee in tried if committee.config == epoch.config), None)
+
+
+def rule_set_in(
+    network: NetworkSpec, epoch: int, config: bytes, members: tuple[Member, ...]
+) -> int | None:
+    """Return the rule set that a config commits to; None if a member has changed its peer id."""
+    committee = registered_committee(network, Epoch(epoch, 0, config, ()), members)
+    return None if committee is None else rule_set_of(network, committee)
 
 
 def rule_set_of(network: NetworkSpec, committee: Committee) -> int:

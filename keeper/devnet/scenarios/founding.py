@@ -9,6 +9,7 @@ The scenario uses no commands for the chains, their tokens and feeds, or the tra
 """
 
 import json
+import os
 import re
 import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -35,12 +36,14 @@ from keeper.devnet.scenarios.liquidation import (
 )
 from keeper.devnet.traders import USD, TraderActions, make_trader
 from keeper.settings import network
+from keeper.settings.keys import address_of
 from keeper.settings.parameters import Parameters
 
-NEW = "keeper network new mine.toml --chain $HUB --chain $VENUE"
+NEW = "keeper network new mine.toml --chain $HUB --chain $VENUE --members $MEMBERS"
 DEPLOY = "keeper network deploy mine.toml --key deployer.key"
 INIT_FIRST = (
     "keeper init home --network mine.json --rpc $HUB --rpc $VENUE --mode live --address $HOST"
+    " --operator-key operator.key"
 )
 INIT = INIT_FIRST + " --bootstrap $PEER"
 JOIN = "keeper network join mine.json --home home --bond $BOND --admin $ADMIN --gas 0.05"
@@ -144,7 +147,7 @@ def _waiting_for(code: str) -> Callable[[KeeperStatuses], bool]:
 async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[FoundingScenario]:
     """Run two chains without a network, and yield operators that have typed nothing yet."""
     async with run_chains(folder, cache, hosts.chains) as chains:
-        operators = []
+        operators, listed = [], list[str]()
         for at, machine in enumerate((*hosts.machines, Machine())):
             home = folder / ("founder" if at > MEMBERS else f"operator-{at}") / "home"
             home.parent.mkdir()
@@ -152,6 +155,13 @@ async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[Fou
             bond = MEMBER_BOND if at < MEMBERS else SMALL_BOND
             variables = chains.variables | {"HOST": machine.address}
             variables |= {"BOND": str(bond), "MORE": str(MEMBER_BOND - SMALL_BOND)}
+            if at <= MEMBERS:
+                key = os.urandom(32)
+                (home.parent / "operator.key").touch(0o600)
+                (home.parent / "operator.key").write_text(key.hex())
+                listed.append("0x" + address_of(key).hex())
+            else:
+                variables["MEMBERS"] = ",".join(listed)
             ports = free_port(), free_port()
             operators.append(
                 Operator(

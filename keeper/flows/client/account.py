@@ -15,6 +15,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, symbol_text
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.rule_set import rule_set_in_force
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
 from keeper.settings.network import ChainSpec
@@ -245,8 +246,7 @@ def read_account(connection: Connection) -> MarginInputs:
             positions.append(
                 PerpPosition(chain.id, symbol_text(market), decimals, size, price, profit)
             )
-    # A network that was founded with an older rule set may still use it, so its ages count here.
-    rules = rules_of(connection.spec.rule_set)
+    rules = rules_of(rule_set_in_force(connection))
     engine = Engine(
         Marks(price_of, funding, parameters(connection).margin, ages, rules.fixed_latency)
     )

@@ -81,6 +81,11 @@ def _can_resume(progress: Path, report: Callable[[str], None]) -> bool:
     return True
 
 
+def record_file(path: Path) -> Path:
+    """Return where `keeper network found` keeps the first ceremony's record for a plan."""
+    return path.with_suffix(".record")
+
+
 def plan_digest(plan: NetworkPlan) -> str:
     """Return a hash of everything in a plan that the deployment depends on."""
     chains = tuple(replace(chain, rpc=()) for chain in plan.chains)
@@ -88,6 +93,8 @@ def plan_digest(plan: NetworkPlan) -> str:
     plan = replace(plan, chains=chains, ledgers=ledgers, folder=Path())
     rows = tuple(map(_hashed_fields, chains))
     values = dict(zip((field.name for field in fields(plan)), astuple(plan), strict=True))
+    if not plan.members:
+        del values["members"]
     return keccak(repr(tuple((values | {"chains": rows}).values())).encode()).hex()
 
 

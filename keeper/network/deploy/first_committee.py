@@ -26,7 +26,7 @@ from keeper.network.epoch.ceremony import terms_of
 from keeper.network.posted_bonds import Bonds, posted_bonds
 from keeper.settings.network import NetworkSpec
 from keeper.transactions.session import Session
-from p2p.frost.transcript import Recovery
+from p2p.frost.transcript import CeremonyTerms, Recovery
 from p2p.identity import peer_id_text
 from p2p.types import Committee, Member
 
@@ -59,11 +59,11 @@ async def active_bonds(session: Session, spec: NetworkSpec) -> Bonds:
     return await session.read(spec.hub, partial(posted_bonds, spec=spec))
 
 
-async def from_record(session: Session, spec: NetworkSpec, path: Path) -> FirstCommittee:
-    """Return the committee of a ceremony's record, which all of its members signed.
+def read_record(spec: NetworkSpec, path: Path) -> tuple[CeremonyTerms, int]:
+    """Return the terms and the group key of the first ceremony's record.
 
     Raises:
-        ConfigError: the record is damaged, of another network, or has a member without a bond.
+        ConfigError: the record is damaged, or of another network.
     """
     remedy = f"ask a member for keys/recovery-{FIRST_EPOCH}.bin of its home"
     try:
@@ -87,6 +87,16 @@ async def from_record(session: Session, spec: NetworkSpec, path: Path) -> FirstC
             f"the record has {len(terms.hosts)} members, and the plan needs {spec.committee_size}",
             where=str(path),
         )
+    return terms, group_key
+
+
+async def from_record(session: Session, spec: NetworkSpec, path: Path) -> FirstCommittee:
+    """Return the committee of a ceremony's record, which all of its members signed.
+
+    Raises:
+        ConfigError: the record is damaged, of another network, or has a member without a bond.
+    """
+    terms, group_key = read_record(spec, path)
     bonds = await active_bonds(session, spec)
     # `terms.hosts` are the members' peer ids. The record has no addresses, so the bonds give them.
     claims = [[Member(k, host) for k in bonds if bonds[k][1] == host] for host in terms.hosts]

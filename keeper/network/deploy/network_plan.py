@@ -30,10 +30,11 @@ from keeper.network.deploy.creation import (
 )
 from keeper.network.deploy.ledger_plan import LedgerPlan, read_ledger
 from keeper.settings.network import Feed
+from keeper.settings.parameters.checks import MAX_ROWS
 
 DAY_S = 86_400
 MAX_POOL_USD = 10**11
-_OPTIONAL = {"min_bond", "payout_s", "timelock_s", "native_usd"}
+_OPTIONAL = {"min_bond", "payout_s", "timelock_s", "native_usd", "members"}
 
 TEMPLATE = """\
 # The plan of a Flowkeeper network. `keeper network verify` checks it against the chains.
@@ -47,6 +48,9 @@ set = "main"
 tick_ms = 1000
 # The number of committee members, from 4 to 31.
 committee_size = 4
+# Recommended. The operator addresses that may have seats; the governor can change the list. Without
+# it, anyone can buy a quorum with refundable bonds. Every bonded keeper may bid either way.
+{members}
 # The chain that holds the keepers' bonds. Perpetuals are traded on the other chains.
 hub = {hub}
 # Optional. The minimum bond, in the hub's native token.
@@ -182,6 +186,8 @@ class NetworkPlan:
     native_e8: int = 0
     """The price of the hub's native token in 10**-8 dollars; 0 if the plan does not state it."""
     ledgers: tuple[LedgerPlan, ...] = ()
+    members: tuple[bytes, ...] = ()
+    """The admitted operators, sorted; empty if the plan has no list."""
 
     def ledger_feeds(self, chain: ChainId) -> list[Feed]:
         """Return the feeds on a chain that price the coins of the Bitcoin chains."""
@@ -287,6 +293,16 @@ def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
     )
 
 
+def read_members(listed: object, committee_size: int = 4) -> tuple[bytes, ...]:
+    """Return a list of operator addresses in order, or raise ValueError."""
+    if not isinstance(listed, list) or not committee_size <= len(listed) <= MAX_ROWS:
+        raise ValueError(f"members must list {committee_size} to {MAX_ROWS} operator addresses")
+    members = {_address(text, "members") for text in listed}
+    if len(members) < len(listed):
+        raise ValueError("members lists an address twice")
+    return tuple(sorted(members))
+
+
 def read(path: Path) -> NetworkPlan:
     """Read a plan file.
 
@@ -326,6 +342,7 @@ def read(path: Path) -> NetworkPlan:
             _bounded_integer(raw.get("timelock_s", Delays.production().timelock), "timelock_s"),
             _amount(raw, "native_usd", PRICE_DECIMALS, 0),
             ledgers,
+            read_members(raw["members"], int(raw["committee_size"])) if "members" in raw else (),
         )
         if 1000 * plan.payout_s < plan.tick_ms or not 1 <= plan.timelock_s <= 7 * DAY_S:
             raise ValueError(
@@ -351,7 +368,11 @@ def read(path: Path) -> NetworkPlan:
     return plan
 
 
-def template(name: str, hub: int, chains: Sequence[tuple[int, str]]) -> str:
+def template(
+    name: str, hub: int, chains: Sequence[tuple[int, str]], members: Sequence[bytes] = ()
+) -> str:
     """Return a commented plan file to start from."""
     rows = "".join(_CHAIN.format(chain=chain, url=url) for chain, url in chains)
-    return TEMPLATE.format(name=name, hub=hub, chains=rows)
+    listed = "".join(f'  "0x{member.hex()}",\n' for member in members)
+    line = f"members = [\n{listed}]" if members else '# members = ["ADDRESS", "ADDRESS", …]'
+    return TEMPLATE.format(name=name, hub=hub, chains=rows, members=line)

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from keeper.bridges.known import native_symbol
+from keeper.common.chain_facts import FACTS
 from keeper.common.errors import ConfigError
 from keeper.common.files import finite_number, parse_json, parse_toml, read_text
 from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, ceil_div, symbol, symbol_text
@@ -52,7 +53,9 @@ def parameters(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Par
     Raises:
         ConfigError: the set's file cannot be used.
     """
-    return reduce(with_ledger, plan.ledgers, _named_set(plan, timings))
+    named = reduce(with_ledger, plan.ledgers, _named_set(plan, timings))
+    rotation = dataclasses.replace(named.rotation, admitted=plan.members or named.rotation.admitted)
+    return dataclasses.replace(named, rotation=rotation)
 
 
 def unplanned(plan: NetworkPlan, planned: Parameters, deployed: Parameters) -> list[str]:
@@ -76,13 +79,23 @@ def unplanned(plan: NetworkPlan, planned: Parameters, deployed: Parameters) -> l
     return sorted(names)
 
 
+def remeasured(today: Parameters, deployed: Parameters) -> str:
+    """Return the measured parameters that are more than `MAX_DEVIATION_PERCENT` from today's."""
+    return ", ".join(
+        f"{name} is {actual:,} (today {wanted:,})"
+        for name, wanted, actual in _differences("", today, deployed)
+        if name.rpartition(".")[2] in _MEASURED
+        and 100 * max(wanted, actual) > (100 + MAX_DEVIATION_PERCENT) * min(wanted, actual)
+    )
+
+
 def could_be_measured(name: str, wanted: Any, actual: Any) -> bool:
     """Return whether another day's measurement explains a difference. Two minutes always do."""
     factor = _MEASURED.get(name.rpartition(".")[2])
     return factor is not None and max(wanted, actual) <= factor * min(wanted, actual) + DELIVERY_S
 
 
-def _differences(name: str, one: object, other: object) -> Iterator[tuple[str, object, object]]:
+def _differences(name: str, one: object, other: object) -> Iterator[tuple[str, Any, Any]]:
     if dataclasses.is_dataclass(one):
         for inner in (field.name for field in dataclasses.fields(one) if field.init):
             path = f"{name}.{inner}".lstrip(".")
@@ -240,6 +253,28 @@ def bond_value_warning(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]
     )
 
 
+def free_coins_warning(plan: NetworkPlan) -> str:
+    """Return a warning if test coins are collateral beside a known public chain, or else ""."""
+    real = [chain.id for chain in plan.chains if chain.id in FACTS]
+    free = {ledger.spec.ledger for ledger in plan.ledgers} - {"bitcoin", "litecoin"}
+    if not (real and free):
+        return ""
+    return f"the coins of {min(free)} are free, but count as collateral on chain {real[0]}."
+
+
+def equal_venues(plan: NetworkPlan) -> Iterator[str]:
+    """Yield a fault for each venue that could get another's address, and so share its pool."""
+    first: dict[object, ChainId] = {}
+    for chain in plan.chains:
+        arguments = chain.new_markets([1] * len(chain.markets)), chain.sequencer, chain.fill_fee
+        other = first.setdefault((arguments, *(one.feed for one in chain.markets)), chain.id)
+        if chain.markets and other != chain.id:
+            yield (
+                f"the venues of chains {other} and {chain.id} would share one address and pool:"
+                " change the fill_fee of one by 1"
+            )
+
+
 def feed_warning(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> str:
     """Return a warning if traders may be able to front-run a market's feed, or an empty text."""
     markets = ", ".join(
@@ -265,6 +300,8 @@ def faults(
 ) -> Iterator[str]:
     """Yield each reason why the plan cannot work, with the two conflicting values."""
     limits, clearing = parameter_set.breakers, parameter_set.clearing
+    if 0 < len(parameter_set.rotation.admitted) < plan.committee_size:
+        yield f"rotation.admitted lists fewer keepers than the committee_size {plan.committee_size}"
     native = native_symbol(plan.hub)
     if plan.set == "main" and native not in ("", "ETH") and not native_price(plan, timings):
         yield f"bonds are in {native}, for which the plan has no feed: set native_usd to its price"

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import trio
 
 from keeper.contracts.records.bonds import BondStatus
-from keeper.contracts.records.committee import Epoch, registered_committee, rule_set_of
+from keeper.contracts.records.committee import rule_set_in
 from keeper.network.posted_bonds import Bonds
 from keeper.node.doctor.finding import ContractRead, Finding, ok, warning
 from keeper.settings.network import NetworkSpec
@@ -20,10 +20,11 @@ from p2p.consensus.quorum import faults
 from p2p.types import Member
 
 SEAT_COST_PREFIX = "a third of the seats costs an outsider "
+QUORUM_COST_PREFIX = "; without a list of members, a quorum costs "
 UNBONDED_SEATS = "unbonded_seats"
 
 
-async def _rule_set(
+async def rule_set_in_force(
     spec: NetworkSpec, read: ContractRead, epoch: int, members: Sequence[str]
 ) -> int | None:
     """Return the rule set that the current epoch's config commits to.
@@ -41,10 +42,7 @@ async def _rule_set(
         )
         for member in members
     ]
-    committee = registered_committee(
-        spec, Epoch(epoch, group_key=0, config=config, members=()), tuple(seated)
-    )
-    return None if committee is None else rule_set_of(spec, committee)
+    return rule_set_in(spec, epoch, config, tuple(seated))
 
 
 def _vacancies(statuses: Sequence[BondStatus]) -> list[Finding]:
@@ -89,7 +87,8 @@ async def seat_cost(
         stake[0] for stake, status in zip(stakes, statuses, strict=True) if status.can_compete
     ]
     min_bond = (await read(bonds, "Bonds", "parameters"))[0]
-    seats = max(Parameters.decode(spec.parameters).rotation.seats, spec.committee_size)
+    rotation = Parameters.decode(spec.parameters).rotation
+    seats = max(rotation.seats, spec.committee_size)
     vacancies = _vacancies(statuses)
     unbonded = len(members) - len(amounts) - statuses.count(BondStatus.LEAVING)
     if members and unbonded > faults(len(members)):
@@ -98,7 +97,7 @@ async def seat_cost(
     members_have = f"the {len(members)} members have {sum(amounts) / 10**18:g} in active bonds"
     if not members:
         with trio.move_on_after(timeout_s) as reading:
-            amounts = [amount for amount, _ in (await posted()).values()]
+            amounts = [bond[0] for one, bond in (await posted()).items() if rotation.admits(one)]
         if reading.cancelled_caught:
             text = f"the posted bonds were not read within {timeout_s:g} s, so no cost is known"
             return [warning("seats", text, "`keeper network verify` reads them without a limit")]
@@ -110,17 +109,21 @@ async def seat_cost(
         )
         members_have = f"no committee is registered yet, so this uses {' and '.join(parts)}"
         amounts += [min_bond] * assumed
-    in_force = await _rule_set(spec, read, epoch, members)
+    in_force = await rule_set_in_force(spec, read, epoch, members)
     rule_set = in_force or spec.rule_set
     cost = takeover_cost(amounts, seats, min_bond, rule_set)
     text = (
         f"{SEAT_COST_PREFIX}{cost / 10**18:g} in bonds under rule set"
         f" {rule_set}; {members_have} (in the hub's native token)"
     )
+    quorum_cost = takeover_cost(amounts, seats, min_bond, rule_set, of_quorum=True)
+    if rotation.admitted:
+        text += "; the founder's list of members admits no outsider"
     if in_force is None and rule_set < RULE_SETS[-1]:
         text += (
             "; a later rule set may be in force, which the members' current peer ids do not show"
         )
+    text += f"{QUORUM_COST_PREFIX}{quorum_cost / 10**18:g} in bonds, which are refunded"
     newest = takeover_cost(amounts, seats, min_bond, RULE_SETS[-1])
     if newest <= cost:
         return [ok("seats", text), *vacancies]

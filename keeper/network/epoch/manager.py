@@ -24,9 +24,10 @@ from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.records.committee import (
     FIRST_EPOCH,
     Epoch,
-    bonded,
     candidates,
     committee_of,
+    first_bonds,
+    first_rotation,
     rule_set_of,
     unique_by_peer_id,
 )
@@ -120,8 +121,10 @@ class EpochManager:
         if self.registry.newest() is None:
             missing = self._first_ceremony.missing() if self._first_ceremony else ()
             record = KeyFiles(self._config.keys, FIRST_EPOCH).record
-            count = len(bonded(parts.network, tables))
-            return [waits.first_key_wait(parts.network, self.phase, count, missing, links, record)]
+            count = len(first_bonds(parts.network, tables))
+            key = waits.first_key_wait(parts.network, self.phase, count, missing, links, record)
+            rotation, me = first_rotation(parts.network), parts.keys.address
+            return [key, waits.admission(me)] if rotation and not rotation.admits(me) else [key]
         if self.work is None or self.committee is None:
             return [] if self.phase in ("starting", "outdated") else [waits.epoch_start(None)]
         start = (
@@ -194,7 +197,8 @@ class EpochManager:
         with suppress(OSError, ValueError, KeyError):  # no usable record, or a member has no bond
             terms = Recovery.decode(record.read_bytes()).terms
             owners = {
-                peer: key for key, (_, peer) in unique_by_peer_id(bonded(network, tables)).items()
+                peer: key
+                for key, (_, peer) in unique_by_peer_id(first_bonds(network, tables)).items()
             }
             # `terms.hosts` are the peer ids of the ceremony's participants, in seat order.
             members = tuple(Member(owners[host], host) for host in terms.hosts)

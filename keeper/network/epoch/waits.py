@@ -124,6 +124,15 @@ def first_key_wait(
     )
 
 
+def admission(me: bytes) -> Wait:
+    """Return the wait of a keeper that the network's list of members leaves out."""
+    return Wait(
+        "admission",
+        "this keeper may bid, but gets no seat in a new committee: the network admits members by a"
+        f" list, and the governor would have to add {to_checksum_address(me)} to rotation.admitted",
+    )
+
+
 class SeatWaits:
     """Reads the waits of a committee change from a final snapshot and the chains' tables."""
 
@@ -183,10 +192,10 @@ class SeatWaits:
         return Wait("timelock", f"{subject} waits for its timelock", max(ready))
 
     def _seat(self, state: Rotation) -> Wait | None:
-        """Return why this keeper is neither a member nor selected, or None if it is either."""
+        """Return why this keeper gets no seat, or None if it has one that it can keep."""
         members = self._setting.members
         if self._me in members or any(member.address == self._me for member in state.selected):
-            return None
+            return None if self._rules.admits(self._me) else admission(self._me)
         bonds = bonded(self._network, self._tables)  # address → (stake, peer id)
         if self._me not in bonds:
             hub = self._network.chain(self._network.hub)
@@ -194,10 +203,13 @@ class SeatWaits:
             if own is not None and own.status is BondStatus.LEAVING:
                 return None  # unbonding is a wait of its own
             return Wait("bond", "this keeper has no final, active bond, so it does not bid")
+        if not self._rules.admits(self._me):
+            return admission(self._me)
         barred = {address for address, until in state.excluded if until > self._tick}
         if self._me in barred:
             return None  # the exclusion is reported as a separate wait
-        member_bonds = [bonds[member][0] for member in members if member in bonds]
+        admits = self._rules.admits
+        member_bonds = [bonds[one][0] for one in members if one in bonds and admits(one)]
         price = needed = max(state.price_floor, seat_price(member_bonds, self._setting.rule_set))
         if len(member_bonds) >= max(self._rules.seats, self._network.committee_size):
             needed = max(price, min(member_bonds) + 1)
@@ -211,7 +223,7 @@ class SeatWaits:
         eligible = {
             keeper: bond
             for keeper, bond in bonds.items()
-            if keeper not in barred and (bond[0] >= price or keeper in members)
+            if keeper not in barred and ((bond[0] >= price and admits(keeper)) or keeper in members)
         }
         return self._obstacle(unique_by_peer_id(eligible, members)) or self._delay(state)
 

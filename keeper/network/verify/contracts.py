@@ -1,7 +1,7 @@
-"""Check a deployed network's contracts for `keeper network verify`: code, wiring and seats.
+"""Check a deployed network's contracts for `keeper network verify`: code, wiring and committee.
 
-A third of the seats can halt consensus. A "ledger" is a Bitcoin-family chain, which has no
-contracts, and its pin is the id of the block from which keepers start.
+A "ledger" is a Bitcoin-family chain, which has no contracts, and its pin is the id of the block
+from which keepers start.
 """
 
 from collections.abc import Mapping
@@ -16,11 +16,11 @@ from eth_utils.address import to_checksum_address
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.rpc import Rpc
 from keeper.common.abi import word
-from keeper.common.errors import ConfigError, LocalError, RemoteFault
+from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hex_input import read_address
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, symbol, symbol_text
-from keeper.contracts import artifact, releases
+from keeper.contracts import artifact
 from keeper.contracts.records.bonds import PEER_TOPIC
 from keeper.contracts.records.committee import FIRST_EPOCH, committee_of
 from keeper.contracts.releases import CURRENT_VERSION, release_of
@@ -30,20 +30,15 @@ from keeper.network.deploy.contracts import wrapped_native
 from keeper.network.deploy.creation import HOURLY_LIMIT_UUSD, NOBODY, Arguments
 from keeper.network.deploy.descriptor import unplanned_fields
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
-from keeper.network.deploy.plan_parameters import bond_value, unplanned
-from keeper.network.deploy.provenance import UNPROVEN, creation_fault, vault_in_use
-from keeper.network.doctor.seats import SEAT_COST_PREFIX, UNBONDED_SEATS, seat_cost
-from keeper.network.posted_bonds import posted_bonds
+from keeper.network.deploy.provenance import creation_fault, vault_in_use
 from keeper.network.verify.tokens import existing_contracts, market_prices
-from keeper.node.doctor.finding import Finding
 from keeper.settings.feed_check import DOLLAR
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import RULE_SETS, rules_of
+from keeper.settings.rules import rules_of
 from keeper.transactions.session import Session
 from p2p.types import Member
 
-SEATS, NO_BOND, COMPLETE = "a third of the seats", UNBONDED_SEATS.replace("_", " "), "complete"
 REGISTERED = "registered"
 _BINDINGS = (
     ("Vault", "breaker", "Breaker"),
@@ -57,7 +52,6 @@ MAX_PRICE_RATIO = 10
 """A price from which limits were computed may differ from today's by this factor."""
 MAX_DOLLAR_PRICE_PERCENT = 125
 """For a dollar token, the higher of the two prices may be this share of the lower one."""
-UNPROVEN_ROW = "creation"
 _DO_NOT_USE = "do not use this deployment; check the descriptor, or install a newer release"
 
 
@@ -223,17 +217,6 @@ async def breaker_changes(rpc: Rpc, chain: ChainSpec, parameters: Parameters) ->
     return changes
 
 
-async def seat_findings(hub: EvmChain, spec: NetworkSpec) -> list[Finding]:
-    """Return the bonds needed to take a third of the seats, and the seats without a bond."""
-
-    async def read(address: bytes, name: str, function: str, *args: object) -> tuple[Any, ...]:
-        result = await view(hub.endpoints, name, address, function, *args)
-        outputs = artifact(name).entry("function", function)["outputs"]
-        return (result,) if len(outputs) == 1 else tuple(result)
-
-    return await seat_cost(spec, read, partial(posted_bonds, hub, spec))
-
-
 async def first_epoch(client: EvmChain, chain: ChainSpec) -> tuple[object, ...] | None:
     """Return a chain's first key, config and members, or None before they are registered.
 
@@ -338,116 +321,3 @@ async def plan_changes(hub: Rpc, plan: NetworkPlan, spec: NetworkSpec) -> list[s
         ]
         changes += starts or ["it has other Bitcoin chains"]
     return changes
-
-
-def rule_defects(founded_with: int) -> str:
-    """Return the defects of a network that was founded with an earlier rule set."""
-    if rules_of(founded_with).fixed_latency:
-        return (
-            f"founded with rule set {founded_with}. Until governance has moved to rule set 4, four"
-            " keepers liquidate at most 256 positions in a finality period, and a halted chain can"
-            " stop the liquidations, credits and withdrawals of all others."
-        )
-    lasting = " A member can always escape the penalty for a false head in that way."
-    return (
-        f"founded with rule set {founded_with}. Until governance has moved to rule set 3, a late"
-        " final block can liquidate a healthy account, a liquidation can close both sides of a"
-        " hedge where a small part of one is enough, one shortfall can be liquidated twice, an"
-        " account can avoid paying its losses by a late Bitcoin deposit, an"
-        " auction's winner can avoid its price, the governor can have any collateral valued"
-        " at one dollar a token and can shorten its own delay, a stolen key from before the"
-        " previous epoch is not revoked, no circuit breaker applies to a Bitcoin chain,"
-        " a lender can take the pool of a venue that has not traded yet,"
-        " and a keeper can escape a penalty by paying"
-        f" a small fine.{lasting if founded_with == 1 else ''} See docs/how-to/upgrade.md"
-    )
-
-
-async def deployed_rows(
-    session: Session,
-    plan: NetworkPlan,
-    timings: Mapping[ChainId, BlockTiming],
-    parameters: Parameters,
-    spec: NetworkSpec,
-) -> dict[str, Any]:
-    """Return the rows of `keeper network verify` that describe a deployed network.
-
-    Args:
-        session: has the plan's chains.
-        plan: the network's plan.
-        timings: today's measurements of its chains.
-        parameters: those that the plan would give today.
-        spec: the deployed network.
-
-    Raises:
-        ConfigError: the plan and the descriptor have different chains.
-        LocalError: the contracts are not as released, or the chains' first committees differ.
-    """
-    chains = [chain for chain in spec.chains if not chain.ledger]
-    if {chain.id for chain in plan.chains} != {chain.id for chain in chains}:
-        raise ConfigError("the plan names other chains than the descriptor beside it")
-    # Each chain is read at the newest block seen, so that a node that lags denies no contract.
-    rpcs = {one.id: session.rpc(one.id, session.chain(one.id).latest.number) for one in chains}
-    versions = {chain.id: await contract_versions(rpcs[chain.id], spec, chain) for chain in chains}
-    changed = await plan_changes(rpcs[spec.hub], plan, spec)
-    for planned in plan.chains:
-        deployed = spec.chain(planned.id)
-        head = await session.read(planned.id, lambda on: on.head())
-        changed += await guard_changes(rpcs[planned.id], deployed, head.timestamp)
-        if deployed.arguments:
-            work = partial(
-                argument_changes, plan=plan, chain=deployed, planned=planned, parameters=parameters
-            )
-            changed += await session.read(planned.id, work)
-            changed += await breaker_changes(
-                rpcs[planned.id], deployed, Parameters.decode(spec.parameters)
-            )
-    if all(chain.arguments for chain in chains):
-        changed += await descriptor_changes(session, plan, timings, spec)
-        changed += await session.read(spec.hub, partial(committee_changes, spec=spec))
-    if any(chain.arguments for chain in chains) and (  # older releases had other sets
-        names := unplanned(plan, parameters, Parameters.decode(spec.parameters))
-    ):
-        changed.append(f"other initial parameters: {', '.join(names)}")
-    committees = {
-        chain.id: await session.read(chain.id, partial(first_epoch, chain=chain))
-        for chain in chains
-    }
-    release = releases.describe_versions(
-        v for chain_versions in versions.values() for v in chain_versions.values()
-    )
-    rows: dict[str, Any] = {
-        "bond value": f"{bond_value(Parameters.decode(spec.parameters))}, as deployed",
-        "deployment": f"differs from the plan: {'; '.join(changed)}" if changed else COMPLETE,
-        "committee": committee_row(committees),
-        "contracts": f"{sum(len(chain.contracts) for chain in chains)}, as released",
-        "release": f"{release}, not audited",
-        "unsafe_contracts": False,
-    }
-    if key := next((first[0] for first in committees.values() if first and first[0]), None):
-        rows["first group key"] = (
-            f"0x{key:064x}, NOT CHECKED: the founder could have made it alone. Ask the members"
-            " whether `keeper network committee status` shows it"
-        )
-    if all(chain.arguments for chain in chains):
-        rows["addresses"] = "all follow from the released creation code and the published arguments"
-        insured = any(Arguments.of(spec.chain(spec.hub)).wrapped)
-        rows["slashed bonds"] = (
-            "go to the insurance fund"
-            if insured
-            else "are burnt, because the hub's vault does not accept its wrapped native token"
-        )
-    else:
-        rows[UNPROVEN_ROW] = UNPROVEN
-    if spec.rule_set < RULE_SETS[-1]:
-        rows["rules"] = rule_defects(spec.rule_set)
-    for finding in await session.read(spec.hub, partial(seat_findings, spec=spec)):
-        label = SEATS if finding.check == "seats" else finding.check.replace("_", " ")
-        rows[label] = "; ".join(
-            filter(None, (finding.message.removeprefix(SEAT_COST_PREFIX), finding.remedy))
-        )
-    for chain, chain_versions in versions.items():
-        if defects := releases.defects(chain_versions):
-            rows[f"defects on chain {chain}"] = releases.describe(defects)
-            rows["unsafe_contracts"] |= any(defect.loses_funds for defect in defects)
-    return rows

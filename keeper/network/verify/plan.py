@@ -10,9 +10,7 @@ from keeper.common.units import ChainId, symbol_text
 from keeper.network.deploy import block_timing, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
-from keeper.network.verify.contracts import (
-    SEATS,
-)
+from keeper.network.verify.deployed import MEMBERS, QUORUM, SEATS, members_text
 from keeper.network.verify.pins import checked_pin_text
 from keeper.network.verify.tokens import checked_tokens
 from keeper.settings.network import NetworkSpec
@@ -58,6 +56,7 @@ async def check_plan(
         for chain, timing in timings.items()
     }
     faults = list(plan_parameters.faults(plan, judged, parameters))
+    faults += () if deployed else plan_parameters.equal_venues(plan)
     if faults:
         remedy = "correct the plan's feeds or parameters, or remove the chain"
         raise ConfigError("; ".join(faults), remedy=remedy)
@@ -102,10 +101,9 @@ def plan_rows(
         )
     rows |= pins
     rows["waits"] = f"a timelock of {plan.timelock_s:,} s for a new committee, as planned"
-    # This row is the total bond with which an outsider gets enough seats to stop consensus.
-    rows[SEATS] = describe_takeover(
-        plan.committee_size, parameters.rotation.seats, plan.min_bond, RULE_SETS[-1]
-    )
+    rows[MEMBERS] = members_text(parameters)
+    seats = plan.committee_size, parameters.rotation.seats, plan.min_bond, RULE_SETS[-1]
+    rows[SEATS], rows[QUORUM] = describe_takeover(*seats), describe_takeover(*seats, of_quorum=True)
     # This row is the dollar price that the parameters assume for the bonded native token.
     rows["bond value"] = plan_parameters.describe_bond_value(plan, timings, parameters)
     return rows

@@ -5,6 +5,7 @@
     each number   |new − old| ≤ step_ppm of old, or the minimum step
     rows          keep their order; new markets, assets and chains are appended; none is removed
     identifiers   symbols, decimals, groups, chains and classes are fixed for the network
+    admitted      any list, because a committee changes only a few seats in each epoch
 
 The limits come from the set in force, so a proposal cannot loosen the limits that apply to it.
 
@@ -64,7 +65,7 @@ def refused_change(old: Parameters, new: Parameters) -> str | None:
 def _refusals(name: str, old: object, new: object, limits: BreakerParameters) -> Iterator[str]:
     if dataclasses.is_dataclass(old):
         for parameter in dataclasses.fields(old):
-            if parameter.init:
+            if parameter.init and parameter.name != "admitted":
                 inner = f"{name}.{parameter.name}".lstrip(".")
                 before, after = getattr(old, parameter.name), getattr(new, parameter.name)
                 # A parameter with a default of 0 is unset while it has that value.

@@ -203,3 +203,6 @@ def _competition(section: CompetitionParameters) -> Iterator[Check]:
 def _rotation(section: RotationParameters) -> Iterator[Check]:
     yield from _positive(section, ("epoch_ticks", "settle_ticks", "ceremony_ticks"))
     yield 4 <= section.seats <= MAX_SEATS, f"seats are not within 4 and {MAX_SEATS}"
+    yield _distinct(section.admitted, "admitted")
+    yield all(len(one) == 20 for one in section.admitted), "admitted: an entry is not an address"
+    yield not 0 < len(section.admitted) < 4, "admitted: a list needs at least 4 keepers"

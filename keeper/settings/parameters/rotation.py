@@ -6,6 +6,8 @@ key.
 
 from dataclasses import dataclass
 
+from keeper.common.codec import OmitDefault
+
 
 @dataclass(frozen=True, slots=True)
 class RotationParameters:
@@ -17,6 +19,7 @@ class RotationParameters:
         settle_ticks: how long the candidate committee must be stable before key generation starts.
         ceremony_ticks: the timeout of key generation, far longer than its four message rounds.
         barred_ticks: how long a keeper that missed key generation is excluded from selection.
+        admitted: the operator addresses that may have seats; empty if every bonded keeper may.
     """
 
     seats: int
@@ -24,3 +27,8 @@ class RotationParameters:
     settle_ticks: int
     ceremony_ticks: int
     barred_ticks: int
+    admitted: OmitDefault[tuple[bytes, ...]] = ()
+
+    def admits(self, keeper: bytes) -> bool:
+        """Return whether a keeper may have a seat."""
+        return not self.admitted or keeper in self.admitted

@@ -1,7 +1,16 @@
 """Committee seats cost bond in proportion to what the sitting members have at stake."""
 
-import pytest
+from dataclasses import replace
 
+import pytest
+from eth_abi import encode
+
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
+from keeper.contracts.records.committee import candidates
+from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.settings.parameters.json_format import parse, to_json
+from keeper.snapshot import governance
 from keeper.snapshot.rotation import next_members
 from keeper.snapshot.seats import describe_takeover, seat_price, takeover_cost
 from tests.properties.test_rotation_safety import context
@@ -49,3 +58,55 @@ def test_a_plan_is_described_at_the_minimum_bond_and_at_a_hundred_times_that():
         " (in the hub's native token, under rule set 2)"
     )
     assert "and 2 if each posts 100" in describe_takeover(4, 31, 10**18, 1)
+
+
+def test_the_cost_of_a_quorum():
+    assert takeover_cost([100] * 4, 31, 1, 4, of_quorum=True) == 5 * 50 + 3 * 25
+    assert takeover_cost([100] * 4, 4, 1, 4, of_quorum=True) == 3 * 101
+
+
+BONDS = dict.fromkeys(FOUNDERS, (100, 1)) | dict.fromkeys(OUTSIDERS, (10**6, 1))
+NEW = tuple(sorted(OUTSIDERS)[:2])
+
+
+def listing(admitted):
+    base = Parameters.devnet()
+    return replace(base, rotation=replace(base.rotation, admitted=admitted))
+
+
+@pytest.mark.parametrize(
+    ("admitted", "epochs"), [(FOUNDERS, 0), ((*FOUNDERS, NEW[0]), 1), ((*FOUNDERS[2:], *NEW), 2)]
+)
+def test_the_committee_becomes_the_list_in_safe_steps_whatever_others_bond(admitted, epochs):
+    rules, changes = context(FOUNDERS, BONDS, rule_set=4), 0
+    rules.parameters = listing(admitted)
+    while chosen := next_members(rules, frozenset()):
+        rules.members, changes = tuple(member.address for member in chosen), changes + 1
+    assert (rules.members, changes) == (admitted, epochs)
+
+
+def test_an_outsider_cannot_displace_a_first_member_or_take_its_peer_id():
+    rules = context((), BONDS, {NEW[0]: FOUNDERS[0]})
+    network = replace(rules.network, rule_set=4, parameters=listing(FOUNDERS).encode())
+    assert tuple(member.address for member in candidates(network, rules.tables)) == FOUNDERS
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "old", "new", "why"),
+    [
+        (4, (), FOUNDERS, ""),
+        (4, FOUNDERS, (*FOUNDERS[1:], *NEW), ""),
+        (4, FOUNDERS, (), ""),
+        (3, (), FOUNDERS, "parameters do not decode"),
+        (4, (), FOUNDERS[:3], "at least 4"),
+        (4, (), (*FOUNDERS, b"name"), "not an address"),
+    ],
+)
+def test_governance_changes_the_list(rule_set, old, new, why):
+    breaker, before = b"\7" * 20, listing(old)
+    network = NetworkSpec(bytes(32), 0, 500, 1, (ChainSpec(1, (("Breaker", breaker),)),))
+    data = encode(("uint64", "bytes"), (0, listing(new).encode()))
+    tables = {1: EMPTY_TABLE.apply([IndexedLog(breaker, (governance.PROPOSED_TOPIC,), data)])}
+    state = governance.advance(b"", network, tables, before.breakers.step_delay_s, before, rule_set)
+    assert why in governance.decode(state).why
+    assert parse(to_json(governance.in_force(before, state))) == listing(old if why else new)

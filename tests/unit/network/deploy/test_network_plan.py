@@ -9,8 +9,11 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
 from keeper.network.deploy import ledger_plan, network_plan, plan_capacity, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
+from keeper.network.deploy.creation import Arguments, Delays
+from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULES_3
+from keeper.settings.venue_gaps import gap_ppm
 
 FEED = b"\2" * 20
 ETHEREUM, POLYGON = 1, 137
@@ -306,3 +309,41 @@ def test_funding_is_scaled_by_the_pool_and_the_markets_price(
         )
     (market,) = network_plan.read(tmp_path / "plan").chains[1].new_markets([dollars * 10**8])
     assert market.skew_scale(decimals=8) == coins * 10**8
+
+
+@pytest.mark.parametrize("members", [[], "0x", [f"0x{FEED.hex()}"] * 4, ["ann", "bob", "cy", "di"]])
+def test_a_list_of_members_needs_enough_different_addresses(members):
+    with pytest.raises(ValueError, match="members"):
+        network_plan.read_members(members)
+
+
+def test_a_plan_without_members_stays_open(tmp_path):
+    assert plan_parameters.parameters(venue_plan(tmp_path), slow()).rotation.admits(FEED)
+
+
+def test_venues_that_would_share_an_address_are_refused(tmp_path):
+    plan = venue_plan(tmp_path)
+    twin = replace(plan.chains[1], id=10)
+    for other, faults in ((twin, 1), (replace(twin, fill_fee=1), 0)):
+        both = replace(plan, chains=(*plan.chains, other))
+        assert len(list(plan_parameters.equal_venues(both))) == faults
+
+
+def test_free_coins_beside_a_public_chain_get_a_warning(tmp_path):
+    signet = f'{MARKET}\n[chains.900]\nledger = "bitcoin-signet"\nfeed = "0x{FEED.hex()}"'
+    assert "are free" in plan_parameters.free_coins_warning(venue_plan(tmp_path, market=signet))
+    assert not plan_parameters.free_coins_warning(venue_plan(tmp_path))
+
+
+def test_a_measured_parameter_that_differs_by_a_quarter_is_shown(tmp_path):
+    today, near, far = (
+        plan_parameters.parameters(venue_plan(tmp_path), slow(s)) for s in (960, 900, 400)
+    )
+    assert not plan_parameters.remeasured(today, near)
+    assert "finality_s is 600 (today 1,440)" in plan_parameters.remeasured(today, far)
+
+
+def test_the_rules_read_the_gap_that_a_deployment_publishes(tmp_path):
+    plan = venue_plan(tmp_path, market=f'ETH-USD = {{ feed = "0x{FEED.hex()}", gap_ppm = 7 }}')
+    arguments = Arguments(FEED, Delays(), True, plan.chains[1].new_markets([1]), {})
+    assert gap_ppm(ChainSpec(POLYGON, (), arguments=arguments.publish()), symbol("ETH-USD")) == 7

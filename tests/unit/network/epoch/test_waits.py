@@ -19,12 +19,15 @@ def keepers(count):
     return tuple(bytes([number]) * 20 for number in range(1, count + 1))
 
 
-def waits_and_selection(size, *, left=0, bond=100, peers=None, status=ACTIVE, me=ME, **rotation):
+def waits_and_selection(
+    size, *, left=0, bond=100, peers=None, status=ACTIVE, me=ME, admitted=(), **rotation
+):
     """Return this keeper's waits, and whether the rule selects it."""
     members = keepers(size)
     bonds = dict.fromkeys(members[left:], (100, ACTIVE)) | ({ME: (bond, status)} if bond else {})
     rules = context(members, bonds, peers, rule_set=2)
     rules.network = replace(SPEC, committee_size=size)
+    rules.parameters.rotation = replace(rules.parameters.rotation, admitted=admitted)
     state = Rotation(**{"epoch": 1, "since": 0, **rotation})
     snapshot = SimpleNamespace(
         header=SimpleNamespace(tick=TICK),
@@ -46,6 +49,8 @@ def waits_and_selection(size, *, left=0, bond=100, peers=None, status=ACTIVE, me
         (4, {"left": 2}, "committee", False),
         (7, {"left": 2}, "bonds", False),
         (4, {"bond": 0}, "bond", False),
+        (4, {"admitted": keepers(4)}, "admission", False),
+        (4, {"admitted": (*keepers(4), ME)}, "selection", True),
         (4, {"bond": 49}, "seat_price", False),
         (4, {"peers": {ME: keepers(1)[0]}}, "peer_id", False),
         (4, {"excluded": ((ME, TICK + 1),)}, "barred", False),

@@ -1,0 +1,210 @@
+"""Describe a deployed network in the rows of `keeper network verify`.
+
+A third of the seats can halt consensus, and a quorum controls all funds.
+"""
+
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from eth_utils.address import to_checksum_address
+
+from keeper.chain.evm.client import EvmChain
+from keeper.common.errors import ConfigError
+from keeper.common.units import ChainId
+from keeper.contracts import artifact, releases
+from keeper.network.deploy.block_timing import BlockTiming
+from keeper.network.deploy.contract_calls import view
+from keeper.network.deploy.creation import Arguments
+from keeper.network.deploy.network_plan import NetworkPlan
+from keeper.network.deploy.plan_parameters import bond_value, remeasured, unplanned
+from keeper.network.deploy.provenance import UNPROVEN
+from keeper.network.doctor.seats import (
+    QUORUM_COST_PREFIX,
+    SEAT_COST_PREFIX,
+    UNBONDED_SEATS,
+    rule_set_in_force,
+    seat_cost,
+)
+from keeper.network.posted_bonds import posted_bonds
+from keeper.network.verify import founder
+from keeper.network.verify.contracts import (
+    REGISTERED,
+    argument_changes,
+    breaker_changes,
+    committee_changes,
+    committee_row,
+    contract_versions,
+    descriptor_changes,
+    first_epoch,
+    guard_changes,
+    plan_changes,
+)
+from keeper.settings.network import NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.settings.rule_changes import dangers
+from keeper.settings.rules import RULE_SETS, rules_of
+from keeper.transactions.session import Session
+
+SEATS, NO_BOND, COMPLETE = "a third of the seats", UNBONDED_SEATS.replace("_", " "), "complete"
+QUORUM, MEMBERS, FIRST_KEY = "a quorum without a list", "members", "first group key"
+UNPROVEN_ROW, STALE_ROW = "creation", "stale state"
+
+
+def is_unfit(plan: NetworkPlan, rows: Mapping[str, Any]) -> bool:
+    """Return whether these rows fail `--strict`. A plan with a list needs a checked key."""
+    return bool(
+        rows["unsafe_contracts"]
+        or (rows["deployment"], rows.get("committee")) != (COMPLETE, REGISTERED)
+        or rows.keys() & {NO_BOND, UNPROVEN_ROW, STALE_ROW}
+        or (plan.members and founder.UNCHECKED in rows.get(FIRST_KEY, ""))
+    )
+
+
+def members_text(parameters: Parameters) -> str:
+    """Return who may have a seat."""
+    if not (admitted := parameters.rotation.admitted):
+        return (
+            "OPEN to every bonded keeper, so refundable bonds can buy a quorum and take all funds"
+        )
+    return (
+        f"only {', '.join(map(to_checksum_address, admitted))}; the governor can change the list"
+        f" with {parameters.breakers.step_delay_s / 3600:g} hours' notice"
+    )
+
+
+def rule_defects(founded_with: int, in_force: int | None = None) -> str:
+    """Return what is unsafe under a network's rule set. `in_force` is None if it is unknown."""
+    text, number = f"founded with rule set {founded_with}", in_force or founded_with
+    text += f"; rule set {in_force} is in force." if in_force else "; a later one may be in force."
+    if unsafe := dangers(number):
+        text += f" Unsafe under rule set {number}: {' '.join(unsafe)} See docs/how-to/upgrade.md."
+    if not rules_of(founded_with).remembers_false_heads:
+        text += " A member can always escape the penalty for a false head by paying a small fine."
+    return text
+
+
+async def _committee_rows(hub: EvmChain, spec: NetworkSpec) -> dict[str, str]:
+    """Return the rows about the rule set, who gets a seat and at what cost, and unbonded seats."""
+
+    async def read(address: bytes, name: str, function: str, *args: object) -> tuple[Any, ...]:
+        result = await view(hub.endpoints, name, address, function, *args)
+        outputs = artifact(name).entry("function", function)["outputs"]
+        return (result,) if len(outputs) == 1 else tuple(result)
+
+    rows, committee = {}, spec.chain(spec.hub).contract("Committee") or b""
+    rows[MEMBERS] = members_text(Parameters.decode(spec.parameters))
+    rows[MEMBERS] += await founder.proposed_members(hub, spec)
+    if spec.rule_set < RULE_SETS[-1]:
+        (epoch,) = await read(committee, "Committee", "current")
+        (members,) = await read(committee, "Committee", "members", epoch)
+        in_force = await rule_set_in_force(spec, read, epoch, members)
+        rows["rules"] = rule_defects(spec.rule_set, in_force)
+    for finding in await seat_cost(spec, read, partial(posted_bonds, hub, spec)):
+        message, _, quorum = finding.message.partition(QUORUM_COST_PREFIX)
+        label = SEATS if finding.check == "seats" else finding.check.replace("_", " ")
+        rows[label] = "; ".join(
+            filter(None, (message.removeprefix(SEAT_COST_PREFIX), finding.remedy))
+        )
+        if label == SEATS:
+            rows[QUORUM] = quorum or "not known, because too many members have no bond"
+    return rows
+
+
+async def deployed_rows(
+    session: Session,
+    plan: NetworkPlan,
+    timings: Mapping[ChainId, BlockTiming],
+    parameters: Parameters,
+    spec: NetworkSpec,
+    record: Path | None = None,
+) -> dict[str, Any]:
+    """Return the rows of `keeper network verify` that describe a deployed network.
+
+    Args:
+        session: has the plan's chains.
+        plan: the network's plan.
+        timings: today's measurements of its chains.
+        parameters: those that the plan would give today.
+        spec: the deployed network.
+        record: the first ceremony's record.
+
+    Raises:
+        ConfigError: the plan and the descriptor have different chains.
+        LocalError: the contracts are not as released, or the chains' first committees differ.
+    """
+    chains = [chain for chain in spec.chains if not chain.ledger]
+    if {chain.id for chain in plan.chains} != {chain.id for chain in chains}:
+        raise ConfigError("the plan names other chains than the descriptor beside it")
+    # Each chain is read at the newest block seen, so that a node that lags denies no contract.
+    rpcs = {one.id: session.rpc(one.id, session.chain(one.id).latest.number) for one in chains}
+    versions = {chain.id: await contract_versions(rpcs[chain.id], spec, chain) for chain in chains}
+    changed = await plan_changes(rpcs[spec.hub], plan, spec)
+    changed += founder.shared_pools(spec)
+    limits = {}
+    for planned in plan.chains:
+        deployed = spec.chain(planned.id)
+        head = await session.read(planned.id, lambda on: on.head())
+        changed += await guard_changes(rpcs[planned.id], deployed, head.timestamp)
+        if deployed.arguments:
+            work = partial(
+                argument_changes, plan=plan, chain=deployed, planned=planned, parameters=parameters
+            )
+            changed += await session.read(planned.id, work)
+            planted = partial(founder.planted_in_breaker, rpc=rpcs[planned.id], chain=deployed)
+            changed += await session.read(planned.id, planted)
+            hourly = partial(founder.hourly_limits, chain=deployed, planned=planned)
+            limits[f"hourly limits on chain {planned.id}"] = await session.read(planned.id, hourly)
+            changed += await breaker_changes(
+                rpcs[planned.id], deployed, Parameters.decode(spec.parameters)
+            )
+    other_descriptor: list[str] = []
+    if all(chain.arguments for chain in chains):
+        changed += await descriptor_changes(session, plan, timings, spec)
+        other_descriptor = await session.read(spec.hub, partial(committee_changes, spec=spec))
+        changed += other_descriptor
+    if any(chain.arguments for chain in chains) and (  # older releases had other sets
+        names := unplanned(plan, parameters, Parameters.decode(spec.parameters))
+    ):
+        changed.append(f"other initial parameters: {', '.join(names)}")
+    committees = {
+        chain.id: await session.read(chain.id, partial(first_epoch, chain=chain))
+        for chain in chains
+    }
+    changed += founder.unadmitted_members(spec, (committees[spec.hub] or ())[2:])
+    release = releases.describe_versions(
+        v for chain_versions in versions.values() for v in chain_versions.values()
+    )
+    rows: dict[str, Any] = {
+        "bond value": f"{bond_value(Parameters.decode(spec.parameters))}, as deployed",
+        "deployment": f"differs from the plan: {'; '.join(changed)}" if changed else COMPLETE,
+        "committee": committee_row(committees),
+        "contracts": f"{sum(len(chain.contracts) for chain in chains)}, as released",
+        "release": f"{release}, not audited",
+        "unsafe_contracts": False,
+    }
+    rows |= limits
+    if stale := [text for chain in chains if (text := session.chain(chain.id).head_age.stale)]:
+        rows[STALE_ROW] = f"later changes are not checked, because {'; '.join(stale)}"
+    if measured := remeasured(parameters, Parameters.decode(spec.parameters)):
+        rows["measured parameters"] = measured
+    if first := next((one for one in committees.values() if one and one[0]), None):
+        # The record fits no other descriptor than the members', which has a message of its own.
+        rows[FIRST_KEY] = founder.key_text(spec, first, None if other_descriptor else record)
+    if all(chain.arguments for chain in chains):
+        rows["addresses"] = "all follow from the released creation code and the published arguments"
+        insured = any(Arguments.of(spec.chain(spec.hub)).wrapped)
+        rows["slashed bonds"] = (
+            "go to the insurance fund"
+            if insured
+            else "are burnt, because the hub's vault does not accept its wrapped native token"
+        )
+    else:
+        rows[UNPROVEN_ROW] = UNPROVEN
+    rows |= await session.read(spec.hub, partial(_committee_rows, spec=spec))
+    for chain, chain_versions in versions.items():
+        if defects := releases.defects(chain_versions):
+            rows[f"defects on chain {chain}"] = releases.describe(defects)
+            rows["unsafe_contracts"] |= any(defect.loses_funds for defect in defects)
+    return rows

@@ -1,0 +1,253 @@
+"""A flow's trade passes the checks of an order, and members leave no due call to its owner."""
+
+from dataclasses import replace
+
+import pytest
+
+from keeper.chain.index.table import IndexedLog
+from keeper.common.abi import word
+from keeper.contracts.records import perps
+from keeper.contracts.records.escrow import ZERO_ADDRESS, ZERO_WORD, Flow, FlowTerms
+from keeper.network.duties.due_calls.orders import fills
+from keeper.network.duties.due_calls.payouts import DecidedFlows
+from keeper.network.duties.due_calls.sender import SEARCH_S
+from keeper.network.duties.due_calls.upkeep import market_calls
+from keeper.snapshot.settlement.flow import ABORT, COMMIT
+from tests.support.campaign_economy import DEPLOYED, FAST_S, HUB, LARGE, Economy
+from tests.support.contracts import E8, ETH_USD, NETWORK, USD
+from tests.support.due_calls import StubChain, run_member
+
+POOL, LIMIT = 1_000_000, 1_800_000
+"""A pool's dollars, and the position that it backs on each side."""
+
+
+class Net(Economy):
+    """A network with a funded pool. Members pay out flows only in `send_due`."""
+
+    def __init__(self, rule_set=4, **options):
+        self.noted = DecidedFlows()
+        super().__init__(rule_set, **options)
+        self.lend(LARGE, "lender", POOL)
+        self.settle()
+
+    def _keep(self):
+        self.noted.on_final(self.setting, self.snapshot, {c.spec.id: c.table for c in self.chains})
+        super()._keep()
+
+    def send_due(self):
+        """Send one block's due calls, and return the functions of those that succeeded."""
+        chain, sent = self.chains[LARGE], []
+        queues = perps.order_queues(chain.spec, chain.table)
+        for call in (
+            *fills(chain.spec, queues, self.id("member"), DEPLOYED.fill_fee),
+            *self.noted.calls(chain.spec.id),
+            *market_calls(self.setting, self.snapshot, chain.spec, chain.table),
+        ):
+            view = call.check and call.check.data
+            if not view or call.check.passes(
+                chain.env.send(call.to, view, chain.env.actor("anyone"))[0]
+            ):
+                sent += [call.function for _ in range(call.times) if not self.submit(LARGE, call)]
+        return sent
+
+    def execute(self):
+        """Pay out the settled flows, and fill their orders."""
+        self.send_due()
+        self.let_pass(5)
+        self.send_due()
+
+    def prepare(self, **notionals):
+        for who, notional in notionals.items():
+            self.put(who, 0.4 * abs(notional))
+            self.credit(LARGE, who, notional)
+        self.wait(2)
+
+    def opening(self, who, notional):
+        return self.lock((who, self.trade_leg(LARGE, who, self.units(notional))))
+
+    def outcome(self, flow):
+        return self.chains[LARGE].env.call("Escrow", "outcome", flow).value
+
+    def payment(self, who, dollars, **changes):
+        leg = self.trade_leg(LARGE, who, int(dollars * USD))
+        receiver = word(self.chains[LARGE].env.actor("receiver"))
+        return replace(
+            leg, **{"market": ZERO_WORD, "vault": ZERO_ADDRESS, "receiver": receiver} | changes
+        )
+
+    def escrow(self, *steps, within_s=300):
+        """Make a flow with deposits from (payer, leg, function), and return its logs."""
+        terms = FlowTerms(1, 0, self.now + 60, self.now + within_s)
+        flow, chain = Flow.of(NETWORK, terms, [leg for _, leg, _ in steps]), self.chains[LARGE]
+        logs = []
+        for index, (who, leg, function) in enumerate(steps):
+            chain.env.call("DevToken", "mint", leg.payer, leg.due + leg.deposit)
+            chain.env.call("DevToken", "approve", leg.escrow, 2**200, sender=who)
+            logs += chain.env.call("Escrow", function, *flow.entry(index), sender=who).logs
+        chain.index(logs)
+        return logs
+
+
+@pytest.mark.parametrize(("rule_set", "outcome"), [(3, COMMIT), (4, ABORT)])
+@pytest.mark.parametrize(("notional", "paused"), [(4_000_000, False), (10_000, True)])
+def test_an_opening_that_an_order_could_not_make_aborts_or_is_executed_at_once(
+    rule_set, outcome, notional, paused
+):
+    net = Net(rule_set)
+    net.prepare(owner=notional)
+    flow = net.opening("owner", notional)
+    if paused:
+        net.must(LARGE, "Breaker", "pause", bytes(32), sender="deployer")
+    net.wait(2)
+    net.execute()
+    assert net.outcome(flow) == outcome
+    assert net.position(LARGE, "owner") == net.units(notional) * (outcome == COMMIT)
+    assert not perps.reserved_credit(net.chains[LARGE].spec, net.chains[LARGE].table)
+
+
+def test_openings_share_the_pools_limit_and_a_small_one_does_not_wait():
+    net, sizes = Net(), {"ann": 1_000_000, "bob": 1_000_000, "short": -1_000_000, "small": 50_000}
+    net.prepare(**sizes)
+    flows = {who: net.opening(who, notional) for who, notional in sizes.items()}
+    net.wait()
+    assert [net.outcome(flow) for flow in flows.values()] == [0, 0, 0, COMMIT]
+    net.wait(2)
+    net.execute()
+    assert sorted(net.outcome(flows[who]) for who in ("ann", "bob")) == [COMMIT, ABORT]
+    assert net.position(LARGE, "short") == net.units(sizes["short"])
+    net.wait(3)
+    assert net.read(LARGE, "credit", net.pool_id(LARGE))[0] >= LIMIT * USD // 2
+
+
+@pytest.mark.parametrize("periods", [1, 2])
+def test_an_order_that_keepers_do_not_see_yet_cannot_take_the_same_room(periods):
+    net = Net()
+    net.prepare(owner=1_700_000, other=1_700_000)
+    net.opening("owner", 1_700_000)
+    net.wait(periods)
+    net.order(LARGE, "other", net.units(1_700_000))
+    net.wait(3)
+    net.execute()
+    assert net.position(LARGE, "owner") + net.position(LARGE, "other") == net.units(1_700_000)
+
+
+@pytest.mark.parametrize(("rule_set", "is_released"), [(3, True), (4, False)])
+def test_the_margin_of_a_locked_opening_cannot_be_withdrawn(rule_set, is_released):
+    net = Net(rule_set)
+    net.prepare(owner=200_000)
+    net.open(LARGE, "owner", 100_000)
+    net.let_pass(5)
+    net.opening("owner", 99_000)
+    net.must(LARGE, "Perps", "lower_credit", 0, 5_100 * USD, sender="owner")
+    net.ask(HUB, "owner", 35_000 * USD)
+    net.wait(2)
+    assert bool(net.cash("owner")) == is_released
+
+
+@pytest.mark.parametrize(("rule_set", "commits"), [(3, 2), (4, 5)])
+def test_flows_that_close_one_position_count_once_against_the_limit(rule_set, commits):
+    def govern(parameters):
+        return replace(
+            parameters, liquidation=replace(parameters.liquidation, window_value=200_000 * USD)
+        )
+
+    net = Net(rule_set, govern=govern)
+    net.enter((LARGE, "owner", 100_000), (LARGE, "other", 100_000))
+    people = ["owner"] * 4 + ["other"]
+    flows = [net.lock((who, net.trade_leg(LARGE, who, 50 * E8, opens=False))) for who in people]
+    net.wait()
+    assert sum(net.outcome(flow) == COMMIT for flow in flows) == commits
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "event", "refund"),
+    [(3, "pause", 0), (4, "pause", 100), (4, "liquidation", 100), (4, "own close", 0)],
+)
+def test_a_payer_that_the_venue_keeps_from_locking_keeps_its_deposit(rule_set, event, refund):
+    net = Net(rule_set, final_s=FAST_S)
+    net.enter((LARGE, "owner", 100_000))
+    trade = replace(
+        net.trade_leg(LARGE, "owner", 50 * E8, opens=event == "pause"), deposit=100 * USD
+    )
+    net.escrow(
+        ("owner", trade, "pledge"), ("buyer", net.payment("buyer", 50), "prepare"), within_s=3_000
+    )
+    if event == "pause":
+        net.must(LARGE, "Breaker", "pause", bytes(32), sender="deployer")
+    elif event == "liquidation":
+        net.move_to(1_860)
+    else:
+        net.close(LARGE, "owner")
+    net.wait()
+    net.let_pass(3_000)
+    net.wait()
+    net.send_due()
+    assert (net.cash("owner"), net.cash("buyer")) == (refund, 150 - refund)
+
+
+def test_members_pay_out_only_what_is_worth_the_gas_and_call_no_foreign_contract():
+    net = Net(3)
+    legs = [
+        net.payment("payer", 500, deposit=20 * USD),
+        net.payment("payer", 0.001),
+        net.payment("payer", 500, vault=b"\7" * 20),
+    ]
+    net.escrow(*(("payer", leg, "prepare") for leg in legs))
+    net.wait(3)  # the tables have dropped the legs by now
+    assert len(net.noted.calls(legs[0].chain)) == 1
+    net.send_due()
+    assert (net.cash("receiver"), net.cash("payer")) == (500, 20)
+    net.wait(4)
+    assert not net.noted.calls(legs[0].chain)
+
+
+async def test_a_new_member_finds_an_opening_that_was_committed_long_ago(autojump_clock):
+    net = Net(3)
+    net.prepare(owner=100_000)
+    logs = net.escrow(("owner", net.trade_leg(LARGE, "owner", 50 * E8), "prepare"))
+    net.wait(3)
+
+    class Pruned(StubChain):
+        newest = replace(
+            StubChain().newest, number=len(logs), table=net.chains[LARGE].table.prune(2**62)
+        )
+
+    setting = replace(net.setting, network=replace(net.network, chains=(net.chains[LARGE].spec,)))
+    chain = Pruned([IndexedLog(*log) for log in logs], mines=False)
+    (request,) = await run_member(setting, chain, SEARCH_S + 30)
+    assert not net.submit(LARGE, request)
+    net.execute()
+    assert net.position(LARGE, "owner") == 50 * E8
+
+
+def test_an_order_behind_seven_others_is_filled_before_its_credit_expires():
+    net = Net(3)
+    net.prepare(owner=POOL)
+    net.let_pass(net.read(LARGE, "credit", net.id("owner"))[2] - net.now - 29)
+    for _ in range(7):
+        net.must(LARGE, "Perps", "order", 0, ETH_USD, 1, False, 1, sender="owner")
+    net.open(LARGE, "owner", POOL)
+    net.let_pass(4, fill=False)
+    assert net.send_due() == ["fill"] * 8
+    assert net.position(LARGE, "owner") == net.units(POOL)
+
+
+def test_members_record_funding_and_close_positions_at_a_retired_feed():
+    net = Net(3, final_s=FAST_S)
+    net.enter((LARGE, "owner", POOL))
+    net.wait()
+    equity = net.margin("owner").equity
+    assert net.send_due() == []
+    net.let_pass(10 * 86_400)
+    assert (net.send_due(), net.send_due()) == (["settle"], [])
+    net.wait()
+    assert equity - net.margin("owner").equity == pytest.approx(50 * USD, rel=0.01)
+    net.stale.add((LARGE, "ETH feed"))
+    for expected in ([], ["wind_down"]):
+        net.let_pass(2 * 86_400)
+        agreed = net.snapshot
+        prices = {ETH_USD: replace(agreed.state.prices[ETH_USD], stale=True)}
+        net.snapshot = replace(agreed, state=replace(agreed.state, prices=prices))
+        assert net.send_due() == expected
+        net.snapshot = agreed
+    assert net.position(LARGE, "owner") == 0
