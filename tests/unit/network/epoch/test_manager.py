@@ -25,7 +25,7 @@ def test_a_key_made_from_cards_is_kept_while_all_its_members_are_bonded(tmp_path
     members = tuple(map(Member, descending, net.terms.hosts))
     net.agree_on(terms_of(committee_of(SPEC, 1, members, SPEC.rule_set)))
     bonds = {member.address: (1, member.peer_id) for member in members}
-    monkeypatch.setattr(manager, "bonded", lambda *_: bonds)
+    monkeypatch.setattr(manager, "first_bonds", lambda *_: bonds)
     monkeypatch.setattr(manager, "candidates", lambda *_: (Member(bytes(20), b"largest bond"),))
     epochs = EpochManager(MagicMock(network=SPEC), Mock(keys=tmp_path), PRODUCTION_KDF_COST)
     epochs.registry = Mock(newest=lambda: None)
