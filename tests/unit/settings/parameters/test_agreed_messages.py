@@ -15,14 +15,10 @@ RELEASED_DIGESTS = [
     (parameter_set, "2f71dc24a1bf3819"),
 ]
 """Digests of each module's string literals in release 57c5806."""
-NO_WORDING = {"_per_hour", "borrowing_"}
+NO_WORDING = {"_per_hour"}
 """Later literals that are part of no refusal."""
-LATER_WORDING = {
-    "admitted",
-    "admitted: an entry is not an address",
-    "admitted: a list needs at least 4 keepers",
-}
-"""Refusals of a parameter that does not decode before rule set 4."""
+LATER_PARAMETERS = ("admitted", "borrowing_")
+"""These do not decode before rule set 4, so no released rule set has their refusals."""
 
 
 def string_literals(module: ModuleType) -> list[str]:
@@ -32,9 +28,8 @@ def string_literals(module: ModuleType) -> list[str]:
     values = (
         node.value for node in nodes if isinstance(node, ast.Constant) and node not in docstrings
     )
-    return sorted(
-        {value for value in values if isinstance(value, str)} - NO_WORDING - LATER_WORDING
-    )
+    texts = {value for value in values if isinstance(value, str)} - NO_WORDING
+    return sorted(text for text in texts if not text.startswith(LATER_PARAMETERS))
 
 
 @pytest.mark.parametrize(("module", "digest"), RELEASED_DIGESTS)
