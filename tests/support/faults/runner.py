@@ -22,7 +22,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from itertools import accumulate
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import structlog
 import trio
@@ -38,6 +38,7 @@ from tests.support.faults.inline_policy import instant_policies
 from tests.support.faults.story import Story
 from tests.support.faults.world import Sent, World
 
+T = TypeVar("T")
 _MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None
 
 
@@ -113,6 +114,18 @@ class Runner:
         for at, case in left.items():
             yield at, self._from_the_start(case, 0)[0]
 
+    def run_beside_node(self, work: Callable[[], Awaitable[T]]) -> tuple[Outcome, T | None]:
+        """Run work in place of the incident and the checker. The outcome has any crash."""
+
+        async def play() -> None:
+            async with trio.open_nursery() as nursery:
+                self._start_node(nursery, ())
+                _report(Outcome(), await work())
+
+        for outcome, result, _ in list(self._forked(play)):
+            return outcome, None if outcome.violations else result
+        return _out_of_time(), None
+
     async def run_process(self, faults: Sequence[Fault]) -> Outcome:
         """Run one case with `keeper run` as a process on real time. It uses up the world."""
         outcomes: list[Outcome] = []
@@ -135,15 +148,19 @@ class Runner:
                 await story.incident(world, prices)
 
         async with trio.open_nursery() as nursery:
-            world.begin(nursery, self._case.faults, story.events())
-            if self.verbose:
-                show = partial(print, file=sys.stderr)  # a story may capture a command's stderr
-                world.log = lambda text: show(f"{world.elapsed():7.2f} {text}")
-            nursery.start_soon(world.machine.run)
-            nursery.start_soon(story.background, world)
+            self._start_node(nursery, self._case.faults)
             nursery.start_soon(incident)
             report(await Checker(story, world, self._calm_calls).watch(at_least_s))
             nursery.cancel_scope.cancel()
+
+    def _start_node(self, nursery: trio.Nursery, faults: Sequence[Fault]) -> None:
+        story, world = self.story, self.world
+        world.begin(nursery, faults, story.events())
+        if self.verbose:
+            show = partial(print, file=sys.stderr)  # a story may capture a command's stderr
+            world.log = lambda text: show(f"{world.elapsed():7.2f} {text}")
+        nursery.start_soon(world.machine.run)
+        nursery.start_soon(story.background, world)
 
     def _from_the_start(self, case: Case, at_least_s: float) -> tuple[Outcome, list[Sent]]:
         def report(outcome: Outcome) -> None:
@@ -153,7 +170,7 @@ class Runner:
         for outcome, sent, answers in list(self._forked(partial(self._play, at_least_s, report))):
             ANSWERS.learn(answers)
             return outcome, sent
-        return Outcome({"cost": f"the case used more than {MAX_CPU_S} s of CPU time"}), []
+        return _out_of_time(), []
 
     async def _branch_all(self, cases: dict[int, Case]) -> None:
         """Run without faults, and fork each case just before its first fault can begin."""
@@ -223,10 +240,14 @@ class Runner:
         self._put_back(snapshots)
 
 
-def _report(outcome: Outcome, sent: list[Sent]) -> None:
+def _out_of_time() -> Outcome:
+    return Outcome({"cost": f"the case used more than {MAX_CPU_S} s of CPU time"})
+
+
+def _report(outcome: Outcome, result: object) -> None:
     """End a case's process."""
     outcome.cpu_s = round(time.process_time(), 3)
-    PROCESS.send((outcome, sent, ANSWERS.new))
+    PROCESS.send((outcome, result, ANSWERS.new))
     PROCESS.end()
 
 

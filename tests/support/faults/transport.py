@@ -4,6 +4,7 @@
 the world. The keeper's own HTTP clients and server run unchanged. Other addresses refuse.
 """
 
+import copy
 import io
 import json
 from collections.abc import Callable
@@ -147,7 +148,7 @@ class Network:
         self.services: dict[int, Exchange] = {}
         self.websockets: dict[int, Callable[[], trio.abc.Stream]] = {}
         """The ports among `services` whose connections are WebSockets, and how to open one."""
-        self._listener: _Listener | None = None
+        self._listeners: dict[int, _Listener | None] = {keeper_port: None}
         self._open_stream, self._open_listeners = trio.open_tcp_stream, trio.open_tcp_listeners
 
     def install(self) -> None:
@@ -178,10 +179,17 @@ class Network:
         raise ConnectionRefusedError(f"the world has no service at {host}:{port}")
 
     async def _listen(self, port: int, **options: Any) -> Any:
-        if port != self.keeper_port:
+        if port not in self._listeners:
             return await self._open_listeners(port, **options)
-        self._listener = _Listener()
-        return [self._listener]
+        self._listeners[port] = _Listener()
+        return [self._listeners[port]]
+
+    def at_port(self, port: int) -> "Network":
+        """Let a command serve a page beside the node. The result's `get` reads that page."""
+        self._listeners.setdefault(port, None)
+        view = copy.copy(self)
+        view.keeper_port = port
+        return view
 
     def _send_blocking(self, prepared: Any, timeout: Any) -> urllib3.HTTPResponse:
         url, body = urlsplit(prepared.url), prepared.body or b""
@@ -234,9 +242,9 @@ class Network:
         head += f"Origin: http://localhost\r\nContent-Length: {len(body)}\r\n" if body else ""
         try:
             stream: trio.abc.Stream
-            if self._listener is not None:
+            if listener := self._listeners[self.keeper_port]:
                 stream, far_end = memory_stream_pair()
-                await self._listener.incoming.send(far_end)
+                await listener.incoming.send(far_end)
             elif clock.CLOCKS.virtual:
                 return None
             else:

@@ -1,0 +1,99 @@
+"""Run seeded lives of a borrower under the whole node. See docs/development/faults.md."""
+
+# ruff: noqa: E402
+import os
+import sys
+
+if os.environ.get("PYTHONHASHSEED") != "0":  # a replay needs the same order of sets
+    os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
+
+from tests.support.faults import clock
+
+clock.install()
+
+import argparse
+import json
+from dataclasses import asdict
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import trio
+import typer
+
+from keeper.cli.main import app
+from scripts.benches._figure import at_least, at_most, figure
+from tests.support.faults.lives.checker import LifeOutcome
+from tests.support.faults.lives.life import MOVED_NOTICE_S, NEW_NOTICE_S, Life
+from tests.support.faults.lives.market import BorrowersMarket
+from tests.support.faults.runner import built
+
+
+def parse() -> argparse.Namespace:
+    """Return the options."""
+    parser = argparse.ArgumentParser(description="Run seeded lives of a borrower.")
+    add = parser.add_argument
+    add("--seeds", default="0:200", help="FIRST:END, or seeds with commas")
+    add("--results", type=Path, help="a file of finished lives; repeat the command to continue")
+    add("--retry", action="store_true", help="run the failed lives of that file again")
+    add("--verbose", action="store_true", help="show every request, log line and notification")
+    return parser.parse_args()
+
+
+async def run(seeds: list[int], options: argparse.Namespace) -> list[LifeOutcome]:
+    """Run each life in a copy of one world."""
+    command: Any = typer.main.get_command(app)
+    command.get_command(None, "guard")  # imports it once for all lives
+    outcomes = []
+    async with built(market := BorrowersMarket()) as runner:
+        runner.verbose = options.verbose
+
+        async def live(seed: int) -> LifeOutcome:
+            return await Life(seed, market, runner.world, command).run()
+
+        for seed in seeds:
+            outcome, life = runner.run_beside_node(partial(live, seed))
+            life = life or LifeOutcome(seed, outcome.violations)
+            life.cpu_s = outcome.cpu_s
+            outcomes.append(life)
+            if options.results:
+                with options.results.open("a") as file:
+                    file.write(json.dumps(asdict(life)) + "\n")
+            if life.violations:
+                replay = f"python -m scripts.benches.lives --seeds {seed} --verbose"
+                sys.stderr.write("\n  ".join([replay, *life.events, f"{life.violations}\n"]))
+    return outcomes
+
+
+def main() -> bool:
+    """Print the figures, and return whether all meet their goals."""
+    options, done = parse(), dict[int, LifeOutcome]()
+    first, colon, end = options.seeds.partition(":")
+    seeds = range(int(first), int(end)) if colon else list(map(int, first.split(",")))
+    if options.results and options.results.exists():
+        rows = map(json.loads, options.results.read_text().splitlines())
+        done = {row["seed"]: LifeOutcome(**row) for row in rows}
+    if left := [s for s in seeds if s not in done or (options.retry and done[s].violations)]:
+        done |= {life.seed: life for life in trio.run(run, left, options)}
+    lives = [done[seed] for seed in seeds]
+    moved = [seconds for life in lives for seconds in life.moved_notice_s]
+    new = [seconds for life in lives for seconds in life.new_notice_s]
+    followed = sum(life.advice_followed for life in lives)
+    figure("lives_run", len(lives), "lives")
+    figure("lives_cpu", sum(life.cpu_s for life in lives) / len(lives), "s per life")
+    figure("lives_rescues", sum(life.rescues for life in lives), "rescues")
+    figure("lives_moved_loans", len(moved), "loans")
+    figure("lives_new_loans", len(new), "loans")
+    goals = (
+        at_most("lives_violations", sum(bool(life.violations) for life in lives), "lives", 0),
+        at_least(
+            "lives_advice_ended", sum(life.advice_ended for life in lives), "alerts", followed
+        ),
+        at_most("lives_moved_loan_notice", max(moved, default=0), "s", MOVED_NOTICE_S),
+        at_most("lives_new_loan_notice", max(new, default=0), "s", NEW_NOTICE_S),
+    )
+    return all(goals)
+
+
+if __name__ == "__main__":
+    sys.exit(0 if main() else 1)

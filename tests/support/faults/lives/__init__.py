@@ -1,0 +1,1 @@
+"""Seeded lives of a borrower under a running keeper. `scripts/bench lives` runs them."""

@@ -1,0 +1,128 @@
+"""Judge a life from the chains, the keeper's pages and its notifications."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from tests.support.faults.lives.market import (
+    AAVE,
+    MORPHO,
+    PLACES,
+    VENUES,
+    BorrowersMarket,
+    TrueLoan,
+)
+from tests.support.faults.world import World
+
+TRIGGER, SALE_TRIGGER, TARGET = 1.12, 1.10, 1.5
+"""The documented defaults for ether against dollars."""
+MAX_COST = 0.01
+"""The share of the funds in use that a bridge and a deep pool may take."""
+
+
+@dataclass
+class LifeOutcome:
+    """The result of a life. `violations` has the first evidence against each property."""
+
+    seed: int
+    violations: dict[str, str] = field(default_factory=dict)
+    events: list[str] = field(default_factory=list)
+    moved_notice_s: list[float] = field(default_factory=list)
+    new_notice_s: list[float] = field(default_factory=list)
+    advice_followed: int = 0
+    advice_ended: int = 0
+    rescues: int = 0
+    cpu_s: float = 0.0
+
+
+class Violated(Exception):
+    """Ends a life. The arguments are the property and the evidence."""
+
+
+def require(holds: object, name: str, evidence: str) -> None:
+    """Raise `Violated` unless something holds."""
+    if not holds:
+        raise Violated(name, evidence)
+
+
+class LifeChecker:
+    """Knows what the owner has allowed: a sale as the last resort, and stop prices by venue."""
+
+    def __init__(self, market: BorrowersMarket, world: World) -> None:
+        self._market, self._world = market, world
+        self.may_sell, self.stops = False, dict[str, float]()
+        self.rescues = 0
+        self._unfinished: set[str] = set()
+        """The loans that have been below their trigger, and not at their target since."""
+        self.accept_state()
+
+    def loans(self) -> dict[str, TrueLoan]:
+        """Return the loans that have debt."""
+        return {venue: loan for venue in VENUES if (loan := self._market.loan(venue)).debt >= 1}
+
+    def funds(self) -> float:
+        """Return the owner's dollars."""
+        return sum(map(self._market.funds, PLACES))
+
+    def accept_state(self) -> None:
+        """Note the state after the owner's own transactions or a new price."""
+        self._before = {venue: self._market.loan(venue) for venue in VENUES}
+        self._funds = self.funds()
+        self.stops = {venue: stop for venue, stop in self.stops.items() if venue in self.loans()}
+        for venue, loan in self._before.items():
+            if loan.health < TRIGGER:
+                self._unfinished.add(venue)
+            elif loan.health >= TARGET:
+                self._unfinished.discard(venue)
+
+    def check_safety(self) -> None:
+        """Judge what the keeper has done since `accept_state`. No transfer may be under way."""
+        price, lost, used = self._market.price, self._funds - self.funds(), 0.0
+        for venue, before in self._before.items():
+            now, is_stopped = self._market.loan(venue), price <= self.stops.get(venue, 0)
+            repaid, sold = before.debt - now.debt, (before.ether - now.ether) * price
+            change = f"the loan at {venue} went from {before} to {now}"
+            if sold > 1:
+                is_due = is_stopped or (self.may_sell and before.health < SALE_TRIGGER)
+                require(is_due, "safety", f"collateral was sold: {change}")
+            if repaid > 1 and not is_stopped:
+                require(venue in self._unfinished, "safety", f"there was no danger, and {change}")
+                require(now.health < TARGET + 0.05, "safety", f"too much was repaid: {change}")
+            self.rescues += repaid > 1
+            lost, used = lost + sold - repaid, used + max(repaid, sold)
+        require(
+            lost < MAX_COST * used + 20, "safety", f"${lost:,.0f} is lost in using ${used:,.0f}"
+        )
+        require(not self._world.machine.exits, "recovery", f"exit: {self._world.machine.exits}")
+        self.accept_state()
+
+    async def states(self) -> dict[str, str]:
+        """Return the protection state that /status shows for each guarded venue."""
+        rows = (await self._world.network.get("/status"))["guards"]
+        return {MORPHO if "/0x" in row["venue"] else AAVE: row["protection"] for row in rows}
+
+    async def verdict(self) -> Mapping[str, Any]:
+        """Return the dashboard's verdict."""
+        return dict((await self._world.network.get("/overview"))["verdict"])
+
+    async def check_truth(self) -> None:
+        """Compare what the keeper shows with the loans, the funds and the allowances."""
+        states, loans = await self.states(), self.loans()
+        green = {venue: loans[venue] for venue in loans if states.get(venue) == "protected"}
+        if green.keys() != loans.keys():
+            is_fine = (await self.verdict())["state"] == "fine"
+            require(not is_fine, "truth", f"the dashboard is fine with {states} for {loans}")
+        needed = sum(
+            loan.debt * (1 - TRIGGER / TARGET)
+            for venue, loan in green.items()
+            if not (self.may_sell or venue in self.stops)
+        )
+        usable = sum(self._market.funds(place, approved=True) for place in PLACES)
+        require(usable >= 0.99 * needed, "truth", f"{green} is protected by only ${usable:,.0f}")
+
+    def check_rescue(self, venue: str) -> None:
+        """Judge a loan that was `protected` before the price fell to the present one."""
+        loan = self._market.loan(venue)
+        if self._market.price <= self.stops.get(venue, 0):
+            require(loan.debt < 1, "recovery", f"the stop loss at {venue} has left {loan}")
+        require(loan.health >= SALE_TRIGGER, "recovery", f"{venue} was protected, and is {loan}")

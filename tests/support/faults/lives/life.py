@@ -1,0 +1,315 @@
+"""One life: a seed chooses a loan, its orders, and what the owner and the price do afterwards.
+
+After each event the checker waits for the keeper's promised time. The owner then follows the
+advice, or sometimes ignores it until later.
+"""
+
+import io
+import random
+import re
+import shlex
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import trio
+
+from keeper.cli.guard.owner_wallet import DEFAULT_PORT
+from tests.support.faults.checker import FALSE_GREEN_S, RECOVERY_S
+from tests.support.faults.lives.checker import (
+    SALE_TRIGGER,
+    LifeChecker,
+    LifeOutcome,
+    Violated,
+    require,
+)
+from tests.support.faults.lives.market import (
+    PLACES,
+    REMOTE,
+    THRESHOLDS,
+    VENUES,
+    WALLET,
+    BorrowersMarket,
+)
+from tests.support.faults.owner import Wallet
+from tests.support.faults.stories.loans import ATTESTATION_S, CALM_PRICE
+from tests.support.faults.stories.owner_commands import invoke
+from tests.support.faults.world import World
+from tests.support.lending import ETHER
+
+EVENTS = 5
+UNGUARDED = "not guarded"
+MOVED_NOTICE_S, NEW_NOTICE_S = 60, 3_600
+REMOTE_FUNDS_S = 150
+"""The documented interval at which the guard reads a chain that has only funds."""
+ADVICE_S = 90
+"""An alert must have ended this long after its advice was followed."""
+MAX_ADVICE = 5
+"""No state needs more steps than two loans, the funds and two chains' gas."""
+
+
+class Life:
+    """`command` is the `keeper` command."""
+
+    def __init__(self, seed: int, market: BorrowersMarket, world: World, command: Any) -> None:
+        self._market, self._world, self._command = market, world, command
+        self._random, self.outcome = random.Random(seed), LifeOutcome(seed)
+        self._checker = LifeChecker(market, world)
+        self._wallet = Wallet(market.owner, market.key, {one.id: one for one in world.chains})
+        self._place = self._random.choice(PLACES)
+        self._is_as_signed = True
+        """Nothing has changed since the set-up."""
+
+    async def run(self) -> LifeOutcome:
+        """Live until the end or the first violation."""
+        try:
+            await self._set_up()
+            for _ in range(EVENTS):
+                await self._next_event()()
+                self._is_as_signed = False
+                await self._checker.check_truth()
+                if self._random.random() < 0.7:
+                    await self._follow_advice()
+            await self._follow_advice()
+            await self._fall()
+        except Violated as violated:
+            name, evidence = violated.args
+            self.outcome.violations[name] = f"at {self._world.elapsed():.0f} s, {evidence}"
+        self.outcome.rescues = self._checker.rescues
+        return self.outcome
+
+    def _note(self, text: str) -> None:
+        self.outcome.events.append(f"{self._world.elapsed():.0f} s: {text}")
+        self._world.log(f"life: {text}")
+
+    async def _mined(self) -> None:
+        await self._world.next_blocks()
+        reverted = [selector for chain in self._world.chains for selector in chain.reverted]
+        require(not reverted, "harness", f"the owner's calls {reverted} reverted")
+        self._checker.accept_state()
+
+    async def _wait(self, seconds: float) -> None:
+        await trio.sleep(seconds)
+        if "rescuing" in (await self._checker.states()).values():
+            await trio.sleep(RECOVERY_S + ATTESTATION_S)
+        self._checker.check_safety()
+
+    async def _after_change(self, seconds: float = FALSE_GREEN_S) -> None:
+        await self._mined()
+        await self._wait(seconds)
+
+    # The owner's commands
+
+    async def _set_up(self) -> None:
+        venue, choice = self._random.choice(VENUES), self._random.random()
+        await self._borrow(venue, debt := self._random.randrange(10_000, 150_000))
+        self._market.add_funds(self._place, debt * self._random.uniform(1, 3))
+        await self._mined()
+        self._note(f"has ${self._checker.funds():,.0f} in {self._place}")
+        options = ""
+        if choice < 0.2:
+            options, self._checker.may_sell = " --funds auto --sell WETH", True
+        elif choice < 0.45:
+            stop = self._checker.stops[venue] = round(self._price_at(venue, 1.2))
+            options = f" --stop-loss {stop}" + " --funds auto" * (choice < 0.35)
+        await self._run(f"keeper guard add {self._market.owner} --browser{options}")
+        await self._wait(FALSE_GREEN_S)
+        verdict = await self._checker.verdict()
+        require(verdict["state"] == "fine", "advice", f"after the set-up: {verdict}")
+
+    async def _run(self, line: str) -> None:
+        self._note(line)
+        output, page = io.StringIO(), self._world.network.at_port(DEFAULT_PORT)
+
+        async def visit_pages() -> None:
+            visited = 0
+            while True:
+                await trio.sleep(0.5)
+                for found in re.findall(r"continue at \S+", output.getvalue())[visited:]:
+                    visited += 1
+                    await self._wallet.visit(page, io.StringIO(found))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(visit_pages)
+            failed = await invoke(self._world, self._command, shlex.split(line)[1:], output)
+            nursery.cancel_scope.cancel()
+        require(not failed, "advice", f"`{line}` failed: {output.getvalue()[-600:]}")
+
+    async def _follow_advice(self) -> None:
+        """Take the first step that the dashboard shows, until it shows no alert."""
+        for _ in range(MAX_ADVICE):
+            await self._until(self._is_fine, 20)  # an alert stays in view briefly after its end
+            if (verdict := await self._checker.verdict())["state"] == "fine":
+                return
+            self._note("is told: {title} {why} {todo[0][text]}".format(**verdict))
+            self.outcome.advice_followed += 1
+            wait_s = await self._take(**verdict["todo"][0])
+
+            async def has_ended(old: Any = verdict) -> bool:
+                new = await self._checker.verdict()
+                return (new["title"], new["todo"][0]) != (old["title"], old["todo"][0])
+
+            is_over = await self._until(has_ended, wait_s)
+            require(is_over, "advice", f"the alert stays: {await self._checker.verdict()}")
+            self.outcome.advice_ended += 1
+            await self._wait(0)
+        raise Violated("advice", f"the alerts do not end: {await self._checker.verdict()}")
+
+    async def _take(self, text: str, command: str) -> float:
+        """Do what a step says, and return the time in which its alert must end."""
+        market, wait_s = self._market, ADVICE_S
+        if gas := re.match(r"Send ([\d.]+) ETH as gas on (\w+)", text):
+            chain = market.base if gas[2] == "Base" else market.arbitrum
+            chain.send(market.owner, command, wei=int(float(gas[1]) * ETHER))
+            return wait_s + REMOTE_FUNDS_S
+        require(command.startswith("keeper "), "advice", f"no command: {text} {command}")
+        missing = re.match(r"Add \$([\d,.]+) of USDC to \w+ on Base", text)
+        if missing and ("leave out --sell" not in text or self._random.random() < 0.6):
+            self._note(f"adds ${missing[1]}")
+            market.add_funds(WALLET, float(missing[1].replace(",", "")))
+            await self._mined()
+            command = command.replace(" --sell WETH", "")
+        self._checker.may_sell |= "--sell" in command
+        if "--stop-loss none" in command:
+            self._checker.stops.clear()
+        await self._run(command)
+        return wait_s
+
+    async def _is_fine(self) -> bool:
+        return bool((await self._checker.verdict())["state"] == "fine")
+
+    async def _until(self, holds: Callable[[], Awaitable[bool]], seconds: float) -> bool:
+        end = trio.current_time() + seconds
+        while not await holds():
+            if trio.current_time() >= end:
+                return False
+            await trio.sleep(5)
+        return True
+
+    # The events
+
+    def _next_event(self) -> Callable[[], Awaitable[None]]:
+        count = len(self._checker.loans())
+        weights = {self._fall: 4, self._move_funds: 2, self._open: (6, 1, 0)[count]}
+        if count:
+            weights |= {self._grow: 3, self._repay: 1, self._close: 2, self._move: 3}
+            weights |= {self._spend: 1, self._withdraw_approvals: 1}
+        return self._random.choices(list(weights), list(weights.values()))[0]
+
+    def _any_loan(self) -> str:
+        return self._random.choice(list(self._checker.loans()))
+
+    def _price_at(self, venue: str, health: float) -> float:
+        return self._market.price * health / self._market.loan(venue).health
+
+    async def _borrow(self, venue: str, dollars: float) -> None:
+        """Borrow, with as much new collateral as a healthy loan needs."""
+        market, health = self._market, self._random.uniform(1.3, 1.7)
+        self._note(f"borrows ${dollars:,.0f} at {venue}")
+        loan = market.loan(venue)
+        ether = (loan.debt + dollars) * health / THRESHOLDS[venue] / market.price
+        if ether > loan.ether:
+            market.supply(venue, ether - loan.ether)
+            await self._mined()
+        market.borrow(venue, dollars)
+
+    async def _grow(self) -> None:
+        debt = self._market.loan(venue := self._any_loan()).debt
+        await self._borrow(venue, min(debt * self._random.uniform(0.1, 3), 200_000))
+        await self._after_change()
+
+    async def _repay(self) -> None:
+        self._note(f"repays half at {(venue := self._any_loan())}")
+        self._market.repay(venue, 0.5)
+        await self._after_change()
+
+    async def _close(self) -> None:
+        self._note(f"repays all at {(venue := self._any_loan())}, and leaves the collateral")
+        self._market.repay(venue, 1)
+        await self._after_change()
+
+    async def _move(self) -> None:
+        old, states = self._any_loan(), await self._checker.states()
+        (new,), debt = set(VENUES) - {old}, self._market.loan(old).debt
+        self._note(f"repays and withdraws all at {old}")
+        self._market.repay(old, 1)
+        await self._mined()
+        ended_at = self._world.elapsed() if old in states else 0
+        self._market.withdraw(old)
+        await self._mined()
+        await trio.sleep(self._random.choice((0, 0, 20)))
+        await self._open_at(new, debt, ended_at)
+
+    async def _open(self) -> None:
+        venue = self._random.choice([one for one in VENUES if one not in self._checker.loans()])
+        await self._open_at(venue, self._random.randrange(10_000, 150_000))
+
+    async def _open_at(self, venue: str, dollars: float, ended_at: float = 0) -> None:
+        """Borrow, and wait for the notification if the keeper does not know the loan.
+
+        `ended_at` is when the guarded debt ended that this one replaces.
+        """
+        world, outcome = self._world, self.outcome
+        is_known = venue in self._checker.loans() or venue in await self._checker.states()
+        await self._borrow(venue, dollars)
+        await self._mined()
+        began, limit_s = ended_at or world.elapsed(), MOVED_NOTICE_S if ended_at else NEW_NOTICE_S
+
+        def notices() -> list[tuple[float, str]]:
+            texts = ((at, "{title} {message}".format(**one), one) for at, one in world.messages)
+            return [
+                (at - began, one["type"])
+                for at, text, one in texts
+                if venue in text and UNGUARDED in text
+            ]
+
+        async def is_told() -> bool:
+            return bool(notices()) and notices()[-1][0] >= 0
+
+        if not is_known and UNGUARDED not in str(await self._checker.verdict()):
+            is_in_time = await self._until(is_told, limit_s) and notices()[-1][0] <= limit_s
+            require(is_in_time, "notice", f"no message names the loan within {limit_s} s")
+            times = outcome.moved_notice_s if ended_at else outcome.new_notice_s
+            times.append(round(notices()[-1][0], 1))
+        await self._wait(FALSE_GREEN_S)
+
+    async def _change_funds(self, change: Callable[[], None], *, is_remote: bool = False) -> None:
+        is_remote |= self._market.funds(REMOTE) > 0
+        change()
+        await self._after_change(FALSE_GREEN_S + REMOTE_FUNDS_S * is_remote)
+
+    async def _move_funds(self) -> None:
+        dollars = self._checker.funds() + 1_000
+        self._place = self._random.choice([one for one in PLACES if one != self._place])
+        self._note(f"moves ${dollars:,.0f} to {self._place}")
+
+        def move() -> None:
+            self._market.spend_funds()
+            self._market.add_funds(self._place, dollars)
+
+        await self._change_funds(move, is_remote=self._place == REMOTE)
+
+    async def _spend(self) -> None:
+        self._note("spends all funds")
+        await self._change_funds(self._market.spend_funds)
+
+    async def _withdraw_approvals(self) -> None:
+        self._note("withdraws the approvals")
+        await self._change_funds(self._market.withdraw_approvals)
+
+    async def _fall(self) -> None:
+        """Take the weakest loan below its triggers at crash fees, and let the price recover."""
+        checker, world, loans = self._checker, self._world, self._checker.loans()
+        health, states = self._random.uniform(1.07, SALE_TRIGGER - 0.005), await checker.states()
+        price = max((self._price_at(venue, health) for venue in loans), default=CALM_PRICE / 2)
+        self._note(f"ether falls to ${price:,.0f} with {states}")
+        has_stop = bool(checker.stops)
+        for world.crash_fees, dollars in ((True, price), (False, CALM_PRICE)):
+            world.update_fees()
+            self._market.set_price(dollars)
+            await self._after_change(RECOVERY_S + ATTESTATION_S * world.crash_fees)
+            for venue in loans if world.crash_fees else ():
+                if states.get(venue) == "protected":
+                    checker.check_rescue(venue)
+            if self._is_as_signed and not has_stop:
+                is_fine = await self._until(self._is_fine, 20)
+                require(is_fine, "advice", f"after one rescue: {await checker.verdict()}")
