@@ -273,6 +273,17 @@ class Across(DeployedBridge[AcrossDeployment]):
             transfers.append(Transfer(keccak(payload), crossing, recipient, output_amount, payload))
         return tuple(transfers)
 
+    def fill_calls(self, transfer: Transfer, relayer: bytes) -> tuple[BridgeCall, ...]:
+        """Return the approval and the fill with which a relayer pays out a deposit."""
+        origin, destination = self._pair(transfer.crossing)
+        relay, _ = decode_output((_RELAY, "uint256"), transfer.payload)
+        approval = calldata("approve(address,uint256)", destination.pool, transfer.amount)
+        fill = calldata(f"fillRelay({_RELAY},uint256,bytes32)", relay, origin.chain, word(relayer))
+        return (
+            BridgeCall(destination.chain, destination.token, approval),
+            BridgeCall(destination.chain, destination.pool, fill),
+        )
+
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return reads of the deposit's fill status and of the pool's clock."""
         destination = self._deployments[transfer.crossing.destination]

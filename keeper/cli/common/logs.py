@@ -8,11 +8,11 @@ SILENCED_PACKAGES = ("keeper.bridges.", "keeper.chain.", "keeper.guard.")
 """Packages whose failures a command reports in its own result or error."""
 
 
-def configure_command_logs() -> None:
-    """Discard the log lines of `SILENCED_PACKAGES`, and write all others to stderr."""
+def configure_command_logs(silenced: tuple[str, ...] = SILENCED_PACKAGES) -> None:
+    """Discard the log lines of some packages, and write all others to stderr."""
 
     def logger(name: str = "", *_: object) -> structlog.ReturnLogger | structlog.PrintLogger:
-        if name.startswith(SILENCED_PACKAGES):
+        if name.startswith(silenced):
             return structlog.ReturnLogger()
         return structlog.PrintLogger(sys.stderr)
 

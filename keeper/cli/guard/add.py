@@ -210,8 +210,7 @@ async def add(
     limits = {name: value for name, value in typed.items() if is_given(name)}
     settings = AccountOptions(tuple(sources or ()), **limits)
     edit = IntentEdit(
-        tuple(text for text in funds if not _is_none(text)) if funds else None,
-        NONE if _is_none(sell) else sell.strip(), _parse_price(stop_loss), settings.limit,
+        *parse_choices(funds, sell, stop_loss), settings.limit,
         {name: value for name, value in terms.items() if is_given(name)},
         renews=bool(sources or limits.keys() - {"daily_limit"}),
     )  # fmt: skip
@@ -312,6 +311,14 @@ async def _offer(guard: GuardContext, plan: OrderPlan) -> report.Rows:
     if not plan.kept and (option := await payer_proposal(guard, plan.facts)):
         rows.append(("to do", f"Or use the funds of this wallet's owner: {command} {option}"))
     return rows
+
+
+def parse_choices(
+    funds: Sequence[str] | None, sell: str, stop_loss: str
+) -> tuple[tuple[str, ...] | None, str, Decimal | None]:
+    """Return the first three fields of an `IntentEdit`, or raise `ConfigError`."""
+    named = tuple(text for text in funds if not _is_none(text)) if funds else None
+    return named, NONE if _is_none(sell) else sell.strip(), _parse_price(stop_loss)
 
 
 def _is_none(text: str) -> bool:

@@ -22,7 +22,6 @@ from keeper.cli.common.output import (
     JsonFlag,
     console,
     print_json,
-    print_rows,
     print_table,
 )
 from keeper.cli.guard import closing, groups, margin, orders, report
@@ -30,15 +29,13 @@ from keeper.cli.guard.add import add
 from keeper.cli.guard.backtest import backtest
 from keeper.cli.guard.options import Address, OneVenue
 from keeper.cli.guard.order import deploy_helper, order
+from keeper.cli.guard.rehearse import rehearse
 from keeper.cli.guard.remove import remove
 from keeper.common.units import symbol_text
-from keeper.guard.formatting import approx_dollars, duration, ratio
+from keeper.guard.formatting import approx_dollars, ratio
 from keeper.guard.orders.model import Source
-from keeper.guard.planner import covered_fall
-from keeper.guard.rescue import AUTO, GuardedAccount, RescueMethod
-from keeper.guard.service import Guard
-from keeper.guard.setup.context import GuardContext, read_status
-from keeper.guard.status import AccountStatus
+from keeper.guard.rescue import AUTO, GuardedAccount
+from keeper.guard.setup.context import GuardContext
 
 app = typer.Typer(no_args_is_help=True, help="Protect loans and derivatives from liquidation.")
 
@@ -102,62 +99,7 @@ async def explain(
     report.print_reports(reports, as_json=as_json)
 
 
-@app.command()
-@asynchronous
-async def rehearse(
-    address: Address, venue: OneVenue = "", home: Home = Path(), as_json: JsonFlag = False
-) -> None:
-    """Simulate the account's rescues on the current chain state; nothing is sent.
-
-    The exit status is 1 if a source that has funds would fail, or if no source has funds.
-    """
-    guard = GuardContext(home, session_of)
-    account = guard.account(address, venue)
-
-    async def simulate(running: Guard) -> tuple[AccountStatus, list[report.SourceSimulation]]:
-        return read_status(running, account), await report.rehearse(running, account)
-
-    status, results = await guard.inspect(
-        simulate, has_gap=lambda found: not found[1] or any(one.error for one in found[1])
-    )
-    assert status.planned is not None
-    assert status.decision is not None
-    # `planned` is the planner's input, with the position's `state`, and `decision` is its result.
-    state = status.planned.state
-    failed = any(result.error and not result.source.unusable for result in results)
-    # The gradual price fall that the account survives with the available funds.
-    decision = None if failed else status.decision
-    covered = covered_fall(state, decision)
-    ok = bool(results) and not any(result.error for result in results)
-    if as_json:
-        steps = [
-            {
-                "method": result.source.method.value,
-                "source": result.source.name,
-                "amount_uusd": result.amount,
-                "cost_uusd": result.source.cost(result.amount),
-                "seconds": result.source.seconds,
-                "error": result.error or None,
-            }
-            for result in results
-        ]
-        print_json({"ok": ok, "covered_fall_ppm": covered, "rescues": steps})
-    else:
-        rows = [
-            (
-                result.source.name,
-                f"would fail: {result.error}"
-                if result.error
-                else f"works: {approx_dollars(result.amount)}"
-                f" within {duration(result.source.seconds)},"
-                f" at a cost of {approx_dollars(result.source.cost(result.amount))}",
-            )
-            for result in results
-        ] or [("funds", "no funding source has funds; see `keeper wallet balances`")]
-        sells = any(result.source.method is RescueMethod.UNWIND for result in results)
-        rows.append(("covered", report.covered_text(state, decision, sells=sells)))
-        print_rows(f"Rehearsal for {to_checksum_address(account.owner)}", rows)
-    raise typer.Exit(0 if ok else 1)
+app.command()(rehearse)
 
 
 @app.command()

@@ -1,0 +1,143 @@
+"""Make the temporary home of a rehearsal, and the node that runs in it.
+
+Only listed settings and records are copied, so a setting of a later release stays out until it is
+listed. The copy has no key, endpoint, relay, notification, heartbeat, exchange or policy.
+"""
+
+import secrets
+from collections.abc import Callable, Collection, Mapping
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import tomlkit
+
+from keeper.chain.evm.client import EvmChain
+from keeper.common.units import ChainId
+from keeper.devnet.chains import free_port
+from keeper.devnet.drill.guard.fork import KeylessFork, KeylessSender
+from keeper.guard.loans.protocols import BUILT_IN
+from keeper.guard.rescue import RescueState
+from keeper.guard.setup.context import GuardContext
+from keeper.guard.wiring import open_store
+from keeper.node.standalone import StandaloneNode
+from keeper.settings.config import Config
+from keeper.settings.home import write_settings
+from keeper.settings.keys import Keys
+from keeper.settings.sections import Address, SignerSection
+from keeper.transactions.request import SenderRole
+from keeper.transactions.session import Session
+from keeper.transactions.signer import Sender
+
+NOWHERE = "http://unused.invalid"
+"""Stands where the settings require a URL that nothing requests."""
+REQUEST_TIMEOUT_S = 120.0
+"""A fork answers only after it has fetched each new slot, within the endpoint's rate limit."""
+_VENUE_KEYS = frozenset({
+    "kind", "chain", "pool", "data", "oracle", "coin", "tokens", "sales", "router", "quoter",
+    "morpho", "blue", "dollar",
+})  # fmt: skip
+_BRIDGE_KEYS = frozenset({"kind", "asset", "p50_s", "p95_s", "fee_ppm", "fee_fixed", "patience_s"})
+
+
+def copied_settings(
+    original: Config, chains: Collection[ChainId], services: Mapping[str, str]
+) -> dict[str, Any]:
+    """Return the content of `keeper.toml` for some of a home's chains, with local `services`."""
+    venues = {
+        name: {key: row[key] for key in row if key in _VENUE_KEYS} | {"liquidate": False}
+        for name, row in original.venues.items()
+        if row.get("kind") in BUILT_IN and row.get("chain") in chains
+    }
+    bridges = {}
+    for name, row in original.bridges.items():
+        ends = {chain: end for chain, end in row["chains"].items() if int(chain) in chains}
+        if name in services and len(ends) > 1:
+            bridges[name] = {key: row[key] for key in row if key in _BRIDGE_KEYS}
+            bridges[name] |= {"service": services[name], "chains": ends}
+    return {
+        "node": {"mode": "live"},
+        "http": {"port": free_port()},
+        "guard": {"search_loans": False},
+        "chains": {str(chain): {"rpc": [NOWHERE]} for chain in chains},
+        "venues": venues,
+        "bridges": bridges,
+    }
+
+
+def left_out(original: Config, services: Collection[str]) -> list[str]:
+    """Name the settings that a real rescue could use, and that are not copied."""
+    venues = original.venues.items()
+    return [
+        *(f"the bridge {name}" for name in original.bridges if name not in services),
+        *(f"the further sale routes of {name}" for name, row in venues if row.get("routes")),
+        *["private relays"] * any(original.relays.values()),
+    ]
+
+
+def copy_records(original: Config, copy: GuardContext, owner: bytes) -> list[str]:
+    """Copy an owner's loans with their orders and spending, and name the accounts left out."""
+    if not (original.home / "guard.db").exists():
+        return []
+    with closing(open_store(original, read_only=True)) as source, copy.open_database() as target:
+        others, signed, rescues = [], source.signed_orders(), source.rescues()
+        if intent := source.intent(owner):
+            target.save_intent(intent)
+        for account in source.guarded_accounts():
+            if account.owner != owner:
+                others.append("other addresses, which share the guard's account")
+            elif account.venue.partition("/")[0] not in copy.settings.venues:
+                others.append(f"the account at {account.venue}")
+            else:
+                target.save_account(account)
+                target.save_signed(account, *signed.get(account.key, ()))
+                if unwind := source.order(account):
+                    target.save_order(account, unwind)
+                target.save(
+                    # An open rescue counts against the limit, and must not be sent again.
+                    rescue.ended(RescueState.DONE, rescue.ended_s or rescue.began_s, rescue.result)
+                    for rescue in rescues
+                    if rescue.account == account.key
+                    and rescue.state in (RescueState.OPEN, RescueState.DONE)
+                )
+    return list(dict.fromkeys(others))
+
+
+class CopiedHome(GuardContext):
+    """A home with these settings and without keys, whose guard has the address `keeper`."""
+
+    def __init__(
+        self, folder: Path, settings: Mapping[str, Any], session: Session, keeper: bytes
+    ) -> None:
+        write_settings(folder / "keeper.toml", tomlkit.dumps(settings))
+        super().__init__(folder, lambda _: session)
+        self._keeper = keeper
+
+    @property
+    def address(self) -> bytes:
+        """The guard's account in the original home."""
+        return self._keeper
+
+
+class ForkedNode(StandaloneNode):
+    """The node of `keeper run`, whose chains are forks and whose guard has no key."""
+
+    def __init__(self, home: CopiedHome, forks: Mapping[ChainId, KeylessFork]) -> None:
+        self._forks, self._keeper = forks, home.address
+        signer = SignerSection(NOWHERE, {SenderRole.SETTLEMENT.value: Address(home.address)})
+        super().__init__(home.settings, Keys(secrets.token_bytes(32), bytes(32), signer))
+
+    def _evm_chain(self, chain: ChainId, *, failover: bool = False) -> EvmChain:
+        return fork_client(self._forks[chain])
+
+    def _senders(self) -> Mapping[tuple[ChainId, SenderRole], Callable[[], Sender]]:
+        sender = partial(KeylessSender, self._keeper)
+        return {(chain, SenderRole.SETTLEMENT): sender for chain in self._forks}
+
+
+def fork_client(fork: KeylessFork) -> EvmChain:
+    """Return a standalone keeper's client of a fork."""
+    return EvmChain(
+        fork.chain, [fork], attempt_s=REQUEST_TIMEOUT_S, failover=True, trust_headers=True
+    )
