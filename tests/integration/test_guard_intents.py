@@ -1,0 +1,126 @@
+"""The guard follows an address, and each advised command ends its alert."""
+
+import shlex
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from keeper.common.condition import State
+from keeper.devnet.cluster import scaled_timeout
+from keeper.devnet.uniswap import deploy_uniswap
+from keeper.guard.setup.context import GuardContext
+from keeper.guard.setup.facts import is_stop_loss
+from keeper.guard.setup.watch import IntentWatch
+from keeper.node.dashboard.guard_alerts import AccountConditions
+from keeper.transactions.session import open_session
+from keeper.venues.deployments import section_of
+from tests.integration.test_guard_setup import OWNER, borrower, stored, while_mining
+from tests.support.base_arbitrum_chains import ARBITRUM, BASE
+from tests.support.lending import CACHE, ETHER, USD
+from tests.support.morpho import deploy_morpho
+from tests.support.order_setup import keeper, printed_json
+from tests.support.safe import deploy_safe
+
+pytestmark = [pytest.mark.anvil, pytest.mark.npm]
+
+
+@asynccontextmanager
+async def watching(stage, home):
+    """Run a home's watch, and yield a function that reads until exactly some kinds are bad."""
+
+    async def run(task_status):
+        async def work(guard):
+            task_status.started((guard, watch := IntentWatch(home, guard, session.chains())))
+            await watch.run()
+
+        await GuardContext(home, lambda _: session).inspect(work, once=True)
+
+    async def alerts(*kinds, saying=""):
+        with trio.move_on_after(scaled_timeout(60)):
+            while True:
+                await stage.harnesses[BASE].anvil.mine()
+                await guard.inspect()
+                await trio.sleep(0.5)
+                found = AccountConditions().step(0, guard.statuses(), "", live=True)
+                found += watch.conditions()
+                bad = {one.kind: one for one in found if one.state is State.BAD}
+                is_known = kinds or all(one.state is State.OK for one in found)
+                if bad.keys() == set(kinds) and saying in str(bad) and is_known:
+                    return bad
+        raise AssertionError(bad)
+
+    endpoints = GuardContext(home).settings.endpoints
+    async with open_session(endpoints) as session, trio.open_nursery() as nursery:
+        guard, watch = await nursery.start(run)
+        yield alerts
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.long
+async def test_a_loan_grows_ends_and_moves(anvil_binary, tmp_path, monkeypatch):
+    monkeypatch.setattr("keeper.guard.background.TICK_S", 0.2)
+    monkeypatch.setattr("keeper.guard.setup.watch.CONFIRM_S", 1)
+    async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
+        harness, usdc, home = stage.harnesses[BASE], stage.usdc[BASE], tmp_path / "home"
+        owner, key = harness.accounts[OWNER], f"--key={tmp_path / 'key'}"
+        dex = await deploy_uniswap(harness, stage.weth.address, CACHE)
+        await dex.add_pool((stage.weth, usdc), (300_000 * ETHER, 600_000_000 * USD))
+        await harness.copy_to(dex.router02, section_of("aave_v3@base")["router"])
+        await harness.copy_to(dex.quoter, section_of("aave_v3@base")["quoter"])
+        blue = section_of("morpho_blue@base")["blue"]
+        morpho = await deploy_morpho(harness, usdc, stage.weth, 10**12, CACHE, at=blue)
+        await morpho.price(ETHER, 2_000 * USD)
+        await stage.aave.borrow(owner, stage.weth, 10 * ETHER, usdc, 11_000 * USD)
+        await keeper("guard", "add", owner, key, "--funds=auto", "--stop-loss=1650")
+
+        async def follow(remedy):
+            words = shlex.split(remedy.command.replace("--browser", key))[1:]
+            output = await keeper(*words)
+            assert "error: " not in output
+            return output
+
+        async with watching(stage, home) as alerts:
+            await alerts()
+            await stage.aave.borrow(owner, stage.weth, 90 * ETHER, usdc, 99_000 * USD)
+            grown = await alerts("degraded", saying="stop loss covers only 11 WETH")
+            await follow(grown["degraded"].remedies[0])
+            await alerts()
+
+            await morpho.borrow(owner, 100 * ETHER, 120_000 * USD)
+            await usdc.tx("approve", stage.aave.pool.address, 2**255, sender=owner)
+            await stage.aave.pool.tx("repay", usdc.address, 110_000 * USD, 2, owner, sender=owner)
+            moved = (await alerts("unguarded", "degraded", saying="--browser"))["unguarded"]
+            assert "owes $120,000 at Morpho" in moved.cause
+            assert not moved.tolerated
+            await follow(moved.remedies[1])
+            await alerts("orders", saying="the loan has ended")
+            assert not any(map(is_stop_loss, stored(home)))
+            output = await follow(moved.remedies[0])
+            assert "a loan is excluded" in output
+            assert "cancel 2 earlier orders" in output
+            await alerts()
+            await keeper("guard", "add", owner, key, "--venue", moved.venue)
+            await alerts()
+            assert [order.loan.is_morpho for order in stored(home)] == [True]
+
+
+async def test_a_loan_in_a_safe_uses_its_owners_funds(anvil_binary, tmp_path, monkeypatch):
+    async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
+        harness, usdc, home = stage.harnesses[BASE], stage.usdc[BASE], tmp_path / "home"
+        owner, safe = harness.accounts[OWNER], (await deploy_safe(harness, (OWNER,))).address
+        await stage.aave.borrow(safe, stage.weth, 10 * ETHER, usdc, 12_000 * USD)
+        await usdc.tx("transfer", owner, 12_000 * USD, sender=safe)
+        await stage.usdc[ARBITRUM].tx("mint", owner, 20_000 * USD)
+        add, key = ("guard", "add", safe), f"--key={tmp_path / 'key'}"
+        assert f"--payer {owner}".lower() in (await keeper(*add, "--print")).lower()
+        assert "only the borrower" in await keeper(*add, key, "--payer", owner, "--sell=WETH")
+        await keeper(*add, key, "--payer", owner)
+        protection, bridge = stored(home)
+        assert {protection.terms.owner.hex(), bridge.terms.owner.hex()} == {owner[2:].lower()}
+        rehearsal = await while_mining(stage, keeper, "guard", "rehearse", safe, "--json")
+        assert len(printed_json(rehearsal)["rescues"]) == 2
+        assert "no order needs to change" in await keeper(*add, key)
+        assert stored(home) == [protection, bridge]
+        assert len(printed_json(await keeper("guard", "export", safe))[0]["orders"]) == 2
+        assert (await keeper("guard", "remove", safe, key)).count("cancel 1 earlier order") == 2

@@ -1,0 +1,50 @@
+"""Which command an alert advises."""
+
+from decimal import Decimal
+
+import pytest
+
+from keeper.guard.setup.advice import AccountNeed, advise
+from tests.unit.guard.setup.test_difference import signed
+from tests.unit.guard.setup.test_plan import BASE, OWNER, USD, VAULT, held, in_vault
+
+RICH = held("USDC", 200_000)
+
+
+def options(owner, failing=()):
+    advice = advise(owner.facts, owner.loans["base"], AccountNeed("base", True, failing))
+    start = f"keeper guard add 0x{OWNER.hex()} --venue base "
+    return advice.remedy and advice.remedy.command.removeprefix(start).removesuffix("--browser")
+
+
+@pytest.mark.parametrize(
+    ("chosen", "funds", "advised", "edit"),
+    [
+        ({}, [RICH], "", {}),
+        ({"daily_limit": 9_000 * USD}, [RICH], "--max 130000 ", {"daily_limit": 130_000 * USD}),
+        ({"terms": {"total": 9_000}}, [RICH], "--total 130000 ", {"terms": {"total": 130_000}}),
+        ({"funds": ("USDC",)}, [in_vault(200_000)], "--funds auto ", {"funds": ("auto",)}),
+        ({}, [held("USDC", 900)], "--sell WETH ", {"sell": "WETH"}),
+        ({"sell": "WETH"}, [], "", {}),
+        (
+            {"stop_loss": Decimal(1_450)},
+            [],
+            "--sell WETH --stop-loss none ",
+            {"sell": "WETH", "stop_loss": Decimal(0)},
+        ),
+    ],
+)
+def test_the_advice_for_a_grown_loan_leaves_nothing_to_advise(chosen, funds, advised, edit):
+    owner = signed(RICH, **chosen)
+    owner.borrow(350_000, USDC=220_000)
+    owner.funds = funds
+    assert options(owner) == advised
+    owner.sign(**edit)
+    assert options(owner) is None
+
+
+def test_funds_whose_order_fails_are_replaced_only_if_there_are_others():
+    owner = signed(in_vault(90_000))
+    assert options(owner, [(BASE, VAULT)]) is None
+    owner.funds += (RICH,)
+    assert options(owner, [(BASE, VAULT)]) == f"--funds {BASE}:0x{RICH.token.hex()} "
