@@ -27,7 +27,6 @@ from tests.unit.flows.standing.test_statement import CLAIM, SECRET
 KEY = b"\x07" * 32
 ACCOUNT = Account.from_key(KEY).address
 MARKUP = "<img src=x onerror=alert(1)>"
-FAST_TIMERS = "const later = setTimeout; window.setTimeout = (run, ms) => later(run, ms / 10);"
 TYPED = {
     "types": {
         "EIP712Domain": [{"name": "chainId", "type": "uint256"}],
@@ -111,33 +110,44 @@ def batch_trial(**wallet_options):
     return WalletPage("", "", [], requests, ACCOUNT), user, sent
 
 
-def test_batches_fall_back_to_single_transactions_and_send_nothing_twice(tmp_path, monkeypatch):
-    ready = {"0x2105": {"atomic": {"status": "ready"}}}
-    with chromium(tmp_path) as browser:
-        browser.cdp("Page.addScriptToEvaluateOnNewDocument", source=FAST_TIMERS)
-        for options, interruption, confirmations in (
-            ({"capabilities": BATCHING}, "", 3),
-            ({"capabilities": {"0x1": BATCHING["0x0"]}}, "", 5),
-            ({"capabilities": ready, "batch_error": 5750}, "", 5),
-            ({"capabilities": ready, "batch_error": -32603}, "refuses the batch", 5),
-            ({"capabilities": ready, "batch_status": 600}, "The batch failed", 5),
-            ({"capabilities": ready, "batch_status": 100}, "Waiting for the chain", 6),
-        ):
-            page, user, sent = batch_trial(**options)
-            with serving(monkeypatch, trio.run, ask_in_browser, page) as (url, result):
-                user.open(browser, url)
-                if interruption:
-                    user.answer_until(browser, interruption)
-                if user.batch_status == 100:  # a reload finds the batch, which the wallet gives up
-                    browser.wait("return document.querySelector('li[data-state=soon]')")
-                    user.batch_status = 400
-                    user.open(browser, url)
-                    user.answer_until(browser, "The batch failed")
-                browser.wait("return !document.querySelector('li[data-state=soon]')")
-                user.answer_until(browser, "Done.")
-                result.result()
-            assert sent == ([1, 2, 4, 3] if confirmations == 3 else [1, 2, 3, 4]), options
-            assert len(user.confirmed) == confirmations, options
+@pytest.mark.parametrize(
+    ("options", "interruption", "confirmations"),
+    [
+        ({"capabilities": BATCHING}, "", 3),
+        ({"batch_status": 600}, "The batch failed", 5),
+        *(
+            pytest.param(*case, marks=pytest.mark.long)
+            for case in (
+                ({"capabilities": {"0x1": BATCHING["0x0"]}}, "", 5),
+                ({"batch_error": 5750}, "", 5),
+                ({"batch_error": -32603}, "refuses the batch", 5),
+                ({"batch_status": 100}, "Waiting for the chain", 6),
+            )
+        ),
+    ],
+)
+def test_batches_fall_back_to_single_transactions_and_send_nothing_twice(
+    tmp_path, monkeypatch, options, interruption, confirmations
+):
+    ready = {"capabilities": {"0x2105": {"atomic": {"status": "ready"}}}}
+    page, user, sent = batch_trial(**ready | options)
+    with (
+        chromium(tmp_path) as browser,
+        serving(monkeypatch, trio.run, ask_in_browser, page) as (url, result),
+    ):
+        user.open(browser, url)
+        if interruption:
+            user.answer_until(browser, interruption)
+        if user.batch_status == 100:  # a reload finds the batch, which the wallet gives up
+            browser.wait("return document.querySelector('li[data-state=soon]')")
+            user.batch_status = 400
+            user.open(browser, url)
+            user.answer_until(browser, "The batch failed")
+        browser.wait("return !document.querySelector('li[data-state=soon]')")
+        user.answer_until(browser, "Done.")
+        result.result()
+    assert sent == ([1, 2, 4, 3] if confirmations == 3 else [1, 2, 3, 4])
+    assert len(user.confirmed) == confirmations
 
 
 def test_only_the_page_with_the_token_is_served(monkeypatch):

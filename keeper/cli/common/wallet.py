@@ -36,13 +36,13 @@ from keeper.common.formatting import chain_name, sentence
 from keeper.common.units import ChainId
 from keeper.guard.setup.wallet import (
     Check,
-    Proposal,
+    PagePreview,
     Propose,
     WalletPage,
     WalletRequest,
 )
 from keeper.web.assets import static_file_route
-from keeper.web.server import Response, Server
+from keeper.web.server import Response, Route, Server
 
 TIMEOUT_S = 1_200.0
 """The time without progress after which the command ends: enough to unlock a wallet and read."""
@@ -148,7 +148,7 @@ class PageServer:
     def __init__(self, port: int, nursery: trio.Nursery, *, has_key: bool = False) -> None:
         self._port, self._nursery, self._has_key = port, nursery, has_key
         self._token, self._stage = secrets.token_urlsafe(24), ""
-        self._proposal = Proposal(WalletPage("", "", [], []), {})
+        self._proposal = PagePreview(WalletPage("", "", [], []), {})
         self._propose: Propose | None = None
         self._choices, self._steps = b"", list[_Step]()
         self._decided, self._shown, self._closed = trio.Event(), trio.Event(), trio.Event()
@@ -171,7 +171,7 @@ class PageServer:
         self, page: WalletPage, answer: Callable[[WalletRequest], Awaitable[None]] | None = None
     ) -> list[bytes]:
         """Do what `ask_in_browser` does, and close the port. `answer` replaces the wallet."""
-        self._proposal = Proposal(page, self._proposal.form)
+        self._proposal = PagePreview(page, self._proposal.form)
         self._steps = [_Step(request) for request in page.requests]
         await self._enter("signing")
         if answer:
@@ -220,7 +220,7 @@ class PageServer:
         threading.Thread(target=webbrowser.open, args=(url,), daemon=True).start()
 
     def _server(self) -> Server:
-        routes = {
+        routes: dict[str, Route] = {
             "/": static_file_route("wallet/page.html", "text/html"),
             "/page.css": static_file_route("page.css", "text/css"),
             "/wallet.css": static_file_route("wallet/page.css", "text/css"),

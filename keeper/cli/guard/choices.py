@@ -26,7 +26,7 @@ from keeper.guard.setup.grant import with_draft
 from keeper.guard.setup.intent import LoanIntent, Sale
 from keeper.guard.setup.page import plan_page
 from keeper.guard.setup.signers import payer_proposal, validate_plan
-from keeper.guard.setup.wallet import Proposal
+from keeper.guard.setup.wallet import PagePreview
 
 MIN_DAYS, MAX_DAYS, MAX_DOLLARS = 8, 3_650, 10**9
 
@@ -147,7 +147,7 @@ class PlanEditor:
         limit = _dollars(now.daily_limit, "the daily limit")
         return structs.replace(chosen, sales=tuple(sales), daily_limit=limit)
 
-    def proposal(self, choices: Choices) -> Proposal:
+    def proposal(self, choices: Choices) -> PagePreview:
         """Return the page for some choices."""
         plan = self.drafted(self.plan(choices))
         page, obstacle = plan_page(plan), ""
@@ -157,7 +157,7 @@ class PlanEditor:
             obstacle = "Choose funds or a sale."
             page = replace(page, warnings=[*page.warnings, *filter(None, [self.advice])])
         form = form_of(self.first, plan, choices.funds)
-        return Proposal(page, form | {"choices": msgspec.to_builtins(choices)}, obstacle)
+        return PagePreview(page, form | {"choices": msgspec.to_builtins(choices)}, obstacle)
 
 
 def choices_file(guard: GuardContext, signer: bytes) -> Path:

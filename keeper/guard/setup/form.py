@@ -101,7 +101,7 @@ def _loan(plan: OrderPlan, loan: LoanFacts, outlook: Outlook | None) -> dict[str
     state, outcome = charts.outcome(outlook) if outlook else ("unknown", "")
     if chosen.excluded:
         state, outcome = "unknown", "The keeper ignores this position."
-    card = {
+    card: dict[str, Any] = {
         "venue": venue, "name": venue, "owes": "An account at an exchange",
         "chart": outlook and charts.chart(outlook), "state": state, "outcome": outcome,
         "daily_limit": f"{limit // USD:,}",

@@ -76,7 +76,7 @@ class WalletPage:
 
 
 @dataclass(frozen=True, slots=True)
-class Proposal:
+class PagePreview:
     """The page that results from one set of choices, before the wallet is asked.
 
     Args:
@@ -90,7 +90,7 @@ class Proposal:
     obstacle: str = ""
 
 
-Propose = Callable[[bytes], Proposal]
+Propose = Callable[[bytes], PagePreview]
 """Takes the choices as JSON, or nothing for the first ones. `ValueError` refuses them."""
 
 

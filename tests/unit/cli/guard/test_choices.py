@@ -1,15 +1,21 @@
 """The set-up page's controls change the plan, and its charts and terms follow."""
 
+import json
+import time
 from dataclasses import replace as with_fields
 from decimal import Decimal
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
-from tests.support.intents import Owner
 
-from keeper.cli.guard.choices import PlanEditor
+from keeper.cli.guard.choices import PlanEditor, decided_plan
+from keeper.guard.setup.drafts import draft_file
+from keeper.guard.setup.edits import IntentEdit
 from keeper.guard.setup.form import funds_id
+from keeper.guard.setup.grant import resumed
 from keeper.guard.setup.text import order_title
+from tests.support.intents import Owner
 from tests.unit.guard.setup.test_plan import ARBITRUM, USD, held, token
 
 NEAR, FAR = held("USDC", 2_000), held("USDC", 4_000, ARBITRUM)
@@ -118,3 +124,22 @@ def test_an_account_at_an_exchange_has_a_limit_and_no_chart():
 def test_a_wrong_choice_is_refused_in_the_pages_words(fields, message):
     with pytest.raises(ValueError, match=message):
         choose(Owner(NEAR), **fields)
+
+
+async def test_a_repeated_command_starts_with_the_unfinished_choices_and_orders(tmp_path):
+    owner, guard = Owner(NEAR), SimpleNamespace(settings=SimpleNamespace(home=tmp_path))
+
+    async def run(edit, **changes):
+        async def decide(propose):
+            return json.dumps(propose(b"").form["choices"] | changes).encode()
+
+        owner.now_s += 60
+        wallet, first = SimpleNamespace(port=1, decide=decide), edit.plan(owner.facts, ["base"])
+        plan = await decided_plan(guard, wallet, first, edit, ["base"], is_whole=True)
+        return resumed(plan, draft_file(guard, plan.facts.signer)).orders[0].order
+
+    owner.now_s = int(time.time())
+    queued = await run(IntentEdit(), total="1,500")
+    assert queued.terms.limits.total == 1_500 * USD
+    assert await run(IntentEdit()) == queued, "a Safe may have accepted exactly this order"
+    assert (await run(IntentEdit(terms={"total": 900}))).terms.limits.total == 900 * USD
