@@ -1,13 +1,20 @@
 """A committee change starts only when every chain can follow it."""
 
+from dataclasses import replace
+
 from eth_abi.abi import encode
 
 from keeper.chain.index.accounts import IndexedBlock
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.common.units import ChainId
+from keeper.contracts import encode_call
 from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED
 from keeper.network.duties.due_calls.upkeep import may_begin
-from tests.support.clearing_model import FIRST_NETWORK, NETWORK, A, B, address
+from keeper.snapshot.derive import genesis
+from keeper.snapshot.rotation import NAME, Rotation
+from p2p.types import Member
+from tests.support.clearing_model import FIRST_NETWORK, NETWORK, A, B, ClearingEnv, address
+from tests.support.due_calls import StubChain, run_member
 
 EPOCH, READY_AT = 2, 50
 
@@ -48,3 +55,19 @@ def test_a_halted_chain_delays_the_change() -> None:
 def test_once_a_change_begins_on_one_chain_the_other_chains_follow() -> None:
     here = indexed_block(A, READY_AT, installed=True)
     assert may_begin(NETWORK, {A: here, B: indexed_block(B, READY_AT // 2 - 1)}, EPOCH)
+
+
+async def test_a_member_activates_the_committee_and_sweeps_slashed_bonds(autojump_clock):
+    class Chain(StubChain):
+        newest = indexed_block(A, 10_000)
+
+    hub = NETWORK.chain(A)
+    hub = replace(hub, contracts=(*hub.contracts, ("Bonds", b"\7" * 20)))
+    setting = replace(ClearingEnv().setting, network=replace(NETWORK, chains=(hub,)))
+    first, member = genesis(setting), Member(b"\1" * 20, b"peer")
+    rules = {**first.state.rules, NAME: Rotation(EPOCH - 1, 0, (member,), group_key=1).encode()}
+    snapshot = replace(first, state=replace(first.state, rules=rules))
+    calls = [encode_call("Committee", "activate", [member.address]), encode_call("Bonds", "sweep")]
+    for slashed, count in ((1, 1), (10**18, 2)):
+        sent = await run_member(setting, Chain(mines=False, result=slashed), 3_630, snapshot)
+        assert [request.data for request in sent] == calls[:count]
