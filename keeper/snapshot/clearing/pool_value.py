@@ -22,7 +22,7 @@ from keeper.contracts.records.pool import PoolShares
 from keeper.contracts.records.positions import pool_account, system_accounts
 from keeper.margin.book import Book
 from keeper.margin.columns import EQUITY, LEG_EQUITY, LEG_NOTIONAL, LEG_VALUE
-from keeper.margin.marks import Marks, Rate
+from keeper.margin.marks import Marks
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import Rules
@@ -145,9 +145,9 @@ def deficits(
     assets = parameters.clearing.settlement_assets if rules.counts_unpayable_debt else ()
 
     def paying_value(leg: Leg) -> int:
-        rate: Rate = book.marks.rate(leg)
+        rate = book.marks.rate(leg)
         if leg.market in assets:
-            return leg.size * PAR_E8 // rate.divisor
+            return leg.size * int(PAR_E8) // rate.divisor
         weight = PPM - parameters.margin.asset_of[leg.market].haircut_ppm
         return leg.size * rate.price * weight // (rate.divisor * PPM)
 
