@@ -32,7 +32,7 @@ from keeper.guard.loans.liquidation_watch import LiquidationWatch
 from keeper.guard.loans.protocols import PlugInMarket
 from keeper.guard.market import LendingMarket
 from keeper.guard.port import AccountReading, Phase, RescueProgress, Reserve, VenueReading
-from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
+from keeper.guard.rescue import GuardedAccount, Rescue
 from keeper.guard.sources.keeper_funds import keep_for
 from keeper.guard.sources.port import (
     Debt,
@@ -41,6 +41,7 @@ from keeper.guard.sources.port import (
     LoanSource,
     SourceOffer,
     SourceServices,
+    simulated_gas,
 )
 
 CONFIRMATION_BLOCKS, MIN_CONFIRMATION_S = 2, 2
@@ -158,8 +159,7 @@ class LendingChain:
             own = offers[key]
             keep_for(self._balances, loan, own)
             steps = frozenset(step for offer in own for step in offer.steps)
-            limits = {one.terms.method: one.gas for one in sorted(own, key=lambda one: one.gas)}
-            needs = steps, limits.get(RescueMethod.REPAY, 0), limits.get(RescueMethod.UNWIND, 0)
+            needs = steps, *simulated_gas(own)
             here = self._reading.shared(needs, partial(self._gas_need, *needs))
             readings[key] = AccountReading(
                 loan.position,

@@ -21,7 +21,7 @@ from keeper.guard.loans.liquidation_price import LiquidatingMove, PricedToken, p
 
 
 @dataclass(frozen=True, slots=True)
-class Exposure:
+class LoanExposure:
     """A loan's falling and steady parts. Collateral is multiplied by its threshold in ppm."""
 
     falling_collateral: int
@@ -46,9 +46,11 @@ class Exposure:
             return PPM
         return ceil_div(gap * PPM, cushion) if gap > 0 else 0
 
-    def changed(self, added: int, added_falls: bool, repaid: int, repaid_falls: bool) -> "Exposure":
+    def changed(
+        self, added: int, added_falls: bool, repaid: int, repaid_falls: bool
+    ) -> "LoanExposure":
         """Return the exposure with more collateral and less debt."""
-        return Exposure(
+        return LoanExposure(
             self.falling_collateral + added * added_falls,
             self.steady_collateral + added * (not added_falls),
             self.falling_debt - repaid * repaid_falls,
@@ -67,7 +69,7 @@ class Shock:
         collateral: if all collateral falls against the debts, the symbols that are not also owed.
     """
 
-    exposure: Exposure
+    exposure: LoanExposure
     groups: frozenset[str]
     rises: bool = False
     collateral: frozenset[str] | None = None
@@ -110,9 +112,11 @@ def shock_of(
         falling = [group for group in {*held, *owed} if (group in groups) is not rises]
         part_held, part_owed = (sum(side[group] for group in falling) for side in (held, owed))
         part_held = health_ppm * debt * part_held // max(held.total(), 1)
-        exposure = Exposure(part_held, health_ppm * debt - part_held, part_owed, debt - part_owed)
+        exposure = LoanExposure(
+            part_held, health_ppm * debt - part_held, part_owed, debt - part_owed
+        )
         if groups and exposure.left_at(PPM):
             return Shock(exposure, groups, rises)
     symbols = frozenset(part.symbol for part in collaterals) - {part.symbol for part in debts}
     groups = frozenset(held.keys() - owed.keys() - {""})
-    return Shock(Exposure(health_ppm * debt, 0, 0, debt), groups, collateral=symbols)
+    return Shock(LoanExposure(health_ppm * debt, 0, 0, debt), groups, collateral=symbols)

@@ -31,7 +31,7 @@ class ForecastRescue:
 
 
 @dataclass(frozen=True, slots=True)
-class Forecast:
+class LoanForecast:
     """A loan's rescues in a gradual shock, and the shock that liquidates it; 0 if none does."""
 
     rescues: tuple[ForecastRescue, ...]
@@ -48,7 +48,7 @@ def covered_fall(state: AccountState, decision: AccountPlan | None = None) -> in
     return PPM - _Walk(state, decision, merges=True).run(list(decision.shares)).left_ppm
 
 
-def forecast(account: PlannedAccount, decision: AccountPlan) -> Forecast:
+def forecast(account: PlannedAccount, decision: AccountPlan) -> LoanForecast:
     """Return what a loan's funds and its sales of collateral do in a gradual shock."""
     assert isinstance(account.state, Position)
     sales = [
@@ -69,7 +69,7 @@ class _Walk:
         self._owed = {debt.token: debt.value for debt in loan.debts}
         self._sold: dict[str, int] = {}
 
-    def run(self, funds: list[tuple[FundingSource, int]]) -> Forecast:
+    def run(self, funds: list[tuple[FundingSource, int]]) -> LoanForecast:
         """Use sources, each with its µUSD at today's prices, until the loan is liquidated."""
         rescues: list[ForecastRescue] = []
         while funds and self._owed and len(rescues) < MAX_STEPS:
@@ -87,7 +87,7 @@ class _Walk:
                 del funds[at]
         dust = max(self._loan.debt // DUST_DIVISOR, 1)
         end = self._exposure.left_at(PPM) if self._exposure.debt_at(PPM) >= dust else 0
-        return Forecast(tuple(rescues), end if end >= PPM - MAX_FALL_PPM else 0)
+        return LoanForecast(tuple(rescues), end if end >= PPM - MAX_FALL_PPM else 0)
 
     def _start(self, source: FundingSource) -> int:
         if source.stop_ppm:

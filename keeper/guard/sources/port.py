@@ -107,6 +107,12 @@ class SourceOffer:
     gas: int = 0
 
 
+def simulated_gas(offers: Iterable[SourceOffer]) -> tuple[int, int]:
+    """Return the highest gas limits of a loan's repayments and of its sales."""
+    limits = {one.terms.method: one.gas for one in sorted(offers, key=lambda one: one.gas)}
+    return limits.get(RescueMethod.REPAY, 0), limits.get(RescueMethod.UNWIND, 0)
+
+
 class LoanSource(ABC):
     """One way to pay for the rescues of loans, on all chains.
 
