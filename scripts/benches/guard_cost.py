@@ -133,6 +133,7 @@ async def keeper(
 
 async def idle(keepers: Sequence[Keeper]) -> list[bool]:
     """Count the billed calls of keepers that have nothing to do."""
+    await trio.sleep(20)  # for the first search for loans; `guard_search` measures a whole hour
     for instance in keepers:
         instance.base.meter.reset()
         instance.arbitrum.meter.reset()

@@ -12,7 +12,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.formatting import chain_name
 from keeper.common.units import PPM, ChainId
 from keeper.guard.formatting import USD, approx_dollars, round_up
-from keeper.guard.setup.comparison import Change, Difference
+from keeper.guard.setup.comparison import Difference, OrderChange
 from keeper.guard.setup.difference import OrderPlan, plan_orders, planner_of
 from keeper.guard.setup.edits import NONE, IntentEdit
 from keeper.guard.setup.facts import LoanFacts, OwnerFacts, is_sale
@@ -59,7 +59,7 @@ def advise(facts: OwnerFacts, loan: LoanFacts, need: AccountNeed) -> OrderAdvice
     if step is None and need.is_short and pays and not loan.has_ended:
         step = _for_shortage(facts, loan, need)
     if step is None and differences:
-        only_cancels = all(one.change is Change.CANCEL for one in differences)
+        only_cancels = all(one.change is OrderChange.CANCEL for one in differences)
         step = "Cancel what is left:" if only_cancels else SIGN, IntentEdit()
     if step is None:
         return OrderAdvice()
@@ -85,7 +85,7 @@ def _for_sales(
     position = loan.position
     if position is None or not differences:
         return None
-    if any(one.change is Change.CHOOSE for one in differences):
+    if any(one.change is OrderChange.CHOOSE for one in differences):
         text = "Give --stop-loss another price, or replace it by a sale as the last resort:"
         sell = position.collaterals[0].symbol if position.collaterals else ""
         return text, IntentEdit(sell=sell, stop_loss=Decimal(0))

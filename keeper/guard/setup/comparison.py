@@ -12,6 +12,7 @@ from enum import StrEnum
 from msgspec import structs
 
 from keeper.common.errors import ConfigError
+from keeper.guard.budget import DailyBudget
 from keeper.guard.discovery.funds import OwnerFunds
 from keeper.guard.formatting import USD, approx_dollars, duration, ratio
 from keeper.guard.loans.funding import EXPIRY_WARNING_S
@@ -27,7 +28,7 @@ SAME_PERCENT = 98
 """An amount counts as another from this share on, because an order's amounts are rounded."""
 
 
-class Change(StrEnum):
+class OrderChange(StrEnum):
     """The step that removes a difference."""
 
     SIGN = "sign"
@@ -43,7 +44,7 @@ class Difference:
     """One difference of an account. `text` is a clause, and `sale` the sale that it concerns."""
 
     venue: str
-    change: Change
+    change: OrderChange
     text: str
     sale: Sale | None = None
 
@@ -66,7 +67,7 @@ class Comparison:
     differences: list[Difference] = field(default_factory=list)
     cover: int = 0
 
-    def note(self, change: Change, text: str, sale: Sale | None = None) -> None:
+    def note(self, change: OrderChange, text: str, sale: Sale | None = None) -> None:
         """Add a difference."""
         self.differences.append(Difference(self.planner.account.venue, change, text, sale))
 
@@ -74,7 +75,7 @@ class Comparison:
         """Cancel orders that no new one replaces."""
         if orders := [order for order in orders if order not in self.ending]:
             self.ending += orders
-            self.note(Change.CANCEL, why)
+            self.note(OrderChange.CANCEL, why)
 
 
 def _funds_of(order: Order) -> object:
@@ -146,7 +147,7 @@ class FundsComparison:
             and (planned := _described(planner, one.order))
             and not planner.obstacle(planned.funds)
         ]
-        return cover(planner, usable, max(planner.account.settings.daily_limit - spent, 0))
+        return cover(planner, usable, DailyBudget(planner.account.settings.daily_limit, spent).left)
 
     def _chosen(self, planner: OrderPlanner) -> list[OwnerFunds]:
         chosen: list[OwnerFunds] = []
@@ -176,13 +177,15 @@ class FundsComparison:
         limit = max(before, fitted_limit(planner, chosen, self._spent))
         orders = planner.funding_orders(chosen)
         bounded = [(one, one.order.terms.limits.daily) for one in orders]
-        now = cover(planner, bounded, max(before - self._spent, 0))
-        possible = cover(planner, [(one, UNLIMITED) for one in orders], limit - self._spent)
+        now = cover(planner, bounded, DailyBudget(before, self._spent).left)
+        possible = cover(
+            planner, [(one, UNLIMITED) for one in orders], DailyBudget(limit, self._spent).left
+        )
         is_new = self._renews or all(_lapse(one, planner) for one in self._signed)
         if chosen and limit > before and (is_new or now < min(self._need, possible)):
             self._result.planner = planner.with_limit(limit)
             text = f"the loan needs a daily limit of {approx_dollars(limit)}"
-            self._result.note(Change.RAISE_LIMIT, text)
+            self._result.note(OrderChange.RAISE_LIMIT, text)
 
     def run(self) -> None:
         """Compare."""
@@ -203,7 +206,7 @@ class FundsComparison:
             else:
                 result.new.append(planned)
                 flaw = next(iter(flaws.values()), "is not signed")
-                result.note(Change.SIGN, f"the order to {order_title(planned)} {flaw}")
+                result.note(OrderChange.SIGN, f"the order to {order_title(planned)} {flaw}")
         rest = [one for one in self._signed if one not in kept]
         served = [_funds_of(one.order) for one in wanted]
         kept += [one for one in rest if _funds_of(one.order) not in served and self._waits(one)]
@@ -264,7 +267,7 @@ class FundsComparison:
             matters = self._is_short or not signed.allowance
             if matters and _is_below(signed.allowance, self._left(signed)):
                 text = f"the order to {order_title(planned)} lacks its allowance"
-                self._result.note(Change.APPROVE, text)
+                self._result.note(OrderChange.APPROVE, text)
 
 
 def compare_sale(
@@ -279,7 +282,7 @@ def compare_sale(
     if position is None or wanted is None:
         if sale.stop_loss:
             text = f"the stop loss sells {sale.collateral}, which is no longer collateral"
-            result.note(Change.CHOOSE, text, sale)
+            result.note(OrderChange.CHOOSE, text, sale)
         return sale
     sold, debt = wanted.funds.asset, position.debts[0]
     sale = structs.replace(sale, collateral=sold.symbol, debt=sale.debt or debt.token)
@@ -299,16 +302,16 @@ def compare_sale(
         problem = stop_loss_problem(sale.stop_loss, position, sold, may_be_due=not flaw)[0]
         problem = problem or "the loan owes another token now" * (sale.debt != debt.token)
     if problem:
-        result.note(Change.CHOOSE, f"the stop loss cannot close the loan: {problem}", sale)
+        result.note(OrderChange.CHOOSE, f"the stop loss cannot close the loan: {problem}", sale)
     if signed and (problem or not flaw):
         result.kept.append(replace(wanted, order=signed.order))
         if not problem and _is_below(signed.allowance, needed):
             text = f"the order to {order_title(wanted)} lacks its allowance"
-            result.note(Change.APPROVE, text, sale)
+            result.note(OrderChange.APPROVE, text, sale)
     elif not problem:
         result.new.append(wanted)
         result.ending += [one.order for one in alike]
-        result.note(Change.SIGN, f"the order to {order_title(wanted)} {flaw}", sale)
+        result.note(OrderChange.SIGN, f"the order to {order_title(wanted)} {flaw}", sale)
     return sale
 
 

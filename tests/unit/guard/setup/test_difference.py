@@ -11,7 +11,7 @@ from keeper.guard.planner import PlannedAccount, plan
 from keeper.guard.port import FundingSource
 from keeper.guard.rescue import RescueMethod
 from keeper.guard.setup.adoption import adopted, from_options
-from keeper.guard.setup.comparison import Change
+from keeper.guard.setup.comparison import OrderChange
 from keeper.guard.setup.difference import plan_orders
 from keeper.guard.setup.drafts import forget_draft
 from keeper.guard.setup.grant import resumed
@@ -114,7 +114,7 @@ def test_orders_wait_for_missing_funds_and_follow_moved_ones():
 def test_a_lowered_allowance_needs_no_signature():
     owner = signed(held("USDC", 9_000))
     owner.change_orders(allowance=100 * USD)
-    assert [one.change for one in owner.plan().differences] == [Change.APPROVE]
+    assert [one.change for one in owner.plan().differences] == [OrderChange.APPROVE]
 
 
 def test_an_expiring_sale_is_renewed_with_its_terms():
@@ -132,7 +132,7 @@ def test_a_stop_loss_grows_and_ends_with_its_loan():
     assert stop.order.terms.limits.total == 41 * 10**18
     for debts in ({"USDC": 40_000, "USDT": 5_000}, {"USDC": 60_000}, {"USDT": 40_000}):
         owner.borrow(80_000, **debts)
-        assert [one.change for one in owner.plan().differences] == [Change.CHOOSE]
+        assert [one.change for one in owner.plan().differences] == [OrderChange.CHOOSE]
     owner.borrow(80_000)
     assert len(owner.sign().ending) == 1
     owner.borrow(80_000, USDC=48_000)
