@@ -2,7 +2,7 @@
 
 `PYTHONPATH=. python scripts/benches/campaign.py [MOVES [FIRST_SEED [COMMIT]]]`. With a commit it
 plays that release's contracts under rule set 1, and must find the known kinds of defect.
-Without arguments it first checks the four general properties (_properties.py).
+Without arguments it first checks the general (_properties.py) and economic properties (_economy.py).
 """
 
 import sys
@@ -10,7 +10,7 @@ import time
 from collections import Counter
 
 from keeper.settings.rules import RULE_SETS
-from scripts.benches import _properties
+from scripts.benches import _economy, _properties
 from scripts.benches._figure import at_least, figure
 from tests.support.campaign import Campaign
 from tests.support.campaign_invariants import Violation
@@ -53,4 +53,5 @@ def main(moves: int = MOVES, seed: int = 0, commit: str = "") -> None:
 if __name__ == "__main__":
     if not sys.argv[1:]:
         _properties.main()
+        _economy.main()
     main(*(int(word) for word in sys.argv[1:3]), *sys.argv[3:])  # type: ignore[arg-type]

@@ -15,17 +15,22 @@ execute every task. Amounts and prices are dollars. Each name is a person with o
 
 from collections import defaultdict
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from fractions import Fraction
 from typing import Any
 
+from keeper.chain.index.accounts import IndexedBlock
 from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.common.units import PPM
 from keeper.contracts.calls import execute
+from keeper.contracts.port import Call
 from keeper.contracts.records.escrow import FlowLeg, FlowTerms
 from keeper.contracts.records.positions import pool_account
 from keeper.margin.engine import AccountMargin
 from keeper.network.deploy.creation import FILL_FEE, HOURLY_LIMIT_UUSD
+from keeper.network.duties.due_calls.call import KINDS, DueCall
+from keeper.network.duties.due_calls.upkeep import market_calls, upkeep_calls
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.clearing import breakers
@@ -34,7 +39,7 @@ from keeper.snapshot.competition.state import OpenAward
 from tests.support.campaign_chains import FEEDS, HOUR, USDC, Chain, Terms, deploy
 from tests.support.campaign_committee import FOUNDERS
 from tests.support.campaign_network import ModelledNetwork
-from tests.support.contracts import BTC_USD, E8, ETH_USD, NETWORK, USD
+from tests.support.contracts import BTC_USD, E8, ETH_USD, NETWORK, USD, Reverted
 
 HUB, SMALL, LARGE = CHAINS = range(3)
 SLOW_S, FAST_S = 960, 2
@@ -69,13 +74,18 @@ class Economy(ModelledNetwork):
         """The collateral that just opens a dollar of position, at `FAST_S` and at `SLOW_S`."""
         self.bid_share = 0.9
         """The share of a task's bonus that keepers bid."""
+        self.does_upkeep = False
+        """Whether members send the maintenance calls that are due, such as `Perps.settle`."""
         self.stale: set[tuple[int, str]] = set()
         """(chain, alias) of the feeds that get no update."""
         self.trips: set[str] = set()
         """The names of the breakers that have tripped."""
         self.awards: list[OpenAward] = []
         """The awards that were executed."""
+        self.bonuses: dict[bytes, float] = {}
+        """The bonus that the venue charged for each of them, by its leaf."""
         self.paid_in = defaultdict[str, float](float)
+        self._listed: dict[DueCall, int] = {}
         deployed = [deploy(at + 1, "", (ETH_USD, BTC_USD, USDC), terms) for at in CHAINS]
         super().__init__([Chain(*one, Fraction(1), final_s) for one in deployed], rule_set)
         if insurance:
@@ -110,8 +120,28 @@ class Economy(ModelledNetwork):
                 self._fill(at)
         self._view()
         self._keep()
+        for at in CHAINS if self.does_upkeep else ():
+            self._upkeep(at)
         board = breakers.decode(self.snapshot.state.rules["breakers"]).board
         self.trips |= {trip.rule.name for trip in board}
+
+    def _upkeep(self, at: int) -> None:
+        """Send the calls that the members' duty lists, each as often as that duty would."""
+        chain = self.chains[at]
+        (final, table), env, spec = chain.blocks[0], chain.env, chain.spec
+        block = IndexedBlock(
+            number=final.number, hash=final.hash, timestamp=final.timestamp, table=table
+        )
+        view = (self.setting, self.snapshot, spec)
+        for due in (*market_calls(*view, table), *upkeep_calls(*view, {spec.id: block})):
+            if self.now < self._listed.setdefault(due, self.now) + KINDS[due.function].every_s:
+                continue
+            self._listed[due], check = self.now, due.check
+            with suppress(Reverted):
+                if not (check and check.data) or check.passes(
+                    env.send(due.to, check.data, env.actor("anyone"))[0]
+                ):
+                    self.submit(at, Call(due.chain, due.to, due.data))
 
     def wait(self, periods: int = 1) -> None:
         """Let finality periods pass, with the liquidations that become due."""
@@ -146,8 +176,13 @@ class Economy(ModelledNetwork):
         for award in awards:
             decision, winner = decisions[award.leaf], self.council.bonded[award.ranks[0]]
             call = execute(decision, *self.sealed[award.leaf], award.task.size, self.id(winner))
-            if not self.submit(decision.chain - 1, call, winner):
+            at = decision.chain - 1
+            payees = (self.id(winner), self.read(at, "pot"))
+            before = sum(self.read(at, "realised", payee) for payee in payees)
+            if not self.submit(at, call, winner):
                 self.awards.append(award)
+                after = sum(self.read(at, "realised", payee) for payee in payees)
+                self.bonuses[award.leaf] = (after - before) / USD
 
     # --- transactions
 
@@ -174,7 +209,8 @@ class Economy(ModelledNetwork):
 
     def credit(self, at: int, who: str, notional: float) -> None:
         """Request the credit for a position's margin and fee."""
-        self.must(at, "Perps", "request_credit", 0, int(abs(notional) * 0.0507 * USD), sender=who)
+        limit = int(abs(notional) * 0.0507 * USD) + 2 * FILL_FEE
+        self.must(at, "Perps", "request_credit", 0, limit, sender=who)
 
     def open(self, at: int, who: str, notional: float) -> None:
         """Order a long in ETH, or a short if the notional is negative."""
@@ -256,6 +292,10 @@ class Economy(ModelledNetwork):
     def position(self, at: int, who: str) -> int:
         """Return the signed size of a position in ETH."""
         return int(self.read(at, "position", self.id(who), ETH_USD)[0])
+
+    def open_gains(self, at: int, *people: str) -> float:
+        """Return the unrealised result of the people's positions, as the venue computes it."""
+        return sum(int(self.read(at, "exposure", self.id(who))[2]) for who in people) / USD
 
     def tokens(self, account: bytes) -> float:
         """Return an account's dollars in all vaults."""

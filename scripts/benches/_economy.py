@@ -1,0 +1,58 @@
+"""Check the economic properties, as a part of `scripts/bench campaign`.
+
+`PYTHONPATH=. python scripts/benches/_economy.py [SEEDS [FIRST_SEED]]`. Each must hold under
+the newest rule set. As a control, it must fail under rule set 3, which gets a third of the seeds.
+"""
+
+import sys
+from collections import Counter
+from collections.abc import Iterator
+
+from keeper.settings.rules import RULE_SETS
+from scripts.benches._figure import at_least, at_most, figure
+from tests.support.campaign_paths import CRASH_DAYS, crash_day
+from tests.support.campaign_solvency import SolvencyRun, UpgradeRun
+from tests.support.campaign_waiting import WaitingRun
+
+SEEDS, CONTROL = 48, 3
+PROPERTIES = ("pool value", "no subsidy", "paid to wait")
+
+
+def _runs(seeds: range, rule_set: int) -> Iterator[tuple[str, SolvencyRun | WaitingRun]]:
+    for seed in seeds:
+        yield f"seed {seed}", SolvencyRun(seed, rule_set)
+        yield f"seed {seed}", WaitingRun(seed, rule_set)
+    for seed in seeds[: 2 * len(CRASH_DAYS)] if rule_set > CONTROL else ():
+        day = CRASH_DAYS[seed // 2 % len(CRASH_DAYS)]  # with slow and with fast finality
+        yield f"seed {seed} on {day}", SolvencyRun(seed, rule_set, crash_day(day))
+        yield f"seed {seed}", UpgradeRun(seed, CONTROL)
+
+
+def _violations(seeds: range, rule_set: int) -> Counter[str]:
+    violated, counts = Counter[str](), Counter[str]()
+    for label, run in _runs(seeds, rule_set):
+        for name, detail in run.play().items():
+            violated[name] += 1
+            sys.stderr.write(f"rule set {rule_set}, {label}: {name}: {detail}\n")
+        counts.update("deleveraged" if it.task.pool else "liquidated" for it in run.net.awards)
+        counts.update(runs=1, views=run.net.view_number)
+    for name, count in sorted(counts.items()):
+        figure(f"campaign.rules_{rule_set}.{name}", count, "times")
+    return violated
+
+
+def main(count: int = SEEDS, first: int = 0) -> None:
+    """Print how many runs violate each property."""
+    seeds, newest = range(first, first + count), RULE_SETS[-1]
+    violated = _violations(seeds, newest)
+    for name in (*PROPERTIES, "rule change"):
+        at_most(
+            f"campaign.rules_{newest}.{name.replace(' ', '_')}", violated[name], "violations", 0
+        )
+    violated = _violations(seeds[: count // 3], CONTROL)
+    for name in PROPERTIES if count >= SEEDS else ():
+        at_least(f"campaign.rules_3.{name.replace(' ', '_')}", violated[name], "violations", 1)
+
+
+if __name__ == "__main__":
+    main(*map(int, sys.argv[1:]))

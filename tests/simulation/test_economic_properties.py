@@ -1,0 +1,43 @@
+"""A few seeds of the economic properties, which `scripts/bench campaign` checks whole."""
+
+import pytest
+
+from keeper.settings.rules import RULE_SETS
+from tests.support.campaign_economy import SLOW_S, SMALL
+from tests.support.campaign_paths import CRASH_DAYS, crash_day, through
+from tests.support.campaign_solvency import SolvencyRun, UpgradeRun
+from tests.support.campaign_waiting import WaitingRun
+from tests.support.contracts import USD
+
+NEWEST = RULE_SETS[-1]
+
+
+def test_a_hedge_at_a_tiny_pool_takes_other_lenders_money_under_rule_set_3_only():
+    rise = through([3_400], SLOW_S)
+    assert set(SolvencyRun(0, 3, rise).play()) == {"pool value", "no subsidy"}
+    run = SolvencyRun(0, NEWEST, rise)
+    assert not run.play()
+    assert any(award.task.pool for award in run.net.awards)
+
+
+def test_a_pool_is_worth_its_tokens_after_jumps_that_it_cannot_pay():
+    run = SolvencyRun(11, NEWEST)
+    assert not run.play()
+    assert run.net.read(SMALL, "realised", run.net.pool_id(SMALL)) < -run.lent[SMALL] * USD
+
+
+@pytest.mark.parametrize("seed", [5])
+def test_a_lender_waits_without_pay_under_rule_set_3_only(seed):
+    assert set(WaitingRun(seed, 3).play()) == {"paid to wait"}
+    run = WaitingRun(seed, NEWEST)
+    assert not run.play()
+    assert run.rate
+
+
+def test_the_change_of_rules_liquidates_nobody_at_solvent_pools():
+    assert not UpgradeRun(2, 3).play()
+
+
+@pytest.mark.long
+def test_pools_are_worth_their_tokens_after_a_real_crash():
+    assert not SolvencyRun(1, NEWEST, crash_day(CRASH_DAYS[0])).play()
