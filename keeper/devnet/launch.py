@@ -99,7 +99,7 @@ async def run_cluster(
     hourly: int = HOURLY_LIMIT_UUSD,
     sections: str = "",
     playground: bool = False,
-    previous: bool = False,
+    previous: previous_release.Release | None = None,
     loans: Mapping[str, int] | None = None,
     strategies: Sequence[Strategy] = (),
     adjust: Callable[[Parameters], Parameters] | None = None,
@@ -125,7 +125,7 @@ async def run_cluster(
         hourly: µUSD of a token that a vault releases per hour without delay.
         sections: extra settings for the first keeper.
         playground: run a bridge between the chains, and let every keeper fill cross-chain orders.
-        previous: found the network with the contracts and rules of the previous release.
+        previous: found the network with the contracts and rules of this earlier release.
         loans: add Aave v3 with these loans (lending.py), and let every keeper bid for duties.
         strategies: different policies for the keepers.
         adjust: changes the devnet's parameters.
@@ -183,6 +183,8 @@ async def run_cluster(
         await cluster.skip_finality()
         async with trio.open_nursery() as nursery:
             for keeper in cluster.keepers:
+                if previous and previous.program:
+                    keeper.command = [str(previous.program)]
                 nursery.start_soon(keeper.start)
         announce("generating the group key")
         await _register_first_committee(cluster)
@@ -214,7 +216,7 @@ async def deploy(
     tick_ms: int = TICK_MS,
     coins: Sequence[Litecoind] = (),
     hourly: int = HOURLY_LIMIT_UUSD,
-    previous: bool = False,
+    previous: previous_release.Release | None = None,
     adjust: Callable[[Parameters], Parameters] | None = None,
 ) -> Cluster:
     """Deploy a network's contracts and write its descriptor; see `run_cluster` for the options.
@@ -255,7 +257,7 @@ async def deploy(
         )
     ]
     specs = await gather(deployments)
-    if previous:
+    if previous and previous.has_older_contracts:
         redeploy = partial(previous_release.redeploy, network=network, parameters=parameters)
         specs = await gather(
             [partial(redeploy, wallets[it.id], chain=it, hub=it.id == hub) for it in specs]
@@ -276,7 +278,7 @@ async def deploy(
         tuple(specs),
         parameters.encode(),
         keepers,
-        rule_set=previous_release.RULE_SET if previous else RULE_SETS[-1],
+        rule_set=previous.rule_set if previous else RULE_SETS[-1],
         generation=GENERATION_2,  # the current contracts, which measure time in seconds
     )
     public = spec.to_json() | {"rpc": {str(chain): [node.url] for chain, node in anvils.items()}}

@@ -1,5 +1,6 @@
-"""Deploy contract version 3 as release 0.2.0 did, so that a scenario can upgrade from it.
+"""Found a network as an earlier release did, so that a scenario can upgrade from it.
 
+Release 0.3.0 has the current contracts. Release 0.2.0 has contract version 3, and
 `previous_release.json` has the creation code of the contracts that have changed since. That release
 used plain CREATE, bound the contracts in later transactions, and published no arguments.
 """
@@ -8,6 +9,7 @@ import json
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from importlib.resources import files
+from pathlib import Path
 
 from keeper.contracts import artifact, deploy_data, encode_call
 from keeper.devnet.batch_sender import BatchSender
@@ -22,7 +24,17 @@ from keeper.settings.network import ChainSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.transactions.calls import BatchCall, contract_address
 
-RULE_SET = 2
+
+@dataclass(frozen=True, slots=True)
+class Release:
+    """An earlier release. Without its `keeper` program, this release's keepers run its rules."""
+
+    rule_set: int
+    has_older_contracts: bool = False
+    program: Path | None = None
+
+
+RELEASES = {"0.2.0": Release(2, has_older_contracts=True), "0.3.0": Release(3)}
 
 
 def creation_code(name: str) -> bytes:

@@ -56,6 +56,20 @@ def up(folder: Path, *arguments: str) -> tuple[int, dict[str, Any]]:
     return done.returncode, last["report"]
 
 
+def keeper_of(commit: str, folder: Path) -> Path:
+    """Return a `keeper` program that runs the code of a commit."""
+    code = subprocess.check_output(
+        ["git", "archive", commit, "keeper", "p2p", "policies"], cwd=ROOT
+    )
+    subprocess.run(["tar", "x"], input=code, cwd=folder, check=True)
+    program = folder / "old-keeper"
+    program.write_text(
+        f'#!/bin/sh\ncd "{folder}" && PYTHONPATH=$PWD exec "{sys.executable}" -m keeper "$@"\n'
+    )
+    program.chmod(0o755)
+    return program
+
+
 def left_behind(folder: Path) -> list[str]:
     """Return command lines of processes that still work in the devnet's folder or its chains."""
     control = json.loads((folder / "devnet.json").read_text())
@@ -187,10 +201,17 @@ def test_a_standby_keeper_saves_a_loan_without_holding_its_owners_funds(tmp_path
 
 
 @pytest.mark.long
-def test_a_vault_upgrade_preserves_every_balance(tmp_path: Path) -> None:
-    status, report = up(tmp_path / "net", "--scenario", "upgrade")
+@pytest.mark.parametrize(
+    ("release", "commit", "rule_sets"), [("0.2.0", "", [2, 3, 4]), ("0.3.0", "5e8cc6d6", [3, 4])]
+)
+def test_an_upgrade_preserves_every_position_and_balance(
+    tmp_path: Path, release: str, commit: str, rule_sets: list[int]
+) -> None:
+    old = ["--old-keeper", str(keeper_of(commit, tmp_path))] if commit else []
+    status, report = up(tmp_path / "net", "--scenario", "upgrade", "--from-release", release, *old)
     assert (status, report["failed"]) == (0, [])
-    assert report["rule_sets"] == [2, 3, 4]
+    assert (report["rule_sets"], report["keepers_upgraded"]) == (rule_sets, 4 if commit else 0)
+    assert (report["positions_kept"], report["positions_changed"]) == (60, 0)
     assert report["owned_otherwise"] == report["left_in_old_vaults"] == 0
     assert report["owned_alike"] > 24
     assert report["equities_while_moving"] == 1

@@ -7,9 +7,11 @@ commands find the running devnet.
 """
 
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from difflib import get_close_matches
 from functools import partial
 from pathlib import Path
+from shutil import which
 from typing import Annotated, Any
 
 import trio
@@ -40,6 +42,7 @@ from keeper.devnet.feeds import (
 from keeper.devnet.flaky_rpc.profile import PROFILE_SETS, load_profiles
 from keeper.devnet.launch import TICK_MS, run_cluster
 from keeper.devnet.litecoind import MAX_HISTORY
+from keeper.devnet.previous_release import RELEASES, Release
 from keeper.devnet.progress import Progress
 from keeper.devnet.scenarios import (
     arena,
@@ -76,7 +79,7 @@ SCENARIOS = {
     "crash-night": "a guarded loan survives the crash day of --prices, with a lagging endpoint, a"
     " quota error and a gas spike",
     "protect": "two keepers that hold only gas save a loan with its owner's orders; one is killed",
-    "upgrade": "a network of 0.2.0 gets new rules and vaults, and keeps every balance",
+    "upgrade": "an older network gets new rules and vaults, and keeps every position and balance",
     "bitcoin": "UTXO collateral backs a position, pays its loss, and the rest is withdrawn",
     "neutral": "a policy keeps a long and a short on two venues balanced; an account without the"
     " policy is liquidated",
@@ -192,6 +195,21 @@ def up(
             whole=False,
         ),
     ] = 0,
+    from_release: Annotated[
+        str,
+        typer.Option(
+            metavar="VERSION",
+            help="The scenario upgrade starts with the contracts and rules of this release: "
+            + " or ".join(RELEASES)
+            + ".",
+        ),
+    ] = "0.3.0",
+    old_keeper: Annotated[
+        Path | None,
+        typer.Option(
+            help="The `keeper` program of that release, which the keepers run until they upgrade."
+        ),
+    ] = None,
     keep: Annotated[
         bool,
         typer.Option(help="Keep running until Ctrl-C, with a bridge, fillers and funded pools."),
@@ -227,6 +245,9 @@ def up(
             )
     if duration and (keep or scenario != "arena"):
         raise ConfigError("only the scenario arena without --keep has one", where="--duration")
+    if scenario != "upgrade" and (old_keeper or was_given(context, "from_release")):
+        raise ConfigError("--from-release and --old-keeper need --scenario upgrade")
+    previous = _release(from_release, old_keeper) if scenario == "upgrade" else None
     if scenario == "arena" and not was_given(context, "tick"):
         tick = arena.TICK_S
     fixed = {name: context.params[name] for name in FIXED_OPTIONS} | {"tick": tick}
@@ -325,7 +346,7 @@ def up(
                     sections=hedging_policy.SECTIONS if scenario == "neutral" else "",
                     hourly=upgrade.HOURLY_LIMIT if scenario == "upgrade" else HOURLY_LIMIT_UUSD,
                     playground=keep or is_arena or scenario == "orders",
-                    previous=scenario == "upgrade",
+                    previous=previous,
                     loans=standby.LOANS if scenario == "standby" else loans, saves=saves,
                 )  # fmt: skip
                 if is_arena:
@@ -359,6 +380,17 @@ def up(
         if exit_status == 1:
             raise typer.Exit(1)  # inside the block, so that the logs are kept
     raise typer.Exit(exit_status)
+
+
+def _release(version: str, program: Path | None) -> Release:
+    """Return the release from which the scenario upgrade starts."""
+    if version not in RELEASES:
+        remedy = "choose " + " or ".join(RELEASES)
+        raise ConfigError(f"cannot start from {version!r}", where="--from-release", remedy=remedy)
+    if program and not which(program.absolute()):
+        remedy = "name .venv/bin/keeper in a checkout of that release"
+        raise ConfigError(f"{program} is not a program", where="--old-keeper", remedy=remedy)
+    return replace(RELEASES[version], program=program and program.absolute())
 
 
 def _continue(

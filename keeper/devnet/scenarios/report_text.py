@@ -124,6 +124,9 @@ _LIQUIDATION: Lines = {
 }
 _UPGRADE: Lines = {
     "rule_sets": ("Rule sets", lambda numbers: ", then ".join(map(str, numbers))),
+    "keepers_upgraded": ("Keepers that ran the old program", _number),
+    "positions_kept": ("Positions preserved", _number),
+    "positions_changed": ("Positions changed", _number),
     "owned_alike": ("Balances preserved", _number),
     "owned_otherwise": ("Balances changed", _number),
     "left_in_old_vaults": ("Left in the old vaults", lambda units: count(units, "base unit")),

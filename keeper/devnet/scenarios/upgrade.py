@@ -1,6 +1,6 @@
-"""Scenario: a network of 0.2.0 gets the newest rules and new vaults, and no balance changes.
+"""Scenario: an older network gets the newest rules and new vaults, and no balance changes.
 
-contract version 3 and rule set 2: positions are open ─▶ the next rule set is announced and begins
+positions are open ─▶ keepers upgrade ─▶ each later rule set begins, and closes no position
    a large withdrawal is queued, one request is refused
    new vaults ─▶ guards ─▶ votes ─▶ delay ─▶ keepers move every balance while one chain is halted
    total equity is the same in every view, and every account owns the same afterwards
@@ -30,12 +30,11 @@ from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import read_chains, read_store
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.scenarios.liquidation import MARKET, Announce, Options, until
+from keeper.devnet.scenarios.rule_change import change_release
 from keeper.devnet.traders import USD, Trader, TraderActions, make_trader, make_traders
 from keeper.network.deploy.contract_calls import bulk_view, transaction, view
 from keeper.network.deploy.contracts import deploy_successor
 from keeper.settings.network import ChainSpec
-from keeper.settings.rules import RULE_SETS
-from keeper.snapshot import governance
 from p2p.consensus.quorum import quorum
 
 HOURLY_LIMIT = 300_000 * USD
@@ -83,18 +82,19 @@ async def _play(
         TraderActions(cluster, [*traders, saver]),
     )
     await liquidation.take_positions(cluster, actions, all_traders, options, announce)
-    rule_sets = await _change_rules(cluster, announce)
-    announce("a large withdrawal is queued, and one that would leave too little margin is refused")
-    await all_traders.request_withdrawals([saver], WITHDRAWAL_PPM)
-    await all_traders.request_withdrawals(traders[:1], PPM)
-    await until("a queued withdrawal", partial(_has_queued_decision, cluster), 60)
     await liquidation.wait_until_idle(cluster, "everything cleared", 60)
     # A payout changes balances, so the trading fees are paid out before the comparison starts.
     await until("the payout of the members' fees", partial(_fees_paid, cluster), 90)
     await liquidation.wait_until_idle(cluster, "the payout in a final view", 60)
-
     old = {spec.id: spec.vault for spec in cluster.contracts}
     before = await _read_holdings(cluster, [old], all_traders.traders)
+
+    release = await change_release(cluster, announce)
+    announce("a large withdrawal is queued, and one that would leave too little margin is refused")
+    await all_traders.request_withdrawals([saver], WITHDRAWAL_PPM)
+    await all_traders.request_withdrawals(traders[:1], PPM)
+    await until("a queued withdrawal", partial(_has_queued_decision, cluster), 60)
+    await liquidation.wait_until_idle(cluster, "the withdrawal in a final view", 60)
     first = await _view(cluster)
     new = await _hand_over(cluster, announce)
     await until("the keepers' move of the balances", partial(_only_dust, cluster), 90)
@@ -122,7 +122,7 @@ async def _play(
         if before.by_account.get(place, 0) != after.by_account.get(place, 0)
     ]
     report |= {
-        "rule_sets": rule_sets,
+        **release,
         "owned_alike": len(places) - len(changed),
         "owned_otherwise": len(changed),
         "left_in_old_vaults": sum(after.vaults[place] for place in old.items()),
@@ -135,8 +135,9 @@ async def _play(
 
 
 def _failed(report: Mapping[str, Any]) -> list[str]:
-    """Return the assertions about the change of vaults that do not hold."""
+    """Return the assertions about the changes of rules and vaults that do not hold."""
     checks = {
+        "the new rules closed no position": not report["positions_changed"],
         "every account's holdings are unchanged": report["owned_otherwise"]
         == 0
         < report["owned_alike"],
@@ -144,29 +145,6 @@ def _failed(report: Mapping[str, Any]) -> list[str]:
         "each unit counted once in every view": report["equities_while_moving"] == 1,
     }
     return [name for name, holds in checks.items() if not holds]
-
-
-async def _change_rules(cluster: Cluster, announce: Announce) -> list[int]:
-    """Announce each later rule set and wait until it is in force; return all that were."""
-    rule_sets, hub = (
-        [number for number in RULE_SETS if number >= cluster.spec.rule_set],
-        cluster.spec.hub,
-    )
-    breaker = cluster.spec.chain(hub).contract("Breaker")
-    for number in rule_sets[1:]:
-        announce(f"the governor announces rule set {number}, and a new committee takes it up")
-        proposal = governance.announcement(number, due=0)
-        await cluster.wallets[hub].send(
-            transaction("Breaker", breaker, "propose_parameters", proposal)
-        )
-        await cluster.wait(f"rule set {number}", partial(_seal_under, number), 180)
-    return rule_sets
-
-
-def _seal_under(rule_set: int, seen: liquidation.KeeperStatuses) -> bool:
-    return liquidation.all_sealed(seen) and all(
-        s.get("rule_set") == rule_set for s in seen.values()
-    )
 
 
 async def _view(cluster: Cluster) -> int:
