@@ -17,6 +17,8 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
+import numpy as np
+
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts.records.ledger import Key, LossLedger
@@ -24,7 +26,7 @@ from keeper.contracts.records.pool import BorrowingIndex
 from keeper.contracts.records.positions import pool_account
 from keeper.margin.book import Book
 from keeper.margin.borrowing import RateCurve, borrowing_fee, utilization_ppm
-from keeper.margin.columns import LEG_NOTIONAL
+from keeper.margin.columns import LEG_NOTIONAL, sum_by
 from keeper.margin.positions import Ints
 from keeper.snapshot.decisions import Context
 
@@ -89,7 +91,7 @@ def _repriced(
     """Return the index with the rate and the yield that follow from a pool's use."""
     book, utilization = context.book, utilization_ppm(use.reserved, use.capacity)
     rate = RateCurve.of(context.parameters.clearing).rate_ppm(utilization)
-    notional = sum(book.sum_by_key(LEG_NOTIONAL, _positions(book, chain)).values()) if rate else 0
+    notional = _total_notional(book, chain) if rate else 0
     earned = rate * notional // use.value if use.value >= PPM else 0
     return replace(
         index, rate_ppm=rate, yield_ppm=earned, reserved=use.reserved, capacity=use.capacity
@@ -104,6 +106,13 @@ def _positions(book: Book, chain: ChainId) -> Ints:
     )
 
 
+def _total_notional(book: Book, chain: ChainId) -> int:
+    """Return the sum of `_notional` over all accounts, while no price is in doubt."""
+    legs = _positions(book, chain)
+    values = np.maximum(book.columns.legs[LEG_NOTIONAL][legs], abs(book.positions.rows[2][legs]))
+    return sum_by(np.zeros_like(legs), values, 1)[0]
+
+
 def _next_accounts(book: Book, chain: ChainId, after: bytes) -> list[bytes]:
     """Return the first `MAX_CHARGED` accounts after an id that have a position at a venue."""
     first = bisect_right(book.accounts, after)
@@ -114,7 +123,8 @@ def _next_accounts(book: Book, chain: ChainId, after: bytes) -> list[bytes]:
 def _notional(context: Context, chain: ChainId, account: bytes) -> int:
     """Return the value of an account's positions at a venue, µUSD.
 
-    A position whose price is missing or disputed counts at its entry cost.
+    Each counts at least at its entry cost, because lenders cannot withdraw a long's open loss
+    either. It counts at only that cost while its price is missing or disputed.
     """
     total = 0
     for leg in context.legs[account]:
@@ -123,5 +133,5 @@ def _notional(context: Context, chain: ChainId, account: bytes) -> int:
             if rate is None or context.is_disputed(leg.market):
                 total += abs(leg.quote)
             else:
-                total += ceil_div(abs(leg.size) * rate.price, rate.divisor)
+                total += max(abs(leg.quote), ceil_div(abs(leg.size) * rate.price, rate.divisor))
     return total

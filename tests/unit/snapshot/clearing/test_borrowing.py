@@ -144,10 +144,11 @@ def test_a_lender_keeps_earning_on_the_part_that_is_a_traders_open_loss():
     env.request_pool(LENA, part=10**6)
     run(env, views=24)
     assert (env.balance(LENA, A), ledger(env).borrowing[B].rate_ppm) == (50_000 * USD, 600_000)
+    assert ledger(env).borrowing[B].yield_ppm == 600_000 * 20_000 // 5_000  # on the entry cost
     run(env, HOUR_S)
     env.close(ALICE)
     run(env, views=24)
-    assert env.balance(LENA, A) - 55_000 * USD == pytest.approx(0.75 * HOURLY, rel=0.01)
+    assert env.balance(LENA, A) - 55_000 * USD == pytest.approx(HOURLY, rel=0.01)
     assert not ledger(env).pool_shares[B].lenders
 
 
