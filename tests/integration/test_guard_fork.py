@@ -128,7 +128,7 @@ async def test_signed_orders_cross_across_for_two_loans_and_fail_without_gas(
     report = await origins.rehearse(status=1)
     worst = min(report["loans"], key=lambda loan: loan["lowest_health_ppm"])
     assert worst["lowest_health_ppm"] < 1_000_000
-    assert "gas" in worst["reason"]
+    assert "to send the transfer, and has 0" in worst["reason"]
 
 
 @pytest.mark.long

@@ -95,7 +95,9 @@ async def rehearse(
             if option.name not in _WITHOUT_FORK and source and source.name != "DEFAULT":
                 raise ConfigError("this option needs --fork", where=option.opts[0])
         raise typer.Exit(0 if await _simulate(guard, address, venue, as_json=as_json) else 1)
-    from keeper.devnet.drill.guard.run import ForkRequest, rehearse_on_forks  # loads the node
+    # The other commands start sooner without these.
+    from keeper.devnet.drill.guard.run import ForkRequest, rehearse_on_forks
+    from keeper.node.keyless import KeylessNode
 
     owner = parse_address_option(address, "ADDRESS")
     settings = AccountOptions((), floor, target, daily_limit)
@@ -105,7 +107,7 @@ async def rehearse(
     paying = parse_address_option(payer, "--payer") if payer else b""
     plan = partial(_plan, owner, venue, settings, edit, paying)
     planned |= any((funds, sell, stop_loss, payer, floor, target, daily_limit))
-    request = ForkRequest(owner, plan, planned, venue, fall or 0)
+    request = ForkRequest(owner, plan, KeylessNode, planned, venue, fall or 0)
     configure_command_logs(("keeper.",))
     with trio.CancelScope() as scope:
         running_command.get().nursery.start_soon(_cancel_at_signal, scope)

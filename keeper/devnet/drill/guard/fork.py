@@ -14,6 +14,7 @@ from typing import Any
 import trio
 
 from keeper.bridges.port import BridgeCall
+from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.codec import to_hex
 from keeper.chain.rpc import Request, RpcError
 from keeper.common.abi import calldata
@@ -28,12 +29,12 @@ from keeper.devnet.drill.guard.gateway import ForkGateway
 from keeper.devnet.flaky_rpc.provider import serve
 from keeper.devnet.reaper import RegisterChild
 from keeper.transactions.session import Session
-from keeper.transactions.signer import Sender, UnsignedTransaction, unsigned_of, with_signature
+from keeper.transactions.signer import unsigned_of
 
 BLOCK_MS = 1_000
 """Anvil copies its state for each block, so faster blocks would need much memory."""
-_NO_SIGNATURE = bytes(64) + bytes([27])
-"""r and s are zero, which ECDSA forbids."""
+REQUEST_TIMEOUT_S = 120.0
+"""A fork answers only after it has fetched each new slot, within the endpoint's rate limit."""
 _FIRST_BLOCKS = 8
 """After this many blocks, the fee history and the finalized block are the fork's own."""
 _SPARE_WEI = 10**24
@@ -41,14 +42,6 @@ _FLAGS = (
     "--no-rate-limit", "--no-storage-caching", "--no-cors", "--auto-impersonate",
     "--disable-min-priority-fee", "--timeout", "300000",
 )  # fmt: skip
-
-
-class KeylessSender(Sender):
-    """An account whose transactions only a `KeylessFork` accepts."""
-
-    async def signed(self, transaction: UnsignedTransaction) -> tuple[bytes, bytes]:
-        """Return the hash and the bytes of the transaction, without a signature."""
-        return with_signature(transaction, _NO_SIGNATURE)
 
 
 class KeylessFork:
@@ -61,6 +54,12 @@ class KeylessFork:
         """The keeper's raw transactions by their hashes."""
         self._anvil_hashes: dict[str, str] = {}
         self._lock = trio.StrictFIFOLock()
+
+    def client(self) -> EvmChain:
+        """Return a new client, as a standalone keeper has it."""
+        return EvmChain(
+            self.chain, [self], attempt_s=REQUEST_TIMEOUT_S, failover=True, trust_headers=True
+        )
 
     async def run(self) -> None:
         """Do nothing, because anvil owns the connection."""

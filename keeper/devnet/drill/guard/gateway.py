@@ -26,7 +26,7 @@ _WINDOW_CODE = (
     + "".join(f"60{at:02x}600035015461{32 * at:04x}52" for at in range(_WINDOW))
     + f"61{32 * _WINDOW:04x}6000f3"
 )
-_LOCAL_ANSWERS = {
+_LOCAL_ANSWERS: dict[str, object] = {
     "eth_getTransactionCount": "0x0",
     "eth_gasPrice": "0x0",
     "eth_getLogs": [],
@@ -100,7 +100,8 @@ class ForkGateway:
                 return await self._slot(params[0].lower(), int(params[1], 16))
             case _ if method in _LOCAL_ANSWERS:
                 return _LOCAL_ANSWERS[method]
-        raise NotImplementedError(method)
+            case _:
+                raise NotImplementedError(method)
 
     async def _slot(self, address: str, slot: int) -> str:
         if (address, slot) not in self._slots and self._has_overrides:

@@ -1,39 +1,26 @@
-"""Make the temporary home of a rehearsal, and the node that runs in it.
+"""Make the temporary home of a rehearsal.
 
 Only listed settings and records are copied, so a setting of a later release stays out until it is
 listed. The copy has no key, endpoint, relay, notification, heartbeat, exchange or policy.
 """
 
-import secrets
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 from typing import Any
 
-import tomlkit
-
-from keeper.chain.evm.client import EvmChain
 from keeper.common.units import ChainId
 from keeper.devnet.chains import free_port
-from keeper.devnet.drill.guard.fork import KeylessFork, KeylessSender
 from keeper.guard.loans.protocols import BUILT_IN
 from keeper.guard.rescue import RescueState
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.wiring import open_store
-from keeper.node.standalone import StandaloneNode
 from keeper.settings.config import Config
-from keeper.settings.home import write_settings
-from keeper.settings.keys import Keys
-from keeper.settings.sections import Address, SignerSection
-from keeper.transactions.request import SenderRole
+from keeper.settings.editing import change_settings
 from keeper.transactions.session import Session
-from keeper.transactions.signer import Sender
 
 NOWHERE = "http://unused.invalid"
 """Stands where the settings require a URL that nothing requests."""
-REQUEST_TIMEOUT_S = 120.0
-"""A fork answers only after it has fetched each new slot, within the endpoint's rate limit."""
 _VENUE_KEYS = frozenset({
     "kind", "chain", "pool", "data", "oracle", "coin", "tokens", "sales", "router", "quoter",
     "morpho", "blue", "dollar",
@@ -110,7 +97,8 @@ class CopiedHome(GuardContext):
     def __init__(
         self, folder: Path, settings: Mapping[str, Any], session: Session, keeper: bytes
     ) -> None:
-        write_settings(folder / "keeper.toml", tomlkit.dumps(settings))
+        (folder / "keeper.toml").write_text("")
+        change_settings(folder, settings)
         super().__init__(folder, lambda _: session)
         self._keeper = keeper
 
@@ -118,26 +106,3 @@ class CopiedHome(GuardContext):
     def address(self) -> bytes:
         """The guard's account in the original home."""
         return self._keeper
-
-
-class ForkedNode(StandaloneNode):
-    """The node of `keeper run`, whose chains are forks and whose guard has no key."""
-
-    def __init__(self, home: CopiedHome, forks: Mapping[ChainId, KeylessFork]) -> None:
-        self._forks, self._keeper = forks, home.address
-        signer = SignerSection(NOWHERE, {SenderRole.SETTLEMENT.value: Address(home.address)})
-        super().__init__(home.settings, Keys(secrets.token_bytes(32), bytes(32), signer))
-
-    def _evm_chain(self, chain: ChainId, *, failover: bool = False) -> EvmChain:
-        return fork_client(self._forks[chain])
-
-    def _senders(self) -> Mapping[tuple[ChainId, SenderRole], Callable[[], Sender]]:
-        sender = partial(KeylessSender, self._keeper)
-        return {(chain, SenderRole.SETTLEMENT): sender for chain in self._forks}
-
-
-def fork_client(fork: KeylessFork) -> EvmChain:
-    """Return a standalone keeper's client of a fork."""
-    return EvmChain(
-        fork.chain, [fork], attempt_s=REQUEST_TIMEOUT_S, failover=True, trust_headers=True
-    )

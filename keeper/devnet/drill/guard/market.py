@@ -11,7 +11,7 @@ from keeper.common.units import ChainId
 from keeper.devnet.drill.guard.crash import Crash
 from keeper.devnet.drill.guard.fork import KeylessFork
 from keeper.devnet.drill.guard.holdings import ForkHoldings, Units, WatchedBalance
-from keeper.devnet.drill.guard.home import CopiedHome, fork_client
+from keeper.devnet.drill.guard.home import CopiedHome
 from keeper.devnet.drill.guard.prices import ForkPrices
 from keeper.guard.market import read_position
 from keeper.guard.orders.model import Order, ProtectionOrder, Source
@@ -31,7 +31,7 @@ class ForkMarket:
         self.held_at_start = Units()
         self.crash, self.fall_ppm = Crash({}, {}), 0
         self._prices = ForkPrices(forks, self.crash)
-        self._clients = {chain: fork_client(fork) for chain, fork in forks.items()}
+        self._clients = {chain: fork.client() for chain, fork in forks.items()}
         self._native_prices: dict[str, int] = {}
         self._oracles: dict[ChainId, set[bytes]] = defaultdict(set)
         self._swaps: dict[str, set[bytes]] = defaultdict(set)

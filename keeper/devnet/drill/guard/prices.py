@@ -31,7 +31,7 @@ _PRICE_BITS, _TICK_BITS = 160, 24
 
 
 @dataclass(frozen=True, slots=True)
-class _Quote:
+class _MovedPrice:
     """The price of the token `base` in the token `unit` (dollars if empty), and how to scale it."""
 
     base: str
@@ -44,7 +44,7 @@ class ForkPrices:
 
     def __init__(self, forks: Mapping[ChainId, KeylessFork], crash: Crash) -> None:
         self._forks, self._crash = forks, crash
-        self._quotes: dict[ChainId, list[_Quote]] = defaultdict(list)
+        self._quotes: dict[ChainId, list[_MovedPrice]] = defaultdict(list)
 
     async def move(self, fall_ppm: int) -> None:
         """Set all prices to those at a point of the crash."""
@@ -68,7 +68,7 @@ class ForkPrices:
                 changes = _constant(
                     source, price, slot_change(oracle, slot, int.from_bytes(source))
                 )
-                self._quotes[chain].append(_Quote(symbol, "", changes))
+                self._quotes[chain].append(_MovedPrice(symbol, "", changes))
 
     async def add_market(self, chain: ChainId, blue: bytes, market_id: bytes) -> None:
         """Add the oracle of a market of Morpho Blue."""
@@ -77,7 +77,7 @@ class ForkPrices:
         loan, collateral, oracle = (params[at + 12 : at + 32] for at in (0, 32, 64))
         symbols = await symbol_of(fork, collateral), await symbol_of(fork, loan)
         price = await fork.number(oracle, "price()")
-        self._quotes[chain].append(_Quote(*symbols, _constant(oracle, price)))
+        self._quotes[chain].append(_MovedPrice(*symbols, _constant(oracle, price)))
 
     async def add_pools(self, chain: ChainId, router: bytes, tokens: Collection[bytes]) -> None:
         """Add the pools between some tokens and the tokens that their swaps may pass through."""
@@ -92,7 +92,9 @@ class ForkPrices:
                 )
                 if any(pool) and (slot := await fork.slot(pool[12:], 0)):
                     changes = _pool_price(pool[12:], slot)
-                    self._quotes[chain].append(_Quote(symbols[first], symbols[second], changes))
+                    self._quotes[chain].append(
+                        _MovedPrice(symbols[first], symbols[second], changes)
+                    )
 
 
 async def symbol_of(fork: KeylessFork, token: bytes) -> str:

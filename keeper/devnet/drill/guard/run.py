@@ -1,15 +1,17 @@
 """Run one rehearsal: plan on the real chains, fork them, grant the orders there, and crash."""
 
 import tempfile
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any, Protocol
 
 import trio
 
 from keeper.bridges.settings import bridges_of_home
+from keeper.chain.evm.client import EvmChain
 from keeper.common.background import background_tasks
 from keeper.common.chain_facts import GWEI
 from keeper.common.errors import ConfigError, FlowkeeperError
@@ -21,7 +23,6 @@ from keeper.devnet.drill.guard.fork import KeylessFork, open_fork
 from keeper.devnet.drill.guard.gateway import ForkGateway
 from keeper.devnet.drill.guard.home import (
     CopiedHome,
-    ForkedNode,
     copied_settings,
     copy_records,
     left_out,
@@ -33,20 +34,32 @@ from keeper.devnet.drill.guard.report import ForkReport
 from keeper.devnet.reaper import run_reaper
 from keeper.guard.market import read_outputs
 from keeper.guard.rescue import GuardedAccount
+from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.difference import OrderPlan
 from keeper.guard.setup.text import order_title
+from keeper.settings.config import Config
 from keeper.transactions.session import Session
 from keeper.venues.tokens import balance_read
 
 
+class GuardingNode(Protocol):
+    """The keeper that runs on the forks."""
+
+    guard: Guard
+
+    async def run(self, *, task_status: Any = ...) -> None:
+        """Run until cancelled."""
+
+
 @dataclass(frozen=True, slots=True)
 class ForkRequest:
-    """The user's choices.
+    """The subject of a rehearsal.
 
     Args:
         owner: the borrower.
         plan: returns the orders that `keeper guard add` would have signed in a home.
+        node: builds the keeper from its settings, its guard's address and its chains.
         always_plans: whether to plan although the owner has orders or the guard has funds.
         venue: the loan whose liquidation price the crash must pass; empty for all.
         fall_ppm: where the crash ends instead, if not 0.
@@ -54,6 +67,7 @@ class ForkRequest:
 
     owner: bytes
     plan: Callable[[GuardContext], Awaitable[OrderPlan]]
+    node: Callable[[Config, bytes, Mapping[ChainId, EvmChain]], GuardingNode]
     always_plans: bool = False
     venue: str = ""
     fall_ppm: int = 0
@@ -123,7 +137,8 @@ async def _rehearse(
     await market.load()
     chosen = _chosen(home, list(market.start), request.venue)
     announce("starting the keeper")
-    play = CrashPlay(market, (node := ForkedNode(home, forks)).guard, announce)
+    node = request.node(home.settings, keeper, {at: fork.client() for at, fork in forks.items()})
+    play = CrashPlay(market, node.guard, announce)
     await nursery.start(node.run)
     await play.run(chosen, request.fall_ppm)
 
