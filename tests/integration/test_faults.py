@@ -22,9 +22,9 @@ SLICE = (
 )
 
 
-def harness(*options):
+def harness(*options, bench="faults"):
     """Return the JSON lines of a run without violations."""
-    command = [sys.executable, "-m", "scripts.benches.faults", *options]
+    command = [sys.executable, "-m", f"scripts.benches.{bench}", *options]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr[-6000:] + done.stdout
     return [json.loads(line) for line in done.stdout.splitlines()]
@@ -36,6 +36,11 @@ def test_a_bridged_rescue_survives_a_slice_of_the_sweep():
     assert figures["sweep_size"] > 1_000
     assert figures["sweep_faults_struck"] == figures["sweep_run"] >= len(SLICE)
     assert figures["sweep_false_green"] > 0, "the checker reads the keeper's pages"
+
+
+def test_the_guard_follows_two_lives_of_a_borrower():
+    figures = {row["name"]: row["value"] for row in harness("--seeds=0,1", bench="lives")}
+    assert all(figures[f"lives_{name}"] for name in ("rescues", "moved_loans", "advice_ended"))
 
 
 def test_the_gate_strikes_a_call_site_that_two_stories_share_only_once():
