@@ -9,7 +9,7 @@ from keeper.guard.discovery.search import unsearched
 from keeper.guard.formatting import approx_dollars, ratio
 from keeper.guard.orders.model import ZERO, ProtectionOrder
 from keeper.guard.setup import text
-from keeper.guard.setup.comparison import Change
+from keeper.guard.setup.comparison import OrderChange
 from keeper.guard.setup.difference import OrderPlan
 from keeper.guard.setup.facts import is_sale
 from keeper.guard.setup.outlook import Outlook, outlooks
@@ -110,7 +110,7 @@ def _general_terms(signer: str) -> text.Rows:
 
 
 def _warnings(plan: OrderPlan, *, has_changes: bool) -> list[str]:
-    clauses = [one.text for one in plan.differences if one.change is Change.CHOOSE]
+    clauses = [one.text for one in plan.differences if one.change is OrderChange.CHOOSE]
     if parts := unsearched(plan.facts.found.failures):
         clauses.append(f"not searched for funds: {', '.join(parts)}")
     if any(map(_swaps, plan.orders)):
