@@ -24,6 +24,8 @@ from keeper.guard.loans.trigger import TriggerRule, weighted_rule
 from keeper.guard.port import DisplayedLeg, FundingSource
 from keeper.guard.rescue import RescueMethod
 
+REPAID_PPM = 1_000 * PPM
+"""The health factor from which a loan counts as repaid. A repayment often leaves some interest."""
 CORRELATED_THRESHOLD_PPM = 900_000
 """The liquidation threshold from which collateral is taken to track its debt."""
 UNRELATED_GROUPS = frozenset({"", "ETH", "BTC"})

@@ -15,7 +15,7 @@ from keeper.guard.loans.gas_reserve import GasNeed
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import MINOR_DIVISOR, AccountPlan, PlannedAccount, Shortage, covered_fall
 from keeper.guard.port import NOT_SIMULATED, AccountState, RescueProgress
-from keeper.guard.position import Position
+from keeper.guard.position import REPAID_PPM, Position
 from keeper.guard.rescue import RescueMethod
 
 STALE_S = 15
@@ -162,7 +162,7 @@ def assess(
             reason += f"; it takes about {duration(pending.seconds)}, and a crash can be faster"
         if endangered and pending.method is RescueMethod.TRANSFER and pending.seconds <= SLOW_S:
             slow = now_s - pending.began_s > MAX_LATE_S
-    elif health >= NO_DEBT:
+    elif health >= (REPAID_PPM if isinstance(account.state, Position) else NO_DEBT):
         state, reason, shortage = ProtectionState.PROTECTED, decision.why, Shortage.NONE
     elif not live:
         state = ProtectionState.UNPROTECTED

@@ -3,22 +3,19 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from keeper.common.units import PPM, ChainId
+from keeper.common.units import ChainId
 from keeper.guard.discovery.funds import FoundFunds
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.orders.model import UNLIMITED, Loan, Order, ProtectionOrder, Source
-from keeper.guard.position import Position
+from keeper.guard.position import REPAID_PPM, Position
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.intent import Intent
 from keeper.guard.setup.routes import OrderRoute
 
-ENDED_PPM = 1_000 * PPM
-"""The health factor from which a loan counts as repaid. A repayment often leaves some interest."""
-
 
 def has_ended(position: Position) -> bool:
     """Return whether a loan is repaid."""
-    return not position.debts or position.health_ppm >= ENDED_PPM
+    return not position.debts or position.health_ppm >= REPAID_PPM
 
 
 def is_sale(order: Order) -> bool:

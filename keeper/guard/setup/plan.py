@@ -32,10 +32,9 @@ from keeper.guard.orders.model import (
     Source,
     Terms,
 )
-from keeper.guard.position import Position, TokenPosition, find_token
+from keeper.guard.position import REPAID_PPM, Position, TokenPosition, find_token
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.sale_cover import default_slippage_ppm
-from keeper.guard.setup.facts import ENDED_PPM
 from keeper.guard.setup.intent import AUTO_FUNDS
 from keeper.guard.setup.routes import OrderRoute
 
@@ -409,7 +408,7 @@ class OrderPlanner:
                 raise ConfigError(problem, where="--stop-loss", remedy=remedy)
             price = options.stop_loss.scaleb(debt.decimals - sold.decimals)
             order = replace(
-                order, action=OrderAction.CLOSE, below_ppm=ENDED_PPM, above_ppm=ANY_HEALTH,
+                order, action=OrderAction.CLOSE, below_ppm=REPAID_PPM, above_ppm=ANY_HEALTH,
                 stop_price=int(price * PRICE_SCALE),
             )  # fmt: skip
         return PlannedOrder(self.account, order, funds, debt, place_of(position))

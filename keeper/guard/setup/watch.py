@@ -48,6 +48,8 @@ UNSTEADY = Backoff(1, 600)
 """For readings that only a status causes, so that one which flaps stays cheap."""
 CONFIRM_S = 10.0
 """A stop loss is retired once all readings of this time have shown its loan as repaid."""
+TOLERATED_S = 120.0
+"""A search that fails for less than this still finds a new loan within the hour."""
 _BUSY = (ProtectionState.RESCUING, ProtectionState.OVERDUE, ProtectionState.UNKNOWN)
 
 
@@ -217,9 +219,12 @@ class IntentWatch:
         is_searched = math.isfinite(self._searches.idle_s) or not self._guard.owners
         yield (ok if is_searched else unknown)("unguarded")
         yield (ok if self._version else unknown)("orders")
-        failures = [self._searches.failure, *(a.reviews.failure for a in self._addresses.values())]
-        doctor = Remedy("Check the endpoints:", "keeper doctor")
-        yield check("unsearched", "", next(filter(None, failures), ""), doctor)
+        reads = [self._searches, *(address.reviews for address in self._addresses.values())]
+        cause = next((one.failure for one in reads if one.failing_s >= TOLERATED_S), "")
+        if cause or (is_searched and not any(one.failure for one in reads)):
+            yield check("unsearched", "", cause, Remedy("Check the endpoints:", "keeper doctor"))
+        else:
+            yield unknown("unsearched")
         for owner, statuses in self._latest.items():
             if address := self._addresses.get(owner):
                 yield from _unguarded_conditions(address, statuses)

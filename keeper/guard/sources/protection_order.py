@@ -32,15 +32,13 @@ from keeper.guard.orders.model import (
 )
 from keeper.guard.planner.cover import stop_text
 from keeper.guard.port import NOT_CHECKED, FundingSource, Phase, RescueProgress
-from keeper.guard.position import find_token, to_unwind
+from keeper.guard.position import REPAID_PPM, find_token, to_unwind
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.guard.sources.port import Debt, GuardedLoan, LendingReading, SourceOffer, SourceServices
 from keeper.guard.sources.signed_order import SignedOrders
 from keeper.guard.unwind.routes import lifetime_s, urgency_of
 from keeper.venues.underlyings import underlying_of
 
-REPAID_PPM = 1_000 * PPM
-"""From this health factor, a debt is the dust of a repayment, and a stop loss does not act."""
 MIN_CASH_DIVISOR = 100
 """A sale is unusable if the flash lenders hold less than this fraction of the debt."""
 MIN_FEE_PER_GAS_PPM = 1_500_000

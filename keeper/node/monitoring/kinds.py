@@ -81,13 +81,12 @@ _GUARD = {
         SOON, NOTE, "orders", "Orders differ from their loan.", "The orders suit the loan again",
         "A protected loan has ended or changed since its orders were signed.",
         "Run the alert's command, which signs and cancels only the difference.",
-        raise_after_s=30.0,
+        raise_after_s=20.0,
     ),
     "unsearched": AlertKind(
         SOON, NOTE, "unsearched", "New loans may go unnoticed.", "Loans are searched again",
-        "The search for a guarded address's loans or funds fails.",
+        "The search for a guarded address's loans or funds has failed for two minutes.",
         "Remove the cause that the alert names.",
-        raise_after_s=600.0,
     ),
     # The owner gets one message, when the rescue has worked.
     "rescuing": AlertKind(
