@@ -78,17 +78,20 @@ class LifeChecker:
     def check_safety(self) -> None:
         """Judge what the keeper has done since `accept_state`. No transfer may be under way."""
         price, lost, used = self._market.price, self._funds - self.funds(), 0.0
+        old, new = self._before[MORPHO], self._market.loan(MORPHO)
+        aid = (1 + 2 * MAX_COST) * (old.debt - new.debt + (new.ether - old.ether) * price)
         for venue, before in self._before.items():
             now, is_stopped = self._market.loan(venue), price <= self.stops.get(venue, 0)
             repaid, sold = before.debt - now.debt, (before.ether - now.ether) * price
             change = f"the loan at {venue} went from {before} to {now}"
-            if sold > 1:
+            # A deposit without debt can be the funds of an order for the other loan.
+            if sold > 1 and not (venue == AAVE and before.debt < 1 and sold <= aid):
                 is_due = is_stopped or (self.may_sell and before.health < SALE_TRIGGER)
                 require(is_due, "safety", f"collateral was sold: {change}")
-            if repaid > 1 and not is_stopped:
+            if max(repaid, -sold) > 1 and not is_stopped:
                 require(venue in self._unfinished, "safety", f"there was no danger, and {change}")
                 require(now.health < TARGET + 0.05, "safety", f"too much was repaid: {change}")
-            self.rescues += repaid > 1
+            self.rescues += max(repaid, -sold) > 1
             lost, used = lost + sold - repaid, used + max(repaid, sold)
         require(
             lost < MAX_COST * used + 20, "safety", f"${lost:,.0f} is lost in using ${used:,.0f}"
@@ -118,6 +121,7 @@ class LifeChecker:
             if not (self.may_sell or venue in self.stops)
         )
         usable = sum(self._market.funds(place, approved=True) for place in PLACES)
+        usable += self._market.approved_deposit()
         require(usable >= 0.99 * needed, "truth", f"{green} is protected by only ${usable:,.0f}")
 
     def check_rescue(self, venue: str) -> None:

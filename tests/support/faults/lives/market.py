@@ -227,6 +227,12 @@ class BorrowersMarket(Story):
             ether, debt, ether * self.price * THRESHOLDS[venue] / debt if debt else math.inf
         )
 
+    def approved_deposit(self) -> float:
+        """Return the dollars of ether at Aave that back no debt, and that `Protect` may take."""
+        loan, pair = self.loan(AAVE), (raw(self.owner), self._protect)
+        allowed = self.base.read(self._a_weth, "allowance(address,address)", *pair)[0] / ETHER
+        return 0 if loan.debt else min(loan.ether, allowed) * self.price
+
     def funds(self, place: str, *, approved: bool = False) -> float:
         """Return the dollars in a place, or the part that `Protect` may take. A share is $1."""
         (chain, token), owner = self._places[place], raw(self.owner)
