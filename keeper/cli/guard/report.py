@@ -152,8 +152,9 @@ def explanation(
         (
             "order",
             f"{order.name}: {approx_dollars(order.limit_left)} is left of today's limit, until"
-            f" {date_text(order.until)}"
-            + "".join(f"; {text}" for text in (order.unusable, order.condition) if text),
+            f" {date_text(order.until)} ({order.condition})"
+            + f"; {order.unusable}"
+            * bool(order.unusable),
         )
         for order in status.orders
     ]
