@@ -8,6 +8,7 @@ from typing import Any
 
 from keeper.chain.evm.client import EvmChain
 from keeper.common.errors import RemoteFault
+from keeper.common.units import ChainId
 from keeper.guard.discovery.search import (
     Section,
     known_name,
@@ -18,7 +19,7 @@ from keeper.guard.discovery.search import (
 )
 from keeper.guard.loans.protocols import lending_protocol
 from keeper.guard.market import LendingMarket, LendingProtocol, read_outputs
-from keeper.guard.position import Position
+from keeper.guard.position import REPAID_PPM, Position
 from keeper.transactions.session import Session
 from keeper.venues import morpho_api
 from keeper.venues.morpho_blue.calls import BORROW_TOPIC
@@ -38,12 +39,25 @@ class FoundLoans:
         return {venue: loan for (who, venue), loan in self.loans.items() if who == owner}
 
 
+@dataclass(slots=True)
+class SearchCache:
+    """The venues and markets that repeated searches with the same sections load only once.
+
+    Args:
+        venues: by chain, with the chain's time at which they were listed.
+        markets: by `--venue`.
+    """
+
+    venues: dict[ChainId, tuple[dict[str, Section], int]] = field(default_factory=dict)
+    markets: dict[str, LendingMarket] = field(default_factory=dict)
+
+
 async def find_loans(
     session: Session,
     sections: Mapping[str, Section],
     owners: Sequence[bytes],
     skipped: Collection[tuple[bytes, str]] = (),
-    markets: dict[str, LendingMarket] | None = None,
+    cache: SearchCache | None = None,
 ) -> FoundLoans:
     """Return some owners' loans. A market is read for all of them at once.
 
@@ -52,9 +66,9 @@ async def find_loans(
         sections: the configured venues.
         owners: the addresses.
         skipped: the (owner, venue) that need not be read.
-        markets: by venue, those of earlier searches, whose caches save requests. It is filled in.
+        cache: that of earlier searches. It is filled in.
     """
-    found, opened = FoundLoans(), {} if markets is None else markets
+    found, known = FoundLoans(), cache or SearchCache()
 
     async def search_venue(chain: EvmChain, name: str, row: Section, now_s: int) -> None:
         protocol = lending_protocol(str(row.get("kind")))
@@ -68,19 +82,22 @@ async def find_loans(
             if not asked:
                 continue
             with noting(found.failures, venue):
-                market = opened.setdefault(venue, protocol.open(spec, chain, market_id))
-                read = partial(_positions, market, asked, now_s)
+                market = known.markets.setdefault(venue, protocol.open(spec, chain, market_id))
+                read = partial(_positions, market, asked, known.venues[chain.id][1], now_s)
                 for position in await session.step(read, chain=chain.id):
                     if isinstance(position, str):
                         found.failures[venue] = position
                     elif position.debts:
                         found.loans[position.owner, venue] = position
+                    elif position.health_ppm < REPAID_PPM:
+                        found.failures[venue] = "a loan owes a token that was not listed"
 
     async def search(chain: EvmChain) -> None:
         head = await session.step(chain.head, chain=chain.id)  # a chain that is down is named once
-        for name, row in (
-            await session.read(chain.id, partial(venues_on, sections=sections))
-        ).items():
+        if chain.id not in known.venues:
+            venues = await session.read(chain.id, partial(venues_on, sections=sections))
+            known.venues[chain.id] = venues, head.timestamp
+        for name, row in known.venues[chain.id][0].items():
             with noting(found.failures, name):
                 await search_venue(chain, name, row, head.timestamp)
 
@@ -90,13 +107,14 @@ async def find_loans(
 
 
 async def _positions(
-    market: LendingMarket, owners: Sequence[bytes], now_s: int
+    market: LendingMarket, owners: Sequence[bytes], loaded_s: int, now_s: int
 ) -> list[Position | str]:
-    await market.refresh(owners, now_s)
+    """Read positions. With a constant `loaded_s`, a market reloads only what has changed."""
+    await market.refresh(owners, loaded_s)
     while True:
         outputs = await read_outputs(market.chain, market.reads(owners))
         positions = market.positions(owners, outputs, now_s)
-        if not await market.refresh(owners, now_s):
+        if not await market.refresh(owners, loaded_s):
             return positions
 
 

@@ -14,7 +14,7 @@ from keeper.guard.discovery.loans import find_loans
 from keeper.guard.formatting import approx_dollars, ratio
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.planner import Shortage
-from keeper.guard.position import Position
+from keeper.guard.position import REPAID_PPM, Position
 from keeper.guard.protection import ProtectionState
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
@@ -38,7 +38,7 @@ def position_of(status: AccountStatus) -> Position | None:
 def is_repaid(status: AccountStatus) -> bool:
     """Return whether an account's last reading shows a repaid loan."""
     position = position_of(status)
-    return position is not None and not position.is_reloading and has_ended(position)
+    return position is not None and not position.is_reloading and position.health_ppm >= REPAID_PPM
 
 
 def unguarded(context: GuardContext, intent: Intent, found: Loans) -> Loans:

@@ -23,9 +23,9 @@ from keeper.common.formatting import short
 from keeper.common.hex_input import read_address
 from keeper.common.schedule import BACKGROUND, Backoff, Schedule
 from keeper.guard.background import repeat
-from keeper.guard.discovery.loans import find_loans
+from keeper.guard.discovery.loans import SearchCache, find_loans
 from keeper.guard.discovery.search import unsearched
-from keeper.guard.market import LendingMarket
+from keeper.guard.history import DAY_S
 from keeper.guard.protection import ProtectionState
 from keeper.guard.service import Guard
 from keeper.guard.setup import review
@@ -103,7 +103,8 @@ class IntentWatch:
         self._version: object = None
         self._with_stop: set[bytes] = set()
         self._repaid_at: dict[bytes, Instant] = {}
-        self._searches, self._markets = Schedule(SOON), dict[str, LendingMarket]()
+        self._searches, self._cache, self._reloads = Schedule(SOON), SearchCache(), Schedule()
+        self._sections: object = None
 
     async def run(self, *, searches: bool = True) -> None:
         """Watch until cancelled. Only with `searches` does it make requests, after the guard's."""
@@ -184,7 +185,13 @@ class IntentWatch:
             return
         known = {(who, venue) for who, one in addresses.items() for venue in one.intent.loans}
         venues = context.settings.venues
-        found = await find_loans(context.session, venues, owners, known, self._markets)
+        if (
+            self._reloads.start_if_due(DAY_S)
+            or venues != self._sections
+            or self._searches.failures == 1
+        ):
+            self._cache, self._sections = SearchCache(), venues
+        found = await find_loans(context.session, venues, owners, known, self._cache)
         for owner, address in addresses.items():
             unread = {
                 name: loan
