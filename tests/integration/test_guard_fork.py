@@ -1,7 +1,11 @@
 """`keeper guard rehearse --fork` as a process, against local copies of Base and Arbitrum."""
 
 import json
+import os
+import signal
+import subprocess
 from collections.abc import AsyncIterator
+from functools import partial
 from importlib.resources import files
 from pathlib import Path
 
@@ -9,6 +13,7 @@ import pytest
 import trio
 
 from keeper.bridges import known
+from keeper.devnet.cluster import keeper_command
 from keeper.devnet.uniswap import deploy_uniswap
 from keeper.settings.editing import change_settings
 from keeper.venues.deployments import section_of
@@ -166,3 +171,27 @@ async def test_the_keepers_own_funds_cross_a_cctp_with_circles_attesters(
     assert "the guard works" in text
     assert "not signed yet" not in text
     assert "keeper mode live" in text
+
+
+@pytest.mark.long
+async def test_bad_input_and_ctrl_c_leave_nothing_behind(
+    origins: ForkOrigins, tmp_path: Path
+) -> None:
+    refusal = partial(origins.keeper, "guard", "rehearse", status=1)
+    assert "needs --fork" in await refusal(origins.owner, "--fall=30%")
+    assert "no loan" in await refusal("0x" + "12" * 20, "--fork")
+    (scratch := tmp_path / "scratch").mkdir()
+    options = "--fork", f"--cache={ANVIL_CACHE}", f"--home={origins.home}"
+    process = await trio.lowlevel.open_process(
+        [*keeper_command(), "guard", "rehearse", origins.owner, *options], stderr=subprocess.PIPE,
+        env=os.environ | {"TMPDIR": str(scratch)}, start_new_session=True,
+    )  # fmt: skip
+    output = b""
+    async with process.stderr:
+        async for data in process.stderr:
+            if b"WETH at" in data and b"WETH at" not in output:
+                assert list(scratch.iterdir())
+                os.killpg(process.pid, signal.SIGINT)  # as a terminal does, also to the forks
+            output += data
+    assert (await process.wait(), list(scratch.iterdir())) == (130, []), output.decode()
+    assert b"Traceback" not in output

@@ -143,6 +143,8 @@ async def _rehearse(
     await play.run(chosen, request.fall_ppm)
 
     warnings = [f"the rehearsal leaves out {part}" for part in omitted]
+    if plan is None:
+        warnings.append("only guarded loans and signed orders are used; --planned adds the others")
     if settings.node.mode != "live":
         warnings.append("your keeper sends nothing until you run `keeper mode live`")
     return _report(play, market, planned, warnings)
