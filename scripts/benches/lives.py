@@ -12,7 +12,9 @@ from tests.support.faults import clock
 clock.install()
 
 import argparse
+import importlib
 import json
+import pkgutil
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
@@ -21,6 +23,7 @@ from typing import Any
 import trio
 import typer
 
+import keeper.guard
 from keeper.cli.main import app
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.faults.lives.checker import LifeOutcome
@@ -43,7 +46,10 @@ def parse() -> argparse.Namespace:
 async def run(seeds: list[int], options: argparse.Namespace) -> list[LifeOutcome]:
     """Run each life in a copy of one world."""
     command: Any = typer.main.get_command(app)
-    command.get_command(None, "guard")  # imports it once for all lives
+    command.get_command(None, "guard").list_commands(None)  # imports it once for all lives
+    for module in pkgutil.walk_packages(keeper.guard.__path__, "keeper.guard."):
+        if ".adapters.exchange" not in module.name:  # ccxt would make each fork slower
+            importlib.import_module(module.name)
     outcomes = []
     async with built(market := BorrowersMarket()) as runner:
         runner.verbose = options.verbose

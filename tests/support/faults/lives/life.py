@@ -37,6 +37,8 @@ from tests.support.faults.world import World
 from tests.support.lending import ETHER
 
 EVENTS = 5
+LONG_EVERY = 10
+"""Only one life in so many may wait for the hourly search, which takes most of its CPU time."""
 UNGUARDED = "not guarded"
 MOVED_NOTICE_S, NEW_NOTICE_S = 60, 3_600
 REMOTE_FUNDS_S = 150
@@ -64,7 +66,7 @@ class Life:
         try:
             await self._set_up()
             for _ in range(EVENTS):
-                await self._next_event()()
+                await (await self._next_event())()
                 self._is_as_signed = False
                 await self._checker.check_truth()
                 if self._random.random() < 0.7:
@@ -187,9 +189,11 @@ class Life:
 
     # The events
 
-    def _next_event(self) -> Callable[[], Awaitable[None]]:
+    async def _next_event(self) -> Callable[[], Awaitable[None]]:
         count = len(self._checker.loans())
-        weights = {self._fall: 4, self._move_funds: 2, self._open: (6, 1, 0)[count]}
+        weights = {self._fall: 4, self._move_funds: 2, self._open: (6, 4, 0)[count]}
+        if count == len(await self._checker.states()) == 1 and self.outcome.seed % LONG_EVERY != 1:
+            del weights[self._open]
         if count:
             weights |= {self._grow: 3, self._repay: 1, self._close: 2, self._move: 3}
             weights |= {self._spend: 1, self._withdraw_approvals: 1}
