@@ -1,8 +1,9 @@
 """A pytest plug-in that adds the views which the tests derive to the pinned derivations.
 
-It derives each test's inputs under every rule set that the network could use. It keeps a view that
-takes a branch of the rules, makes a kind of decision, or depends on a field of `Rules`, as no view
-of the same file does. It only appends. docs/development/testing-tools.md has the command.
+It derives each test's inputs under the newest rule set, so the files of released sets never change.
+It keeps a view that takes a branch of the rules, makes a kind of decision, or depends on a field of
+`Rules`, as no view of the same file does. It only appends. docs/development/testing-tools.md has
+the command.
 """
 
 import sys
@@ -18,7 +19,7 @@ import pytest
 import keeper.snapshot.derive
 from keeper.common.errors import ConfigError
 from keeper.settings.network import GENERATION_1, NetworkSpec
-from keeper.settings.rules import RULES
+from keeper.settings.rules import RULE_SETS, RULES
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, Tables, derive
 from tests.support.pinned.replay import (
@@ -39,7 +40,11 @@ MAX_VIEWS = 150
 """A test's later views mostly repeat its earlier ones."""
 
 _KEEPER = Path(keeper.snapshot.derive.__file__).parents[1]
-_TRACED = tuple(str(_KEEPER / folder) for folder in ("snapshot", "chain/bitcoin"))
+_TRACED = tuple(
+    str(_KEEPER / folder)
+    for folder in ("snapshot", "chain/bitcoin", "margin/cover", "margin/borrowing")
+)
+_NEWEST = RULE_SETS[-1]
 
 
 def _contracts(network: NetworkSpec) -> str:
@@ -69,15 +74,20 @@ def _branches() -> Iterator[set[Hashable]]:
         sys.settrace(None)
 
 
+def _earlier_values() -> dict[str, Any]:
+    """Return the fields of `Rules` that the newest set changes, with their values before it."""
+    earlier = asdict(RULES[_NEWEST - 1])
+    return {name: old for name, old in earlier.items() if getattr(RULES[_NEWEST], name) != old}
+
+
 def _decisive_fields(view: Derivation, known: set[Hashable]) -> set[str]:
     """Return the fields of `Rules` whose earlier value changes a view, except the known ones."""
-    number, header = view.setting.rule_set, view.snapshot.header
-    rules, earlier = RULES[number], asdict(RULES[max(1, number - 1)])
+    rules, earlier, header = RULES[_NEWEST], _earlier_values(), view.snapshot.header
     parent = replace(view.parent, cache=None)
     inputs = (CutTables(view.tables), parent, header.view, header.tick, view.observed, view.bodies)
     found = set()
-    for name in {name for name, value in earlier.items() if getattr(rules, name) != value} - known:
-        RULES[number] = replace(rules, **{name: earlier[name]})
+    for name in earlier.keys() - known:
+        RULES[_NEWEST] = replace(rules, **{name: earlier[name]})
         try:
             result = derive(view.setting, *inputs)
             if isinstance(result, MissingInputs) or result[0].header != header:
@@ -85,36 +95,36 @@ def _decisive_fields(view: Derivation, known: set[Hashable]) -> set[str]:
         except (ArithmeticError, AssertionError, LookupError, ValueError):
             found.add(name)
         finally:
-            RULES[number] = rules
+            RULES[_NEWEST] = rules
     return found
 
 
 class Recorder:
-    """Stands in for `derive`, and collects the runs of each file."""
+    """Stands in for `derive`, and collects the runs of one file."""
 
     def __init__(self) -> None:
         self.contracts = ""
-        self.runs: dict[int, list[Plain]] = {}
-        self._covered: dict[int, set[Hashable]] = {}
+        self.runs: list[Plain] = []
+        self.covered: set[Hashable] = set()
         self.begin("")
 
     def load(self, contracts: str) -> None:
-        """Read the files of one kind of contracts, and note what their views cover."""
-        self.contracts = contracts
-        for rule_set in (number for number, kind in PAIRS if kind == contracts):
-            path = path_of(rule_set, contracts)
-            self.runs[rule_set] = list(read(path)) if path.exists() else []
-            with _branches() as taken:
-                views = [view for run in self.runs[rule_set] for view in replay(run)]
-            self._covered[rule_set] = taken.union(*(view.kinds for view in views))
-            for view in views:
-                self._covered[rule_set] |= _decisive_fields(view, self._covered[rule_set])
+        """Read the file of one kind of contracts, and note what its views cover."""
+        self.contracts, path = contracts, path_of(_NEWEST, contracts)
+        self.runs = list(read(path)) if path.exists() else []
+        with _branches() as taken:
+            views = [view for run in self.runs for view in replay(run)]
+        self.covered = taken.union(*(view.kinds for view in views))
+        for view in views:
+            self.covered |= _decisive_fields(view, self.covered)
 
     def begin(self, test: str) -> None:
         """Start a test. An empty name turns the recording off."""
         self._test, self._calls = test, 0
-        self._latest: dict[tuple[bytes, int], Derivation] = {}
-        """(the test's own snapshot, rule set) → the same view under that rule set."""
+        self._latest: dict[bytes, Derivation] = {}
+        """The test's own snapshot → the same view under the newest rule set."""
+        self._taken: set[Hashable] = set()
+        """The branches of this test. Only a view that adds one is derived again for each field."""
 
     def __call__(
         self,
@@ -140,33 +150,33 @@ class Recorder:
             known = {chain: table for chain, table in at_cut.items() if table is not None}
             if sum(map(len, known.values())) <= MAX_RECORDS:
                 made = Derivation(setting, known, parent, observed, dict(bodies), result[0])
-                for rule_set in self.runs:
-                    self._record(made, rule_set)
+                self._record(made)
         return result
 
-    def _record(self, made: Derivation, rule_set: int) -> None:
+    def _record(self, made: Derivation) -> None:
         header = made.snapshot.header
-        before = self._latest.get((made.parent.header.hash(), rule_set))
-        if before is None and made.parent.header.view and rule_set < made.setting.rule_set:
-            return  # a network never returns to earlier rules
-        setting = replace(made.setting, rule_set=rule_set)
+        before = self._latest.get(made.parent.header.hash())
+        setting = replace(made.setting, rule_set=_NEWEST)
         parent = before.snapshot if before else made.parent
         inputs = (header.view, header.tick, made.observed, made.bodies)
         try:
             with _branches() as taken:
                 result = derive(setting, CutTables(made.tables), parent, *inputs)
         except (ArithmeticError, AssertionError, LookupError, ValueError):
-            return  # rule set 1 stops at some inputs
+            return  # some tests have rules of their own that raise
         if isinstance(result, MissingInputs):
             return
         view = Derivation(setting, made.tables, parent, made.observed, result[1], result[0])
-        self._latest[header.hash(), rule_set] = view
-        taken |= view.kinds | _decisive_fields(view, self._covered[rule_set])
-        if not taken <= self._covered[rule_set]:
+        self._latest[header.hash()] = view
+        taken |= view.kinds
+        if not taken <= self._taken:
+            self._taken |= taken
+            taken |= _decisive_fields(view, self.covered)
+        if not taken <= self.covered:
             run = [before, view] if before and before.setting == setting else [view]
-            self._keep(rule_set, run, taken)
+            self._keep(run, taken)
 
-    def _keep(self, rule_set: int, views: Sequence[Derivation], taken: set[Hashable]) -> None:
+    def _keep(self, views: Sequence[Derivation], taken: set[Hashable]) -> None:
         """Keep a run, unless the test has its own rules, or inputs that no member accepts."""
         try:
             run = plain_run(self._test, views)
@@ -174,8 +184,8 @@ class Recorder:
         except (LookupError, ValueError, ConfigError):
             return
         if is_reproduced:
-            self.runs[rule_set].append(run)
-            self._covered[rule_set] |= taken
+            self.runs.append(run)
+            self.covered |= taken
 
 
 _RECORDER = Recorder()
@@ -183,12 +193,12 @@ keeper.snapshot.derive.derive = _RECORDER
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the option that chooses the files."""
+    """Add the option that chooses the file."""
     parser.addoption("--contracts", choices=sorted({kind for _, kind in PAIRS}), required=True)
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Read the files. For version 1, change the model too; tests that need another then fail."""
+    """Read the file. For version 1, change the model too; tests that need another then fail."""
     from tests.support import clearing_model  # it must import the replaced `derive`
 
     contracts, default = config.getoption("--contracts"), clearing_model.NETWORK
@@ -208,7 +218,8 @@ def pytest_runtest_setup(item: pytest.Function) -> None:
     _RECORDER.begin("" if "monkeypatch" in item.fixturenames else item.name)
 
 
-def pytest_sessionfinish() -> None:
-    """Write the files."""
-    for rule_set, runs in _RECORDER.runs.items():
-        write(path_of(rule_set, _RECORDER.contracts), runs)
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Write the file, and name the new fields of `Rules` on which none of its views depends."""
+    write(path_of(_NEWEST, _RECORDER.contracts), _RECORDER.runs)
+    unpinned = ", ".join(sorted(_earlier_values().keys() - _RECORDER.covered)) or "none"
+    terminalreporter.write_line(f"{len(_RECORDER.runs)} runs; fields without a view: {unpinned}")
