@@ -26,7 +26,7 @@ def test_a_pool_is_worth_its_tokens_after_jumps_that_it_cannot_pay():
     assert run.net.read(SMALL, "realised", run.net.pool_id(SMALL)) < -run.lent[SMALL] * USD
 
 
-@pytest.mark.parametrize("seed", [5])
+@pytest.mark.parametrize("seed", [5, 8], ids=["opposite positions", "a long after a fall"])
 def test_a_lender_waits_without_pay_under_rule_set_3_only(seed):
     assert set(WaitingRun(seed, 3).play()) == {"paid to wait"}
     run = WaitingRun(seed, NEWEST)

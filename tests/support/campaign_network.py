@@ -51,6 +51,7 @@ LATE = (
     *("no exit under way", "seal: not valid", "no such key", "proposed already"),
     *("committee: older view", "not the current epoch", "breaker:", "halted"),
     *("order pending", "order is not open", "standby: claimed already", "standby: not locked"),
+    "awards: task is done",  # the execution of a voided award was not final yet
     *("not about this exit", "an order waits"),  # the wording of released contracts
 )
 """Reasons for which a contract may refuse an honest decision that comes late."""

@@ -16,7 +16,7 @@ from random import Random
 from keeper.settings.rules import RULE_SETS
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_economy import FAST_S, HUB, LARGE, SLOW_S, SMALL, Economy
-from tests.support.campaign_paths import PricePath, random_path
+from tests.support.campaign_paths import FIRST_PRICE, PricePath, random_path
 from tests.support.campaign_waiting import HIGHEST_RATE, YEAR_S
 from tests.support.contracts import E8, USD
 
@@ -144,8 +144,9 @@ class SolvencyRun:
         return net.now - started
 
     def _allow_fee(self, seconds: int) -> None:
+        price = max(self.net.price, FIRST_PRICE)  # a position pays at least on its entry cost
         for who in TRADERS:
-            notional = sum(self.net.size(at, who) for at in VENUES) * self.net.price / E8
+            notional = sum(self.net.size(at, who) for at in VENUES) * price / E8
             self.most_fee[who] += notional * HIGHEST_RATE * seconds / YEAR_S
 
     def _recorded(self, account: bytes) -> float:
