@@ -117,10 +117,10 @@ class Node(BaseNode):
     def _compose(self) -> None:
         config, network, keys = self.config, self.network, self.keys
         self.archive = Archive(self.store)
-        self.chains: dict[ChainId, Chain] = {
+        evm_chains = {  # `ledger` is set only for Bitcoin-family chains
             chain.id: self._evm_chain(chain.id) for chain in network.chains if not chain.ledger
         }
-        evm_chains = dict(self.chains)  # `ledger` is set only for Bitcoin-family chains
+        self.chains: dict[ChainId, Chain] = dict(evm_chains)
         if network.has_bitcoin_chain:
             from keeper.network.bitcoin import bitcoin_chains  # loaded only for UTXO chains
 

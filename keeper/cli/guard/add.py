@@ -38,7 +38,7 @@ from keeper.guard.setup.difference import OrderPlan, options_of, plan_orders
 from keeper.guard.setup.drafts import draft_file, forget_draft
 from keeper.guard.setup.edits import NONE, IntentEdit
 from keeper.guard.setup.grant import grant_orders
-from keeper.guard.setup.intent import OrderTerms
+from keeper.guard.setup.intent import ChosenTerms
 from keeper.guard.setup.keeper_orders import plan_keeper_orders, save_keeper_orders
 from keeper.guard.setup.records import save_accounts
 from keeper.guard.setup.search import find_accounts, read_facts, stored_intent, takes_orders
@@ -222,7 +222,7 @@ async def add(
             remedy="add --browser, --key or --funds",
         )
     # A wrong option or a full disk ends the command before any request.
-    options_of(with_options(OrderTerms(), edit.terms), guard.address)
+    options_of(with_options(ChosenTerms(), edit.terms), guard.address)
     with guard.open_database() as store:
         intent = stored_intent(store, owner)
     paying = parse_address_option(payer, "--payer") if payer else intent.payer

@@ -23,7 +23,7 @@ from keeper.guard.setup.edits import IntentEdit
 from keeper.guard.setup.facts import LoanFacts
 from keeper.guard.setup.form import form_of, funds_id, offered_funds, open_loans, stopped_collateral
 from keeper.guard.setup.grant import with_draft
-from keeper.guard.setup.intent import LoanIntent, Sale
+from keeper.guard.setup.intent import ChosenSale, LoanIntent
 from keeper.guard.setup.page import plan_page
 from keeper.guard.setup.signers import payer_proposal, validate_plan
 from keeper.guard.setup.wallet import PagePreview
@@ -137,13 +137,13 @@ class PlanEditor:
         terms = chosen.sales[-1].terms if chosen.sales else chosen.terms
         terms, withdrawn = structs.replace(terms, total=0), before.sell - now.sell
         sales = [one for one in chosen.sales if one.stop_loss or one.collateral not in withdrawn]
-        sales += [Sale(symbol, terms=terms) for symbol in sorted(now.sell - before.sell)]
+        sales += [ChosenSale(symbol, terms=terms) for symbol in sorted(now.sell - before.sell)]
         if now.stop_loss != before.stop_loss:
             terms = next((one.terms for one in sales if one.stop_loss), terms)
             sales = [one for one in sales if not one.stop_loss]
             sold = loan.position and stopped_collateral(loan.position, chosen)
             if sold and now.stop_loss is not None:
-                sales.append(Sale(sold.symbol, _price(now.stop_loss), terms))
+                sales.append(ChosenSale(sold.symbol, _price(now.stop_loss), terms))
         limit = _dollars(now.daily_limit, "the daily limit")
         return structs.replace(chosen, sales=tuple(sales), daily_limit=limit)
 

@@ -16,7 +16,7 @@ from keeper.guard.history import DAY_S
 from keeper.guard.orders.model import PRICE_SCALE, Order, ProtectionOrder
 from keeper.guard.position import TokenPosition, find_token
 from keeper.guard.setup.facts import LoanFacts, OwnerFacts, is_sale
-from keeper.guard.setup.intent import AUTO_FUNDS, Intent, LoanIntent, OrderTerms, Sale
+from keeper.guard.setup.intent import AUTO_FUNDS, ChosenSale, ChosenTerms, Intent, LoanIntent
 
 ANYONE = "anyone"
 MIN_DAYS, MAX_DAYS = 8, 3_650
@@ -24,7 +24,7 @@ Options = Mapping[str, Any]
 """Options of `keeper guard add`, by the names of its parameters."""
 
 
-def with_options(terms: OrderTerms, options: Options) -> OrderTerms:
+def with_options(terms: ChosenTerms, options: Options) -> ChosenTerms:
     """Return terms with the given options. Either of `executors` and `publish` replaces both."""
     fields = {
         "total": ("total", USD), "days": ("days", 1), "slippage": ("slippage_ppm", 1),
@@ -46,7 +46,7 @@ def from_options(owner: bytes, daily_limit: int, options: Options) -> LoanIntent
     """Return the choices of an account without an intent, from the options of its funds' orders."""
     epochs = tuple((owner, chain, epoch) for chain, epoch in options.get("epochs", ()))
     funds = tuple(options.get("funds") or [AUTO_FUNDS]) if epochs else ()
-    return LoanIntent(funds, with_options(OrderTerms(), options), (), daily_limit, epochs=epochs)
+    return LoanIntent(funds, with_options(ChosenTerms(), options), (), daily_limit, epochs=epochs)
 
 
 def adopted(
@@ -106,8 +106,10 @@ def _with_sale(
     if not (sold and debt) or (sold.symbol.lower(), bool(order.stop_price)) in known:
         return chosen
     price = (Decimal(order.stop_price) / PRICE_SCALE).scaleb(sold.decimals - debt.decimals)
-    terms = with_options(OrderTerms(), options) if options else _terms_of([order], facts, loan)
-    return replace(chosen, sales=(*chosen.sales, Sale(sold.symbol, price, terms, order.token)))
+    terms = with_options(ChosenTerms(), options) if options else _terms_of([order], facts, loan)
+    return replace(
+        chosen, sales=(*chosen.sales, ChosenSale(sold.symbol, price, terms, order.token))
+    )
 
 
 def _token(facts: OwnerFacts, loan: LoanFacts, token: bytes) -> TokenPosition | None:
@@ -117,10 +119,10 @@ def _token(facts: OwnerFacts, loan: LoanFacts, token: bytes) -> TokenPosition | 
     return find_token([*position.debts, *position.collaterals, *held], token)
 
 
-def _terms_of(orders: Sequence[Order], facts: OwnerFacts, loan: LoanFacts) -> OrderTerms:
+def _terms_of(orders: Sequence[Order], facts: OwnerFacts, loan: LoanFacts) -> ChosenTerms:
     """Return the terms of signed orders. A bridge order's fees include the bridge's own."""
     named = dict.fromkeys(one for order in orders[-1:] for one in order.terms.executors)
-    terms = OrderTerms(executors=tuple(one for one in named if one != facts.keeper))
+    terms = ChosenTerms(executors=tuple(one for one in named if one != facts.keeper))
     days = (orders[-1].terms.until - orders[-1].terms.salt) // DAY_S  # the salt is the plan's time
     terms = replace(terms, days=days) if MIN_DAYS <= days <= MAX_DAYS else terms
     for order in orders:

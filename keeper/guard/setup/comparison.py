@@ -19,7 +19,7 @@ from keeper.guard.loans.funding import EXPIRY_WARNING_S
 from keeper.guard.orders.model import UNLIMITED, BridgeOrder, Order, OrderAction, ProtectionOrder
 from keeper.guard.position import find_token
 from keeper.guard.setup.facts import LoanFacts, OrderFacts, is_sale, is_stop_loss
-from keeper.guard.setup.intent import AUTO_FUNDS, Sale
+from keeper.guard.setup.intent import AUTO_FUNDS, ChosenSale
 from keeper.guard.setup.limits import cover, fitted_limit, one_rescue
 from keeper.guard.setup.plan import OrderPlanner, PlannedOrder, place_of, stop_loss_problem
 from keeper.guard.setup.text import order_title, token_text
@@ -46,7 +46,7 @@ class Difference:
     venue: str
     change: OrderChange
     text: str
-    sale: Sale | None = None
+    sale: ChosenSale | None = None
 
 
 @dataclass(slots=True)
@@ -67,7 +67,7 @@ class Comparison:
     differences: list[Difference] = field(default_factory=list)
     cover: int = 0
 
-    def note(self, change: OrderChange, text: str, sale: Sale | None = None) -> None:
+    def note(self, change: OrderChange, text: str, sale: ChosenSale | None = None) -> None:
         """Add a difference."""
         self.differences.append(Difference(self.planner.account.venue, change, text, sale))
 
@@ -271,8 +271,8 @@ class FundsComparison:
 
 
 def compare_sale(
-    result: Comparison, planner: OrderPlanner, loan: LoanFacts, sale: Sale, *, is_new: bool
-) -> Sale:
+    result: Comparison, planner: OrderPlanner, loan: LoanFacts, sale: ChosenSale, *, is_new: bool
+) -> ChosenSale:
     """Compare the order of one sale, and return the sale with its tokens named.
 
     Raises:

@@ -17,7 +17,7 @@ from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup import text as order_text
 from keeper.guard.setup.comparison import Comparison, Difference, FundsComparison, compare_sale
 from keeper.guard.setup.facts import LoanFacts, OwnerFacts, is_sale
-from keeper.guard.setup.intent import FOLLOWS_LOAN, Intent, LoanIntent, OrderTerms, Sale
+from keeper.guard.setup.intent import FOLLOWS_LOAN, ChosenSale, ChosenTerms, Intent, LoanIntent
 from keeper.guard.setup.plan import (
     DEFAULT_SLIPPAGE_PPM,
     OPEN_FEE_PPM,
@@ -112,7 +112,7 @@ def plan_orders(intent: Intent, facts: OwnerFacts, renew: Collection[str] = ()) 
     )  # fmt: skip
 
 
-def options_of(terms: OrderTerms, keeper: bytes, funds: Sequence[str] = ()) -> OrderOptions:
+def options_of(terms: ChosenTerms, keeper: bytes, funds: Sequence[str] = ()) -> OrderOptions:
     """Return terms with their defaults filled in.
 
     Raises:
@@ -158,7 +158,7 @@ def planner_of(intent: Intent, facts: OwnerFacts, loan: LoanFacts) -> OrderPlann
 def _compare_sales(
     result: Comparison, chosen: LoanIntent, facts: OwnerFacts, loan: LoanFacts
 ) -> LoanIntent:
-    sales, before = list[Sale](), facts.intent.of(loan.account.venue).sales
+    sales, before = list[ChosenSale](), facts.intent.of(loan.account.venue).sales
     for sale in chosen.sales:
         options = options_of(sale.terms, facts.keeper)
         options = replace(options, sell=sale.collateral, stop_loss=sale.stop_loss)

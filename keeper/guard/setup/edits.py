@@ -10,7 +10,7 @@ from keeper.common.errors import ConfigError
 from keeper.guard.setup.adoption import Options, with_options
 from keeper.guard.setup.difference import OrderPlan, plan_orders
 from keeper.guard.setup.facts import LoanFacts, OwnerFacts
-from keeper.guard.setup.intent import AUTO_FUNDS, Intent, LoanIntent, OrderTerms, Sale
+from keeper.guard.setup.intent import AUTO_FUNDS, ChosenSale, ChosenTerms, Intent, LoanIntent
 
 NONE = "none"
 """As the value of `--funds`, `--sell` or `--stop-loss`, it withdraws the earlier choice."""
@@ -95,11 +95,11 @@ class IntentEdit:
             if not (self.stop_loss == 0 if sale.stop_loss else self.sell == NONE)
         ]
         if sold:
-            earlier = chosen.sales[-1].terms if chosen.sales else OrderTerms()
+            earlier = chosen.sales[-1].terms if chosen.sales else ChosenTerms()
             terms = chosen.terms if self.funds else with_options(earlier, self.terms)
             job = sold.lower(), bool(self.stop_loss)
             sales = [one for one in sales if (one.collateral.lower(), bool(one.stop_loss)) != job]
-            sales.append(Sale(sold, self.stop_loss or Decimal(0), terms))
+            sales.append(ChosenSale(sold, self.stop_loss or Decimal(0), terms))
         elif not (chosen.funds or self.is_about_sales):
             sales = [replace(one, terms=with_options(one.terms, self.terms)) for one in sales]
         return replace(chosen, sales=tuple(sales))

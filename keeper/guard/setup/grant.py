@@ -22,7 +22,7 @@ from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.difference import OrderPlan
 from keeper.guard.setup.drafts import DRAFT_S, PUBLISHED_KEY, draft_file, read_draft, write_draft
 from keeper.guard.setup.facts import is_sale, is_stop_loss
-from keeper.guard.setup.intent import Sale
+from keeper.guard.setup.intent import ChosenSale
 from keeper.guard.setup.page import plan_page
 from keeper.guard.setup.plan import PlannedOrder
 from keeper.guard.setup.records import save_accounts, save_choices
@@ -124,7 +124,7 @@ def _is_published(plan: OrderPlan, planned: PlannedOrder) -> bool:
     return (sale or plan.intent.of(planned.account.venue)).terms.publish
 
 
-def _sale_of(plan: OrderPlan, planned: PlannedOrder) -> Sale | None:
+def _sale_of(plan: OrderPlan, planned: PlannedOrder) -> ChosenSale | None:
     job = planned.funds.symbol, is_stop_loss(planned.order)
     sales = plan.intent.of(planned.account.venue).sales if is_sale(planned.order) else ()
     return next((one for one in sales if (one.collateral, bool(one.stop_loss)) == job), None)

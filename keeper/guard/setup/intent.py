@@ -14,7 +14,7 @@ FOLLOWS_LOAN = 0
 """As a daily limit: the plan raises the limit when the loan needs more."""
 
 
-class OrderTerms(msgspec.Struct, frozen=True):
+class ChosenTerms(msgspec.Struct, frozen=True):
     """The terms of some orders. None and a total of 0 stand for the defaults.
 
     Args:
@@ -36,7 +36,7 @@ class OrderTerms(msgspec.Struct, frozen=True):
     publish: bool = False
 
 
-class Sale(msgspec.Struct, frozen=True):
+class ChosenSale(msgspec.Struct, frozen=True):
     """The permission to sell a collateral.
 
     Args:
@@ -48,7 +48,7 @@ class Sale(msgspec.Struct, frozen=True):
 
     collateral: str
     stop_loss: Decimal = Decimal(0)
-    terms: OrderTerms = OrderTerms()
+    terms: ChosenTerms = ChosenTerms()
     debt: bytes = b""
 
 
@@ -64,8 +64,8 @@ class LoanIntent(msgspec.Struct, frozen=True):
     """
 
     funds: tuple[str, ...] = ()
-    terms: OrderTerms = OrderTerms()
-    sales: tuple[Sale, ...] = ()
+    terms: ChosenTerms = ChosenTerms()
+    sales: tuple[ChosenSale, ...] = ()
     daily_limit: int = FOLLOWS_LOAN
     excluded: bool = False
     epochs: tuple[tuple[bytes, ChainId, int], ...] = ()

@@ -10,7 +10,7 @@ from keeper.guard.orders.model import ProtectionOrder, SignedProtectOrder, Sourc
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.setup.difference import options_of
 from keeper.guard.setup.facts import OwnerFacts
-from keeper.guard.setup.intent import OrderTerms
+from keeper.guard.setup.intent import ChosenTerms
 from keeper.guard.setup.plan import OrderPlanner, PlannedOrder
 from keeper.guard.store import GuardStore
 
@@ -35,7 +35,7 @@ def plan_keeper_orders(
     orders, refusals, usable = list[PlannedOrder](), dict[str, ConfigError](), set[str]()
     for loan in (loan for loan in facts.loans if not loan.has_ended):
         total = KEEPER_ORDER_DAYS * loan.account.settings.daily_limit
-        options = options_of(OrderTerms(total, KEEPER_ORDER_DAYS, slippage_ppm), facts.keeper)
+        options = options_of(ChosenTerms(total, KEEPER_ORDER_DAYS, slippage_ppm), facts.keeper)
         planner = OrderPlanner(
             loan.account, options, loan.position, loan.loan, found, facts.keeper, (), facts.epochs,
             facts.now_s,
