@@ -5,7 +5,7 @@ bound would end its rescue early, and leave the funds of a later transfer unused
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from keeper.common.units import PPM
@@ -20,10 +20,11 @@ REST_DIVISOR = 10
 """A rescue that lacks less than this fraction gets no further transfer, since prices move."""
 
 
-def _routes(draft: PlanInProgress) -> Iterator[FundingSource]:
-    """Yield a loan's transfers whose funds a further action must use."""
-    if isinstance(draft.account.state, Position):
-        yield from (source for source in draft.account.sources if source.destination)
+def _routes(draft: PlanInProgress) -> list[FundingSource]:
+    """Return a loan's transfers whose funds a further action must use: its orders', if any."""
+    sources = draft.account.sources if isinstance(draft.account.state, Position) else ()
+    routes = [source for source in sources if source.destination]
+    return [route for route in routes if route.order] or routes
 
 
 def _incoming(draft: PlanInProgress) -> int:

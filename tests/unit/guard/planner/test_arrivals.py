@@ -23,7 +23,9 @@ from tests.unit.guard.planner.test_plan import (
 
 SETTINGS = GuardSettings(PPM, 1_500_000, 100_000 * USD)
 TERMS = {"capacity": 10**12, "below_ppm": 1_250_000, "above_ppm": 1_600_000}
-SOURCES = replace(HERE, **TERMS), replace(FAR, destination="here", **TERMS)
+KEEPERS = replace(FAR, id="own", reserve="none", destination="the keeper's")
+"""A keeper also offers the route of its own funds, even if it has none."""
+SOURCES = replace(HERE, **TERMS), replace(FAR, destination="here", order=b"o", **TERMS), KEEPERS
 
 
 def rescued(healths, local, *, swapped=False):
