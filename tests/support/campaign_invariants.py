@@ -22,7 +22,10 @@
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 
-from keeper.contracts.records.positions import pot_account
+from keeper.common.units import PPM, ceil_div
+from keeper.contracts.records import perps
+from keeper.contracts.records.ledger import decode
+from keeper.contracts.records.positions import LEDGER_STATE, pot_account
 from keeper.contracts.records.vault import withdraw_requests
 from keeper.snapshot.clearing.conservation import imbalances
 from p2p.consensus.quorum import faults
@@ -37,6 +40,7 @@ FUND = 2_000_000 * USD
 """What each liquidity pool and the insurance account start with on each chain."""
 ANSWER_S, RECOVER_S, DEBT_S = 2 * HOUR, 3 * HOUR, 5 * HOUR
 """Deadlines of a withdrawal, of the end of a forgery's effect, and of a write-off."""
+YEAR_S = 365 * 24 * HOUR
 
 
 class Violation(AssertionError):
@@ -69,6 +73,10 @@ class Invariants:
         """Account → since when it owes money and has no position that is worth closing."""
         self.forgeries: dict[tuple[int, str, tuple[Any, ...]], int] = {}
         """(chain, kind, fields) → when it was forged, while its effect lasts."""
+        self.largest = Counter[tuple[int, bytes]]()
+        """(chain, account) → the highest value or entry cost that its position has had."""
+        self.accrued, self.rates = Counter[int](), dict[int, tuple[int, int]]()
+        """Chain → its published borrowing rates times their seconds, and the last (time, rate)."""
 
     @property
     def waiting(self) -> bool:
@@ -91,6 +99,7 @@ class Invariants:
 
     def after_view(self) -> None:
         """Check the deadlines."""
+        self._follow_borrowing()
         self._withdrawals()
         self._debts()
         self._forgeries()
@@ -132,6 +141,18 @@ class Invariants:
         cheap = seats > faults(len(bonds)) and 10 * paid < total
         require(not cheap, "seats", f"{seats} of {len(bonds)} for {paid / total:.2%} of the bonds")
 
+    def _follow_borrowing(self) -> None:
+        """Bound the borrowing fees, which are losses that no venue records."""
+        run = self.run
+        for chain, index in decode(run.snapshot.state.rules[LEDGER_STATE]).borrowing.items():
+            at = chain - 1
+            since, rate_ppm = self.rates.get(at, (0, 0))
+            self.accrued[at] += rate_ppm * (index.at - since)
+            self.rates[at] = index.at, index.rate_ppm
+            for account, (leg,) in perps.legs(run.chains[at].spec, run.chains[at].table).items():
+                value = max(abs(leg.size) * run.price * USD // E8, abs(leg.quote))
+                self.largest[at, account] = max(self.largest[at, account], value)
+
     def _record_loss(self, actor: str) -> None:
         """Remember the most that an account has lost beyond its deposits."""
         run = self.run
@@ -139,6 +160,7 @@ class Invariants:
         for at, chain in enumerate(run.chains):
             result = chain.env.call("Perps", "realised", run.id(actor)).value
             lost += run.wallet(at, actor) - int(result)
+            lost += ceil_div(self.largest[at, run.id(actor)] * self.accrued[at], PPM * YEAR_S)
         self.worst_loss[actor] = max(self.worst_loss[actor], lost)
 
     def _insurance(self, stolen: int) -> None:
