@@ -51,6 +51,14 @@ class SearchCache:
     venues: dict[ChainId, tuple[dict[str, Section], int]] = field(default_factory=dict)
     markets: dict[str, LendingMarket] = field(default_factory=dict)
 
+    async def read_again(self, venue: str, loan: Position, now_s: int) -> Position:
+        """Return a found loan's present state, usually with one call; the old one if that fails."""
+        with noting({}, venue):  # the next search reports a lasting failure
+            loaded_s = self.venues[loan.chain][1]
+            (position,) = await _positions(self.markets[venue], [loan.owner], loaded_s, now_s)
+            return loan if isinstance(position, str) else position
+        return loan
+
 
 async def find_loans(
     session: Session,

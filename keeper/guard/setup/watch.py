@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -30,7 +31,7 @@ from keeper.guard.protection import ProtectionState
 from keeper.guard.service import Guard
 from keeper.guard.setup import review
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.setup.facts import is_stop_loss
+from keeper.guard.setup.facts import has_ended, is_stop_loss
 from keeper.guard.setup.intent import Intent
 from keeper.guard.setup.records import retire_stop_loss
 from keeper.guard.setup.search import Chains, stored_intent
@@ -42,6 +43,8 @@ SEARCH_S = 3_420.0
 """The time between two searches for loans. It leaves three minutes of an hour for the message."""
 SOON = Backoff(20, SEARCH_S, share=1 / 2)
 """For searches after a failure or after a debt's end. A new loan or Morpho's API can be late."""
+UNGUARDED = Backoff(15, 180, share=1 / 20)
+"""For readings of unguarded loans, by the time since the owner last acted."""
 CALM_S = 12 * 3_600.0
 """The time between two readings of a protected address's funds. Otherwise it is `SEARCH_S`."""
 UNSTEADY = Backoff(1, 600)
@@ -105,6 +108,7 @@ class IntentWatch:
         self._repaid_at: dict[bytes, Instant] = {}
         self._searches, self._cache, self._reloads = Schedule(SOON), SearchCache(), Schedule()
         self._sections: object = None
+        self._rereads, self._acted_at = Schedule(), NEVER
 
     async def run(self, *, searches: bool = True) -> None:
         """Watch until cancelled. Only with `searches` does it make requests, after the guard's."""
@@ -140,7 +144,7 @@ class IntentWatch:
                     address.new = review.unguarded(self._context(), intent, address.new)
                 address.intent, address.stored, address.advice = intent, stored, None
                 address.reviews.doubt()
-        self._addresses, self._version = addresses, version
+        self._addresses, self._version, self._acted_at = addresses, version, CLOCK.now()
 
     def _statuses(self) -> dict[bytes, list[AccountStatus]]:
         """Return the statuses of each address, without this watch's advice."""
@@ -165,7 +169,8 @@ class IntentWatch:
                 since = repaid[key] = self._repaid_at.get(key, CLOCK.now())
                 if key in self._with_stop and self._guard.read_at(key) >= since + CONFIRM_S:
                     due.append(status.account)
-        self._repaid_at = repaid
+        if repaid != self._repaid_at:
+            self._repaid_at, self._acted_at = repaid, CLOCK.now()
         for account in due:
             await trio.to_thread.run_sync(retire_stop_loss, self._guard.store, account)
 
@@ -177,6 +182,7 @@ class IntentWatch:
         addresses = {owner: self._addresses[owner] for owner in owners}
         every_s = 0 if any(one.new is None for one in addresses.values()) else SEARCH_S
         if not owners or not (is_soon or self._searches.is_due(every_s)):
+            await self._read_unguarded()
             return
         try:
             context = self._context()
@@ -198,8 +204,22 @@ class IntentWatch:
                 for name, loan in (address.new or {}).items()
                 if {name, name.partition("/")[0], chain_name(loan.chain)} & found.failures.keys()
             }
-            address.new = review.unguarded(context, address.intent, unread | found.of(owner))
+            new = review.unguarded(context, address.intent, unread | found.of(owner))
+            if new.keys() - (address.new or {}).keys():
+                self._acted_at = CLOCK.now()
+            address.new = new
         self._searches.finish("; ".join(unsearched(found.failures).values()))
+
+    async def _read_unguarded(self) -> None:
+        """Keep the unguarded loans current, so that the alert ends with its loan."""
+        if not self._rereads.start_if_due(UNGUARDED.pause_s(1, CLOCK.age_s(self._acted_at))):
+            return
+        for address in list(self._addresses.values()):
+            if before := address.new:
+                read = partial(self._cache.read_again, now_s=CLOCK.unix_s())
+                loans = {name: await read(name, loan) for name, loan in before.items()}
+                if address.new is before:
+                    address.new = {name: one for name, one in loans.items() if not has_ended(one)}
 
     async def _review_all(self) -> None:
         for owner in list(self._latest):
