@@ -38,8 +38,9 @@ def test_a_bridged_rescue_survives_a_slice_of_the_sweep():
     assert figures["sweep_false_green"] > 0, "the checker reads the keeper's pages"
 
 
-def test_the_guard_follows_two_lives_of_a_borrower():
-    figures = {row["name"]: row["value"] for row in harness("--seeds=0,1", bench="lives")}
+def test_the_guard_follows_lives_of_a_borrower():
+    """In life 10, gas arrives after a bridge order. In life 13, an unguarded loan is repaid."""
+    figures = {row["name"]: row["value"] for row in harness("--seeds=0,1,10,13", bench="lives")}
     assert all(figures[f"lives_{name}"] for name in ("rescues", "moved_loans", "advice_ended"))
 
 

@@ -33,7 +33,8 @@ class BridgeRoute:
 
     `crossing` is its origin, destination and asset. `needed` means that it delivers a token which a
     guarded account owes. `inputs` are the balances and read errors at the time of the check.
-    `ordered` are the token units that a bridge order could send over it.
+    `ordered` are the token units that a bridge order could send over it. `had_gas` is whether the
+    account had any gas on its origin at the check.
     """
 
     bridge: Bridge
@@ -45,6 +46,7 @@ class BridgeRoute:
     quote: RouteQuote | None = None
     inputs: tuple[int, ...] = ()
     ordered: int = 0
+    had_gas: bool = True
 
     def record(self, quote: RouteQuote) -> None:
         """Keep the result of a check. A warning, such as a slow transfer, counts as a failure."""
@@ -97,6 +99,12 @@ class RouteQuotes:
     def _interval_s(self, route: BridgeRoute) -> float:
         if (quote := route.quote) is None:
             return 0
+        if (
+            quote.reason
+            and not route.had_gas
+            and self._balances.funds[route.crossing.origin].native
+        ):
+            return 0  # a set-up sends the first gas just after it has stored the orders
         # A check that failed has no balance, so that of the last reading counts.
         held = self._balances.funds[route.crossing.origin].tokens.get(quote.token_in)
         is_faulty, is_urgent = quote.reason and (held or route.ordered), self._balances.urgent
@@ -124,6 +132,7 @@ class RouteQuotes:
             for chain, funds in balances.funds.items()
             if funds.number  # the block of the last successful read; 0 before the first
         }
+        funded = {chain for chain, funds in balances.funds.items() if funds.native}
         requests = [(route.bridge, route.crossing, amount) for route, amount in amounts]
         quotes = await check_routes(
             balances.chains,
@@ -135,7 +144,7 @@ class RouteQuotes:
         )
         for (route, _), quote in zip(amounts, quotes, strict=True):
             route.record(quote)
-            route.inputs = self._inputs(route)
+            route.inputs, route.had_gas = self._inputs(route), route.crossing.origin in funded
 
 
 def route_id(bridge_address: bytes, crossing: Crossing) -> str:

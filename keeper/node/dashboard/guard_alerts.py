@@ -129,14 +129,14 @@ class AccountConditions:
     """
 
     def __init__(self) -> None:
-        self._started: float | None = None
+        self._added: dict[bytes, float] = {}
         self._urgent: dict[bytes, dict[str, tuple[Condition, float]]] = {}
 
     def step(
         self, now: float, statuses: Sequence[AccountStatus], funding_address: str, *, live: bool
     ) -> list[Condition]:
         """Return the conditions of each account."""
-        self._started = now if self._started is None else self._started
+        self._added = {one.account.key: self._added.get(one.account.key, now) for one in statuses}
         previous, self._urgent = self._urgent, {}
         accounts_of = Counter(status.account.owner for status in statuses)
         found: list[Condition] = []
@@ -146,7 +146,9 @@ class AccountConditions:
             if status.protection.state is ProtectionState.PROTECTED:
                 found += _passed(subject, venue)
             elif status.protection.is_starting or (
-                status.planned is None and not status.error and now - self._started < STALE_S
+                status.planned is None
+                and not status.error
+                and now - self._added[status.account.key] < STALE_S
             ):
                 unread = "the guarded accounts have not been read yet"
                 found.append(Condition("unread", subject, State.UNKNOWN, unread, venue=venue))

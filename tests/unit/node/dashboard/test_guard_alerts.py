@@ -59,3 +59,11 @@ def test_an_alert_names_a_market_by_its_tokens_and_keeps_its_id_as_the_key():
     causes = {one.venue: one.cause for one in found if one.state is State.BAD}
     assert causes[venue] == f"for 0x0000…0000 at {place}, it is so"
     assert AccountStatus(accounts[1], protection).venue_name == "morpho/0xababab…"
+
+
+def test_an_account_that_is_added_later_gets_time_for_its_first_reading():
+    accounts = AccountConditions()
+    accounts.step(0, [], "0x11", live=True)
+    unread = [AccountStatus(ACCOUNT, AccountProtection(ProtectionState.UNKNOWN, "not read"))]
+    states = [accounts.step(now, unread, "0x11", live=True)[0].state for now in (100, 120)]
+    assert states == [State.UNKNOWN, State.BAD]
