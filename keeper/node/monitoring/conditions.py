@@ -87,7 +87,7 @@ def alerts_of(conditions: Iterable[Condition]) -> list[Alert]:
     """
     alerts: dict[str, Alert] = {}
     for condition in _problems(conditions):
-        cause = condition.cause[:MAX_CAUSE_LENGTH]
+        cause = _shortened(condition.cause)
         if condition.state is State.BAD and ALERT_KINDS[condition.kind].title:
             subject, remedies = condition.subject, condition.remedies
             alert = Alert(
@@ -99,6 +99,14 @@ def alerts_of(conditions: Iterable[Condition]) -> list[Alert]:
             continue
         alerts.setdefault(alert.key, alert)
     return list(alerts.values())
+
+
+def _shortened(cause: str) -> str:
+    """Cut a long cause between words, because a part of a number would be another number."""
+    if len(cause) <= MAX_CAUSE_LENGTH:
+        return cause
+    start = cause[: MAX_CAUSE_LENGTH - 4]
+    return f"{start.rpartition(' ')[0] or start} […]"
 
 
 def _blocks(condition: Condition) -> bool:

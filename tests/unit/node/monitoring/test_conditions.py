@@ -234,3 +234,8 @@ async def test_a_failing_check_is_reported_and_hides_no_other():
     failed, disk = monitor.conditions()
     assert (failed.kind, failed.state, disk.kind) == ("component", State.BAD, "disk")
     assert "no row for 'misspelt'" in failed.cause
+
+
+def test_a_long_cause_is_not_cut_within_a_number():
+    (alert,) = alerts_of([bad("degraded", "", "$16,000 " * 100)])
+    assert alert.cause == "$16,000 " * 49 + "[…]"
