@@ -6,6 +6,7 @@ import pytest
 import trio
 from vyper import compile_code
 
+from keeper.common.schedule import URGENT, Schedule
 from keeper.common.store import Store
 from keeper.guard.loans.simulation import simulate_in_order
 from keeper.guard.orders.funding.vault_gas import vault_gas
@@ -24,6 +25,7 @@ from tests.integration.test_guard_orders import (
 )
 from tests.support.guard_chains import closed, guard_of, mine, undone, until
 from tests.support.lending import ETHER, USD
+from tests.support.manual_clock import ManualClock
 from tests.support.order_terms import raw
 from tests.support.stand_in_tokens import BUSY_VAULT
 
@@ -35,6 +37,7 @@ async def test_caps_stops_and_pools_below_the_oracle(anvil_binary):
         for case in (
             a_full_cap_leaves_the_swap,
             a_stop_ends_with_its_loan,
+            a_simulation_that_raced_a_payment_is_repeated,
             a_sale_beats_the_penalty,
         ):
             async with undone(it.harness):
@@ -68,6 +71,18 @@ async def a_full_cap_leaves_the_swap(it):
         assert health(await read(both)) == 1.22
         await configurator.tx("setReserveFreeze", weth.address, True)
         assert "its reserve is frozen" in (await read(alone)).protection.reason
+
+
+async def a_simulation_that_raced_a_payment_is_repeated(it):
+    usdc, clock = it.env.usdc, ManualClock()
+    async with it.guard(await it.approved(it.order(Funds(Source.TOKEN, usdc.raw)))) as guard:
+        await read(guard)
+        (current,) = guard.venues.order_funding().loan_orders.values()
+        current.watched.rehearsals = Schedule(clock=clock)
+        await usdc.tx("transfer", it.harness.deployer, 1_000 * USD, sender=it.owner)
+        await guard.venues.refresh()
+        for clock.elapsed_s, usable in ((0, 4_000), (URGENT.max_s, 11_000)):
+            assert (await read(guard)).orders[0].usable == pytest.approx(usable * USD, rel=0.01)
 
 
 async def sale(it, **changes):

@@ -190,6 +190,10 @@ class SignedOrders(LoanSource, Generic[Current]):
         # A swap's capacity is in asset units, of which the loan needs more as their price falls.
         has_moved = abs(view.price - before.price) * 10 > before.price
         has_grown = current.most_needed * 4 > result.needed * 5
+        # Another keeper's rescue during a rehearsal makes the full amount fail.
+        was_spent = view.total_left < before.total_left or view.held < before.held
+        if was_spent and result.capacity < UNLIMITED:
+            return URGENT.max_s
         if has_moved or has_grown or not before.name or view.usable > 2 * before.usable:
             return URGENT.max_s
         return ORDER_NEAR_S if is_near else ORDER_IDLE_S
