@@ -233,7 +233,7 @@ async def deploy(
         parameters = with_litecoin(parameters)
     if previous:  # new rules can then be announced with a notice of seconds
         parameters = replace(parameters, breakers=replace(parameters.breakers, step_delay_s=1))
-    markets = [NewMarket(symbol("ETH-USD"), 3_000 * 10**8)]
+    market = NewMarket(symbol("ETH-USD"), 3_000 * 10**8)
     wallets = {
         chain: BatchSender(anvil.rpc, chain, anvil.key(0), size.receipt_timeout_s)
         for chain, anvil in anvils.items()
@@ -247,7 +247,10 @@ async def deploy(
             parameters,
             hub=chain == hub,
             venue=chain != hub,
-            markets=markets,
+            # Venues with equal arguments would have one address, and so share one pool.
+            markets=[
+                replace(market, gap_ppm=market.gap_ppm - sum(hub < at < chain for at in anvils))
+            ],
             assets=[("USDC", 10**8)],
             finality_depth=depth,
             hourly=hourly * size.factor,

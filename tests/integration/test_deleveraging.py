@@ -2,6 +2,7 @@
 
 import json
 import secrets
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -23,8 +24,13 @@ pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]
 USD = 10**6
 
 
+def trusting(parameters):
+    """Return parameters under which a jump is not disputed, which would last five minutes."""
+    return replace(parameters, breakers=replace(parameters.breakers, divergence_ppm=900_000))
+
+
 async def until(read, holds):
-    with fail_after(420):  # the oracle breaker compares with the mean of five minutes
+    with fail_after(40):
         while not holds(value := await read()):  # noqa: ASYNC110  # keepers are polled
             await trio.sleep(1)
     return value
@@ -33,7 +39,9 @@ async def until(read, holds):
 async def test_keepers_close_both_sides_of_a_hedge_at_the_pools_expense(anvil_binary, tmp_path):
     cache, blocking = Path.home() / ".cache" / "flowkeeper", trio.to_thread.run_sync
     async with (
-        run_cluster(tmp_path, cache, keepers=4, chains=3, announce=print, tick_ms=1_000) as cluster,
+        run_cluster(
+            tmp_path, cache, keepers=4, chains=3, announce=print, adjust=trusting
+        ) as cluster,
         publishing_prices(cluster) as (feeds, _),
     ):
         (hub, small, large), keeper = cluster.contracts, cluster.keepers[0]
