@@ -109,14 +109,22 @@ class Recorder:
         self.begin("")
 
     def load(self, contracts: str) -> None:
-        """Read the file of one kind of contracts, and note what its views cover."""
+        """Note what the files cover, and begin a new one with the previous rule set's inputs.
+
+        A file of older contracts gets only the views that add to the file of the newest ones.
+        """
         self.contracts, path = contracts, path_of(_NEWEST, contracts)
-        self.runs = list(read(path)) if path.exists() else []
+        files = {one: read(one) for one in (path, path_of(_NEWEST, "4")) if one.exists()}
         with _branches() as taken:
-            views = [view for run in self.runs for view in replay(run)]
+            views = [view for runs in files.values() for run in runs for view in replay(run)]
+        self.runs = list(files.get(path, ()))
         self.covered = taken.union(*(view.kinds for view in views))
-        for view in views:
-            self.covered |= _decisive_fields(view, self.covered)
+        self.covered.update(name for runs in files.values() for run in runs for name in run["pins"])
+        for run in () if self.runs else read(path_of(_NEWEST - 1, contracts)):
+            self.begin(run["source"])
+            for view in replay(run):
+                self._record(view, tries_fields=False)
+        self.begin("")
 
     def begin(self, test: str) -> None:
         """Start a test. An empty name turns the recording off."""
@@ -153,7 +161,7 @@ class Recorder:
                 self._record(made)
         return result
 
-    def _record(self, made: Derivation) -> None:
+    def _record(self, made: Derivation, *, tries_fields: bool = True) -> None:
         header = made.snapshot.header
         before = self._latest.get(made.parent.header.hash())
         setting = replace(made.setting, rule_set=_NEWEST)
@@ -169,7 +177,7 @@ class Recorder:
         view = Derivation(setting, made.tables, parent, made.observed, result[1], result[0])
         self._latest[header.hash()] = view
         taken |= view.kinds
-        if not taken <= self._taken:
+        if tries_fields and not taken <= self._taken:
             self._taken |= taken
             taken |= _decisive_fields(view, self.covered)
         if not taken <= self.covered:
@@ -184,7 +192,7 @@ class Recorder:
         except (LookupError, ValueError, ConfigError):
             return
         if is_reproduced:
-            self.runs.append(run)
+            self.runs.append(run | {"pins": sorted(_earlier_values().keys() & taken)})
             self.covered |= taken
 
 
