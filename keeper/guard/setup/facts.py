@@ -91,6 +91,7 @@ class OwnerFacts:
         loans: the accounts that orders can serve.
         found, epochs: the signer's funds, and its epoch on each chain that answered.
         now_s: unix seconds.
+        other_debt: the µUSD that further guarded loans owe, whose orders use the signer's funds.
     """
 
     intent: Intent
@@ -100,3 +101,4 @@ class OwnerFacts:
     found: FoundFunds
     epochs: Mapping[ChainId, int]
     now_s: int
+    other_debt: int = 0

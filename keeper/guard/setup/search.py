@@ -33,7 +33,7 @@ from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, Rescue, Res
 from keeper.guard.setup.adoption import adopted, from_options
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.drafts import draft_file, read_draft
-from keeper.guard.setup.facts import LoanFacts, OrderFacts, OwnerFacts, has_ended
+from keeper.guard.setup.facts import LoanFacts, OrderFacts, OwnerFacts, has_ended, is_sale
 from keeper.guard.setup.intent import Intent
 from keeper.guard.setup.routes import routes_to_chain, routes_to_exchange, takes_deposit_orders
 from keeper.guard.store import UNCANCELLED, GuardStore
@@ -150,6 +150,15 @@ async def read_facts(
         )
         signer = signer or intent.payer
         ended = store.ended_orders(signer)
+        others = [
+            other
+            for other in store.guarded_accounts()
+            if all(other.key != one.key for one in accounts)
+            and any(
+                one.order.terms.owner == signer != guard.address and not is_sale(one.order)
+                for one in stored.get(other.key, ())
+            )
+        ]
         sale_options = {one.venue: store.order_options(one, "sales") for one in accounts}
     signed = {
         account: [one for one in stored.get(account.key, ()) if one.order.terms.owner == signer]
@@ -188,8 +197,18 @@ async def read_facts(
             ],
             spent=_spent(own, now_s),
         )
-    facts = OwnerFacts(intent, signer, guard.address, loans, found, epochs, now_s)
+    other_debt = await _debt_of(guard, others)
+    facts = OwnerFacts(intent, signer, guard.address, loans, found, epochs, now_s, other_debt)
     return replace(facts, intent=adopted(facts, sale_options, drafted))
+
+
+async def _debt_of(guard: GuardContext, accounts: Sequence[GuardedAccount]) -> int:
+    """Return the debt of those loans that can be read. The others must not stop a set-up."""
+    debt = 0
+    for account in accounts:
+        with suppress(ConfigError, UnreachableError):
+            debt += (await guard.position(account)).debt if loan_of(guard, account) else 0
+    return debt
 
 
 def _spent(rescues: Sequence[Rescue], now_s: int) -> int:

@@ -2,6 +2,7 @@
 
 import random
 import time
+from dataclasses import replace
 from decimal import Decimal
 
 import pytest
@@ -109,6 +110,14 @@ def test_orders_wait_for_missing_funds_and_follow_moved_ones():
     owner.funds = ()
     del owner.epochs[ARBITRUM]
     assert not owner.plan().ending
+
+
+def test_a_plan_for_one_venue_leaves_other_loans_their_share_of_the_funds():
+    owner = signed(in_vault(4_000))
+    owner.funds += (held("USDC", 3_000),)
+    assert not owner.plan().orders
+    shared = plan_orders(owner.intent, replace(owner.facts, other_debt=12_000 * USD))
+    assert titles(shared.orders) == ["repay with USDC on Base"]
 
 
 def test_a_lowered_allowance_needs_no_signature():
