@@ -12,12 +12,15 @@ from keeper.common.errors import ConfigError
 from keeper.common.formatting import chain_name
 from keeper.common.units import PPM, ChainId
 from keeper.guard.formatting import USD, approx_dollars, round_up
+from keeper.guard.orders.model import PRICE_SCALE, ProtectionOrder
+from keeper.guard.position import Position
 from keeper.guard.setup.comparison import Difference, OrderChange
 from keeper.guard.setup.difference import OrderPlan, plan_orders, planner_of
 from keeper.guard.setup.edits import NONE, IntentEdit
 from keeper.guard.setup.facts import LoanFacts, OwnerFacts, is_sale
 from keeper.guard.setup.intent import AUTO_FUNDS
 from keeper.guard.setup.limits import fitted_limit, one_rescue
+from keeper.guard.setup.plan import PlannedOrder
 from keeper.guard.status import OrderAdvice
 
 SIGN = "Sign what has changed:"
@@ -116,8 +119,16 @@ def _for_shortage(
         return min(plan.covers[venue], needed), not fails
 
     edit, plan = max(plans, key=lambda pair: worth(pair[1]))  # the first of the best
-    sells = any(is_sale(one.order) and one.account.venue == venue for one in plan.standing)
-    if plan.covers[venue] >= needed or sells or position is None:
+    sales = [one for one in plan.standing if is_sale(one.order) and one.account.venue == venue]
+    if (
+        position
+        and sales
+        and plan.covers[venue] < needed
+        and all(_is_late_stop(one, position) for one in sales)
+    ):
+        text = "The stop loss may come too late. Raise it, or also allow a sale as the last resort:"
+        return text, replace(edit, sell=position.collaterals[0].symbol, terms={})
+    if plan.covers[venue] >= needed or sales or position is None:
         if all(one.venue != venue for one in plan.differences):
             return None
         return SIGN if edit == IntentEdit() else "Sign orders that pay for a rescue:", edit
@@ -130,6 +141,17 @@ def _for_shortage(
         return f"{text}, and then run:", edit
     sale = replace(edit, sell=position.collaterals[0].symbol, terms={})
     return f"{text} and leave out --sell, or allow a sale as the last resort:", sale
+
+
+def _is_late_stop(sale: PlannedOrder, position: Position) -> bool:
+    """Return whether a sale is a stop loss that may act later than a last resort would."""
+    order, debt = sale.order, sale.token
+    if not (isinstance(order, ProtectionOrder) and order.stop_price and debt):
+        return False
+    sold = sale.funds.asset
+    at_stop = debt.value_of(sold.amount * order.stop_price // PRICE_SCALE)
+    is_low = position.health_ppm * at_stop < position.rule.unwind_below_ppm * sold.value
+    return is_low or len(position.collaterals) > 1
 
 
 def _edits(facts: OwnerFacts, loan: LoanFacts, need: AccountNeed) -> Iterator[IntentEdit]:

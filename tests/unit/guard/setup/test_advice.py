@@ -26,6 +26,8 @@ def options(owner, failing=()):
         ({"funds": ("USDC",)}, [in_vault(200_000)], "--funds auto ", {"funds": ("auto",)}),
         ({}, [held("USDC", 900)], "--sell WETH ", {"sell": "WETH"}),
         ({"sell": "WETH"}, [], "", {}),
+        ({"stop_loss": Decimal(1_700)}, [], "", {}),
+        ({"stop_loss": Decimal(1_600)}, [], "--sell WETH ", {"sell": "WETH"}),
         (
             {"stop_loss": Decimal(1_450)},
             [],
