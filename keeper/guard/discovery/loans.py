@@ -56,7 +56,7 @@ class SearchCache:
         with noting({}, venue):  # the next search reports a lasting failure
             loaded_s = self.venues[loan.chain][1]
             (position,) = await _positions(self.markets[venue], [loan.owner], loaded_s, now_s)
-            return loan if isinstance(position, str) else position
+            loan = loan if isinstance(position, str) else position
         return loan
 
 
