@@ -99,7 +99,7 @@ async def run_cluster(
     hourly: int = HOURLY_LIMIT_UUSD,
     sections: str = "",
     playground: bool = False,
-    previous: previous_release.Release | None = None,
+    previous: previous_release.PreviousRelease | None = None,
     loans: Mapping[str, int] | None = None,
     strategies: Sequence[Strategy] = (),
     adjust: Callable[[Parameters], Parameters] | None = None,
@@ -216,7 +216,7 @@ async def deploy(
     tick_ms: int = TICK_MS,
     coins: Sequence[Litecoind] = (),
     hourly: int = HOURLY_LIMIT_UUSD,
-    previous: previous_release.Release | None = None,
+    previous: previous_release.PreviousRelease | None = None,
     adjust: Callable[[Parameters], Parameters] | None = None,
 ) -> Cluster:
     """Deploy a network's contracts and write its descriptor; see `run_cluster` for the options.

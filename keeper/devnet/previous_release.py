@@ -26,7 +26,7 @@ from keeper.transactions.calls import BatchCall, contract_address
 
 
 @dataclass(frozen=True, slots=True)
-class Release:
+class PreviousRelease:
     """An earlier release. Without its `keeper` program, this release's keepers run its rules."""
 
     rule_set: int
@@ -34,7 +34,7 @@ class Release:
     program: Path | None = None
 
 
-RELEASES = {"0.2.0": Release(2, has_older_contracts=True), "0.3.0": Release(3)}
+RELEASES = {"0.2.0": PreviousRelease(2, has_older_contracts=True), "0.3.0": PreviousRelease(3)}
 
 
 def creation_code(name: str) -> bytes:

@@ -10,7 +10,7 @@ FLOW_STATE = "flow"
 
 
 @dataclass(frozen=True, slots=True)
-class Opening:
+class FlowOpening:
     """A leg that opens a position and is not filled yet. `risk` is the pool's, in µUSD."""
 
     chain: ChainId
@@ -53,7 +53,7 @@ class FlowState:
 
     rows: tuple[FlowRow, ...] = ()
     windows: tuple[tuple[ChainId, bytes, int, int], ...] = ()
-    openings: OmitDefault[tuple[Opening, ...]] = ()
+    openings: OmitDefault[tuple[FlowOpening, ...]] = ()
     closes: OmitDefault[tuple[CountedClose, ...]] = ()
     liquidated: OmitDefault[tuple[tuple[bytes, int], ...]] = ()
 

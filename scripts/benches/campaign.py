@@ -2,7 +2,8 @@
 
 `PYTHONPATH=. python scripts/benches/campaign.py [MOVES [FIRST_SEED [COMMIT]]]`. With a commit it
 plays that release's contracts under rule set 1, and must find the known kinds of defect.
-Without arguments it first checks the general (_properties.py) and economic properties (_economy.py).
+Without arguments it first checks the general (_properties.py) and economic properties
+(_economy.py).
 """
 
 import sys

@@ -42,7 +42,7 @@ from keeper.devnet.feeds import (
 from keeper.devnet.flaky_rpc.profile import PROFILE_SETS, load_profiles
 from keeper.devnet.launch import TICK_MS, run_cluster
 from keeper.devnet.litecoind import MAX_HISTORY
-from keeper.devnet.previous_release import RELEASES, Release
+from keeper.devnet.previous_release import RELEASES, PreviousRelease
 from keeper.devnet.progress import Progress
 from keeper.devnet.scenarios import (
     arena,
@@ -382,7 +382,7 @@ def up(
     raise typer.Exit(exit_status)
 
 
-def _release(version: str, program: Path | None) -> Release:
+def _release(version: str, program: Path | None) -> PreviousRelease:
     """Return the release from which the scenario upgrade starts."""
     if version not in RELEASES:
         remedy = "choose " + " or ".join(RELEASES)

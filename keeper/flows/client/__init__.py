@@ -19,7 +19,7 @@ from keeper.flows.client.client import Client
 from keeper.flows.client.errors import OutcomeUnknownError, RefusedError, StillPendingError
 from keeper.flows.client.intent import IntentStep, TraderIntent
 from keeper.flows.client.perps import Credit, Trade
-from keeper.flows.client.rates import OrderQuote
+from keeper.flows.client.rates import TradeQuote
 from keeper.flows.client.standby import Release
 from keeper.flows.client.standby_orders import LockedOrder
 from keeper.flows.client.standby_quote import StandbyQuote
@@ -31,13 +31,13 @@ __all__ = [
     "IntentStep",
     "LockedOrder",
     "MarginAccountState",
-    "OrderQuote",
     "OutcomeUnknownError",
     "RefusedError",
     "Release",
     "StandbyQuote",
     "StillPendingError",
     "Trade",
+    "TradeQuote",
     "TraderIntent",
     "Withdrawal",
 ]

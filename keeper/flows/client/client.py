@@ -150,7 +150,7 @@ class Client:
 
     def quote(
         self, market: str, size: Amount, *, chain: Chain | None = None, short: bool = False
-    ) -> rates.OrderQuote:
+    ) -> rates.TradeQuote:
         """Return the fees, borrowing rate and funding of an opening. Nothing is sent."""
         listed = perps.read_market(self.connection, self._venue(chain), market)
         units = arguments.units(size, listed.decimals, "SIZE")

@@ -39,7 +39,7 @@ class _Pools(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class OrderQuote:
+class TradeQuote:
     """The cost of an opening. Rates are yearly shares of the notional, once the order is filled.
 
     Args:
@@ -102,7 +102,7 @@ def _is_possible(pool: PoolStatus) -> bool:
 
 def quote_order(
     connection: Connection, market: Market, size: int, pools: Sequence[PoolStatus] | str
-) -> OrderQuote:
+) -> TradeQuote:
     """Return the cost of opening a signed size, given the result of `read_pools`."""
     # Funding is proportional to the skew (longs less shorts), and the larger side pays it.
     (skew,) = read_venue(connection, market.chain, "skew", symbol(market.name))
@@ -112,7 +112,7 @@ def quote_order(
     growth = abs(size) if skew * size >= 0 else max(0, abs(size) - abs(skew))  # of the larger side
     rate, highest, note = _borrowing(connection, market, growth, pools)
     notional = market.notional(size)
-    return OrderQuote(
+    return TradeQuote(
         chain=market.chain.id,
         market=market.name,
         notional_uusd=notional,

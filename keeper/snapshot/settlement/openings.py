@@ -21,7 +21,7 @@ from keeper.settings.venue_gaps import gap_ppm
 from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.clearing.pool_credit import PoolRoom, pool_room
 from keeper.snapshot.decisions import Context
-from keeper.snapshot.flow_state import Opening
+from keeper.snapshot.flow_state import FlowOpening
 from keeper.snapshot.settlement.reductions import opens, trading_account
 
 MAX_OPENINGS = 1_024
@@ -42,7 +42,7 @@ class Openings:
     """The held openings during one view. An account has at most one at each venue."""
 
     def __init__(
-        self, context: Context, before: Iterable[Opening], waiting: Container[bytes]
+        self, context: Context, before: Iterable[FlowOpening], waiting: Container[bytes]
     ) -> None:
         """Drop those that are filled, or whose flow has ended without a commit."""
         self._context = context
@@ -53,16 +53,16 @@ class Openings:
             if (self._is_unfilled(one) if one.committed else one.flow in waiting)
         }
 
-    def _is_unfilled(self, opening: Opening) -> bool:
+    def _is_unfilled(self, opening: FlowOpening) -> bool:
         table = self._context.tables.get(opening.chain)
         spec = self._context.network.chain(opening.chain)
         return table is None or opening.account in perps.reserved_credit(spec, table)
 
-    def rows(self) -> tuple[Opening, ...]:
+    def rows(self) -> tuple[FlowOpening, ...]:
         """Return the openings for the state."""
         return tuple(one for _, one in sorted(self._held.items()))
 
-    def hold(self, flow: bytes, legs: Iterable[FlowLeg]) -> Sequence[Opening] | None:
+    def hold(self, flow: bytes, legs: Iterable[FlowLeg]) -> Sequence[FlowOpening] | None:
         """Hold and return a flow's openings, or return None if one would be refused as an order."""
         context = self._context
         legs = [leg for leg in legs if context.rules.checks_flow_trades and opens(context, leg)]
@@ -82,7 +82,7 @@ class Openings:
         self._held = held
         return own
 
-    def have_room(self, own: Sequence[Opening]) -> bool:
+    def have_room(self, own: Sequence[FlowOpening]) -> bool:
         """Return whether the pools cover these openings even if orders use all of their credit."""
         for chain in {one.chain for one in own}:
             room, _ = self._pool(chain)
@@ -92,7 +92,7 @@ class Openings:
                 return False
         return True
 
-    def commit(self, own: Iterable[Opening]) -> None:
+    def commit(self, own: Iterable[FlowOpening]) -> None:
         """Keep these openings until they are filled."""
         self._held |= {(one.chain, one.account): replace(one, committed=True) for one in own}
 
@@ -102,13 +102,13 @@ class Openings:
             at: one for at, one in self._held.items() if one.committed or one.flow != flow
         }
 
-    def _opening(self, flow: bytes, leg: FlowLeg) -> Opening:
+    def _opening(self, flow: bytes, leg: FlowLeg) -> FlowOpening:
         context = self._context
         unit = 10 ** (context.parameters.margin.market_of[leg.market].decimals + 2)
         notional = ceil_div(leg.amount * context.prices[leg.market].price_e8, unit)
         risk = ppm_ceil(notional, gap_ppm(context.network.chain(leg.chain), leg.market))
         account = trading_account(context, leg)
-        return Opening(leg.chain, account, flow, leg.market, leg.opens > 0, risk)
+        return FlowOpening(leg.chain, account, flow, leg.market, leg.opens > 0, risk)
 
     def _pool(self, chain: ChainId) -> tuple[PoolRoom, _Risks]:
         if chain not in self._pools:

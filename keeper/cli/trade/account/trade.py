@@ -36,7 +36,7 @@ from keeper.cli.common.trader import (
 )
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError, UnreachableError
-from keeper.flows.client import Client, OrderQuote, RefusedError
+from keeper.flows.client import Client, RefusedError, TradeQuote
 from keeper.flows.client.connection import USDC
 
 VaultChain = Annotated[str, typer.Option("--chain", help="Id or name of the vault's chain.")]
@@ -134,7 +134,7 @@ def order(
     print_rows("Order", [("transaction", trade.transaction), ("state", trade.state), *price])
 
 
-def _print_quote(quote: OrderQuote, *, as_json: bool) -> None:
+def _print_quote(quote: TradeQuote, *, as_json: bool) -> None:
     if as_json:
         print_json(asdict(quote))
         return

@@ -18,7 +18,7 @@ from keeper.transactions.profiles import (
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class CallKind:
     """The handling of one contract function.
 
     Args:
@@ -38,17 +38,19 @@ class Kind:
     doublings: int = 6
 
 
-KINDS: Mapping[str, Kind] = {
-    "fill": Kind("Perps", "fill the orders of", TRADE_PROFILE, concurrent=256, doublings=0),
-    "pay": Kind("Escrow", "pay a leg of the flow", doublings=2),
-    "compensate": Kind("Escrow", "share a forfeited deposit"),
-    "activate": Kind("Committee", "activate the next committee", ACTIVATION_PROFILE, doublings=0),
-    "finish": Kind("Vault", "finish the queued payment"),
-    "move": Kind("Vault", "move to the next vault a balance of"),
-    "distribute": Kind("Perps", "split the collected auction prices"),
-    "settle": Kind("Perps", "record a market's funding", every_s=3_600),
-    "wind_down": Kind("Perps", "close at a retired feed a position of", every_s=3_600),
-    "sweep": Kind("Bonds", "sweep the slashed bonds", every_s=3_600),
+KINDS: Mapping[str, CallKind] = {
+    "fill": CallKind("Perps", "fill the orders of", TRADE_PROFILE, concurrent=256, doublings=0),
+    "pay": CallKind("Escrow", "pay a leg of the flow", doublings=2),
+    "compensate": CallKind("Escrow", "share a forfeited deposit"),
+    "activate": CallKind(
+        "Committee", "activate the next committee", ACTIVATION_PROFILE, doublings=0
+    ),
+    "finish": CallKind("Vault", "finish the queued payment"),
+    "move": CallKind("Vault", "move to the next vault a balance of"),
+    "distribute": CallKind("Perps", "split the collected auction prices"),
+    "settle": CallKind("Perps", "record a market's funding", every_s=3_600),
+    "wind_down": CallKind("Perps", "close at a retired feed a position of", every_s=3_600),
+    "sweep": CallKind("Bonds", "sweep the slashed bonds", every_s=3_600),
 }
 """By function, the most urgent first."""
 

@@ -47,7 +47,7 @@ def fills(spec: ChainSpec, queues: Queues, payee: bytes, fee: int) -> Iterator[D
             )
 
 
-class PendingOrders:
+class UnfilledOrders:
     """The pending orders of one chain's venue, up to the last block read."""
 
     def __init__(self, spec: ChainSpec, watcher: Watcher, now: float) -> None:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from heapq import nsmallest
 
 from keeper.common.round_robin import RoundRobin, turn_of
-from keeper.network.duties.due_calls.call import Check, DueCall, Kind
+from keeper.network.duties.due_calls.call import CallKind, Check, DueCall
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 
 BATCH_SIZE = 64
@@ -21,7 +21,7 @@ MAX_PAUSE_S = 900
 
 
 @dataclass(slots=True)
-class _Entry:
+class _ScheduledCall:
     call: DueCall
     listed_at: float
     simulate_at: float
@@ -34,17 +34,17 @@ class _Entry:
 class CallSchedule:
     """The schedule of the member with index `me` of `size`."""
 
-    def __init__(self, kind: Kind, me: int, size: int) -> None:
+    def __init__(self, kind: CallKind, me: int, size: int) -> None:
         self._kind, self._me, self._size = kind, me, size
         self._turns = RoundRobin[DueCall](size, doublings=kind.doublings, batch=MAX_IN_FLIGHT)
-        self._entries: dict[DueCall, _Entry] = {}
+        self._entries: dict[DueCall, _ScheduledCall] = {}
         self._sending: set[DueCall] = set()
 
     def update(self, calls: Iterable[DueCall], now: float) -> None:
         """Replace the listed calls."""
         before, self._entries = self._entries, {}
         for call in calls:
-            entry = before.get(call) or _Entry(call, now, now + self._kind.every_s)
+            entry = before.get(call) or _ScheduledCall(call, now, now + self._kind.every_s)
             entry.call, self._entries[call] = call, entry
 
     def to_simulate(self, head: object, now: float) -> list[DueCall]:
@@ -53,7 +53,7 @@ class CallSchedule:
         Those that were not worth their gas come last, because anyone can leave thousands of them.
         """
 
-        def rank(entry: _Entry) -> tuple[bool, float]:
+        def rank(entry: _ScheduledCall) -> tuple[bool, float]:
             is_left = entry.failed_check is not None and entry.failed_check == entry.call.check
             return is_left, entry.simulate_at + self._turn(entry.call) * self._turns.turn_length
 

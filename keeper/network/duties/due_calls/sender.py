@@ -24,7 +24,7 @@ from keeper.contracts.records.perps import FILLED_TOPIC
 from keeper.network.duties.batches import ChainBatches
 from keeper.network.duties.due_calls import payouts, upkeep
 from keeper.network.duties.due_calls.call import KINDS, DueCall
-from keeper.network.duties.due_calls.orders import PendingOrders, fills
+from keeper.network.duties.due_calls.orders import UnfilledOrders, fills
 from keeper.network.duties.due_calls.schedule import CallSchedule
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -44,7 +44,7 @@ class _ChainCalls:
 
     spec: ChainSpec
     watcher: Watcher
-    orders: PendingOrders
+    orders: UnfilledOrders
     schedules: Mapping[str, CallSchedule]
     markets: Sequence[DueCall] = ()
     markets_at: float = 0.0
@@ -96,7 +96,7 @@ class DueCallSender:
                 if spec.ledger:  # a Bitcoin-family chain has no contracts
                     continue
                 watcher = self._watchers[spec.id]
-                orders = PendingOrders(spec, watcher, trio.current_time())
+                orders = UnfilledOrders(spec, watcher, trio.current_time())
                 schedules = {name: CallSchedule(kind, me, size) for name, kind in KINDS.items()}
                 chain = _ChainCalls(spec, watcher, orders, schedules)
                 nursery.start_soon(self._follow, chain, nursery)
