@@ -56,7 +56,8 @@ class SearchCache:
         with noting({}, venue):  # the next search reports a lasting failure
             loaded_s = self.venues[loan.chain][1]
             (position,) = await _positions(self.markets[venue], [loan.owner], loaded_s, now_s)
-            loan = loan if isinstance(position, str) else position
+            if not isinstance(position, str):
+                return position
         return loan
 
 
