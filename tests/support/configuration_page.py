@@ -25,10 +25,10 @@ def reference(named: Mapping[str, tuple[type[Section], Mapping[str, type[Section
     lines = [
         "# Configuration",
         "",
-        "This page lists the keys of `keeper.toml`, the settings in a keeper's directory.",
+        "This page is generated from the declarations of `keeper.toml`, a keeper's settings.",
         "`keeper init` writes the file, and the keeper (the *node*) reads it when it starts.",
         "Network-wide values are in `network.json`. CHAIN is a chain id, NAME is your choice, and",
-        "ppm means parts per million. The page is generated from the declarations in the source.",
+        "ppm means parts per million.",
         "",
     ]
     other_rows = []
