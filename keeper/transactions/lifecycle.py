@@ -163,15 +163,13 @@ def _released(
 def _mined(task: LedgerTask, receipt: Receipt, observed: ChainObservation) -> Action:
     final = receipt.block.number <= observed.final
     key = task.request.key
-    cancels = any(
-        attempt.cancels for attempt in task.attempts if attempt.hash == receipt.transaction
-    )
+    mined = [attempt for attempt in task.attempts if attempt.hash == receipt.transaction]
     reason = None if receipt.succeeded else Reason.REVERTED
     end, detail = TaskState.FINAL, ""
     # Each nested call keeps back 1/64 of its gas, so such a revert uses a little less than all.
-    if not receipt.succeeded and 8 * receipt.gas_used > 7 * task.attempts[-1].gas:
+    if reason and any(8 * receipt.gas_used > 7 * attempt.gas for attempt in mined):
         detail = OUT_OF_GAS
-    if cancels:
+    if any(attempt.cancels for attempt in mined):
         reason, end, detail = Reason.PAST_DEADLINE, TaskState.SUPERSEDED, "cancelled"
     if task.state is not TaskState.MINED or task.outcome.block_hash != receipt.block.hash:
         return RecordChange(StateChange(key, TaskState.MINED, reason, detail, receipt))

@@ -538,3 +538,13 @@ async def test_an_executor_limited_to_shadow_mode_sends_nothing() -> None:
     assert (await lower.submit(REQUEST)).status is Status.RECORDED
     assert own.limited_to(Mode.LIVE) is own
     assert lower.limited_to(Mode.LIVE) is lower, "the mode cannot be raised"
+
+
+@pytest.mark.parametrize(("gas", "detail"), [(50_000, ""), (31_000, lifecycle.OUT_OF_GAS)])
+def test_a_revert_is_compared_with_the_gas_of_the_mined_attempt(gas, detail):
+    action = replace(FIRST, gas=gas)
+    cancellation = replace(FIRST, hash=b"\xa2" * 32, gas=21_000, cancels=True)
+    seen = facts(receipt=receipt(action, ok=False))
+    assert (
+        lifecycle.decide(task(attempts=(action, cancellation)), seen, RULES).change.detail == detail
+    )
