@@ -18,7 +18,7 @@ from keeper.transactions.profiles import (
 
 
 @dataclass(frozen=True, slots=True)
-class CallKind:
+class DueFunction:
     """The handling of one contract function.
 
     Args:
@@ -38,19 +38,19 @@ class CallKind:
     doublings: int = 6
 
 
-KINDS: Mapping[str, CallKind] = {
-    "fill": CallKind("Perps", "fill the orders of", TRADE_PROFILE, concurrent=256, doublings=0),
-    "pay": CallKind("Escrow", "pay a leg of the flow", doublings=2),
-    "compensate": CallKind("Escrow", "share a forfeited deposit"),
-    "activate": CallKind(
+KINDS: Mapping[str, DueFunction] = {
+    "fill": DueFunction("Perps", "fill the orders of", TRADE_PROFILE, concurrent=256, doublings=0),
+    "pay": DueFunction("Escrow", "pay a leg of the flow", doublings=2),
+    "compensate": DueFunction("Escrow", "share a forfeited deposit"),
+    "activate": DueFunction(
         "Committee", "activate the next committee", ACTIVATION_PROFILE, doublings=0
     ),
-    "finish": CallKind("Vault", "finish the queued payment"),
-    "move": CallKind("Vault", "move to the next vault a balance of"),
-    "distribute": CallKind("Perps", "split the collected auction prices"),
-    "settle": CallKind("Perps", "record a market's funding", every_s=3_600),
-    "wind_down": CallKind("Perps", "close at a retired feed a position of", every_s=3_600),
-    "sweep": CallKind("Bonds", "sweep the slashed bonds", every_s=3_600),
+    "finish": DueFunction("Vault", "finish the queued payment"),
+    "move": DueFunction("Vault", "move to the next vault a balance of"),
+    "distribute": DueFunction("Perps", "split the collected auction prices"),
+    "settle": DueFunction("Perps", "record a market's funding", every_s=3_600),
+    "wind_down": DueFunction("Perps", "close at a retired feed a position of", every_s=3_600),
+    "sweep": DueFunction("Bonds", "sweep the slashed bonds", every_s=3_600),
 }
 """By function, the most urgent first."""
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from heapq import nsmallest
 
 from keeper.common.round_robin import RoundRobin, turn_of
-from keeper.network.duties.due_calls.call import CallKind, Check, DueCall
+from keeper.network.duties.due_calls.call import Check, DueCall, DueFunction
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 
 BATCH_SIZE = 64
@@ -34,7 +34,7 @@ class _ScheduledCall:
 class CallSchedule:
     """The schedule of the member with index `me` of `size`."""
 
-    def __init__(self, kind: CallKind, me: int, size: int) -> None:
+    def __init__(self, kind: DueFunction, me: int, size: int) -> None:
         self._kind, self._me, self._size = kind, me, size
         self._turns = RoundRobin[DueCall](size, doublings=kind.doublings, batch=MAX_IN_FLIGHT)
         self._entries: dict[DueCall, _ScheduledCall] = {}
