@@ -112,6 +112,42 @@
      }
     },
     {
+     "alert": "KeeperUnguarded",
+     "expr": "keeper_trouble{kind=\"unguarded\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A loan is not guarded.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Run the alert's command, which guards the loan or excludes it. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperOrders",
+     "expr": "keeper_trouble{kind=\"orders\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A loan needs other orders.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Run the alert's command, which signs and cancels only the difference. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperUnsearched",
+     "expr": "keeper_trouble{kind=\"unsearched\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "New loans may be missed.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Remove the cause that the alert names. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperRescuing",
      "expr": "keeper_trouble{kind=\"rescuing\"} > 0",
      "for": "0s",
@@ -467,7 +503,7 @@
       "severity": "critical"
      },
      "annotations": {
-      "summary": "A pool cannot pay all gains.",
+      "summary": "A pool cannot pay gains.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Check the prices. `deposit_for` on a vault gives the pool's account funds. The keeper's dashboard shows the cause."
      }
     },
@@ -480,7 +516,7 @@
      },
      "annotations": {
       "summary": "A pool's cover is low.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Find lenders for it: `keeper trade pool lend`. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Find lenders for it. The alert gives the amount and the command. The keeper's dashboard shows the cause."
      }
     },
     {

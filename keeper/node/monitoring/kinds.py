@@ -78,13 +78,13 @@ _GUARD = {
         raise_after_s=12.0,
     ),
     "orders": AlertKind(
-        SOON, NOTE, "orders", "Orders differ from their loan.", "The orders suit the loan again",
+        SOON, NOTE, "orders", "A loan needs other orders.", "The orders suit the loan again",
         "A protected loan has ended or changed since its orders were signed.",
         "Run the alert's command, which signs and cancels only the difference.",
         raise_after_s=20.0,
     ),
     "unsearched": AlertKind(
-        SOON, NOTE, "unsearched", "New loans may go unnoticed.", "Loans are searched again",
+        SOON, NOTE, "unsearched", "New loans may be missed.", "Loans are searched again",
         "The search for a guarded address's loans or funds has failed for two minutes.",
         "Remove the cause that the alert names.",
     ),
@@ -310,7 +310,7 @@ _NETWORK = {
         raise_after_s=20.0,
     ),
     "pool_insolvent": AlertKind(
-        ACT, NOTE, "pool_insolvent", "A pool cannot pay all gains.", "The pool is solvent again",
+        ACT, NOTE, "pool_insolvent", "A pool cannot pay gains.", "The pool is solvent again",
         "Its traders' gains exceed its funds. They bear the shortfall after an hour.",
         "Check the prices. `deposit_for` on a vault gives the pool's account funds.",
         raise_after_s=10.0,
@@ -318,7 +318,7 @@ _NETWORK = {
     "pool_cover": AlertKind(
         SOON, NOTE, "pool_cover", "A pool's cover is low.", "The pool is covered again",
         "Its cover is below 2. Below 1, keepers close the largest gains.",
-        "Find lenders for it: `keeper trade pool lend`.",
+        "Find lenders for it. The alert gives the amount and the command.",
         raise_after_s=10.0,
     ),
     "backlog": AlertKind(

@@ -20,6 +20,8 @@ FIELD_VALUES = {
     "owner": "0x" + "12" * 20,
     "account.venue": "aave_v3@base",
     "limit": "15000",
+    "amount": "5000",
+    "chain": "42161",
     "group.id.hex()": "12" * 32,
     "trip.rule": "negative",
     "quote(control.version.source)": "'/my policies/mine.py:Mine'",
