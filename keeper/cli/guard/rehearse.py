@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from keeper.cli.common.logs import configure_command_logs
 from keeper.cli.common.loop import asynchronous, running_command
 from keeper.cli.common.onchain import print_progress, session_of
-from keeper.cli.common.options import AMOUNT, percent_option
+from keeper.cli.common.options import AMOUNT, HEALTH, percent_option
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows
 from keeper.cli.guard import report
 from keeper.cli.guard.accounts import AccountOptions
@@ -72,8 +72,8 @@ async def rehearse(
     sell: Annotated[str, _AS_IN_ADD()] = "",
     stop_loss: Annotated[str, _AS_IN_ADD(metavar=AMOUNT)] = "",
     payer: Annotated[str, _AS_IN_ADD()] = "",
-    floor: Annotated[str | None, _AS_IN_ADD()] = None,
-    target: Annotated[str | None, _AS_IN_ADD()] = None,
+    floor: Annotated[str | None, _AS_IN_ADD(metavar=HEALTH)] = None,
+    target: Annotated[str | None, _AS_IN_ADD(metavar=HEALTH)] = None,
     daily_limit: Annotated[str | None, _AS_IN_ADD("--max", metavar=AMOUNT)] = None,
     cache: Annotated[Path, typer.Option(help="Where the local chain's binary is kept.")] = Path(
         "~/.cache/flowkeeper"
