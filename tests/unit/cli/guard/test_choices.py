@@ -15,7 +15,7 @@ from keeper.guard.setup.edits import IntentEdit
 from keeper.guard.setup.form import funds_id
 from keeper.guard.setup.grant import resumed
 from keeper.guard.setup.text import order_title
-from tests.support.intents import Owner
+from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_plan import ARBITRUM, USD, held, token
 
 NEAR, FAR = held("USDC", 2_000), held("USDC", 4_000, ARBITRUM)

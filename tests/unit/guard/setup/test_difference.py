@@ -18,7 +18,7 @@ from keeper.guard.setup.drafts import forget_draft
 from keeper.guard.setup.grant import resumed
 from keeper.guard.setup.intent import Intent, LoanIntent
 from keeper.guard.setup.text import order_title
-from tests.support.intents import Owner
+from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_plan import (
     ARBITRUM,
     BASE,

@@ -19,7 +19,7 @@ from keeper.guard.setup.grant import grant_orders
 from keeper.guard.setup.requests import OwnerRequests
 from keeper.guard.store import MAX_ENDED, GuardStore
 from keeper.guard.unwind.order import SignedOrder, UnwindOrder
-from tests.support.intents import Owner
+from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_plan import (
     ACCOUNT,
     ARBITRUM,

@@ -23,13 +23,13 @@ async def test_a_failing_duty_is_restarted_and_consensus_continues(monkeypatch, 
     config, share = Mock(mode_of=lambda _: "live"), Mock(**{"group.x_only": b""})
     work = member.MemberWork(parts, config, Mock(members=()), share, Mock(), Mock())
     work.session.run = partial(trio.sleep, 1.5 * RESTART_S)
-    work.fees.run = AsyncMock(side_effect=KeyError("bug"))
-    work.fees.on_final.side_effect = KeyError("bug")
+    work.due_calls.run = AsyncMock(side_effect=KeyError("bug"))
+    work.due_calls.on_final.side_effect = KeyError("bug")
     failed_hedger = work.hedger
     failed_hedger.run = AsyncMock(side_effect=KeyError("bug"))
 
     work._on_final(Mock())
     assert work.auction.on_final.called
     assert await work.run()
-    assert work.fees.run.call_count == 2
+    assert work.due_calls.run.call_count == 2
     assert work.hedger is not failed_hedger
