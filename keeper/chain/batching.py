@@ -161,7 +161,7 @@ class AdaptiveBatcher:
                 max_size = (len(sent) + 1) // 2 if failures else max_size
                 self._obey(last)
                 was_paced = self.limiter.rate < math.inf
-                if not self.limiter.refused(failures):
+                if not self.limiter.refused(failures, last.retry_after_s):
                     raise last
                 is_paced = self.limiter.rate < math.inf
                 if is_paced and not was_paced and not self.is_last_resort():

@@ -21,6 +21,7 @@ from enum import IntEnum
 
 import trio
 
+from keeper.common.schedule import Backoff
 from keeper.web.pause import Pause
 
 
@@ -75,6 +76,8 @@ _RETRIES, _MAX_RETRY_AFTER_S = 5, 2.0
 """After more refusals in a row, or a longer Retry-After, the caller can use another endpoint."""
 _LAST_RESORT_RETRIES, _LAST_RESORT_RETRY_AFTER_S = 10, 30.0
 """The same for a command that has no other endpoint, and would otherwise fail."""
+_LAST_RESORT_BACKOFF_S = 20.0
+"""A command doubles a Retry-After up to this time while its request is refused again."""
 _CONSENSUS_WAIT_S = 1.0
 """The first waiting CONSENSUS request is sent after this time, unless a Retry-After forbids it.
 Transactions and their refusals could otherwise delay it without end."""
@@ -148,17 +151,24 @@ class RateLimiter:
         while self._accepted[0][0] < now - _WINDOW_S:
             self._accepted.popleft()
 
-    def refused(self, failures: int) -> bool:
+    def refused(self, failures: int, asked_s: float | None) -> bool:
         """Record a rate-limit error, and return whether the request should be repeated.
 
         Args:
             failures: the request's refusals in a row, without any progress.
+            asked_s: the error's Retry-After.
         """
         served_recently = bool(self._accepted) and trio.current_time() - self._accepted[-1][0] < 60
         if self._is_pause_too_long() or not (served_recently or self._is_last_resort()):
             return False
         self._slow_down()
-        return failures <= (_LAST_RESORT_RETRIES if self._is_last_resort() else _RETRIES)
+        if not self._is_last_resort():
+            return failures <= _RETRIES
+        if not asked_s:
+            return failures <= _LAST_RESORT_RETRIES
+        if failures <= _RETRIES:
+            self._pause.begin(Backoff(asked_s, _LAST_RESORT_BACKOFF_S).pause_s(failures))
+        return failures <= _RETRIES
 
     def _is_pause_too_long(self) -> bool:
         longest_s = _LAST_RESORT_RETRY_AFTER_S if self._is_last_resort() else _MAX_RETRY_AFTER_S

@@ -162,6 +162,12 @@ async def test_a_later_step_obeys_the_pause_that_an_endpoint_has_asked_for(autoj
     assert min(node.times[2:]) >= 20
 
 
+async def test_a_request_that_is_refused_again_waits_longer_each_time(autojump_clock):
+    node = ScriptedNode("0x", *[RpcError("node", 429, "slow", retry_after_s=5)] * 5)
+    assert await run(node) == ("0x1", [])
+    assert node.times[1:] == pytest.approx([0, 5, 15, 35, 55, 75])
+
+
 async def test_each_endpoint_is_asked_once_for_its_chain(autojump_clock):
     good, wrong = ScriptedNode(), ScriptedNode()
     async with open_session({1: [good], 10: [wrong], 5: [ScriptedNode(SILENT)]}) as session:
