@@ -21,7 +21,7 @@ from keeper.chain.port import (
     Unfinal,
 )
 from keeper.chain.reads import head_age
-from keeper.common.schedule import URGENT
+from keeper.common.schedule import URGENT, Schedule
 
 log = structlog.get_logger(__name__)
 
@@ -41,50 +41,57 @@ class ChainHealth:
         self.time = 0
         """The chain's clock: unix seconds of the newest block seen."""
         self.final: BlockRef | None = None
-        self.finality_error = ""
-        """Why finality has stalled, or an empty string."""
-        self._stall_cause = ""
-        self._last_block_at: float | None = None
-        """The time of the newest block's arrival, while the chain is stalled."""
+        self._blocks, self._finals = Schedule(), Schedule()
+        """The arrivals of new blocks and of final ones, and the faults that prevent them."""
+        self._is_stalled = False
 
     @property
     def stall_error(self) -> str:
         """Why the chain cannot be followed, or an empty string."""
-        if self._last_block_at is None:
-            return self._stall_cause or head_age(self.chain).stale
-        seconds = int(trio.current_time() - self._last_block_at)
-        return f"no new block for {seconds} s: {self._stall_cause}"
+        if self._is_stalled:
+            return f"no new block for {int(self._blocks.idle_s)} s: {self._blocks.failure}"
+        return self._blocks.failure or head_age(self.chain).stale
 
-    @stall_error.setter
-    def stall_error(self, error: str) -> None:
-        self._stall_cause, self._last_block_at = error, None
+    @property
+    def finality_error(self) -> str:
+        """Why finality has stalled, or an empty string."""
+        return self._finals.failure
+
+    def report(self, error: str) -> None:
+        """Record why the chain cannot be followed. An empty string means that it can."""
+        self._blocks.finish(error)
+        self._is_stalled = False
 
     async def run(self) -> None:
         """Follow the chain until cancelled."""
         while True:
             await self.chain.run(self._on_event)  # returns only after a very deep reorg
-            self.stall_error = "the chain reorganized blocks that were final"
+            self.report("the chain reorganized blocks that were final")
             log.error("deep_reorg", chain=self.chain.id)
             await trio.sleep(URGENT.first_s)
 
     async def _on_event(self, event: ChainEvent) -> None:
         match event:
             case FinalizedBlock(ref):
-                self.final, self.finality_error = ref, ""
+                self.final = ref
+                self._finals.succeed()
             case Unfinal(_, reason):  # new blocks arrive, but none becomes final
-                self.finality_error = f"nothing becomes final: {reason}"
+                self._finals.fail(f"nothing becomes final: {reason}")
                 log.warning("nothing_final", chain=self.chain.id, why=reason)
             case Stalled(_, seconds, reason):
-                self._stall_cause, self._last_block_at = reason, trio.current_time() - seconds
+                self._blocks.fail(reason)
+                self._blocks.start(seconds)
+                self._is_stalled = True
                 log.warning("chain_stalled", chain=self.chain.id, seconds=seconds, why=reason)
             case Resumed():
-                if self._last_block_at is not None:  # an error of another kind stays
-                    self.stall_error = ""
+                if self._is_stalled:  # an error of another kind stays
+                    self.report("")
             case DeepReorg(ref):
-                self.stall_error = f"reorg below finality at {ref}"
+                self.report(f"reorg below finality at {ref}")
                 log.error("deep_reorg", chain=self.chain.id, block=ref.number)
             case Retract():  # a reorg removed the head
                 self.head = None
             case Advance(header):
-                self.head, self.time, self.stall_error = header.ref, header.timestamp, ""
+                self.head, self.time = header.ref, header.timestamp
+                self.report("")
         self._listener(event)

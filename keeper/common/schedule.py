@@ -145,8 +145,10 @@ async def keep_running(
         try:
             pause_s = await step()
         except Exception as error:
-            if (cause := str(error) or type(error).__name__) != schedule.failure:
-                is_expected = isinstance(error, FlowkeeperError | trio.TooSlowError)
+            is_timeout = isinstance(error, trio.TooSlowError)
+            cause = str(error) or ("no answer in time" if is_timeout else type(error).__name__)
+            if cause != schedule.failure:
+                is_expected = is_timeout or isinstance(error, FlowkeeperError)
                 log.warning(event, work=name, error=cause, exc_info=not is_expected)
             schedule.fail(cause)
             pause_s = schedule.wait_s()

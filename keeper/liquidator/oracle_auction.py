@@ -13,7 +13,6 @@ flash-loan helper contract, and a `Whole` is all steps of an act as one call.
 """
 
 from collections import Counter
-from collections.abc import Awaitable, Callable
 from functools import partial
 
 import structlog
@@ -21,8 +20,9 @@ import trio
 
 from keeper.chain.port import Receipt
 from keeper.chain.sse import EventStream
-from keeper.common.errors import ConfigError, RemoteFault
+from keeper.common.errors import ConfigError
 from keeper.common.json_object import Json
+from keeper.common.schedule import URGENT, Backoff, Schedule, keep_running
 from keeper.common.units import PPM, WEI_PRICE_PER_MICRO_USD, ceil_div
 from keeper.liquidator.execution import (
     StartedAct,
@@ -48,7 +48,7 @@ log = structlog.get_logger(__name__)
 
 MAX_QUEUED_UPDATES = 16
 """Updates that wait while one is worked on: more than the feeds that move within a block."""
-RECONNECT_S = 5.0
+RECONNECT = Backoff(5, 5)
 NO_FEEDS = "no price of this venue comes from an SVR feed, and `feeds` names none"
 NO_BIDDER = (1).to_bytes(20)
 """Stands in for the bidding account in modes that open no key."""
@@ -129,43 +129,34 @@ class OracleAuctionBidder:
         self._stream = EventStream(auction.stream)
         self._relay = None if signer is None else relay_of(auction.relay, signer)
         self._send, self._updates = trio.open_memory_channel[PriceUpdate](MAX_QUEUED_UPDATES)
-        self.last_error: dict[str, str] = {}
+        self._streams, self._outcomes = Schedule(RECONNECT), Schedule(URGENT)
+        self._attempts = Schedule(Backoff(0, 0))
+        """The attempts to bid. A failure does not delay the bid on the next update."""
         self.ended: Counter[str] = Counter()
         self.updates = self.realised = 0
 
     async def run(self) -> None:
         """Work until cancelled."""
+        repeat = partial(keep_running, event="auction_waits")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._policy.run)
-            nursery.start_soon(self._listen)
+            nursery.start_soon(repeat, "stream", self._listen, self._streams)
             if self._signer is not None:
-                nursery.start_soon(self._poll_receipts, self._signer.address)
+                poll = partial(self._poll_receipts, self._signer.address)
+                nursery.start_soon(repeat, "outcome", poll, self._outcomes)
             try:
-                async for update in self._updates:
-                    await self._catch_errors("bid", partial(self._bid_on, update))
+                await repeat("bid", self._bid_on_next, self._attempts)
             finally:
                 if self._relay is not None:
                     await self._relay.aclose()
 
-    async def _catch_errors(self, subject: str, work: Callable[[], Awaitable[None]]) -> None:
-        try:
-            await work()
-        except (RemoteFault, ValueError, trio.TooSlowError) as fault:
-            self._report_error(subject, str(fault) or "no answer in time")
-        else:
-            self.last_error.pop(subject, None)
+    async def _listen(self) -> float:
+        await self._stream.follow(self._streams.succeed, self._on_event)
+        return RECONNECT.first_s
 
-    def _report_error(self, subject: str, error: str) -> None:
-        if self.last_error.get(subject) != error:
-            log.warning("auction_waits", what=subject, error=error)
-        self.last_error[subject] = error
-
-    async def _listen(self) -> None:
-        while True:
-            await self._catch_errors(
-                "stream", lambda: self._stream.follow(self._on_connected, self._on_event)
-            )
-            await trio.sleep(RECONNECT_S)
+    async def _bid_on_next(self) -> float:
+        await self._bid_on(await self._updates.receive())
+        return 0
 
     @property
     def _feeds(self) -> set[bytes]:
@@ -177,10 +168,8 @@ class OracleAuctionBidder:
     def problems(self) -> list[str]:
         """Why bids may be missing."""
         has_none = not (self._feeds or self._venue.has_new_prices)
-        return [*self.last_error.values(), *[NO_FEEDS] * has_none]
-
-    def _on_connected(self) -> None:
-        self.last_error.pop("stream", None)
+        failures = (work.failure for work in (self._streams, self._attempts, self._outcomes))
+        return [*filter(None, failures), *[NO_FEEDS] * has_none]
 
     def _on_event(self, event: bytes) -> None:
         update = decode_price_update(event, self._feeds)
@@ -263,10 +252,9 @@ class OracleAuctionBidder:
 
     # outcomes
 
-    async def _poll_receipts(self, sender: bytes) -> None:
-        while True:
-            await self._catch_errors("outcome", partial(self._check_receipts, sender))
-            await trio.sleep(POLL_S)
+    async def _poll_receipts(self, sender: bytes) -> float:
+        await self._check_receipts(sender)
+        return POLL_S
 
     async def _check_receipts(self, sender: bytes) -> None:
         """Find out how the open bids ended."""

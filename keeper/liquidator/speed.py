@@ -12,6 +12,7 @@ import trio
 from keeper.chain.port import Fees, Header, Simulation
 from keeper.chain.preflight import Preflight
 from keeper.common.clock import CLOCK
+from keeper.common.schedule import Schedule
 from keeper.common.store import Store
 from keeper.common.units import PPM, WEI_PRICE_PER_MICRO_USD
 from keeper.transactions.preparation import PreparedTransaction
@@ -79,18 +80,18 @@ class Hastener:
         )
         self._store, self._venue, self.speed = store, venue, speed
         self._state: Preflight | None = None
-        self._read_at = 0.0
+        self._reads = Schedule()
 
     @property
     def is_due(self) -> bool:
         """Whether `update` should be given a new state."""
         is_needed = bool(self.speed.tip_ppm or self.speed.lost_gas_usd)
-        age = trio.current_time() - self._read_at
-        return is_needed and (self._state is None or age >= SIGNING_STATE_S)
+        return is_needed and (self._state is None or self._reads.is_due(SIGNING_STATE_S))
 
     def update(self, state: Preflight | None) -> None:
         """Take the sending account's nonce, fees and balance."""
-        self._state, self._read_at = state, trio.current_time()
+        self._state = state
+        self._reads.finish()
 
     @property
     def lost_uusd(self) -> int:
@@ -137,7 +138,7 @@ class Hastener:
         It needs no simulation if the daily limit allows that, and its fee is then reserved.
         """
         state, now = self._state, trio.current_time()
-        if state is None or now - self._read_at > 2 * SIGNING_STATE_S:
+        if state is None or self._reads.idle_s > 2 * SIGNING_STATE_S:
             return haste
         fees = replace(state.fees, base=head.base_fee)
         gas, wei = haste.assumed_gas, haste.highest_fee(fees)
@@ -157,4 +158,4 @@ class Hastener:
             with self._store.cached() as rows:
                 rows.execute("UPDATE venue_lost_gas SET uusd = ? WHERE task = ?", (lost_uusd, task))
         if was_sent:  # the nonce and the balance have changed
-            self._read_at = min(self._read_at, trio.current_time() - SIGNING_STATE_S)
+            self._reads.start(max(self._reads.idle_s, SIGNING_STATE_S))

@@ -1,12 +1,10 @@
 """Read the state of one account's signed transactions with as few calls as possible."""
 
-import math
 from collections.abc import Collection, Mapping, Sequence
-
-import trio
 
 from keeper.chain.port import Call, Chain, Fees, Header, Level, Receipt
 from keeper.chain.preflight import RelayingChain
+from keeper.common.observed import Observed
 from keeper.common.units import Wei
 from keeper.transactions import fees
 from keeper.transactions.ledger import LedgerTask
@@ -30,8 +28,7 @@ class SenderObserver:
     def __init__(self, chain: Chain, address: bytes) -> None:
         self._chain, self._address = chain, address
         self.slow_finality = False
-        self._final: Header | None = None
-        self._final_at = -math.inf
+        self._final = Observed(lambda: chain.head(Level.FINAL), _FINAL_REREAD_S)
         self._first_head: Header | None = None
         self._mined: dict[bytes, Receipt] = {}
         """Task → its receipt in the last round."""
@@ -44,10 +41,8 @@ class SenderObserver:
 
     async def heads(self) -> tuple[Header, Header]:
         """Return the newest block and the final one."""
-        now = trio.current_time()
-        if self._final is None or not self.slow_finality or now - self._final_at >= _FINAL_REREAD_S:
-            self._final, self._final_at = await self._chain.head(Level.FINAL), now
-        head, final = await self._chain.head(), self._final
+        final = (self.slow_finality and self._final.value) or await self._final.read()
+        head = await self._chain.head()
         self.slow_finality = (
             head.timestamp - final.timestamp >= _SLOW_FINALITY_S
             and head.ref.number - final.ref.number >= _SLOW_FINALITY_BLOCKS

@@ -51,12 +51,13 @@ class SenderProgress:
         """The state of each open task."""
         self.overdue: set[bytes] = set()
         """The tasks whose transactions several blocks have not included."""
-        self.last_error, self.has_faulted = "", False
+        self.has_faulted = False
         self.rounds = Schedule(ROUND_BACKOFF)
-        """A round with any fault counts as failed."""
+        """A round with any fault counts as failed. `failure` is the newest fault."""
         self.refusal = ""
         """The cause of failed broadcasts since the last accepted one, with its numbers removed."""
-        self._read_error = ""
+        self._is_unread = False
+        """Whether a fault has interrupted the reads of the last round."""
         self._obstacles: dict[bytes, Obstacle] = {}
         self._stuck: dict[bytes, tuple[float, str]] = {}
         """Task → since when it has been overdue or has had an obstacle, and the newest cause."""
@@ -64,11 +65,11 @@ class SenderProgress:
     @property
     def obstacles(self) -> dict[bytes, Obstacle]:
         """Return the obstacle of each task that is not on its way into a block, by its key."""
-        unread = Obstacle(self._chain, Reason.ENDPOINT_DOWN, self._read_error)
+        unread = Obstacle(self._chain, Reason.ENDPOINT_DOWN, self.rounds.failure)
         return {
             key: self._obstacles.get(key, unread)
             for key, state in self.states.items()
-            if state is not TaskState.MINED and (self._read_error or key in self._obstacles)
+            if state is not TaskState.MINED and (self._is_unread or key in self._obstacles)
         }
 
     @property
@@ -86,14 +87,13 @@ class SenderProgress:
 
     def end_round(self, read_fault: RemoteFault | None) -> None:
         """Record the end of a round, with the fault that interrupted it, if any."""
-        self._read_error = "" if read_fault is None else str(read_fault)
+        self._is_unread = read_fault is not None
         if read_fault is not None:
             self.fault(read_fault)
         if self.has_faulted:
-            self.rounds.fail(self.last_error)
+            self.rounds.fail(self.rounds.failure)
         else:
             self.rounds.succeed()
-            self.last_error = ""
         self.has_faulted = False
         self._update_stuck()
 
@@ -111,18 +111,16 @@ class SenderProgress:
     def fault(self, fault: RemoteFault) -> None:
         """Count every fault, and log it unless it repeats the previous one."""
         self.metrics.faults.labels(fault.reason.value).inc()
-        repeats = _cause(self.last_error) == _cause(str(fault))
-        self.last_error, self.has_faulted = str(fault), True
+        repeats = _cause(self.rounds.failure) == _cause(str(fault))
+        self.rounds.failure, self.has_faulted = str(fault), True
         if not repeats:
-            log.warning(
-                "lane_waits", chain=self._chain, lane=self._role.value, error=self.last_error
-            )
+            log.warning("lane_waits", chain=self._chain, lane=self._role.value, error=str(fault))
 
     def refused(self, fault: RemoteFault) -> None:
         """Count a failed broadcast, and log its cause once. A lack of gas can last for days."""
         cause = _cause(str(fault))
         if cause == self.refusal:
-            self.last_error = str(fault)
+            self.rounds.failure = str(fault)
         self.refusal = cause
         self.fault(fault)
 

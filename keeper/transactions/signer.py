@@ -34,14 +34,16 @@ class UnsignedTransaction:
 class Sender:
     """An account that signs transactions, wherever its key is; its repr shows the address only."""
 
-    last_error = ""
-    """The error that prevents signing now, or an empty string."""
-
     def __init__(self, address: bytes) -> None:
         self.address = address
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}(0x{self.address.hex()})"
+
+    @property
+    def last_error(self) -> str:
+        """The error that prevents signing now, or an empty string."""
+        return ""
 
     async def run(self) -> None:
         """Run background checks until cancelled; a key in memory needs none."""

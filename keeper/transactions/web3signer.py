@@ -18,6 +18,7 @@ from keeper.common.errors import Failure, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_bytes
 from keeper.common.reasons import Reason
+from keeper.common.schedule import Schedule
 from keeper.common.text import printable
 from keeper.transactions.signer import (
     Sender,
@@ -71,7 +72,12 @@ class RemoteSigner(Sender):
     def __init__(self, url: str, address: bytes) -> None:
         super().__init__(address)
         self._remote = Remote(url, SERVICE)
-        self._key = ""
+        self._key, self._signatures = "", Schedule()
+
+    @property
+    def last_error(self) -> str:
+        """The cause of the last failure, until the service has signed again."""
+        return self._signatures.failure
 
     async def run(self) -> None:
         """Check periodically that the service has the key, until cancelled."""
@@ -122,7 +128,7 @@ class RemoteSigner(Sender):
                     f"its signature is not that of {self._address_hex}",
                     "it must sign the keccak hash of the data, as web3signer does in eth1 mode",
                 )
-        self.last_error = ""
+        self._signatures.succeed()
         return signature
 
     async def _find_key(self) -> str:
@@ -169,7 +175,7 @@ class RemoteSigner(Sender):
         try:
             yield
         except NotSigned as fault:
-            self.last_error = f"{fault.culprit}: {fault.detail}"
+            self._signatures.fail(f"{fault.culprit}: {fault.detail}")
             raise
 
     def _fault(self, cause: str, remedy: str) -> NotSigned:

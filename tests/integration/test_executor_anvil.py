@@ -173,7 +173,7 @@ async def test_a_sender_survives_an_outage_of_its_endpoints(anvil_binary: Path) 
                 while urgent_worker(executor).rounds < rounds + 2:
                     executor.poke(CHAIN)
                     await trio.sleep(0.01)
-                assert "no_quorum" in urgent_worker(executor).progress.last_error
+                assert "no_quorum" in urgent_worker(executor).progress.rounds.failure
                 nursery.start_soon(executor.submit, make_request(2))
                 await trio.testing.wait_all_tasks_blocked()
             await executor.submit(make_request(2), wait_for_finality=False)

@@ -16,6 +16,7 @@ them in two halves.
 """
 
 import math
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -35,6 +36,7 @@ from keeper.common.abi import calldata, decode_output
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
+from keeper.common.schedule import Backoff, Schedule
 from keeper.common.text import printable
 from keeper.common.units import BlockNumber, Timestamp, Wei, ceil_div
 
@@ -66,7 +68,7 @@ _HALVED_S, _MIN_HALVED_CALLS = 60.0, 50
 """Requests are not made smaller than this, because the limit applies to all reads."""
 _DEPLOYLESS, _IN_HALVES, _MIN_CALLS_TO_SPLIT = "deployless", "deployless in halves", 8
 """If only one read cannot be aggregated, two halves of it cost far less than its single calls."""
-_OUTAGE_S = 15.0
+_OUTAGE = Backoff(15, 15)
 """After an endpoint has failed plain calls too, its errors are not examined for this long."""
 _ERROR_SELECTOR = keccak(b"Error(string)")[:4]
 
@@ -114,7 +116,7 @@ class Multicaller:
         in which it is skipped, length of that time)."""
         self._working: set[tuple[Rpc, str]] = set()
         """The endpoints and methods whose last read succeeded."""
-        self._outage_until: dict[Rpc, float] = {}
+        self._outages = defaultdict[Rpc, Schedule](partial(Schedule, _OUTAGE))
         self._halved: dict[Rpc, tuple[int, float]] = {}
         """Endpoint → the calls in one request after a failure, and when that limit ends."""
         self._gas_caps: dict[Rpc, int] = {}
@@ -176,19 +178,21 @@ class Multicaller:
         is_unsupported = name == _IN_HALVES and (rpc, _DEPLOYLESS, None) in self._skipped
         if is_unsupported or any(now < until for until, _ in skips):
             return False
+        outage = self._outages[rpc]
+        is_down = not outage.is_due()
         error = await _failure(method, job, alone)
-        if error is not None and now < self._outage_until.get(rpc, -math.inf):
+        if error is not None and is_down:
             raise error
         if error is None or await _failure(method, job, alone) is None:
             for key in keys:
                 self._skipped.pop(key, None)
-            self._outage_until.pop(rpc, None)
+            outage.succeed()
             self._working.add((rpc, name))
             return True
         try:
             await _individually(job, calls, job.missing()[:1])
-        except RemoteFault:  # the method was not the cause
-            self._outage_until[rpc] = trio.current_time() + _OUTAGE_S
+        except RemoteFault as fault:  # the method was not the cause
+            outage.fail(str(fault))
             raise
         probe = _Job(rpc, [(bytes(20), b"")], job.mode, job.gas, job.tag, {})
         functions = hash(frozenset(call.data[:4] for call in calls))

@@ -6,6 +6,9 @@ A price includes its publication time, so a caller that cannot wait for a read c
 previous price while the read continues.
 """
 
+from contextlib import suppress
+from dataclasses import dataclass
+
 import structlog
 import trio
 
@@ -14,6 +17,7 @@ from keeper.chain.index.observation import SeenPrice
 from keeper.chain.port import BlockRef, Call, Chain, Level, Simulation
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
+from keeper.common.observed import Observed
 from keeper.common.units import feed_price_e8, symbol_text
 from keeper.settings.network import ChainSpec, Feed
 
@@ -24,22 +28,45 @@ DECIMALS_SELECTOR = keccak(b"decimals()")[:4]
 _MAX_FEED_DECIMALS = 36
 
 
+@dataclass(frozen=True, slots=True)
+class _Reading:
+    """The prices at one block, and why the other feeds are unusable."""
+
+    block: BlockRef | None = None
+    prices: tuple[SeenPrice, ...] = ()
+    unusable: str = ""
+
+
 class PriceFeeds:
-    """The feeds of one chain. `error` is why the last read failed, or an empty string."""
+    """The feeds of one chain."""
 
     def __init__(self, spec: ChainSpec, chain: Chain, health: ChainHealth) -> None:
         self._spec, self._chain, self._health = spec, chain, health
-        self.prices: tuple[SeenPrice, ...] = ()
-        self.error = ""
+        self._reading = Observed(self._read_prices)
         self._requested, self._finished = trio.Event(), trio.Event()
-        self._read_at: BlockRef | None = None
         self._decimals: dict[bytes, int] = {}
+
+    @property
+    def _last(self) -> _Reading:
+        return self._reading.value or _Reading()
+
+    @property
+    def prices(self) -> tuple[SeenPrice, ...]:
+        """The prices of the last successful read."""
+        return self._last.prices
+
+    @property
+    def error(self) -> str:
+        """Why the last read failed or left out a feed, or an empty string."""
+        return self._reading.schedule.failure or self._last.unusable
 
     @property
     def is_current(self) -> bool:
         """Return whether `prices` were read at the newest known block."""
-        head = self._health.head
-        return not self._spec.feeds or (head is not None and head == self._read_at)
+        return not self._spec.feeds or self._is_read(self._health.head)
+
+    def _is_read(self, head: BlockRef | None) -> bool:
+        return head is not None and head == self._last.block and not self._reading.schedule.failures
 
     async def refresh(self) -> None:
         """Wait until `prices` is current, or the read has failed.
@@ -56,19 +83,17 @@ class PriceFeeds:
         while True:
             await self._requested.wait()
             self._requested = trio.Event()
-            try:
-                await self._read_prices()
-            except RemoteFault as fault:
-                self.error, self._read_at = str(fault), None
+            with suppress(RemoteFault):  # `error` has it
+                await self._reading.read()
             self._finished.set()
             self._finished = trio.Event()
 
-    async def _read_prices(self) -> None:
+    async def _read_prices(self) -> _Reading:
         """Read every feed at the chain's head, once per block. An unusable feed is left out."""
         # `Level.UNSAFE` is JSON-RPC's `latest` block.
         head = self._health.head or (await self._chain.head(Level.UNSAFE)).ref
-        if head == self._read_at:
-            return
+        if self._is_read(head):
+            return self._last
         await self._read_decimals(head)
         calls = [Call(feed.address, LATEST_ROUND) for feed in self._spec.feeds]
         prices, errors = [], []
@@ -82,7 +107,7 @@ class PriceFeeds:
         feed_error = "; ".join(errors)
         if feed_error and feed_error != self.error:
             log.warning("feed_unusable", chain=self._spec.id, error=feed_error)
-        self.prices, self._read_at, self.error = tuple(prices), head, feed_error
+        return _Reading(head, tuple(prices), feed_error)
 
     async def _read_decimals(self, ref: BlockRef) -> None:
         """Read the decimals of the feeds that have not returned valid ones yet."""

@@ -189,7 +189,7 @@ class Watcher:
 
     def report_unreachable(self, reason: str) -> None:
         """Record why the chain cannot be followed yet. An empty string clears the error."""
-        self._health.stall_error = reason
+        self._health.report(reason)
 
     async def run(self) -> None:
         """Follow the chain and its feeds until cancelled."""

@@ -16,7 +16,7 @@ import msgspec
 from keeper.chain.port import Chain
 from keeper.common.clock import Clock
 from keeper.common.errors import RemoteFault, StoreBlockedError
-from keeper.common.schedule import Schedule
+from keeper.common.schedule import Backoff, Schedule
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber
 from keeper.guard.formatting import approx_dollars
@@ -64,9 +64,12 @@ class _Search:
     before: _SeenLoan
     after: _SeenLoan
     first: int
-    failures: int = 0
+    pages: Schedule
     repeats: int = 0
-    begins_at: float | None = None
+
+    @property
+    def is_due(self) -> bool:
+        return self.pages.is_due(REPEAT_AFTER_S[self.repeats - 1] if self.repeats else 0)
 
 
 class LiquidationWatch:
@@ -104,7 +107,9 @@ class LiquidationWatch:
             if before is None:
                 self._saves.doubt()
             elif _shrank(before.debts, now.debts) and _shrank(before.collaterals, now.collaterals):
-                self._suspect(key, _Search(market, position.owner, before, now, before.block))
+                pages = Schedule(Backoff(0, 0), self._clock)  # the caller pauses after a failure
+                search = _Search(market, position.owner, before, now, before.block, pages)
+                self._suspect(key, search)
         events, self._events = self._events, []
         return events
 
@@ -122,8 +127,7 @@ class LiquidationWatch:
         Raises:
             RemoteFault: the chain cannot be read; the next call tries again.
         """
-        now = self._clock.now()
-        due = {key: one for key, one in self._searches.items() if now >= (one.begins_at or now)}
+        due = {key: one for key, one in self._searches.items() if one.is_due}
         if not due:
             return
         first, end = max((one.first, one.after.block) for one in due.values())
@@ -133,16 +137,16 @@ class LiquidationWatch:
         last = min(end, first + SEARCH_PAGE_BLOCKS)
         try:
             found = await self._liquidations(page.values(), first, last)
-        except RemoteFault:
+        except RemoteFault as fault:
             for key, search in page.items():
-                search.failures += 1
-                if search.failures >= MAX_FAILURES and self._searches.get(key) is search:
+                search.pages.fail(str(fault))
+                if search.pages.failures >= MAX_FAILURES and self._searches.get(key) is search:
                     self._report_unsettled(key, self._searches.pop(key))
             raise
         for key, search in page.items():
             if self._searches.get(key) is not search:  # a reading has extended it meanwhile
                 continue
-            search.failures, search.begins_at = 0, search.begins_at or now
+            search.pages.finish()
             if name := found.get((search.market, search.owner)):
                 debt = approx_dollars(search.before.debt)
                 detail = f"its debt was {debt} before transaction {name}"
@@ -150,9 +154,9 @@ class LiquidationWatch:
                 del self._searches[key]
             elif last < end:
                 search.first = last + 1
+                search.pages.doubt()
             elif search.repeats < len(REPEAT_AFTER_S):
                 search.first = max(search.before.block, end - MAX_SEARCH_BLOCKS)
-                search.begins_at += REPEAT_AFTER_S[search.repeats]
                 search.repeats += 1
             else:
                 del self._searches[key]

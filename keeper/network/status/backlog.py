@@ -4,7 +4,6 @@ A backlog is either of unhealthy accounts, or of decisions whose queue is full. 
 until a chain's head shows an execution that restores its health. An award alone does not count.
 """
 
-import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import filterfalse, islice
@@ -19,7 +18,7 @@ from keeper.common.condition import Condition, Remedy, bad, ok, unknown
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import chain_name, count, truncated_dollars
 from keeper.common.legs import Leg, LegKind
-from keeper.common.schedule import keep_running
+from keeper.common.schedule import Schedule, keep_running
 from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.contracts import selector
 from keeper.contracts.records.positions import system_accounts
@@ -77,7 +76,7 @@ class BacklogConditions:
 
         A voided award has closed nothing, and a winner may close only half of its award.
         """
-        self._checked_at = -math.inf
+        self._checks = Schedule(clock=clock)
 
     async def run(self) -> None:
         """Follow the executions of open awards until cancelled."""
@@ -117,11 +116,10 @@ class BacklogConditions:
             yield from (unknown("backlog", subject) for subject in ("liquidations", "decisions"))
             return
         setting, snapshot, now = snapshots.setting, snapshots.newest, self._clock.now()
-        if now >= self._checked_at + CHECK_S:
+        if self._checks.start_if_due(CHECK_S):
             waiting = _waiting_accounts(setting, snapshot, self._done)
             kept = {at: since for at, since in self._waiting.items() if at in waiting}
             self._waiting = kept | dict.fromkeys(sorted(waiting - kept.keys()), now)
-            self._checked_at = now
         still = (row for row in self._waiting.items() if row[0] in snapshot.legs)
         oldest, since = next(still, (b"", now))
         if now - since < MAX_WAIT_S:

@@ -126,7 +126,7 @@ class NetworkDashboard:
         """Sample the accounts, the new decisions and the current view."""
         self.accounts.poll(now)
         self._events.poll()
-        self._income.poll(now)
+        self._income.poll()
         self._routing.poll()
         if (work := self._epochs.work) is not None:
             self._view_samples.append((now, work.state.view))

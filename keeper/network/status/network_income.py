@@ -5,8 +5,11 @@ refunds. A payout is a `Transfer` decision with the fields (source account, reci
 amount, …).
 """
 
+import math
 from collections.abc import Callable
 
+from keeper.common.clock import CLOCK, Clock
+from keeper.common.schedule import Schedule
 from keeper.common.units import PPM
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.network.components import NodeComponents
@@ -34,28 +37,28 @@ class NetworkIncome:
         config: Config,
         log: EventLog,
         snapshots: Callable[[], SnapshotRoutes | None],
+        clock: Clock = CLOCK,
     ) -> None:
         self._parts, self._config, self._log, self._snapshots = parts, config, log, snapshots
         self._account = parts.network.account(parts.keys.address)
         self._pools = {system_account(parts.network, pool): row for pool, row in POOLS.items()}
         self._pending: dict[bytes, Decision] = {}
         """Decided payouts to this keeper, by leaf. Each is removed when it is paid or expires."""
-        self._rpc_recorded_at: float | None = None
+        self._rpc_costs = Schedule(clock=clock)
 
     def on_transfer(self, transfer: Decision) -> None:
         """Follow a decided transfer if it pays this keeper from a pool."""
         if transfer.fields[0] in self._pools and transfer.fields[1] == self._account:
             self._pending[transfer.leaf] = transfer
 
-    def poll(self, now: float) -> None:
+    def poll(self) -> None:
         """Record the payouts that have arrived, and once an hour the RPC calls."""
         self._record_payouts()
-        if self._rpc_recorded_at is None:
-            self._rpc_recorded_at = now
-        elif (elapsed := now - self._rpc_recorded_at) >= RPC_COST_INTERVAL_S:
-            self._rpc_recorded_at = now
-            if cost := round(self._rpc_uusd_a_day() * elapsed / DAY_S):
-                self._log.record_earning(self._parts.random_bytes(16), EarningKind.RPC_CALLS, -cost)
+        elapsed = self._rpc_costs.idle_s
+        if not self._rpc_costs.start_if_due(RPC_COST_INTERVAL_S) or elapsed == math.inf:
+            return  # the first poll only starts the interval
+        if cost := round(self._rpc_uusd_a_day() * elapsed / DAY_S):
+            self._log.record_earning(self._parts.random_bytes(16), EarningKind.RPC_CALLS, -cost)
 
     def _record_payouts(self) -> None:
         snapshots, network = self._snapshots(), self._parts.network

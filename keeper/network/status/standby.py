@@ -47,7 +47,7 @@ _CHECK_BALANCES = Remedy("Check the account's balances:", "keeper wallet balance
 
 
 def _is_fresh(chain: LoanChain) -> bool:
-    return CLOCK.now() - chain.polled_at <= FRESH_S
+    return chain.polls.age_s <= FRESH_S
 
 
 def _gas_text(need: GasNeed, fills: int) -> str:
@@ -117,7 +117,7 @@ class StandbyReport:
         if error := service.executor.signer_errors().get(service.account):
             yield (f"its account cannot sign: {error}",)
         if not _is_fresh(chain):
-            cause = chain.error or chain.funds.age.stale or "no reading is recent"
+            cause = chain.polls.failure or "no reading is recent"
             yield (f"it cannot see their requests: {cause}",)
         spendable = inventory.spendable()
         for address, amount in service.required(at).items():
@@ -173,7 +173,7 @@ class StandbyReport:
         since, key = min(late)
         attempts, due = chain.attempts[key], chain.due[key]
         obstacle = obstacle_of(attempts.key)
-        cause = (obstacle and obstacle.detail) or attempts.failure or chain.error
+        cause = (obstacle and obstacle.detail) or attempts.failure or chain.polls.failure
         cause = cause or ("its fill is not mined" if chain.is_sending(key) else "funds are short")
         state = "been below its trigger" if due.deadline is None else "needed a fill"
         others = f", and {len(late) - 1} more are late" if late[1:] else ""
@@ -196,7 +196,7 @@ class StandbyReport:
             held = len(service.duties(at))
             need = chain.inventory.gas(held + 1)
             could_bid = len(chain.orders) > held and service.is_live and not chain.funds.error
-            error = chain.error or next(iter(chain.load_errors.values()), "")
+            error = chain.polls.failure or next(iter(chain.load_errors.values()), "")
             if chain.orders and error and not held:
                 yield f"the standby orders on {chain_name(at)} cannot be read: {error}"
             elif service.offers_duty_on(at) and (refusal := chain.inventory.endpoint_refusal()):

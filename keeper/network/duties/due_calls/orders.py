@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockRef
 from keeper.chain.rate_limit import Priority, priority
+from keeper.common.schedule import Schedule
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.perps import FILLED_TOPIC, ORDERED_TOPIC, order_queues
 from keeper.flows.fill_fee import fill_fee
@@ -58,7 +59,7 @@ class UnfilledOrders:
         self.active_at = now
         """When an order was last pending or expected."""
         self._read: BlockRef | None = None
-        self._idle_until = self._reread_at = now
+        self._polls, self._rereads = Schedule(), Schedule()
 
     async def read(self, now: float) -> None:
         """Read the events up to the head, if that is due.
@@ -69,13 +70,14 @@ class UnfilledOrders:
         venue, chain = self._spec.contract("Perps"), self._watcher.chain
         head, final = self._watcher.head, self._watcher.index.newest
         self.active_at = now if self.queues else self.active_at
-        is_idle = now - self.active_at >= ACTIVE_S and now < self._idle_until
+        # Polls are not exactly on time, so the interval is a second shorter.
+        is_idle = now - self.active_at >= ACTIVE_S and not self._polls.is_due(IDLE_POLL_S - 1)
         if venue is None or head is None or final is None or is_idle or head == self._read:
             return
-        self._idle_until = now + IDLE_POLL_S - 1  # polls are not exactly on time
-        if now >= self._reread_at:
-            self.fee = await fill_fee(chain, venue)
-            self._read, self._reread_at = None, now + REREAD_S
+        self._polls.start()
+        if self._rereads.is_due(REREAD_S):
+            self.fee, self._read = await fill_fee(chain, venue), None
+            self._rereads.finish()
         if self.fee is None:
             return
         # Orders wait for these reads, so the RPC rate limiter serves them before old logs.

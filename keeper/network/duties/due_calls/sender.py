@@ -17,6 +17,7 @@ from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
+from keeper.common.schedule import Schedule
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.port import Call as ContractCall
 from keeper.contracts.records.events import unsigned
@@ -47,7 +48,7 @@ class _ChainCalls:
     orders: UnfilledOrders
     schedules: Mapping[str, CallSchedule]
     markets: Sequence[DueCall] = ()
-    markets_at: float = 0.0
+    market_checks: Schedule = field(default_factory=Schedule)
     found: dict[tuple[bytes, int], DueCall | None] = field(default_factory=dict)
     """The result of the search for each of the `unexplained_reserves`."""
     outputs: dict[DueCall, bytes] = field(default_factory=dict)
@@ -110,7 +111,7 @@ class DueCallSender:
             except RemoteFault as fault:
                 log.warning("orders_not_read", chain=chain.spec.id, error=str(fault))
             outputs, chain.outputs = chain.outputs, {}
-            for call in self._listed(chain, now):
+            for call in self._listed(chain):
                 listed[call.function].append(call)
                 chain.outputs[call] = outputs.get(call, b"")
             if any(call.urgent for call in listed["pay"]):  # that call places an order
@@ -125,7 +126,7 @@ class DueCallSender:
                     nursery.start_soon(self._send, chain, call, chain.outputs[call])
             await aligned_sleep(POLL_S)
 
-    def _listed(self, chain: _ChainCalls, now: float) -> Iterator[DueCall]:
+    def _listed(self, chain: _ChainCalls) -> Iterator[DueCall]:
         spec, snapshot, final = chain.spec, self._snapshot, chain.watcher.index.newest
         yield from fills(spec, chain.orders.queues, self._payee, chain.orders.fee or 0)
         yield from filter(None, chain.found.values())
@@ -134,9 +135,8 @@ class DueCallSender:
             return
         blocks = {at: watcher.index.newest for at, watcher in self._watchers.items()}
         yield from upkeep.upkeep_calls(self._setting, snapshot, spec, blocks)
-        if now >= chain.markets_at:
+        if chain.market_checks.start_if_due(upkeep.MARKETS_S):
             chain.markets = list(upkeep.market_calls(self._setting, snapshot, spec, final.table))
-            chain.markets_at = now + upkeep.MARKETS_S
         yield from chain.markets
 
     async def _simulate(self, chain: _ChainCalls, schedule: CallSchedule, now: float) -> None:

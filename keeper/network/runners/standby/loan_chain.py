@@ -132,8 +132,8 @@ class LoanChain:
         self.due: dict[bytes, DueOrder] = {}
         self.attempts: dict[bytes, FillAttempts] = {}
         self.load_errors: dict[LendingMarket, str] = {}
-        self.error, self.polled_at = "", -math.inf
-        """The last poll's error, and the time of the last one that read a current block."""
+        self.polls = Schedule(Backoff(ROUTINE.first_s, ROUTINE.first_s))
+        """A poll succeeds only if it reads a current block."""
         self.fills_for_others: Callable[[], bool] = bool
         self.turn_of: Callable[[bytes], int | None] = lambda _: None
         self.before_fill: Callable[[KnownOrder], None] = lambda _: None
@@ -239,13 +239,14 @@ class LoanChain:
             nursery.start_soon(self._load_markets)
             while True:
                 began, self._wake = trio.current_time(), trio.Event()
+                is_read = True
                 if self.orders or self._sending:
-                    await self.poll(nursery)
+                    is_read = await self.poll(nursery)
                 else:
-                    self.error, self.due, self.attempts = "", {}, {}
+                    self.due, self.attempts = {}, {}
                     self._latencies.clear()
                 is_idle = not (self.orders or self._sending)
-                pause_s = ROUTINE.first_s if self.error else math.inf if is_idle else POLL_S
+                pause_s = self.polls.retry_s if not is_read else math.inf if is_idle else POLL_S
                 with trio.move_on_at(began + pause_s):
                     await self._wake.wait()
                     await trio.sleep_until(began + MIN_POLL_S)
@@ -268,8 +269,8 @@ class LoanChain:
             with trio.move_on_after(POLL_S if self.orders else math.inf):
                 await self._orders_changed.wait()
 
-    async def poll(self, nursery: trio.Nursery) -> None:
-        """Read the chain, and start the transactions that are due."""
+    async def poll(self, nursery: trio.Nursery) -> bool:
+        """Read the chain, and start the transactions that are due. Return whether it answered."""
         try:
             with trio.fail_after(TIMEOUT_S), priority(Priority.LIQUIDATION):
                 count, has_read_all = await self._read()
@@ -278,13 +279,14 @@ class LoanChain:
                     count, _ = await self._read_progress(list(self.orders), ())
         except (RemoteFault, trio.TooSlowError) as fault:
             error = str(fault) or f"no answer within {TIMEOUT_S:.0f} s"
-            if not self.error:
+            if not self.polls.failures:
                 log.warning("standby_not_read", chain=self.chain.id, error=error)
-            self.error = error
-            return
-        self.error, self._request_count = "", count
-        self.polled_at = self.polled_at if self.funds.age.stale else trio.current_time()
+            self.polls.fail(error)
+            return False
+        self._request_count = count
+        self.polls.finish(self.funds.age.stale)
         self._act(nursery)
+        return True
 
     def _act(self, nursery: trio.Nursery) -> None:
         now, funds = trio.current_time(), self.funds
