@@ -6,7 +6,7 @@ lending market's own figure. A margin account must report this value too, and no
 maintenance margin. Values are µUSD and ratios are ppm.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 from enum import StrEnum
@@ -420,6 +420,9 @@ class VenueDirectory(Protocol):
         """Update reserves and quotes once, for a command that does not call `run`."""
         ...
 
-    async def run(self) -> None:
-        """Keep reserves and quotes current and deliver transfers, until cancelled."""
+    async def run(self, wake: Callable[[], None]) -> None:
+        """Keep reserves and quotes current and deliver transfers, until cancelled.
+
+        `wake` starts a reading of every venue, so that the statuses show a loss of funds.
+        """
         ...

@@ -125,7 +125,7 @@ class Guard:
         """Guard until cancelled."""
         with closing(self), priority(Priority.LIQUIDATION if self._background else Priority.GUARD):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self.venues.run)
+                nursery.start_soon(self.venues.run, self._wake_all)
                 self._hedges.start(nursery)
                 while True:
                     self.reload()
@@ -141,6 +141,10 @@ class Guard:
         for loop in self._loops.values():
             if any(record.account.venue == venue for record in loop.records):
                 loop.wake(at_once=at_once)
+
+    def _wake_all(self) -> None:
+        for loop in self._loops.values():
+            loop.wake(at_once=False)
 
     async def inspect(self) -> None:
         """Read and plan once without sending anything."""

@@ -46,7 +46,7 @@ from tests.support.guard_memory_chains import SETTINGS, GuardEnv
 from tests.support.order_terms import USD, raw, repayment, terms_of
 from tests.support.orders import deploy_protect, sign
 
-IDLE_S, RESCUE_S, DAY_S = 151, 40, 86_400
+IDLE_S, RESCUE_S, DAY_S = 169, 40, 86_400
 FREE_PLANS = ("alchemy-free", "infura-free", "base-public")
 MANY, SAVER = 1_000, 3
 WITH_ORDERS = "_orders"
@@ -152,7 +152,7 @@ async def idle(keepers: Sequence[Keeper]) -> list[bool]:
                 f"night_calls_funds_chain_{instance.name}",
                 instance.arbitrum.meter.calls_a_day(),
                 "a day",
-                1_000,
+                3_500,
             ),
             at_most(
                 f"night_read_interval_{instance.name}",
@@ -249,7 +249,7 @@ def in_memory() -> list[bool]:
     return [
         at_most("night_cpu_1000_against_100", many / few, "times", 15),
         at_most("night_calls_base_simulated_day", base, "a day", 20_000),
-        at_most("night_calls_funds_chain_simulated_day", funds, "a day", 1_000),
+        at_most("night_calls_funds_chain_simulated_day", funds, "a day", 3_500),
     ]
 
 

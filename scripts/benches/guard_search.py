@@ -19,7 +19,7 @@ from tests.support.faults.lives.market import AAVE, MORPHO, REMOTE, BorrowersMar
 from tests.support.faults.runner import built
 from tests.support.faults.stories.owner_commands import invoke
 
-GOALS = {"base": 20_000, "arbitrum": 1_000}
+GOALS = {"base": 20_000, "arbitrum": 3_500}
 WINDOW_S = 3_600
 """It has one search, and one round of the guard's hourly work."""
 

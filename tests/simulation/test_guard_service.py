@@ -457,6 +457,16 @@ async def test_a_withdrawal_on_a_funds_chain_shows_within_seconds(autojump_clock
         assert state(env) == "unprotected"
 
 
+@pytest.mark.parametrize("after_s", range(56, 88, 2))
+async def test_a_withdrawal_without_a_command_shows_within_30_seconds(autojump_clock, after_s):
+    async with GuardEnv(0, 20_000).run() as env:
+        await trio.sleep(after_s + 0.5)
+        assert state(env) == "protected"
+        env.away.state["funds"] = 0
+        await trio.sleep(30)
+        assert state(env) == "unprotected"
+
+
 async def test_a_full_disk_does_not_prevent_a_rescue(autojump_clock):
     async with GuardEnv(5_000).run() as env:
         env.disk_full, env.price = True, FALL
@@ -622,7 +632,7 @@ async def test_an_idle_guard_stays_within_its_request_budget(autojump_clock, acc
         env.home.requests = env.away.requests = 0
         await trio.sleep(1_800)
         assert 17_280 <= env.home.requests * 48 <= 19_000
-        assert env.away.requests * 48 <= 800
+        assert env.away.requests * 48 <= 3_300
 
 
 async def test_the_dashboard_shows_price_limit_reserves_bridges_and_costs(autojump_clock):

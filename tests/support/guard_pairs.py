@@ -69,7 +69,7 @@ class Venues:
     async def refresh(self) -> None:
         pass
 
-    async def run(self) -> None:
+    async def run(self, wake: object) -> None:
         pass
 
 

@@ -1,7 +1,7 @@
 """Read the token and gas balances of the guard's account on every chain, and the gas prices.
 
 On a chain with guarded accounts, the balances are part of the call that reads the positions. A
-chain that only holds funds is read every `IDLE_S`, which is 576 calls a day.
+chain that only holds funds is read after `IDLE_S`, which is about 3,100 calls a day.
 """
 
 from collections import Counter
@@ -26,11 +26,9 @@ from keeper.guard.loans.gas_reserve import GasNeed
 from keeper.guard.port import NOT_READ
 from keeper.transactions.reservations import Reservation, Reservations, TokenUse
 
-IDLE_S, URGENT_S, RETRY_S = 150, 6, 10
-"""The time between two reads of a chain: normally, while a rescue is near, and after an error."""
-AFTER_DANGER_S, AFTER_DANGER_PERIOD_S = 20, 600
-"""The time between two reads of a chain with orders after a rescue was near, and how long that
-lasts. Owners move their funds during a price fall, and the next rescue may need those."""
+IDLE_S, URGENT_S, RETRY_S = 27, 6, 10
+"""The time between two reads of a chain: normally, while a rescue is near, and after an error.
+The first lets a status show withdrawn funds within 30 s."""
 FEES_IDLE_S, FEES_URGENT_S = 1_800, 60
 TIMEOUT_S = 20
 KEPT_S = 900
@@ -74,6 +72,19 @@ class ChainFunds:
         """Return why a token's balance may not be the present one, or an empty string."""
         return self.age.stale or ("the token's `balanceOf` fails" if token in self.unread else "")
 
+    def is_worse_than(self, earlier: "ChainFunds") -> bool:
+        """Return whether a balance has fallen, or a view has changed other than by accruing."""
+        amounts = ((self.tokens.get(token, 0), old) for token, old in earlier.tokens.items())
+        views = ((self.views.get(call, old), old) for call, old in earlier.views.items())
+        return (
+            self.native < earlier.native
+            or any(new < old for new, old in amounts)
+            or any(
+                new.output < old.output if len(old.output) == 32 else new.output != old.output
+                for new, old in views
+            )
+        )
+
 
 class Balances:
     """Reads one account on all chains.
@@ -84,6 +95,7 @@ class Balances:
         clock: measures the ages.
         gas: the keeper's gas estimates.
         reservations: the account's.
+        idle_s: the time between two reads while no rescue is near.
     """
 
     def __init__(
@@ -93,7 +105,9 @@ class Balances:
         clock: Clock = CLOCK,
         gas: GasEstimates | None = None,
         reservations: Reservations | None = None,
+        idle_s: float = IDLE_S,
     ) -> None:
+        self._idle_s = idle_s
         self.chains, self.account, self.clock = chains, account, clock
         self.funds = {chain: ChainFunds() for chain in chains}
         self.native_prices: dict[ChainId, int] = {}
@@ -206,10 +220,7 @@ class Balances:
         funds = self.funds[chain]
         if self.urgent:
             return URGENT_S
-        if funds.error or funds.age.stale:
-            return RETRY_S
-        was_urgent = self.clock.now() < self._urgent_until + AFTER_DANGER_PERIOD_S
-        return AFTER_DANGER_S if was_urgent and self._watched.get(chain) else IDLE_S
+        return RETRY_S if funds.error or funds.age.stale else self._idle_s
 
     async def refresh(self, chain: ChainId) -> None:
         """Read a chain's balances and fees if they are due. A failed read is kept in `funds`."""

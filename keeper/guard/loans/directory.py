@@ -153,7 +153,7 @@ class LendingVenues:
         await gather([source.refresh for source in self.sources()])
         await self._check_cancellations()
 
-    async def run(self) -> None:
+    async def run(self, wake: Callable[[], None]) -> None:
         """Run each background job in its own task, so that a slow chain delays no other job."""
         started: set[LoanSource] = set()
 
@@ -165,10 +165,16 @@ class LendingVenues:
             await self._check_cancellations()
             return TICK_S
 
+        async def read_funds(chain: ChainId) -> None:
+            before = self.balances.funds[chain]
+            await self.balances.refresh(chain)
+            if self.balances.funds[chain].is_worse_than(before) and not self.balances.urgent:
+                wake()
+
         async with trio.open_nursery() as nursery:
             nursery.start_soon(repeat, "routes", self.routes.refresh)
             for chain in self.chains.values():
-                nursery.start_soon(repeat, "balances", partial(self.balances.refresh, chain.chain))
+                nursery.start_soon(repeat, "balances", partial(read_funds, chain.chain))
                 nursery.start_soon(repeat, "liquidations", partial(_watch, chain.liquidations))
             await keep_running("orders", start_sources, event="guard_waits")
 

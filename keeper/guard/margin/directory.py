@@ -119,6 +119,6 @@ class AllVenues:
         """Update the keeper's balances on its chains, and the quotes."""
         await self.lending.refresh()
 
-    async def run(self) -> None:
+    async def run(self, wake: Callable[[], None]) -> None:
         """Keep them current until cancelled."""
-        await self.lending.run()
+        await self.lending.run(wake)

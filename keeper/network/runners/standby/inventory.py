@@ -32,6 +32,8 @@ CHECK_S = 120.0
 """The time between two simulated transfers of a token, which show a pause or a blocked account."""
 UNTIL_USABLE = Backoff(10, 10)
 """The pause between two approvals or simulations while a token is not known to be usable."""
+IDLE_S = 150
+"""The time between two reads without orders. With orders, each poll reads the balances."""
 
 
 class Inventory:
@@ -53,7 +55,7 @@ class Inventory:
     ) -> None:
         self._chain, self._contract, self._executor = chain, contract, executor
         self.tokens = {token.address: token for token in tokens}
-        self.balances = Balances({chain.id: chain}, account, gas=executor.gas)
+        self.balances = Balances({chain.id: chain}, account, gas=executor.gas, idle_s=IDLE_S)
         allowance = calldata("allowance(address,address)", account, contract)
         self._allowances = {token: Call(token, allowance) for token in self.tokens}
         for token in self.tokens:

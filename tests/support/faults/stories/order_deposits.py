@@ -38,7 +38,7 @@ FORWARD_S, SLOW_S = 20, 85
 class OrderDeposit(Story):
     """The price rises by 2 %. The keeper holds only gas, and the real commands sign the order."""
 
-    outside_s, daily_calls = FORWARD_S, ("arbitrum", 1_000)
+    outside_s, daily_calls = FORWARD_S, ("arbitrum", 3_500)
     instant_events = frozenset({"price-moves"})
 
     async def build(self, world: World, stack: AsyncExitStack) -> None:

@@ -2,11 +2,9 @@
 
 from types import SimpleNamespace
 
-import pytest
 import trio
 
 from keeper.chain.head_age import HeadAge
-from keeper.chain.port import Call
 from keeper.common.chain_facts import FACTS, crash_fee
 from keeper.common.formatting import CHAINS
 from keeper.guard.loans import balances as module
@@ -32,29 +30,23 @@ async def test_a_chain_that_hangs_is_reported_after_20_seconds(autojump_clock, m
     assert (trio.current_time(), balances.funds[CHAIN].error) == (20, "no answer within 20 s")
 
 
-@pytest.mark.parametrize(
-    ("order_calls", "later"), [(0, range(312, 1_000, 150)), (1, [*range(182, 765, 20), 912])]
-)
-async def test_balances_are_read_rarely_unless_a_rescue_is_or_was_near(
-    autojump_clock, monkeypatch, order_calls, later
-):
+async def test_balances_are_read_more_often_while_a_rescue_is_near(autojump_clock, monkeypatch):
     times = []
 
     async def read(*_, **__):
         times.append(trio.current_time())
-        results = [SimpleNamespace(ok=True, output=(7).to_bytes(32))] * (1 + order_calls)
+        results = [SimpleNamespace(ok=True, output=(7).to_bytes(32))]
         return SimpleNamespace(
             number=1, timestamp=1, base_fee=1, balances=[9], results=results, age=HeadAge()
         )
 
     balances = tracking(monkeypatch, read)
-    balances.watch(CHAIN, [Call(USDC_TOKEN, b"")] * order_calls)
-    for second in range(1_000):
-        if second == 153:
+    for second in range(100):
+        if second == 30:
             balances.poll_faster()
         await balances.refresh(CHAIN)
         await trio.sleep(1)
-    assert times == [0, 150, 156, 162, *later]
+    assert times == [0, 27, 33, 39, 66, 93]
     assert (balances.funds[CHAIN].native, balances.funds[CHAIN].tokens) == (9, {USDC_TOKEN: 7})
 
 
