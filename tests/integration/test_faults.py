@@ -131,6 +131,8 @@ def test_a_passing_fault_neither_ends_a_service_nor_multiplies_its_requests(stor
         ("absent-safe", "http-429@base@eth_call:many-c050@2+60"),
         ("absent-safe", "null@arbitrum@*@-3+60"),
         ("unwind-commands", "alternating-nodes@base@eth_call:many-694a@2+0"),
+        ("unwind-commands", "old-answer@base@eth_getBlockByNumber:latest@2+60"),
+        ("unwind-commands", "reorg@base@eth_sendRawTransaction:00000000@2+0"),
         ("hyperliquid-commands", "fee-spike-extreme@arbitrum@eth_call:many-0a1c@2+60"),
         # The publication fails, or the node lacks the contract.
         ("order-commands", "http-503@base@eth_estimateGas:1d86c1b1@2+5"),
@@ -147,6 +149,9 @@ def test_a_passing_fault_neither_ends_a_service_nor_multiplies_its_requests(stor
         ("order-revocation", "alternating-nodes@base@eth_sendRawTransaction:b6549f75@2+60"),
         ("order-page", "lag@base@eth_getTransactionReceipt@2+60"),
         ("printed-revocation", "http-503@base@eth_getCode@2+0"),
+        ("printed-revocation", "http-429@base@eth_getCode@2+60"),
+        # The killed command's revocation on the other chain is mined, and has a note.
+        ("order-revocation", "kill-before@base@eth_sendRawTransaction:095ea7b3@2+60"),
     ],
 )
 def test_setting_up_orders_omits_no_funds_and_sends_nothing_twice(story, fault):

@@ -140,8 +140,9 @@ async def order(
     chain = ChainId(int(guard.venue(account.venue)["chain"]))
     # SETTLEMENT is the role of the guard account, which alone may execute the order.
     sender = account_addresses(guard.settings)[SenderRole.SETTLEMENT]
+    asked = pool, position, collateral, debt, guard.session.chain(chain).latest.number or 0
     inputs: SigningInputs = await _on_chain(
-        guard, chain, lambda client: read_signing_inputs(client, pool, position, collateral, debt)
+        guard, chain, lambda client: read_signing_inputs(client, *asked)
     )
     automatic = below.strip() == "auto" or (browser and "below" not in explicit)
     unwind_order = UnwindOrder(

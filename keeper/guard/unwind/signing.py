@@ -11,6 +11,7 @@ from eth_utils.exceptions import ValidationError
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call
+from keeper.chain.reads import head_since
 from keeper.common.abi import calldata, decode_output
 from keeper.common.units import ChainId
 from keeper.guard.position import Position, TokenPosition
@@ -107,9 +108,11 @@ def verified_signature(name: str, typed: dict[str, Any], signature: bytes, owner
 
 
 async def read_signing_inputs(
-    chain: EvmChain, pool: bytes, position: Position, collateral: str, debt: str
+    chain: EvmChain, pool: bytes, position: Position, collateral: str, debt: str, block: int = 0
 ) -> SigningInputs:
     """Return the facts for an order that sells one collateral for one debt, given by symbol.
+
+    They are not older than `block`, at which the position was read.
 
     Raises:
         RemoteFault: the chain cannot be read.
@@ -117,7 +120,7 @@ async def read_signing_inputs(
     """
     sold = _token_by_symbol(position.collaterals, collateral, "collateral")
     owed = _token_by_symbol(position.debts, debt, "debt")
-    owner, at = position.owner, (await chain.head()).ref
+    owner, at = position.owner, (await head_since(chain, block)).ref
     reads = [
         aave_v3.reserve_data_read(aave_v3.AaveDeployment(chain.id, pool, b"", b""), sold.token),
         *(Call(helper_of(pool, version), calldata("pool()")) for version in CONTRACT_BY_VERSION),
