@@ -4,6 +4,7 @@ import queue
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from http.client import HTTPException
 from urllib.error import HTTPError
 
@@ -12,13 +13,13 @@ import trio
 from eth_account import Account
 
 from keeper.bridges.port import BridgeCall
-from keeper.cli.common import wallet
-from keeper.cli.common.wallet import answer_of_length, ask_in_browser
 from keeper.cli.trade.solvency import sign_in_browser
 from keeper.common.errors import ConfigError
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import scaled_timeout
 from keeper.flows.standing.statement import typed_data
+from keeper.guard.setup import page_server
+from keeper.guard.setup.page_server import answer_of_length, ask_in_browser
 from keeper.guard.setup.wallet import WalletPage, WalletRequest
 from tests.support.browser import chromium
 from tests.support.browser_wallet import BATCHING, BrowserWallet, page_request, signer
@@ -43,9 +44,9 @@ PAYMENT = WalletRequest("Pay", BridgeCall(8453, b"\x01" * 20, b"", 10**18), answ
 def serving(monkeypatch, command, *arguments):
     """Run a command that opens a page; yield the page's address and the command's future."""
     opened = queue.Queue()
-    monkeypatch.setattr(wallet.webbrowser, "open", opened.put)
-    monkeypatch.setattr(wallet, "TIMEOUT_S", scaled_timeout(60))
-    monkeypatch.setattr(wallet, "LAST_VIEW_S", scaled_timeout(60))
+    monkeypatch.setattr(page_server.webbrowser, "open", opened.put)
+    monkeypatch.setattr(page_server, "TIMEOUT_S", scaled_timeout(60))
+    monkeypatch.setattr(page_server, "LAST_VIEW_S", scaled_timeout(60))
     with ThreadPoolExecutor() as pool:
         result = pool.submit(command, *arguments, free_port())
         yield opened.get(timeout=scaled_timeout(30)), result
@@ -56,7 +57,10 @@ def test_the_page_survives_what_users_do_with_their_wallets(tmp_path, monkeypatc
     page = WalletPage(MARKUP, MARKUP, [(MARKUP, [(MARKUP, MARKUP)])], requests, ACCOUNT)
     user = BrowserWallet(ACCOUNT, [1, 8453], signer(KEY), rejects=1)
     with chromium(tmp_path) as browser:
-        with serving(monkeypatch, trio.run, ask_in_browser, page) as (url, result):
+        with serving(monkeypatch, trio.run, partial(ask_in_browser, report=print), page) as (
+            url,
+            result,
+        ):
             browser.open(url)
             browser.wait("return !document.querySelector('#start').hidden")
             assert browser.text("main").count(MARKUP) == 6
@@ -133,7 +137,10 @@ def test_batches_fall_back_to_single_transactions_and_send_nothing_twice(
     page, user, sent = batch_trial(**ready | options)
     with (
         chromium(tmp_path) as browser,
-        serving(monkeypatch, trio.run, ask_in_browser, page) as (url, result),
+        serving(monkeypatch, trio.run, partial(ask_in_browser, report=print), page) as (
+            url,
+            result,
+        ),
     ):
         user.open(browser, url)
         if interruption:
@@ -152,7 +159,10 @@ def test_batches_fall_back_to_single_transactions_and_send_nothing_twice(
 
 def test_only_the_page_with_the_token_is_served(monkeypatch):
     page, answer = WalletPage("", "", [], [PAYMENT], ACCOUNT), {"index": 0, "answer": "ab" * 32}
-    with serving(monkeypatch, trio.run, ask_in_browser, page) as (url, result):
+    with serving(monkeypatch, trio.run, partial(ask_in_browser, report=print), page) as (
+        url,
+        result,
+    ):
         stale = url.partition("#")[0] + "#old"
         for status, address, path, body, headers in (
             (403, stale, "page.json", None, {}),
@@ -184,13 +194,13 @@ def test_only_the_page_with_the_token_is_served(monkeypatch):
 
 async def test_a_taken_port_and_an_absent_user_are_reported(monkeypatch):
     page = WalletPage("", "", [], [PAYMENT], ACCOUNT)
-    monkeypatch.setattr(wallet.webbrowser, "open", lambda _: None)
+    monkeypatch.setattr(page_server.webbrowser, "open", lambda _: None)
     with (
         socket.create_server(("127.0.0.1", 0)) as taken,
         pytest.raises(ConfigError, match="listen"),
     ):
-        await ask_in_browser(page, taken.getsockname()[1])
-    monkeypatch.setattr(wallet, "TIMEOUT_S", 0)
-    monkeypatch.setattr(wallet, "LAST_VIEW_S", 0)
+        await ask_in_browser(page, taken.getsockname()[1], print)
+    monkeypatch.setattr(page_server, "TIMEOUT_S", 0)
+    monkeypatch.setattr(page_server, "LAST_VIEW_S", 0)
     with pytest.raises(ConfigError, match="this is not done: Pay"):
-        await ask_in_browser(page, free_port())
+        await ask_in_browser(page, free_port(), print)

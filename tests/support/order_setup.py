@@ -10,12 +10,12 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
-from keeper.cli.common import wallet as wallet_page
 from keeper.cli.main import app
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import ChainId
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import scaled_timeout
+from keeper.guard.setup import page_server
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, Stage
 from tests.support.browser_wallet import BrowserWallet, signer
 
@@ -65,10 +65,10 @@ async def with_page(visit: Callable[[str], None], *arguments: object) -> str:
         opened: queue.Queue[str] = queue.Queue()
         with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor() as pool:
             patch.setattr("webbrowser.open", opened.put)
-            patch.setattr(wallet_page, "TIMEOUT_S", scaled_timeout(60))
-            patch.setattr(wallet_page, "LAST_VIEW_S", scaled_timeout(60))
-            patch.setattr(wallet_page, "PENDING_POLL_S", 0.2)
-            patch.setattr(wallet_page, "OPEN_POLL_S", 2)
+            patch.setattr(page_server, "TIMEOUT_S", scaled_timeout(60))
+            patch.setattr(page_server, "LAST_VIEW_S", scaled_timeout(60))
+            patch.setattr(page_server, "PENDING_POLL_S", 0.2)
+            patch.setattr(page_server, "OPEN_POLL_S", 2)
             output = pool.submit(run_keeper, *arguments, "--port", free_port())
             output.add_done_callback(lambda _: opened.put(""))
             url = opened.get()

@@ -6,14 +6,15 @@ The network comes from a `network.json`, or from a keeper's directory (its home)
 import inspect
 import os
 from collections.abc import Callable
-from functools import partial, wraps
+from functools import wraps
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
 from keeper.cli.common.keeper_api import dashboard_url
-from keeper.cli.common.onchain import pending_transactions_of, read_secret
+from keeper.cli.common.loop import run_async
+from keeper.cli.common.onchain import pending_transactions_of, print_progress, read_secret
 from keeper.cli.common.options import DURATION
 from keeper.cli.common.output import Home, Index
 from keeper.common.errors import ConfigError
@@ -123,9 +124,14 @@ def open_client(
         endpoints |= {int(chain): urls for chain, urls in parse_endpoints(rpc).items()}
     wallet: Wallet | None = None
     if browser:
-        from keeper.cli.common.wallet import send_in_browser
+        from keeper.guard.setup.page_server import send_in_browser
 
-        wallet = partial(send_in_browser, port=BROWSER_PORT)
+        def in_browser(transaction: dict[str, Any], description: str) -> bytes:
+            return run_async(
+                send_in_browser, transaction, description, BROWSER_PORT, print_progress
+            )
+
+        wallet = in_browser
     secret = None if key is None or browser or address else read_secret(key)
     client = Client(
         network,

@@ -6,7 +6,6 @@ health factor, so that the guard can reduce a long together with the short that 
 
 from collections.abc import Callable
 from dataclasses import replace
-from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -14,31 +13,29 @@ from typing import Annotated, Any
 import typer
 from eth_utils.address import to_checksum_address
 
-from keeper.bridges.port import BridgeCall
 from keeper.bridges.quotes import amount_text
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call
 from keeper.cli.common.amounts import parse_percent, parse_units
 from keeper.cli.common.loop import asynchronous
-from keeper.cli.common.onchain import send, whole_session_of
+from keeper.cli.common.onchain import print_progress, send, whole_session_of
 from keeper.cli.common.options import AMOUNT, HEALTH, PERCENT, duration_option
 from keeper.cli.common.output import Home, console, print_json, print_rows
-from keeper.cli.common.wallet import ask_in_browser
 from keeper.cli.guard.options import parse_millionths
 from keeper.cli.guard.owner_wallet import hex_option
 from keeper.common.abi import calldata
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import title
-from keeper.common.units import PPM, ChainId
+from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.guard.loans import repay_helper
 from keeper.guard.orders import calls as order_calls
 from keeper.guard.orders import reads as order_reads
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.context import GuardContext
+from keeper.guard.setup.page_server import ask_in_browser
 from keeper.guard.setup.requests import OwnerRequests, unwind_cancel_call
-from keeper.guard.setup.wallet import WalletPage, WalletRequest
+from keeper.guard.setup.unwind_page import expiry_text, signing_page
 from keeper.guard.unwind.check import quote_unwind
 from keeper.guard.unwind.draft import completed, draft_file, read_draft, write_draft
 from keeper.guard.unwind.order import (
@@ -171,7 +168,9 @@ async def order(
     elif browser:
         with guard.open_database() as store, guard.user_errors():
             ask = OwnerRequests(guard.session.chains(), store, account.owner)
-            answers = await ask_in_browser(_signing_page(unwind_order, inputs, ask), port)
+            answers = await ask_in_browser(
+                signing_page(unwind_order, inputs, ask), port, print_progress
+            )
         signatures = answers[-1], b"" if inputs.is_contract else answers[0]
     else:
         write_draft(draft, unwind_order)
@@ -203,7 +202,7 @@ def _report_replaced(previous: SignedOrder, signed: SignedOrder, chain: ChainId)
     call, shared = unwind_cancel_call(chain, previous), previous.helper == signed.helper
     first_use = " or the new one is first used" * (shared and signed.order.version > 1)
     console().print(
-        f"the replaced order stays valid until {_date(previous.order.until)}{first_use}. To cancel"
+        f"the replaced order stays valid until {expiry_text(previous.order.until)}{first_use}. To cancel"
         f" it now, the owner sends 0x{call.data.hex()} to {to_checksum_address(call.to)}"
         + " and then signs the new one again, because that cancels both"
         * shared
@@ -263,58 +262,6 @@ def _print_unsigned(unwind_order: UnwindOrder, inputs: SigningInputs) -> None:
     print_json(value)
 
 
-def _signing_page(
-    unwind_order: UnwindOrder, inputs: SigningInputs, ask: OwnerRequests
-) -> WalletPage:
-    """Return the summary and the wallet requests for the signing page."""
-    limit = f"{amount_text(unwind_order.max_amount, inputs.debt.decimals)} {inputs.debt.symbol}"
-    bounds = [
-        ("Only below a health factor of", f"{unwind_order.below_ppm / PPM:g}"),
-        ("Up to a health factor of", f"{unwind_order.above_ppm / PPM:g}"),
-    ]
-    if unwind_order.max_sold:
-        sold = amount_text(unwind_order.max_sold, inputs.collateral.decimals)
-        bounds = [
-            ("Maximum sold, at any health factor", f"{sold} {inputs.collateral.symbol}"),
-            ("Proceeds beyond the debt", "go to this account"),
-        ]
-    rows = [
-        ("Account", to_checksum_address(unwind_order.owner)),
-        ("Sells", f"{inputs.collateral.symbol} to repay {inputs.debt.symbol}"),
-        *bounds,
-        (
-            "May close the loan",
-            "yes" if unwind_order.allow_full or unwind_order.version == 1 else "no",
-        ),
-        ("Maximum slippage", f"{unwind_order.slip_bps / 100:g} %"),
-        (
-            "Maximum repaid in total",
-            limit if unwind_order.version == CURRENT_VERSION else "no limit",
-        ),
-        ("Expires", _date(unwind_order.until)),
-    ]
-
-    async def answered(answer: bytes | None) -> bool:
-        return answer is not None
-
-    text = "let the helper contract take the collateral for this order."
-    requests = [WalletRequest("Sign the order.", inputs.order_data(unwind_order), answered)]
-    if not inputs.is_contract:
-        requests.insert(0, WalletRequest(title(text), inputs.permit_data(unwind_order), answered))
-    elif inputs.allowance < inputs.collateral.amount:
-        data = calldata("approve(address,uint256)", inputs.helper, UNLIMITED)
-        call = BridgeCall(inputs.chain, inputs.a_token, data)
-        requests.insert(0, ask.unwind_approval(text, call, inputs.helper))
-    return WalletPage(
-        "Sign an unwind order",
-        "The order lets your keeper sell your collateral to repay your debt, within these limits."
-        " A sale takes all that the slippage allows, and your wallet receives the surplus.",
-        [("Limits", rows)],
-        requests,
-        to_checksum_address(unwind_order.owner),
-    )
-
-
 def _accept(
     guard: GuardContext, account: GuardedAccount, inputs: SigningInputs, quote: UnwindQuote
 ) -> None:
@@ -330,7 +277,7 @@ def _accept(
     with guard.open_database() as store:
         store.save_order(account, quote.signed)
     out, unwind_order = console(), quote.signed.order
-    out.print(f"the order is valid until {_date(unwind_order.until)}")
+    out.print(f"the order is valid until {expiry_text(unwind_order.until)}")
     out.print(
         f"it can {'sell collateral for' if unwind_order.max_sold else 'repay'}"
         f" {amount_text(quote.capacity, inputs.debt.decimals)} {inputs.debt.symbol} now,"
@@ -344,10 +291,6 @@ def _accept(
             f"to cancel it, the owner sends 0x{encode_call('UnwindV2', 'cancel').hex()}"
             f" to {to_checksum_address(inputs.helper)}"
         )
-
-
-def _date(seconds: int) -> str:
-    return datetime.fromtimestamp(min(seconds, 253_402_300_799), UTC).isoformat(" ")  # year 9999
 
 
 @asynchronous

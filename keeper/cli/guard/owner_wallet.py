@@ -1,36 +1,28 @@
 """Have an owner's wallet fulfil a command's requests: in a browser, with a key file, or by hand."""
 
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated
 
-import trio
 import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.port import BridgeCall
-from keeper.chain.evm.client import EvmChain
-from keeper.chain.port import Receipt
 from keeper.cli.common.loop import running_command
-from keeper.cli.common.onchain import read_secret
+from keeper.cli.common.onchain import print_progress, read_secret
 from keeper.cli.common.output import console, print_json
-from keeper.cli.common.wallet import (
-    PENDING_POLL_S,
+from keeper.common.errors import ConfigError
+from keeper.guard.setup.answers import answer_with_key, still_open
+from keeper.guard.setup.page_server import (
     PageServer,
     ask_in_browser,
-    poll_interval_s,
     safe_batches,
 )
-from keeper.common.errors import ConfigError, RemoteFault
-from keeper.common.reasons import Reason
-from keeper.guard.setup.wallet import Propose, WalletPage, WalletRequest
+from keeper.guard.setup.wallet import Propose, WalletPage
 from keeper.settings.keys import address_of
-from keeper.transactions.calls import BatchCall
 from keeper.transactions.session import Session
-from keeper.transactions.session_sender import WAIT_S, SessionSender
 
 PANEL = "The owner's wallet"
 DEFAULT_PORT = 9643
@@ -124,7 +116,9 @@ class OwnerWallet:
         Raises:
             ConfigError: the owner did not decide in time, or the port is taken.
         """
-        server = PageServer(self.port, running_command.get().nursery, has_key=bool(self.secret))
+        server = PageServer(
+            self.port, running_command.get().nursery, print_progress, has_key=bool(self.secret)
+        )
         self._decided_on.append(server)
         return await server.decide(propose)
 
@@ -135,26 +129,20 @@ class OwnerWallet:
             LocalError: a request was refused, or was not done in time.
             RemoteFault: a chain cannot be read.
         """
-        if self.signatures:  # a node that lags would have the sent transactions printed again
-            calls = [one.content for one in page.requests if isinstance(one.content, BridgeCall)]
-            for chain in dict.fromkeys(call.chain for call in calls):
-                await _wait_while_it_lags(session, session.chain(chain))
-        requests = await open_requests(session, page.requests)
-        for signature in self.signatures:
-            await _take_signature(session, signature, page.requests, requests)
+        requests = await still_open(session, page.requests, self.signatures)
         return await self.ask(replace(page, requests=requests), session)
 
     async def ask(self, page: WalletPage, session: Session) -> bool:
         """Like `fulfil`, for a page that has only open requests."""
         requests = page.requests
         if self._decided_on:
-            answer = partial(self._answer, session=session) if self.secret else None
+            answer = partial(answer_with_key, session, self.secret) if self.secret else None
             await self._decided_on.pop().ask(page, answer)
         elif requests and self.port and not self.secret:
-            await ask_in_browser(page, self.port)
+            await ask_in_browser(page, self.port, print_progress)
         elif self.secret:
             for request in requests:
-                await self._answer(request, session)
+                await answer_with_key(session, self.secret, request)
         elif requests:
             console(err=True).print(
                 "note: send the transactions with the owner's wallet. Then repeat this command."
@@ -172,101 +160,6 @@ class OwnerWallet:
             )
             return False
         return True
-
-    async def _answer(self, request: WalletRequest, session: Session) -> None:
-        session.report(request.text)
-        mined: tuple[SessionSender, Receipt] | None = None
-        if isinstance(call := request.content, BridgeCall):
-            sender = replace(session.sender(call.chain, self.secret), waits_for_fees=False)
-            (receipt,) = await sender.send([BatchCall(call.to, call.data, call.value)])
-            answer, mined = receipt.transaction, (sender, receipt)
-        else:
-            from eth_account import Account  # takes half a second to import
-            from eth_account.messages import encode_typed_data
-
-            message = encode_typed_data(full_message=dict(call))
-            answer = bytes(Account.sign_message(message, self.secret).signature)
-        answered_at = trio.current_time()
-        with trio.move_on_after(WAIT_S):
-            while not await session.step(partial(request.check, answer)):  # an endpoint may lag
-                if mined and await _is_undone(mined[0].chain, mined[1]):
-                    await _send_again(mined[0], answer, request)
-                    mined = None
-                await trio.sleep(poll_interval_s(answered_at))
-            return
-        raise ConfigError(
-            f"the chain does not show this yet: {request.text}",
-            where="--key",
-            remedy="repeat the command",
-        )
-
-
-async def open_requests(
-    session: Session, requests: Sequence[WalletRequest], *, waits: bool = True
-) -> list[WalletRequest]:
-    """Return the requests that are not done yet, or raise `RemoteFault`."""
-    return [
-        one for one in requests if not await session.step(partial(one.check, None), waits=waits)
-    ]
-
-
-async def _wait_while_it_lags(session: Session, chain: EvmChain) -> None:
-    """Treat it as an outage if a chain's blocks are old although they advance."""
-    number = chain.latest.number
-
-    async def check() -> None:
-        await chain.head()
-        if chain.head_age.stale and chain.latest.number != number:
-            raise RemoteFault("endpoints", Reason.MISSING_BLOCK, chain.head_age.stale)
-
-    if chain.head_age.stale:
-        await trio.sleep(PENDING_POLL_S)
-        with suppress(RemoteFault):
-            await session.step(check, chain=chain.id)
-
-
-async def _send_again(sender: SessionSender, transaction: bytes, request: WalletRequest) -> None:
-    """Send the same bytes of all this command's transactions that a reorg has undone."""
-    with suppress(RemoteFault):
-        if await sender.resend_undone(await sender.chain.pending_nonce(sender.signer.address)):
-            return
-    with suppress(RemoteFault):
-        if any(await sender.chain.known([transaction])):
-            return  # the node has put it back into its mempool
-    raise ConfigError(
-        f"a reorg has undone this: {request.text}", where="--key", remedy="repeat the command"
-    )
-
-
-async def _is_undone(chain: EvmChain, receipt: Receipt) -> bool:
-    """Return whether another block has replaced a receipt's, and no block has its transaction."""
-    with suppress(RemoteFault):
-        if (chain.latest.number or 0) >= receipt.block.number:
-            (header,) = await chain.by_number([receipt.block.number])
-            if header.ref.hash != receipt.block.hash:
-                return await chain.receipt(receipt.transaction) is None
-    return False
-
-
-async def _take_signature(
-    session: Session,
-    signature: bytes,
-    requests: Sequence[WalletRequest],
-    still_open: list[WalletRequest],
-) -> None:
-    """Find the request that a signature answers, and remove it from the open ones."""
-    for request in requests:
-        with suppress(ValueError):
-            check = partial(request.check, signature)
-            if not isinstance(request.content, BridgeCall) and await session.step(check):
-                still_open[:] = [other for other in still_open if other is not request]
-                return
-    raise ConfigError(
-        f"0x{signature.hex():.12}… is not the owner's signature of a printed order",
-        where="--signature",
-        remedy="give the same options as before, or run the command without --signature and sign"
-        " what it prints",
-    )
 
 
 def hex_option(text: str, where: str) -> bytes:

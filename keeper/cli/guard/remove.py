@@ -7,13 +7,11 @@ from pathlib import Path
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.port import BridgeCall
-from keeper.chain.evm.client import EvmChain
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import print_progress, whole_session_of
 from keeper.cli.common.output import Home, console, print_rows
 from keeper.cli.guard import groups
 from keeper.cli.guard.options import Address, OneVenue
-from keeper.cli.guard.orders import chain_of, sent_on
 from keeper.cli.guard.owner_wallet import (
     DEFAULT_PORT,
     Browser,
@@ -27,17 +25,16 @@ from keeper.common.hex_input import parse_address_option
 from keeper.common.text import printable
 from keeper.common.units import ChainId
 from keeper.guard.discovery.funds import is_contract_wallet
-from keeper.guard.discovery.search import on_each_chain
 from keeper.guard.orders import calls
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.copies import owners_orders
 from keeper.guard.setup.drafts import draft_file, forget_draft
 from keeper.guard.setup.records import exclude
 from keeper.guard.setup.requests import OwnerRequests, unwind_cancel_call
+from keeper.guard.setup.revocation import chain_of, sent_on, undone_cancellations
 from keeper.guard.setup.text import date_text
-from keeper.guard.setup.wallet import WalletPage, WalletRequest
+from keeper.guard.setup.wallet import WalletPage
 from keeper.guard.store import UNCANCELLED, GuardStore
-from keeper.transactions.session import Session
 
 
 @asynchronous
@@ -78,7 +75,9 @@ async def remove(
         async def cancel() -> None:
             chains = guard.session.chains()
             ask = OwnerRequests(chains, store, signer)
-            requests, unchecked = await _undone(guard.session, store, signer, with_uncancelled=True)
+            requests, unchecked = await undone_cancellations(
+                guard.session, store, signer, with_uncancelled=True
+            )
             if unchecked:
                 console(err=True).print(printable(f"warning: {unchecked}"), markup=False)
             deploying = {
@@ -152,31 +151,14 @@ def _was_removed(guard: GuardContext, store: GuardStore, owner: bytes, venue: st
     return True
 
 
-async def _undone(
-    session: Session, store: GuardStore, owner: bytes, *, with_uncancelled: bool = False
-) -> tuple[list[WalletRequest], str]:
-    """Return the cancellations that a reorg has undone, and which chains could not be checked."""
-    ask = OwnerRequests(chains := session.chains(), store, owner)
-    ended = store.all_ended(with_uncancelled=with_uncancelled)
-    requests, failures = list[WalletRequest](), dict[str, str]()
-
-    async def check(chain: EvmChain) -> None:
-        read = partial(ask.repeated_cancellations, chain.id, ended)
-        requests.extend(await session.step(read, chain=chain.id, waits=len(chains) == 1))
-
-    await on_each_chain(chains, check, failures)
-    return requests, "; ".join(
-        f"earlier cancellations on {chain} were not checked: {cause}"
-        for chain, cause in failures.items()
-    )
-
-
 async def _cancel_again(
     guard: GuardContext, store: GuardStore, owner: bytes, wallet: OwnerWallet
 ) -> None:
     """Cancel the orders of removed accounts that are still valid, or valid again after a reorg."""
     address = to_checksum_address(owner)
-    requests, unchecked = await _undone(guard.session, store, owner, with_uncancelled=True)
+    requests, unchecked = await undone_cancellations(
+        guard.session, store, owner, with_uncancelled=True
+    )
     used = sorted(set(map(sent_on, requests)))
     is_contract = partial(is_contract_wallet, owner=owner)
     are_contracts = [await guard.session.read(chain, is_contract) for chain in used]

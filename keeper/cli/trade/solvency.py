@@ -25,6 +25,7 @@ import typer
 from keeper.cli.common.hub_key import NoActiveKeyError, key_on_hub
 from keeper.cli.common.keeper_api import ask_keeper
 from keeper.cli.common.loop import run_async
+from keeper.cli.common.onchain import print_progress
 from keeper.cli.common.options import DURATION, amount_option, health_option
 from keeper.cli.common.output import (
     Home,
@@ -34,7 +35,6 @@ from keeper.cli.common.output import (
     print_out,
     print_rows,
 )
-from keeper.cli.common.wallet import answer_of_length, ask_in_browser
 from keeper.common.amounts import dollars
 from keeper.common.clock import CLOCK
 from keeper.common.durations import parse_duration
@@ -46,6 +46,7 @@ from keeper.flows.standing import file as files
 from keeper.flows.standing.margin_table import MAX_BYTES, MIN_OWNERS, parse_table
 from keeper.flows.standing.ring import nonce_point
 from keeper.flows.standing.statement import Statement, typed_data
+from keeper.guard.setup.page_server import answer_of_length, ask_in_browser
 from keeper.guard.setup.wallet import WalletPage, WalletRequest
 from keeper.margin.engine import HEALTH_LIMIT
 from keeper.settings import config
@@ -383,7 +384,7 @@ def sign_in_browser(typed: Mapping[str, Any], port: int) -> bytes:
         [("Your claim", rows)],
         [WalletRequest("Sign the statement", typed, answer_of_length(65), any_account=True)],
     )
-    return run_async(ask_in_browser, page, port)[0]
+    return run_async(ask_in_browser, page, port, print_progress)[0]
 
 
 def _signature(path: Path) -> bytes:

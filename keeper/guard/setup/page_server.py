@@ -27,8 +27,6 @@ import msgspec
 import trio
 
 from keeper.bridges.port import BridgeCall
-from keeper.cli.common.loop import run_async
-from keeper.cli.common.output import console
 from keeper.common.background import background_tasks
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, LocalError, RemoteFault
@@ -84,7 +82,9 @@ def answer_of_length(length: int) -> Check:
     return check
 
 
-def send_in_browser(transaction: dict[str, Any], description: str, port: int) -> bytes:
+async def send_in_browser(
+    transaction: dict[str, Any], description: str, port: int, report: Callable[[str], None]
+) -> bytes:
     """Let a browser wallet send a transaction, and return its hash.
 
     Raises:
@@ -99,10 +99,10 @@ def send_in_browser(transaction: dict[str, Any], description: str, port: int) ->
         [WalletRequest(description, call, answer_of_length(32))],
         transaction["from"],
     )
-    return run_async(ask_in_browser, page, port)[0]
+    return (await ask_in_browser(page, port, report))[0]
 
 
-async def ask_in_browser(page: WalletPage, port: int) -> list[bytes]:
+async def ask_in_browser(page: WalletPage, port: int, report: Callable[[str], None]) -> list[bytes]:
     """Serve a page until all its requests are done, and return the wallet's answers.
 
     An answer is empty if the request was fulfilled elsewhere.
@@ -111,7 +111,7 @@ async def ask_in_browser(page: WalletPage, port: int) -> list[bytes]:
         ConfigError: nothing happened for `TIMEOUT_S`, or the port is taken.
     """
     async with background_tasks() as nursery:
-        return await PageServer(port, nursery).ask(page)
+        return await PageServer(port, nursery, report).ask(page)
 
 
 class _Step:
@@ -142,10 +142,19 @@ class PageServer:
     Args:
         port: on 127.0.0.1.
         nursery: runs the server from the first call until `ask` ends.
+        report: tells the user the address of the page.
         has_key: the command answers the requests itself, so the browser needs no wallet.
     """
 
-    def __init__(self, port: int, nursery: trio.Nursery, *, has_key: bool = False) -> None:
+    def __init__(
+        self,
+        port: int,
+        nursery: trio.Nursery,
+        report: Callable[[str], None],
+        *,
+        has_key: bool = False,
+    ) -> None:
+        self._report = report
         self._port, self._nursery, self._has_key = port, nursery, has_key
         self._token, self._stage = secrets.token_urlsafe(24), ""
         self._proposal = PagePreview(WalletPage("", "", [], []), {})
@@ -215,7 +224,7 @@ class PageServer:
 
         self._nursery.start_soon(serve)
         url = f"http://127.0.0.1:{self._port}/#{self._token}"
-        console(err=True).print(f"continue at {url}", soft_wrap=True)
+        self._report(f"continue at {url}")
         # `open` blocks for as long as a text browser runs.
         threading.Thread(target=webbrowser.open, args=(url,), daemon=True).start()
 
