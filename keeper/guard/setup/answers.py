@@ -31,6 +31,17 @@ async def answer_with_key(session: Session, secret: bytes, request: WalletReques
         ValueError: its transaction had no effect.
     """
     session.report(request.text)
+    if isinstance(call := request.content, BridgeCall) and not call.value:
+        sender = session.sender(call.chain, secret)
+        if sender.is_noted(BatchCall(call.to, call.data)):
+            # An interrupted command's transaction may have been mined before this request was
+            # built, as an earlier revocation is. It then has no effect, and a new one follows.
+            with suppress(ValueError):
+                return await _answer(session, secret, request)
+    return await _answer(session, secret, request)
+
+
+async def _answer(session: Session, secret: bytes, request: WalletRequest) -> None:
     mined: tuple[SessionSender, Receipt] | None = None
     if isinstance(call := request.content, BridgeCall):
         sender = replace(session.sender(call.chain, secret), waits_for_fees=False)
