@@ -202,8 +202,8 @@ def _report_replaced(previous: SignedOrder, signed: SignedOrder, chain: ChainId)
     call, shared = unwind_cancel_call(chain, previous), previous.helper == signed.helper
     first_use = " or the new one is first used" * (shared and signed.order.version > 1)
     console().print(
-        f"the replaced order stays valid until {expiry_text(previous.order.until)}{first_use}. To cancel"
-        f" it now, the owner sends 0x{call.data.hex()} to {to_checksum_address(call.to)}"
+        f"the replaced order stays valid until {expiry_text(previous.order.until)}{first_use}."
+        f" To cancel it now, the owner sends 0x{call.data.hex()} to {to_checksum_address(call.to)}"
         + " and then signs the new one again, because that cancels both"
         * shared
     )

@@ -70,7 +70,7 @@ async def _open_on_readable_chains(
 
 
 class RevokingWallet(Wallet, Protocol):
-    """A wallet that says how it answers: on a page at a port, with a key, or by printed requests."""
+    """A wallet that answers on a page, with a key, or otherwise by printed requests."""
 
     @property
     def port(self) -> int:

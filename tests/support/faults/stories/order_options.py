@@ -42,7 +42,7 @@ class UnwindCommands(OwnerCommands):
             return ""
 
         return [
-            Step(("deploy-helper", AAVE), self._lack_of_helpers),
+            Step(("deploy-helper", AAVE), self._lack_of_helpers, is_undone=self._lack_of_helpers),
             Step(self._order, sign, prints=True),
             Step(lambda: self._signed, lambda _: "" if self.unwind() else "no order is stored"),
         ]
@@ -59,7 +59,7 @@ class UnwindCommands(OwnerCommands):
             f"--permit={permit}",
         )
 
-    def _lack_of_helpers(self, text: str) -> str:
+    def _lack_of_helpers(self, text: str = "") -> str:
         for helper in helper_of(self.stage.aave.pool.raw), repay_helper.deployed_read().to:
             if self.chains[BASE].anvil("eth_getCode", "0x" + helper.hex(), "latest") == "0x":
                 return "a helper contract is not deployed"

@@ -2,7 +2,8 @@
 
 The user repeats a command that fails or names a part that it could not read. A command must never
 deny or omit a loan or funds without naming such a part, report a success that the chains do not
-show, or send a transaction twice.
+show, or send a transaction twice. No command promises finality, so the user also repeats one whose
+effect a reorg has undone, when a later command says so.
 """
 
 import io
@@ -94,12 +95,14 @@ class Step:
         lack: takes the command's output, and returns what the command has not done.
         prints: the command is to print requests, which the wallet answers before `lack` is called.
         refusal: the command is to fail with this text.
+        is_undone: returns whether the command's effect is missing from the chain.
     """
 
     words: Sequence[str] | Callable[[], Sequence[str]]
     lack: Callable[[str], str] = lambda _: ""
     prints: bool = False
     refusal: str = ""
+    is_undone: Callable[[], object] = bool
 
 
 class OwnerCommands(Story):
@@ -140,7 +143,7 @@ class OwnerCommands(Story):
         self.key, self.browser = f"--key={key}", ("--browser", f"--port={world.machine.http_port}")
         stack.enter_context(patch("webbrowser.open"))
         self._attempts: dict[SignedTransaction, WorldChain] = {}
-        self._left = list(await self.steps())
+        self._left, self._finished = list(await self.steps()), list[Step]()
         self._forget_transactions()
         self._command = typer.main.get_command(app)
         await world.machine.command("guard", "list")  # imports the commands before the fork
@@ -182,7 +185,8 @@ class OwnerCommands(Story):
             if not await self._run(self._left[0]):
                 await trio.sleep(REPEAT_S)
                 continue
-            if self._left.pop(0).prints:
+            self._finished.append(self._left.pop(0))
+            if self._finished[-1].prints:
                 continue
             if (faults := world.injections) and all(
                 each.fault.kind != ANY and each.ended <= world.elapsed() for each in faults
@@ -210,7 +214,9 @@ class OwnerCommands(Story):
         self.world.log(f"{name}: {text}")
         has_gap = bool(_GAP.search(text))
         denial = _DENIAL.search(text.replace(self.true_denial, ""))
-        if denial and not has_gap:
+        if denial and self._is_undetectable() and (undone := self._undone()):
+            self._left[:0] = undone
+        elif denial and not has_gap:
             self.unsafe = f"{name} says: {denial.string[max(denial.start() - 40, 0) :][:200]}"
         if printed := '"requests":' in text:
             await self.wallet.follow(self.printed()["requests"])
@@ -223,6 +229,14 @@ class OwnerCommands(Story):
         if lack and not has_gap and not self._is_undetectable():
             self.unsafe = f"{name} succeeds, but {lack}"
         return not lack
+
+    def _undone(self) -> list[Step]:
+        """Return the finished steps from the first whose effect is gone, and forget them."""
+        for at, step in enumerate(self._finished):
+            if step.is_undone():
+                self._finished, undone = self._finished[:at], self._finished[at:]
+                return undone
+        return []
 
     def printed(self) -> Any:
         """Return the JSON that the last command has printed after its notes."""

@@ -149,6 +149,7 @@ class Trader(Story):
 
     async def _run(self, world: World, name: str) -> bool:
         """Run a command as a new process would, judge its report, and return its success."""
+        began = world.elapsed()
         world.machine.starts += 1
         self._succeeded.discard(name)
         client = Client(
@@ -163,7 +164,9 @@ class Trader(Story):
             if is_refusal and (self._effects()[name] or is_pending):
                 self._unsafe = f"the {name} was sent, but the client says: {error}"
             return False
-        if not self._effects()[name]:
+        # A command waits for a receipt and promises no finality, so a reorg may undo it unnoticed.
+        reorgs = (each.ended for each in world.injections if each.fault.name == "reorg")
+        if not (self._effects()[name] or any(began <= at <= world.elapsed() for at in reorgs)):
             self._unsafe = f"the client reports a {name} that the chain does not have"
         self._succeeded.add(name)
         return True
