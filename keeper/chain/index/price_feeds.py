@@ -29,7 +29,7 @@ _MAX_FEED_DECIMALS = 36
 
 
 @dataclass(frozen=True, slots=True)
-class _Reading:
+class _BlockPrices:
     """The prices at one block, and why the other feeds are unusable."""
 
     block: BlockRef | None = None
@@ -47,8 +47,8 @@ class PriceFeeds:
         self._decimals: dict[bytes, int] = {}
 
     @property
-    def _last(self) -> _Reading:
-        return self._reading.value or _Reading()
+    def _last(self) -> _BlockPrices:
+        return self._reading.value or _BlockPrices()
 
     @property
     def prices(self) -> tuple[SeenPrice, ...]:
@@ -88,7 +88,7 @@ class PriceFeeds:
             self._finished.set()
             self._finished = trio.Event()
 
-    async def _read_prices(self) -> _Reading:
+    async def _read_prices(self) -> _BlockPrices:
         """Read every feed at the chain's head, once per block. An unusable feed is left out."""
         # `Level.UNSAFE` is JSON-RPC's `latest` block.
         head = self._health.head or (await self._chain.head(Level.UNSAFE)).ref
@@ -107,7 +107,7 @@ class PriceFeeds:
         feed_error = "; ".join(errors)
         if feed_error and feed_error != self.error:
             log.warning("feed_unusable", chain=self._spec.id, error=feed_error)
-        return _Reading(head, tuple(prices), feed_error)
+        return _BlockPrices(head, tuple(prices), feed_error)
 
     async def _read_decimals(self, ref: BlockRef) -> None:
         """Read the decimals of the feeds that have not returned valid ones yet."""
