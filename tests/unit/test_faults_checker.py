@@ -7,7 +7,7 @@ import trio
 
 from tests.support.faults.cases import shrink
 from tests.support.faults.catalog import Fault
-from tests.support.faults.checker import Checker
+from tests.support.faults.checker import Baseline, Checker
 from tests.support.faults.story import Truth
 from tests.support.faults.world import Injection, Sent
 
@@ -29,9 +29,11 @@ async def violations(done_at=25, fault_end=0, pages=(), unsafe="", in_transit=Fa
     async def get(path):
         return GREEN[path] if path in pages else None
 
+    again = changes.pop("again", ())
+
     def truth(_):
-        danger = "in danger" if 20 <= elapsed() < done_at else ""
-        return Truth(elapsed() >= done_at, danger, unsafe, in_transit)
+        is_done = elapsed() >= done_at and elapsed() not in again
+        return Truth(is_done, "in danger" * (elapsed() >= 20 and not is_done), unsafe, in_transit)
 
     story = SimpleNamespace(
         incident_at_s=20, outside_s=0, truth=truth, is_green=bool, audit=lambda *_: ""
@@ -43,7 +45,9 @@ async def violations(done_at=25, fault_end=0, pages=(), unsafe="", in_transit=Fa
         "messages": WARNED, "heartbeats": [], "sent": [], "ignored_pauses": [], "chains": [],
         "start_timed_events": lambda: None,
     }  # fmt: skip
-    return set((await Checker(story, SimpleNamespace(**fields | changes), [10]).watch()).violations)
+    baseline = Baseline([10], changes.pop("unhandled", None))
+    checker = Checker(story, SimpleNamespace(**fields | changes), baseline)
+    return set((await checker.watch()).violations)
 
 
 LONG = {"done_at": 85, "fault_end": 80}
@@ -65,6 +69,10 @@ LONG = {"done_at": 85, "fault_end": 80}
         ({"done_at": 110, "fault_end": 80}, None),
         ({"done_at": 111, "fault_end": 80}, "recovery"),
         ({"done_at": 10**6}, "recovery"),
+        # A storm's next price makes new work, at another time than without faults.
+        ({"again": range(52, 55)}, "recovery"),
+        ({"again": range(52, 55), "unhandled": frozenset(range(48, 51))}, None),
+        ({"done_at": 10**6, "unhandled": frozenset(range(0, 300, 10))}, "recovery"),
         ({"exits": ["KeyError"]}, "recovery"),
         ({"sent": [Sent(0, "base", ("eth_call",) * 20)]}, None),
         ({"sent": [Sent(0, "base", ("eth_call",) * 21)]}, "cost"),

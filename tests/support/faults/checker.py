@@ -39,12 +39,27 @@ class Outcome:
     cpu_s: float = 0.0
 
 
-class Checker:
-    """Watches one case. `calm_calls` are the calls up to each second of the run without faults."""
+@dataclass(frozen=True, slots=True)
+class Baseline:
+    """The run without faults that a case is compared with.
 
-    def __init__(self, story: Story, world: World, calm_calls: Sequence[int]) -> None:
-        self._story, self._world, self._calm_calls = story, world, calm_calls
+    Args:
+        calls: its calls up to each second.
+        unhandled: the seconds at which its incident was not handled, if it had a storm's prices.
+    """
+
+    calls: Sequence[int] = ()
+    unhandled: frozenset[int] | None = None
+
+
+class Checker:
+    """Watches one case."""
+
+    def __init__(self, story: Story, world: World, baseline: Baseline) -> None:
+        self._story, self._world, self._baseline = story, world, baseline
         self.outcome = Outcome()
+        self.unhandled: set[int] = set()
+        """The seconds at which the incident was not handled."""
         self._green_since: dict[str, float] = {}
         self._danger_since = self._unattended_since = self._done_at = math.inf
 
@@ -61,6 +76,7 @@ class Checker:
                 self._done_at = min(self._done_at, now)
             else:
                 self._done_at = math.inf
+                self.unhandled.add(round(now))
             await self._check_truth(truth, now, probe=tick % PROBE_EVERY == 0)
             calm_at = self._calm_at()
             last_start = max((each.fault.after_s for each in world.injections), default=0)
@@ -132,6 +148,9 @@ class Checker:
 
     def _check_recovery(self, now: float, calm_at: float) -> None:
         late_s = max(0.0, min(self._done_at, now) - calm_at - self._story.outside_s)
+        if (expected := self._baseline.unhandled) is not None:
+            # Each further fall of the price makes new work, also without faults.
+            late_s = sum(at > calm_at + self._story.outside_s for at in self.unhandled - expected)
         self.outcome.recovery_s = round(late_s, 1)
         self.outcome.handled_s = round(min(self._done_at, now) - self._story.incident_at_s, 1)
         if self._world.machine.exits:
@@ -144,7 +163,7 @@ class Checker:
         calls = self.outcome.calls = sum(len(sent.kinds) for sent in self._world.sent)
         if self._world.ignored_pauses:
             self._fail("cost", f"Retry-After is ignored: {self._world.ignored_pauses[0]}")
-        if self._calm_calls:
-            calm = self._calm_calls[min(int(now), len(self._calm_calls) - 1)]
+        if calm_calls := self._baseline.calls:
+            calm = calm_calls[min(int(now), len(calm_calls) - 1)]
             if calls > calm * (1 + max(1, self.outcome.struck)):  # each fault may add as many
                 self._fail("cost", f"{calls} calls, against {calm} without faults")

@@ -32,7 +32,7 @@ from keeper.web.client import request
 from tests.support.faults import clock
 from tests.support.faults.catalog import LAG_S, Fault
 from tests.support.faults.chain import ANSWERS, unpruned_anvils
-from tests.support.faults.checker import Checker, Outcome
+from tests.support.faults.checker import Baseline, Checker, Outcome
 from tests.support.faults.forks import MAX_CPU_S, PROCESS
 from tests.support.faults.inline_policy import instant_policies
 from tests.support.faults.story import Story
@@ -40,6 +40,9 @@ from tests.support.faults.world import Sent, World
 
 T = TypeVar("T")
 _MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None
+_Trace = tuple[list[Sent], frozenset[int]]
+"""A run's requests, and the seconds at which its incident was not handled."""
+_NO_TRACE: _Trace = [], frozenset()
 
 
 class Case(NamedTuple):
@@ -55,7 +58,8 @@ class Runner:
     def __init__(self, story: Story, world: World) -> None:
         self.story, self.world, self.verbose = story, world, False
         self._start, self._case = 0.0, Case()
-        self._calm_calls: list[int] = []
+        self._baseline = Baseline()
+        self._checker: Checker | None = None
         self.calm_requests: list[Sent] = []
         self.calm_over_s = 0.0
 
@@ -87,32 +91,45 @@ class Runner:
         """Run the story without faults, and record its requests."""
         length_s = self.story.calm_run_s
         self.world.notes_sites = True
-        outcome, self.calm_requests = self._from_the_start(Case(), length_s)
+        outcome, (self.calm_requests, _) = self._from_the_start(Case(), length_s)
         self.world.notes_sites = False
-        self.calm_over_s, per_second = outcome.over_s, [0] * (length_s + 1)
-        for sent in self.calm_requests:
-            per_second[min(int(sent.at), length_s)] += len(sent.kinds)
-        self._calm_calls = list(accumulate(per_second))
+        self.calm_over_s = outcome.over_s
+        self._baseline = Baseline(_calls_by_second(self.calm_requests, length_s))
         return outcome
 
     def idle_calls_a_day(self, service: str) -> int:
         """Return a service's calls without the incident, from an hour after the first minute."""
-        sent = self._from_the_start(Case(prices=None), 3_660)[1]
+        _, (sent, _) = self._from_the_start(Case(prices=None), 3_660)
         return 24 * sum(len(s.kinds) for s in sent if s.service == service and s.at > 60)
 
     def run(self, faults: Sequence[Fault], prices: Sequence[float] = ()) -> Outcome:
         """Run one case on virtual time."""
-        return self._from_the_start(Case(faults, prices), 0)[0]
+        case = Case(faults, prices)
+        return self._against_its_prices(case, self._from_the_start(case, 0)[0])
+
+    def _against_its_prices(self, case: Case, outcome: Outcome) -> Outcome:
+        """Judge a storm again, against the run with the same prices and no faults.
+
+        That run has more work than the calm one, so only a late or costly storm needs it.
+        """
+        if not (case.faults and case.prices and outcome.violations.keys() & {"recovery", "cost"}):
+            return outcome
+        calm, verbose, length_s = self._baseline, self.verbose, self.story.calm_run_s
+        self.verbose = False
+        _, (sent, unhandled) = self._from_the_start(Case((), case.prices), length_s)
+        self._baseline = Baseline(_calls_by_second(sent, length_s), unhandled)
+        outcome = self._from_the_start(case, 0)[0]
+        self._baseline, self.verbose = calm, verbose
+        return outcome
 
     def run_all(self, cases: Sequence[Case]) -> Iterator[tuple[int, Outcome]]:
         """Yield each case's index and what `run` returns for it, in any order and sooner."""
         left = dict(enumerate(cases))
         if self.story.can_branch and len(cases) > 1:
             for at, outcome in list(self._forked(partial(self._branch_all, left))):
-                del left[at]
-                yield at, outcome
+                yield at, self._against_its_prices(left.pop(at), outcome)
         for at, case in left.items():
-            yield at, self._from_the_start(case, 0)[0]
+            yield at, self._against_its_prices(case, self._from_the_start(case, 0)[0])
 
     def run_beside_node(self, work: Callable[[], Awaitable[T]]) -> tuple[Outcome, T | None]:
         """Run work in place of the incident and the checker. The outcome has any crash."""
@@ -150,7 +167,8 @@ class Runner:
         async with trio.open_nursery() as nursery:
             self._start_node(nursery, self._case.faults)
             nursery.start_soon(incident)
-            report(await Checker(story, world, self._calm_calls).watch(at_least_s))
+            self._checker = Checker(story, world, self._baseline)
+            report(await self._checker.watch(at_least_s))
             nursery.cancel_scope.cancel()
 
     def _start_node(self, nursery: trio.Nursery, faults: Sequence[Fault]) -> None:
@@ -162,15 +180,17 @@ class Runner:
         nursery.start_soon(world.machine.run)
         nursery.start_soon(story.background, world)
 
-    def _from_the_start(self, case: Case, at_least_s: float) -> tuple[Outcome, list[Sent]]:
+    def _from_the_start(self, case: Case, at_least_s: float) -> tuple[Outcome, _Trace]:
         def report(outcome: Outcome) -> None:
-            _report(outcome, self.world.sent if at_least_s else [])
+            assert self._checker is not None
+            trace = self.world.sent, frozenset(self._checker.unhandled)
+            _report(outcome, trace if at_least_s else None)
 
         self._case = case
-        for outcome, sent, answers in list(self._forked(partial(self._play, at_least_s, report))):
+        for outcome, trace, answers in list(self._forked(partial(self._play, at_least_s, report))):
             ANSWERS.learn(answers)
-            return outcome, sent
-        return _out_of_time(), []
+            return outcome, trace or _NO_TRACE
+        return _out_of_time(), _NO_TRACE
 
     async def _branch_all(self, cases: dict[int, Case]) -> None:
         """Run without faults, and fork each case just before its first fault can begin."""
@@ -238,6 +258,14 @@ class Runner:
             PROCESS.end()
         yield from received
         self._put_back(snapshots)
+
+
+def _calls_by_second(requests: Sequence[Sent], length_s: int) -> list[int]:
+    """Return the calls up to each second."""
+    per_second = [0] * (length_s + 1)
+    for sent in requests:
+        per_second[min(int(sent.at), length_s)] += len(sent.kinds)
+    return list(accumulate(per_second))
 
 
 def _out_of_time() -> Outcome:
