@@ -137,9 +137,9 @@ async def order(
     chain = ChainId(int(guard.venue(account.venue)["chain"]))
     # SETTLEMENT is the role of the guard account, which alone may execute the order.
     sender = account_addresses(guard.settings)[SenderRole.SETTLEMENT]
-    asked = pool, position, collateral, debt, guard.session.chain(chain).latest.number or 0
+    block = guard.session.chain(chain).latest.number or 0
     inputs: SigningInputs = await _on_chain(
-        guard, chain, lambda client: read_signing_inputs(client, *asked)
+        guard, chain, lambda on: read_signing_inputs(on, pool, position, collateral, debt, block)
     )
     automatic = below.strip() == "auto" or (browser and "below" not in explicit)
     unwind_order = UnwindOrder(
@@ -188,7 +188,7 @@ async def order(
     quote = await _on_chain(
         guard,
         chain,
-        lambda client: quote_unwind(client, signed, position, dex, sender, routes),
+        lambda client: quote_unwind(client, signed, position, dex, sender, routes, block),
         lambda quote: quote.reason,
     )
     _accept(guard, account, inputs, quote)
