@@ -89,7 +89,7 @@ def deploy(
 ) -> tuple[Swift, ChainSpec]:
     """Return a chain with every contract that holds or moves money; chain 1 is the hub."""
     env, hub = ReleaseChain(id=chain, time=START, commit=commit), chain == 1
-    for _ in range(chain):  # addresses differ between chains
+    for _ in range(2 * chain):  # addresses differ between chains; the hub has one more contract
         env.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")
     env.deploy("Committee", NETWORK, 2 * HOUR, 168 * HOUR)
     SoloCommittee().found(env)

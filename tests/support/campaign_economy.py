@@ -78,6 +78,8 @@ class Economy(ModelledNetwork):
         """Whether members send the maintenance calls that are due, such as `Perps.settle`."""
         self.stale: set[tuple[int, str]] = set()
         """(chain, alias) of the feeds that get no update."""
+        self.unobserved: set[bytes] = set()
+        """The markets for which members report no price."""
         self.trips: set[str] = set()
         """The names of the breakers that have tripped."""
         self.awards: list[OpenAward] = []
@@ -85,6 +87,8 @@ class Economy(ModelledNetwork):
         self.bonuses: dict[bytes, float] = {}
         """The bonus that the venue charged for each of them, by its leaf."""
         self.paid_in = defaultdict[str, float](float)
+        self._closed: set[bytes] = set()
+        """The tasks that were executed in full, which keepers see before that is final."""
         self._listed: dict[DueCall, int] = {}
         deployed = [deploy(at + 1, "", (ETH_USD, BTC_USD, USDC), terms) for at in CHAINS]
         super().__init__([Chain(*one, Fraction(1), final_s) for one in deployed], rule_set)
@@ -99,7 +103,7 @@ class Economy(ModelledNetwork):
 
     def _marks(self) -> dict[bytes, int]:
         prices = {ETH_USD: self.price, BTC_USD: self.btc_price, USDC: self.usdc}
-        return {market: int(price * E8) for market, price in prices.items()}
+        return {at: int(price * E8) for at, price in prices.items() if at not in self.unobserved}
 
     def adopt(self, rule_set: int) -> None:
         """Derive the next views under a later rule set."""
@@ -114,7 +118,7 @@ class Economy(ModelledNetwork):
         for at, chain in enumerate(self.chains):
             chain.go_on(self.now)
             for market, (feed, _) in FEEDS.items():
-                if (at, feed) not in self.stale:
+                if (at, feed) not in self.stale and market in marks:
                     self.send(at, feed, "set_answer", marks[market], sender="deployer")
             if fill:
                 self._fill(at)
@@ -167,6 +171,7 @@ class Economy(ModelledNetwork):
         bids = [
             Bid(task.target.subject, max(task.reserve, int(task.bonus * self.bid_share)))
             for task in self.auctions.tasks
+            if self._closed.issuperset(task.awaits)
         ]
         if not bids or not self.bid(dict.fromkeys(FOUNDERS, bids)):
             return
@@ -179,7 +184,11 @@ class Economy(ModelledNetwork):
             at = decision.chain - 1
             payees = (self.id(winner), self.read(at, "pot"))
             before = sum(self.read(at, "realised", payee) for payee in payees)
+            position = (award.task.target.account, award.task.target.market)
+            size = self.read(at, "position", *position)[0]
             if not self.submit(at, call, winner):
+                if abs(size - self.read(at, "position", *position)[0]) == award.task.size:
+                    self._closed.add(award.task.id)
                 self.awards.append(award)
                 after = sum(self.read(at, "realised", payee) for payee in payees)
                 self.bonuses[award.leaf] = (after - before) / USD

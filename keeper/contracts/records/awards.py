@@ -62,6 +62,11 @@ def executions(spec: ChainSpec, records: Records) -> Iterator[Execution]:
         yield Execution(spec.id, task, account, address(keeper), rank, data[32:64], *amounts)
 
 
+def closed_size(data: bytes) -> int:
+    """Return the size in the data of an `Executed` event."""
+    return unsigned(data, 2)
+
+
 def no_shows(spec: ChainSpec, records: Records) -> Iterator[NoShow]:
     """Yield the winners that did not execute, sorted by task."""
     for (task, keeper), data in rows(

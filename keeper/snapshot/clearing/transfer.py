@@ -55,10 +55,10 @@ from keeper.snapshot.clearing.balances import (
     paying_amount,
     paying_value,
 )
+from keeper.snapshot.clearing.deleveraging_refunds import refund_entries
 from keeper.snapshot.clearing.outstanding import ActiveLimits, Limits, reserved_tokens
 from keeper.snapshot.clearing.recovery import pot_entries, recovery_entries
 from keeper.snapshot.clearing.valuation import shortfall_entries
-from keeper.snapshot.competition.deleveraging import refund_entries
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 96

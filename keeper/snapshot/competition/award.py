@@ -30,7 +30,7 @@ from keeper.snapshot.bounds import Queues
 from keeper.snapshot.competition import orders
 from keeper.snapshot.competition.bond import FreeBonds, free_bonds_of
 from keeper.snapshot.competition.decisions import award_decision
-from keeper.snapshot.competition.deleveraging import broken_hedges
+from keeper.snapshot.competition.deleveraging import broken_hedges, without_failed_closes
 from keeper.snapshot.competition.duties import DutyStep
 from keeper.snapshot.competition.handover import carried_over
 from keeper.snapshot.competition.open_awards import MAX_VOIDS_PER_VIEW, OpenAwards, max_bonus_ppm
@@ -39,6 +39,7 @@ from keeper.snapshot.competition.rounds import (
     MAX_REVEALING,
     RevealedBids,
     RoundStep,
+    has_honest_member,
     required_reveals,
 )
 from keeper.snapshot.competition.state import (
@@ -125,7 +126,9 @@ class CompetitionStep:
         free_bonds = free_bonds_of(self.context, awards, penalties.due, locks)
         late = rounds.freeze(free_bonds, revealing)
         held = HeldAwards(self.context, awards)
-        tasks, won = self._award(self.sizer.tasks(awards, free_bonds, held), bids, free_bonds, held)
+        hedges = without_failed_closes(self.context, self.before, awards)
+        tasks = self.sizer.tasks(awards, hedges, free_bonds, held)
+        tasks, won = self._award(tasks, bids, free_bonds, held)
         awards += won
         if not self.context.rules.chain_queues:
             awards.sort(key=lambda award: award.task.id)
@@ -157,7 +160,7 @@ class CompetitionStep:
             standby=duty_step.state,
             rates=self.sizer.awarded_rates(awards),
             stale_views=self.sizer.stale_views(),
-            hedges=broken_hedges(self.context, self.before.hedges, won, awards),
+            hedges=broken_hedges(self.context, hedges, won, awards),
         )
         return state, self.decisions
 
@@ -209,6 +212,9 @@ class CompetitionStep:
         standing = range(task.bonus * MIN_STANDING_PPM // PPM, limit + 1)
         rows = bids.for_task(task.target.subject, task.view, task.reserve, standing)
         if not rows:
+            return None
+        witnesses = (vector.bidder for vector, _ in rows if vector.view >= task.view)
+        if task.awaits and not has_honest_member(self.context, witnesses):
             return None
         cooling_down = self.penalties.cooling_down()
         valid = [  # a winner could not execute at a price above the maximum bonus

@@ -3,10 +3,15 @@
     cover below 1 ─▶ tasks for the largest gains on each market's larger side ─▶ cover 1.5
                        └─ awarded, and one side of a hedge ─▶ a task for the other side
 
-These tasks are auctioned and executed like liquidations. The venue takes the bonus from the
-account, and the pool that needed the close refunds it in the ledger. Open awards count as executed.
+These tasks are auctioned and executed like liquidations, and cost the account nothing
+(clearing/deleveraging_refunds.py). Open awards count as executed.
+
+Closing the other side alone would leave the hedger exposed, and so would a wait for finality. Until
+the first side's execution is final, the other side is therefore awarded only if f + 1 members bid
+for it, which they do once they have seen that execution.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
@@ -16,13 +21,12 @@ from itertools import islice
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts.records.awards import executions
-from keeper.contracts.records.ledger import Key
-from keeper.contracts.records.positions import pool_account
 from keeper.margin.columns import LEG_NOTIONAL
 from keeper.margin.cover import TARGET_PPM, deleveraging_queue, pool_requirement
+from keeper.snapshot import clock
 from keeper.snapshot.clearing.pool_value import holdings_at
 from keeper.snapshot.competition.close_plan import after_close, least_bonus, notional_of
-from keeper.snapshot.competition.state import BrokenHedge, BrokenHedges, OpenAward, decode
+from keeper.snapshot.competition.state import AwardState, BrokenHedge, BrokenHedges, OpenAward
 from keeper.snapshot.competition.task import (
     AwardedTasks,
     LiquidationTask,
@@ -82,8 +86,8 @@ class Deleveraging:
         """The sizes of the open awards, and of the closes planned for the pools so far."""
         return {position: task.size for position, task in self._awarded.items()}
 
-    def closes(self, hedges: BrokenHedges) -> list[RequiredClose]:
-        """Return the closes for the pools, and then those for broken hedges."""
+    def closes(self, hedges: BrokenHedges, awards: Sequence[OpenAward]) -> list[RequiredClose]:
+        """Return the closes for the pools, and then for broken hedges. `awards` are open."""
         context, hedges = self._context, dict(hedges)
         excesses = [excess for chain in context.covers for excess in self._excesses(chain)]
         if not context.rules.deleverages or not (excesses or hedges):
@@ -97,12 +101,16 @@ class Deleveraging:
                 if not context.pool_pays(market[0]) and self._becomes_weak(close.target.account):
                     certain[close.target.position] = close.size
                     _record(context, hedges, close)
+        first_sides = defaultdict[tuple[bytes, bytes], list[OpenAward]](list)
+        for award in awards:
+            if award.task.pool == (target := award.task.target).chain:
+                first_sides[target.account, target.market].append(award)
         others = (
             close
             for (account, symbol), hedge in _largest_first(
                 context, _still_broken(context, hedges, certain)
             )
-            for close in self._other_side(account, symbol, hedge)
+            for close in self._other_side(account, symbol, hedge, first_sides[account, symbol])
         )
         return closes[:MAX_TASKS] + list(islice(others, MAX_TASKS))
 
@@ -156,11 +164,15 @@ class Deleveraging:
         return self._engine.margin(rows).health_ppm < HEDGE_HEALTH_PPM
 
     def _other_side(
-        self, account: bytes, market: bytes, hedge: BrokenHedge
+        self, account: bytes, market: bytes, hedge: BrokenHedge, first_sides: Sequence[OpenAward]
     ) -> Iterator[RequiredClose]:
         """Yield the closes that remove the exposure which deleveraging has given an account."""
-        left = abs(hedge.size)
-        for leg in _positions(self._context.legs[account], market):
+        context, left = self._context, abs(hedge.size)
+        if not context.pool_pays(hedge.pool) and self._becomes_weak(account):
+            first_sides = ()
+        if any(clock.now_on(context, at.task.target.chain) > at.last for at in first_sides):
+            return  # a final block will tell, and a waiting task would use up the market's window
+        for leg in _positions(context.legs[account], market):
             size = min(left, abs(leg.size))
             if (
                 leg.size * hedge.size < 0
@@ -171,7 +183,7 @@ class Deleveraging:
                 and (close := self._close(account, leg, size, hedge.pool))
             ):
                 left -= close.size
-                yield close
+                yield replace(close, awaits=tuple(award.task.id for award in first_sides))
 
     def _close(self, account: bytes, leg: Leg, size: int, pool: ChainId) -> RequiredClose | None:
         """Return the close of as much of a size as the limits allow, or None if they allow none."""
@@ -186,7 +198,8 @@ class Deleveraging:
         rules, doublings = self._context.parameters.liquidation, self._doublings.get(account, 0)
         for_gas = ceil_div((least_bonus(self._engine, leg.chain) << doublings) * PPM, value)
         bonus = max(min(BONUS_PPM << doublings, rules.bonus_ppm), for_gas)
-        return RequiredClose(target, size, value, min(bonus, rules.bonus_max_ppm), pool)
+        bonus = min(bonus, rules.bonus_max_ppm)
+        return RequiredClose(target, size, value, bonus, pool, is_short=leg.size < 0)
 
     def _size_for(self, leg: Leg, value: int) -> int:
         rate = self._engine.marks.rate(leg)
@@ -196,6 +209,30 @@ class Deleveraging:
         """Return the value below which the highest bonus does not pay for a task's gas."""
         highest = max(1, self._context.parameters.liquidation.bonus_max_ppm)
         return ceil_div(least_bonus(self._engine, chain) * PPM, highest)
+
+
+def without_failed_closes(
+    context: Context, before: AwardState, still_open: Sequence[OpenAward]
+) -> BrokenHedges:
+    """Return the broken hedges without the unexecuted parts of the awards that end in this view."""
+    closes = {award.task.id: award.task for award in before.awards if award.task.pool}
+    for award in still_open if closes else ():
+        closes.pop(award.task.id, None)
+    if not closes:
+        return before.hedges
+    hedges, chains = dict(before.hedges), context.chains_at_cut()
+    closed = {at.task: at.size for spec, records in chains for at in executions(spec, records)}
+    for task in closes.values():
+        target, key = task.target, (task.target.account, task.target.market)
+        if not (missing := task.size - closed.get(task.id, 0)):
+            continue
+        old = hedges.pop(key, None)
+        size = (old.size if old else 0) + (missing if task.is_short else -missing)
+        if task.pool != target.chain:  # the other side has yet to follow
+            hedges[key] = BrokenHedge(ChainId(task.pool), size, context.now_ms // 1000 + HEDGE_S)
+        elif old is not None and size * old.size > 0:
+            hedges[key] = replace(old, size=size)
+    return hedges
 
 
 def broken_hedges(
@@ -218,10 +255,8 @@ def _record(
     close: LiquidationTask | RequiredClose,
 ) -> None:
     """Add a close to its account's broken hedge. Closes of opposite sides cancel each other."""
-    target = close.target
-    leg, key = _leg(context, *target.position), (target.account, target.market)
-    assert leg is not None, "a close of this view has a position"
-    old, size = hedges.pop(key, None), close.size if leg.size > 0 else -close.size
+    target, key = close.target, (close.target.account, close.target.market)
+    old, size = hedges.pop(key, None), -close.size if close.is_short else close.size
     total = size + (old.size if old else 0)
     if old is not None and total * size < 0:
         hedges[key] = replace(old, size=total)
@@ -265,18 +300,3 @@ def _leg(
 ) -> Leg | None:
     key = chain, venue, market, LegKind.PERP
     return next((leg for leg in context.legs.get(account, ()) if leg.key == key), None)
-
-
-def refund_entries(context: Context) -> Iterator[tuple[Key, int]]:
-    """Yield the ledger entries that refund the bonuses which this view's cut first shows."""
-    executed = {decision.key for decision in context.executed if decision.kind == "Award"}
-    if not executed or not context.rules.deleverages:
-        return
-    awards = decode(context.previous_states["award"]).awards
-    payers = {at.task.id: at.task.pool for at in awards if at.task.pool and at.task.id in executed}
-    for spec, records in context.chains_at_cut() if payers else ():
-        for execution in executions(spec, records):
-            if chain := ChainId(payers.get(execution.task, 0)):
-                venue = context.network.chain(chain).contract("Perps") or b""
-                yield (chain, venue, execution.account), -execution.bonus
-                yield (chain, venue, pool_account(context.network, chain)), execution.bonus

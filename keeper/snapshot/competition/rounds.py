@@ -42,7 +42,8 @@ def _reveals_to_attach(context: Context, round_: Round) -> frozenset[bytes]:
     return reported_reveals(context.observed, missing, context.faults)
 
 
-def _has_honest_member(context: Context, bidders: Iterable[bytes]) -> bool:
+def has_honest_member(context: Context, bidders: Iterable[bytes]) -> bool:
+    """Return whether f + 1 members are among some bidders."""
     return len(set(bidders).intersection(context.members)) > context.faults
 
 
@@ -75,9 +76,7 @@ class RevealedBids:
             for vector, price, _ in rows
             if price >= reserve and (vector.view >= listed or price in standing)
         )
-        takes_all = not self._context.rules.timed_rounds or _has_honest_member(
-            self._context, rivals
-        )
+        takes_all = not self._context.rules.timed_rounds or has_honest_member(self._context, rivals)
         # Members can close a round with bids that they chose before they saw the task.
         return [
             (vector, price)
@@ -117,7 +116,7 @@ class RoundStep:
         return (
             self.context.rules.timed_rounds
             and any(other.closed <= round_.closed for other in incomplete)
-            and not _has_honest_member(self.context, dict(round_.frozen))
+            and not has_honest_member(self.context, dict(round_.frozen))
         )
 
     def _with_reveals(self, round_: Round) -> Round:
@@ -155,7 +154,7 @@ class RoundStep:
             frozen = freeze(context.observed, view, context.faults, free_bonds.eligible())
             if is_timed:
                 is_last_view = len(views) - at >= COMMIT_VIEWS
-                closes = is_last_view or _has_honest_member(context, dict(frozen.commitments))
+                closes = is_last_view or has_honest_member(context, dict(frozen.commitments))
             else:
                 closes = bool(frozen.commitments or frozen.equivocations)
             if not closes:

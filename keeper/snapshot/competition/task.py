@@ -92,7 +92,7 @@ def _subject(chain: ChainId, account: bytes, venue: bytes, market: bytes) -> byt
 class RequiredClose:
     """The part of a position to close: size, value in µUSD, and the bonus assumed for it.
 
-    `pool` is that of `LiquidationTask`.
+    The last three fields are those of `LiquidationTask`.
     """
 
     target: Target
@@ -100,6 +100,8 @@ class RequiredClose:
     value: int
     bonus_ppm: int
     pool: int = 0
+    is_short: bool = False
+    awaits: tuple[bytes, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +119,8 @@ class LiquidationTask:
         lock: bond the winner puts at stake, in the bond's smallest unit.
         age: from rule set 3 on, the views for which it was open while keepers could take awards.
         pool: for automatic deleveraging, the chain of the pool that refunds the bonus; otherwise 0.
+        is_short: for automatic deleveraging, whether the position is a short.
+        awaits: for the other side of a hedge, the tasks of its first side that are not final yet.
     """
 
     id: bytes
@@ -129,6 +133,8 @@ class LiquidationTask:
     lock: _Amount
     age: OmitDefault[int] = 0
     pool: OmitDefault[int] = 0
+    is_short: OmitDefault[bool] = False
+    awaits: OmitDefault[tuple[bytes, ...]] = ()
 
     @property
     def bonus_ppm(self) -> int:
@@ -442,4 +448,6 @@ def make_task(context: Context, view: int, part: RequiredClose) -> LiquidationTa
         reserve=reserve,
         lock=bond_lock(value, reserve, context.parameters),
         pool=part.pool,
+        is_short=part.is_short,
+        awaits=part.awaits,
     )

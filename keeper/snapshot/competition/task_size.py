@@ -13,7 +13,7 @@ from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import slowed
 from keeper.snapshot.competition.bond import FreeBonds
 from keeper.snapshot.competition.deleveraging import Deleveraging
-from keeper.snapshot.competition.state import AwardState, OpenAward
+from keeper.snapshot.competition.state import AwardState, BrokenHedges, OpenAward
 from keeper.snapshot.competition.task import (
     MAX_TASKS,
     AwardedRates,
@@ -47,7 +47,11 @@ class TaskSizer:
         }
 
     def tasks(
-        self, awards: Sequence[OpenAward], free_bonds: FreeBonds, held: HeldAwards
+        self,
+        awards: Sequence[OpenAward],
+        hedges: BrokenHedges,
+        free_bonds: FreeBonds,
+        held: HeldAwards,
     ) -> list[LiquidationTask]:
         """Return the open tasks of this view, riskiest first.
 
@@ -67,14 +71,18 @@ class TaskSizer:
 
         def task_of(part: RequiredClose) -> LiquidationTask:
             old = previous.get(part.target)
+            if old is not None and not set(part.awaits).issubset(old.awaits):
+                old = None  # its bids confirm only the closes that it awaited
             view = self.context.view if old is None else old.view
             task = make_task(self.context, view, part)
             if old is not None:
-                task = replace(task, reserve=min(task.reserve, old.reserve), age=old.age + ages)
+                age = old.age + (ages and not part.awaits)
+                task = replace(task, reserve=min(task.reserve, old.reserve), age=age)
             return task
 
         limits = windows, awarded, max_value, gas_doublings
-        tasks = list(map(task_of, Deleveraging(context, *limits, stale).closes(self.before.hedges)))
+        deleveraging = Deleveraging(context, *limits, stale)
+        tasks = list(map(task_of, deleveraging.closes(hedges, awards)))
         # These cost an account nothing, so it is liquidated only as far as they are not enough.
         awarded |= {task.target.position: task for task in tasks}
         closes = required_closes(context, context.engine, *limits, self.before.rates, stale)

@@ -1,0 +1,72 @@
+"""Confirm that the first side of a hedge is closed, before this keeper bids for the other side.
+
+Such a task is awarded only if f + 1 members bid for it (snapshot/competition/deleveraging.py).
+A bid therefore states that this keeper has seen the awaited awards executed in full, in blocks that
+need not be final. While a chain cannot be read, its awards stay unconfirmed.
+"""
+
+from collections.abc import Mapping
+from contextlib import suppress
+
+import trio
+
+from keeper.chain.index.watcher import Watcher
+from keeper.common.errors import RemoteFault
+from keeper.common.units import ChainId
+from keeper.contracts.records.awards import EXECUTED_TOPIC, closed_size
+from keeper.network.duties.used_leaves import LOOKBACK_BLOCKS, MAX_READ_S
+from keeper.settings.network import NetworkSpec
+from keeper.snapshot.competition.state import AwardState
+from keeper.snapshot.competition.task import LiquidationTask
+
+
+class FirstSides:
+    """Reads the executions of the awards that a task may await."""
+
+    def __init__(self, network: NetworkSpec, watchers: Mapping[ChainId, Watcher]) -> None:
+        self._network, self._watchers = network, watchers
+        self._awaited: dict[bytes, LiquidationTask] = {}
+        self._closed: dict[bytes, int] = {}
+        """The closed size of each awaited task whose execution was seen."""
+        self._next_block: dict[ChainId, int] = {}
+        self._wake = trio.Event()
+
+    def on_state(self, state: AwardState) -> None:
+        """Look for the executions of a final view's awards that deleverage a pool."""
+        tasks = (award.task for award in state.awards)
+        self._awaited = {task.id: task for task in tasks if task.pool == task.target.chain}
+        self._closed = {at: size for at, size in self._closed.items() if at in self._awaited}
+        chains = {at.target.chain for at in self._awaited.values() if at.id not in self._closed}
+        self._next_block = {
+            chain: self._next_block.get(chain, max(0, head.number - LOOKBACK_BLOCKS))
+            for chain in chains & self._watchers.keys()
+            if (head := self._watchers[chain].head) is not None
+        }
+        if self._next_block:
+            self._wake.set()
+
+    def confirms(self, task: LiquidationTask) -> bool:
+        """Return whether this keeper may bid for a task."""
+        return all(
+            task_id in self._awaited and self._closed.get(task_id) == self._awaited[task_id].size
+            for task_id in task.awaits
+        )
+
+    async def run(self) -> None:
+        """Read the newest logs after each view that awaits an execution, until cancelled."""
+        while True:
+            await self._wake.wait()
+            self._wake = trio.Event()
+            async with trio.open_nursery() as nursery:
+                for chain, first in self._next_block.items():
+                    nursery.start_soon(self._read, chain, first)
+
+    async def _read(self, chain: ChainId, first: int) -> None:
+        watcher, contract = self._watchers[chain], self._network.chain(chain).contract("Awards")
+        with trio.move_on_after(MAX_READ_S), suppress(RemoteFault):
+            while contract and (head := watcher.head) is not None and first <= head.number:
+                last, logs = await watcher.chain.span([contract], first, head, [EXECUTED_TOPIC])
+                for log in logs:
+                    if log.topics[1] in self._awaited:
+                        self._closed[log.topics[1]] = closed_size(log.data)
+                first = self._next_block[chain] = last + 1
