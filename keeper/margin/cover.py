@@ -9,6 +9,7 @@ The requirement follows the net open interest, and not the sum of the gains, so 
 positions leave the cover unchanged. Amounts are µUSD.
 """
 
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
@@ -19,7 +20,7 @@ from keeper.common.codec import BigInt
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId, ppm_ceil
 from keeper.margin.book import Book
-from keeper.margin.columns import LEG_EQUITY, Exact
+from keeper.margin.columns import LEG_EQUITY, LEG_NOTIONAL, Exact
 from keeper.margin.engine import health_ppm
 from keeper.margin.latency import latency_haircut
 from keeper.margin.marks import RateKey
@@ -35,7 +36,10 @@ NOTICE_S = 600
 """For this long after a pool has become insolvent, its unpayable gains liquidate no account. A
 wrong price passes, or keepers close the account's hedge without a charge."""
 CHARGE_AFTER_S = 3_600
-"""A shortfall that has lasted this long is final. Debtors and insurance have paid by then."""
+"""A shortfall is final once it has lasted this long, and its net exposure is closed. Debtors and
+insurance have paid by then."""
+CHARGE_LATEST_S = 7 * 86_400
+"""It is final after this long in any case, so positions that no keeper closes lock no gains."""
 MIN_PAYING_PPM = 999_900
 """A pool that can pay this share goes on paying, so tiny positions cannot suspend its payments."""
 
@@ -74,6 +78,12 @@ class PoolCover:
     def pays(self) -> bool:
         """Whether it pays gains. Otherwise the first to close would take the others' shares."""
         return self.payable_ppm >= MIN_PAYING_PPM
+
+    def has_final_shortfall(self, now_s: int) -> bool:
+        """Return whether its value is negative, and a price move can no longer restore it."""
+        is_closed = 100 * self.requirement <= -self.value
+        wait_s = CHARGE_AFTER_S if is_closed else CHARGE_LATEST_S
+        return self.value < 0 and now_s >= self.insolvent_since + wait_s
 
     @property
     def level(self) -> CoverLevel:
@@ -118,6 +128,23 @@ def pool_requirement(
     return sum(
         ppm_ceil(abs(net), move_ppm(parameters, spec, market)) for market, net in exposures.items()
     )
+
+
+def gap_risks(book: Book, spec: ChainSpec) -> Counter[tuple[bytes, bool]]:
+    """Return (market, whether long) → a pool's loss if the price gaps in favour of that side."""
+    risks = Counter[tuple[bytes, bool]]()
+    legs = book.open_positions(book.without(()), lambda key: key[1] == spec.id)
+    longs = book.positions.rows[1][legs] > 0
+    for is_long, side in ((True, legs[longs]), (False, legs[~longs])):
+        for (_, _, _, market), notional in book.sum_by_key(LEG_NOTIONAL, side).items():
+            risks[market, is_long] += ppm_ceil(notional, gap_ppm(spec, market))
+    return risks
+
+
+def total_risk(risks: Counter[tuple[bytes, bool]]) -> int:
+    """Return the sum of each market's larger side, as the venue's `at_risk` does."""
+    markets = {market for market, _ in risks}
+    return sum(max(risks[market, True], risks[market, False]) for market in markets)
 
 
 def net_gains(book: Book, chain: ChainId) -> Exact:

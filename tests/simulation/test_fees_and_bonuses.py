@@ -5,7 +5,7 @@ import pytest
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.pool import BorrowingIndex
 from tests.support.campaign_economy import FAST_S, LARGE, Economy
-from tests.support.contracts import USD
+from tests.support.contracts import BTC_USD, USD
 
 DAY_S = 86_400
 LENDERS = "first lender", "last lender"
@@ -51,6 +51,37 @@ def test_a_lender_whose_capital_is_free_is_paid_within_three_finality_periods():
     assert borrowing(net).rate_ppm == pytest.approx(30_000, rel=0.01)
     net.leave(LARGE, LENDERS[0])
     net.wait(3)
+    assert net.tokens(net.id(LENDERS[0])) > 500_000
+    assert borrowing(net).rate_ppm == pytest.approx(60_000, rel=0.01)
+
+
+def test_the_rate_follows_the_price_without_a_trade():
+    net = with_pool()
+    net.put("short", 1_000_000)
+    net.enter((LARGE, "long", 800_000), (LARGE, "short", -800_000))
+    net.move_to(4_000, 0.08)
+    assert borrowing(net).reserved == pytest.approx(800_000 * USD, rel=0.001)
+    assert borrowing(net).rate_ppm > 300_000
+
+
+def test_a_lender_who_waits_for_a_stale_price_earns_the_highest_rate():
+    net = with_pool()
+    net.put("small", 1_000)
+    net.credit(LARGE, "small", 400)
+    net.wait(2)
+    net.must(LARGE, "Perps", "order", 0, BTC_USD, 500_000, False, 0, sender="small")
+    net.ordered.add((LARGE, "small"))
+    net.wait(2)
+    net.unobserved.add(BTC_USD)
+    net.settle()
+    net.enter((LARGE, "long", 360_000))
+    net.wait()
+    assert borrowing(net).rate_ppm == pytest.approx(30_000, rel=0.01)
+    net.leave(LARGE, LENDERS[0])
+    net.settle()
+    assert (net.tokens(net.id(LENDERS[0])), borrowing(net).rate_ppm) == (0, 600_000)
+    net.unobserved.clear()
+    net.settle()
     assert net.tokens(net.id(LENDERS[0])) > 500_000
     assert borrowing(net).rate_ppm == pytest.approx(60_000, rel=0.01)
 

@@ -55,8 +55,8 @@ def _condition(network: NetworkSpec, chain: ChainId, pool: PoolCover) -> Conditi
     if pool.level is CoverLevel.INSOLVENT:
         cause = (
             f"{name} lacks {truncated_dollars(-pool.value)} and can pay"
-            f" {rate_text(pool.payable_ppm)} of its traders' gains; they bear the rest from"
-            f" {utc_time(pool.insolvent_since + CHARGE_AFTER_S)}"
+            f" {rate_text(pool.payable_ppm)} of its traders' gains; they bear the rest once its"
+            f" net exposure is closed, from {utc_time(pool.insolvent_since + CHARGE_AFTER_S)} on"
         )
         gift = "To spare them, give that amount by the vault's `deposit_for` to the account:"
         remedy = Remedy(gift, "0x" + pool_account(network, chain).hex())

@@ -35,7 +35,7 @@ from keeper.contracts.records.pool import PoolRequest, PoolShares, pool_requests
 from keeper.contracts.records.positions import pool_account, unsettled_market
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.margin.breaker import RestrictedAction
-from keeper.margin.cover import RESERVED_PPM
+from keeper.margin.cover import RESERVED_PPM, PoolCover
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import MAX_EVALUATED
@@ -57,6 +57,21 @@ BAD_DEBT_DIVISOR = 100
 BAD_DEBT_WAIT_S = 2 * 3_600
 """The longest such wait. The debts then count as lost, and deposits are refused. Insurance
 usually pays much earlier, once the debtor's credit has expired."""
+OVERDUE_S = 3_600
+"""A request to leave that is unserved for this long makes the pool charge its highest rate."""
+
+
+def has_overdue_withdrawal(
+    context: Context, spec: ChainSpec, records: Records, ledger: LossLedger
+) -> bool:
+    """Return whether a doubtful price, a breaker or a halted chain keeps a lender in a pool."""
+    shares = ledger.pool_shares.get(spec.id, PoolShares())
+    return any(
+        request.part
+        and request.account in shares.lenders
+        and request.at + OVERDUE_S < context.clocks[spec.id]
+        for request in (*shares.committed, *pool_requests(spec, records, since=shares.answered))
+    )
 
 
 class Lenders:
@@ -112,8 +127,10 @@ class Lenders:
         )
         matured = [request for request in shares.committed if request.at < self._earliest_cut_time]
         committed = list(shares.committed[len(matured) :])
+        cover = self.context.covers.get(spec.id, PoolCover(0, 0))
         for request in matured:
-            if request.part or is_solvent:
+            # Below a cover of 1, a small deposit would buy the pool's recovery at almost no risk.
+            if request.part or (is_solvent and value.high + request.lend >= cover.requirement):
                 shares, value = self._apply(shares, value, request)
             else:
                 debts[request.account] -= request.lend  # refunded
@@ -133,8 +150,7 @@ class Lenders:
                 shares, value = self._apply(shares, value, request)
         served_until = due[-1].at + 1 if due else shares.answered
         shares = replace(shares, answered=served_until, committed=tuple(committed))
-        if cover := self.context.covers.get(spec.id):
-            reserved = max(reserved, cover.requirement * RESERVED_PPM // PPM)
+        reserved = max(reserved, cover.requirement * RESERVED_PPM // PPM)
         # With `small_first`, small claims are paid in full if too little is free for all.
         shares, paid = shares.pay_queue(value.low, value.low - reserved, small_first=defers_pricing)
         debts.subtract(paid)

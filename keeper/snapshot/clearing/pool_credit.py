@@ -22,13 +22,14 @@ from keeper.contracts.records.ledger import LossLedger, decode
 from keeper.contracts.records.perps import CreditLimit
 from keeper.contracts.records.pool import PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE, pool_account
+from keeper.margin.cover import gap_risks, total_risk
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import MAX_PER_ACCOUNT, Queues
 from keeper.snapshot.clearing.balances import VaultBalances, paying_value
 from keeper.snapshot.clearing.borrowing import PoolUse, charge_borrowing
 from keeper.snapshot.clearing.credit import latest_expiry
-from keeper.snapshot.clearing.lenders import Lenders
+from keeper.snapshot.clearing.lenders import Lenders, has_overdue_withdrawal
 from keeper.snapshot.clearing.outstanding import field_int
 from keeper.snapshot.clearing.pool_value import holdings_at, pool_value
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision
@@ -79,20 +80,40 @@ def serve_pools(
         if not stale_positions and not any(map(context.is_disputed, markets)):
             active_limit = _active_limit(context, spec.id, granted)
             # `at_risk` is the pool's loss on the open positions if prices gap.
-            at_risk = perps.at_risk(spec, records)
+            at_risk = max(perps.at_risk(spec, records), _at_risk(context, spec))
             uncollected = _uncollected(context, spec.id, value.low, balances)
             needed = max(max(active_limit, at_risk) + for_flows, uncollected)
             ledger, value = lenders.serve(spec, records, ledger, value, needed)
             values[spec.id] = value.low + stale_holdings  # `low` counts bad debts as lost
-            leaving = _leaving(ledger, spec.id, value.low)
-            reserved = max(at_risk, uncollected if leaving else 0)
-            uses[spec.id] = PoolUse(value.low, reserved, _limit(max(0, value.low - leaving)))
+            uses[spec.id] = _use(context, spec, ledger, value.low, uncollected)
+        else:
+            uses[spec.id] = _use(context, spec, ledger, value.low)
         if len(decisions) < capacity:
             free = value.low - _leaving(ledger, spec.id, value.low) - stale_positions
             decisions += _renewal(context, spec, granted, max(0, free - for_flows))
     if context.rules.borrowing_fee:
         ledger = charge_borrowing(context, ledger, uses)
     return decisions, ledger, values
+
+
+def _at_risk(context: Context, spec: ChainSpec) -> int:
+    """Return a pool's risk at the agreed prices. The venue's figure dates from its last trade."""
+    book = context.book
+    if not context.rules.borrowing_fee:
+        return 0
+    return book.cached(f"risk on {spec.id}", (), lambda: total_risk(gap_risks(book, spec)))
+
+
+def _use(
+    context: Context, spec: ChainSpec, ledger: LossLedger, value: int, uncollected: int = 0
+) -> PoolUse:
+    """Return the use of a pool's capital, which sets its borrowing rate."""
+    leaving = _leaving(ledger, spec.id, value)
+    reserved = max(_at_risk(context, spec), uncollected if leaving else 0)
+    capacity = _limit(max(0, value - leaving))
+    if reserved and has_overdue_withdrawal(context, spec, context.tables[spec.id], ledger):
+        capacity = 0
+    return PoolUse(value, reserved, capacity)
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,6 @@ from keeper.margin.adl import pro_rata
 from keeper.margin.book import Book
 from keeper.margin.columns import EQUITY, REQUIREMENT
 from keeper.margin.cover import (
-    CHARGE_AFTER_S,
     NOTICE_S,
     Covers,
     PoolCover,
@@ -110,9 +109,7 @@ def shortfall_entries(
     0, so it pays again and takes deposits.
     """
     cover = context.covers.get(chain)
-    if cover is None or cover.value >= 0:
-        return ()
-    if context.clocks[chain] < cover.insolvent_since + CHARGE_AFTER_S:
+    if cover is None or not cover.has_final_shortfall(context.clocks[chain]):
         return ()
     book, pool = context.book, pool_account(context.network, chain)
     gains = net_gains(book, chain)

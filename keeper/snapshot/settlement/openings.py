@@ -16,7 +16,7 @@ from keeper.common.units import ChainId, ceil_div, ppm_ceil
 from keeper.contracts.records import perps
 from keeper.contracts.records.escrow import FlowLeg
 from keeper.margin.breaker import RestrictedAction
-from keeper.margin.columns import LEG_NOTIONAL
+from keeper.margin.cover import gap_risks, total_risk
 from keeper.settings.venue_gaps import gap_ppm
 from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.clearing.pool_credit import PoolRoom, pool_room
@@ -75,9 +75,7 @@ class Openings:
             risks, on_chain = positions.copy(), [one for one in held.values() if one.chain == chain]
             for one in on_chain:
                 risks[one.market, one.is_long] += one.risk
-            markets = {market for market, _ in risks}
-            total = sum(max(risks[market, True], risks[market, False]) for market in markets)
-            if total > room.limit or len(on_chain) > MAX_OPENINGS:
+            if total_risk(risks) > room.limit or len(on_chain) > MAX_OPENINGS:
                 return None
         self._held = held
         return own
@@ -112,11 +110,6 @@ class Openings:
 
     def _pool(self, chain: ChainId) -> tuple[PoolRoom, _Risks]:
         if chain not in self._pools:
-            book, spec, risks = self._context.book, self._context.network.chain(chain), _Risks()
-            legs = book.open_positions(book.without(()), lambda key: key[1] == chain)
-            longs = book.positions.rows[1][legs] > 0
-            for is_long, side in ((True, legs[longs]), (False, legs[~longs])):
-                for (_, _, _, market), notional in book.sum_by_key(LEG_NOTIONAL, side).items():
-                    risks[market, is_long] += ppm_ceil(notional, gap_ppm(spec, market))
-            self._pools[chain] = pool_room(self._context, spec), risks
+            spec = self._context.network.chain(chain)
+            self._pools[chain] = pool_room(self._context, spec), gap_risks(self._context.book, spec)
         return self._pools[chain]
