@@ -142,6 +142,7 @@ async def _examine_services(
             # Gloas is a hard fork of the beacon chain.
             add(await light_clients.check_gloas(ChainId(chain), client))
         add(machine.clock(on_chains.sampled_at, on_chains.head_timestamps))
+    if spec is not None or settings.standalone:
         session = session_of(settings)
         add(*await guard.examine(session, settings, keys, is_running(settings.home), status))
         add(*await liquidator.examine(session, settings, status))

@@ -56,6 +56,15 @@ async def headed(node: StandaloneNode) -> None:
             await trio.sleep(0.05)
 
 
+@pytest.mark.parametrize("offline", [True, False])
+def test_the_doctor_examines_a_keeper_without_chains(tmp_path, monkeypatch, offline):
+    monkeypatch.setenv("KEEPER_PASSWORD", "alone")
+    init(tmp_path, "--http-port", str(free_port()))
+    findings = {finding.check: finding for finding in examine(tmp_path, offline=offline)}
+    assert "standalone keeper on 0 chains" in findings["network"].message
+    assert findings["keys"].grade is not Grade.FAILURE
+
+
 @pytest.mark.anvil
 async def test_a_standalone_keeper_reports_its_chains(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

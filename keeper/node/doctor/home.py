@@ -45,13 +45,16 @@ def settings_of(home: Path) -> tuple[Config | None, Finding]:
 
 
 def descriptor(settings: Config) -> tuple[NetworkSpec | None, Finding]:
-    """Read the descriptor and its parameters. A standalone keeper gets a placeholder."""
+    """Read the descriptor and its parameters. A standalone keeper's lists only its chains."""
     if settings.standalone:
         chains = tuple(ChainSpec(chain, ()) for chain in settings.endpoints)
-        spec = NetworkSpec(bytes(32), genesis_time_ms=0, tick_ms=1, hub=chains[0].id, chains=chains)
-        return spec, ok(
+        finding = ok(
             "network", f"none: this is a standalone keeper on {count(len(chains), 'chain')}"
         )
+        if not chains:
+            return None, finding
+        spec = NetworkSpec(bytes(32), genesis_time_ms=0, tick_ms=1, hub=chains[0].id, chains=chains)
+        return spec, finding
     try:
         spec = network.load(settings.network_file)
         parameters = Parameters.decode(spec.parameters)
