@@ -238,12 +238,14 @@ class Config(Section, frozen=True, kw_only=True):
 def configured_password(path: Path | None) -> str | None:
     """Return the password from the file, the systemd credential or the environment, or None.
 
-    A trailing newline, which editors and shells often add, is removed.
+    A trailing newline, which editors and shells often add, is removed. A service uses its
+    credential if only root can read the file.
     """
-    if path is not None and path.exists():
-        return read_password(path)
     credential = Path(os.environ.get("CREDENTIALS_DIRECTORY", ""), SYSTEMD_CREDENTIAL)
-    if credential.is_absolute() and credential.exists():
+    has_credential = credential.is_absolute() and credential.exists()
+    if path is not None and (os.access(path, os.R_OK) if has_credential else path.exists()):
+        return read_password(path)
+    if has_credential:
         return read_password(credential)
     password = os.environ.get("KEEPER_PASSWORD")
     return None if password is None else password.rstrip("\r\n")

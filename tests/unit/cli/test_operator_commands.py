@@ -119,6 +119,9 @@ def test_a_password_is_the_same_however_it_is_given(
     monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(tmp_path))
     (tmp_path / config.SYSTEMD_CREDENTIAL).write_text("from systemd\n")
     assert config.configured_password(None) == "from systemd"
+    assert config.configured_password(tmp_path / "notepad") == "open sesame"
+    monkeypatch.setattr("os.access", lambda *_: False)  # the tests may run as root
+    assert config.configured_password(tmp_path / "notepad") == "from systemd"
 
 
 def test_a_terminal_user_is_asked_for_the_password_once(
