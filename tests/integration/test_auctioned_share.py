@@ -41,7 +41,8 @@ async def test_three_commands_give_the_auctioned_share(anvil_binary, tmp_path, m
         assert re.search(SHARE, added)
         assert re.search("ordinary feed.*auctioned feed", added)
 
-        # `--strict` fails on any other grade.
+        # The doctor refuses an old head, and `--strict` fails on any other grade.
+        await harness.anvil.rpc.call("evm_setIntervalMining", [1])
         findings = json.loads(await types("doctor --json"))
         (finding,) = [row for row in findings if row["check"] == "liquidator"]
         assert re.search(SHARE, finding["says"])
