@@ -19,7 +19,9 @@ from tests.support.order_setup import keeper
 
 OWNER, PHONE = 1, 390
 AAVE, MORPHO = ".loan:nth-child(1)", ".loan:nth-child(2)"
-_NO_VAULTS = {"data": {"userByAddress": {"vaultPositions": [], "vaultV2Positions": []}}}
+_NO_VAULTS: dict[str, object] = {
+    "data": {"userByAddress": {"vaultPositions": [], "vaultV2Positions": []}}
+}
 
 
 @asynccontextmanager
