@@ -172,7 +172,7 @@ class DashboardFixture:
         checks = NetworkConditions(self.parts, self.epochs, self.status, clock)
         self.monitor = Monitor((checks, ConsensusConditions(self.parts, self.epochs, clock)), clock)
         self.dashboard = NetworkDashboard(
-            self.parts, self.epochs, self.status, config, self.event_log, self.gas
+            self.parts, self.epochs, self.status, config, self.event_log, self.gas, clock
         )
         self.overview = Overview(
             self.dashboard.name,

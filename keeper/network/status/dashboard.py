@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from keeper.bridges.shipment_store import ShipmentStore
-from keeper.common.clock import CLOCK
+from keeper.common.clock import CLOCK, Clock
 from keeper.common.formatting import (
     chain_name,
     count,
@@ -83,6 +83,7 @@ class NetworkDashboard:
         config: provides the mode, and the price market of each chain's native token.
         event_log: the stored history.
         gas: the balances of the sending accounts.
+        clock: measures the intervals.
     """
 
     def __init__(
@@ -93,6 +94,7 @@ class NetworkDashboard:
         config: Config,
         event_log: EventLog,
         gas: GasBalanceMonitor,
+        clock: Clock = CLOCK,
     ) -> None:
         self._parts, self._epochs, self._status, self._native_markets = (
             parts,
@@ -109,7 +111,7 @@ class NetworkDashboard:
         self.accounts = NetworkAccounts(
             parts.network, parts.parameters, lambda: epochs.snapshots, self._marks, event_log
         )
-        self._income = NetworkIncome(parts, config, event_log, lambda: epochs.snapshots)
+        self._income = NetworkIncome(parts, config, event_log, lambda: epochs.snapshots, clock)
         self._routing = RoutingHistory(ShipmentStore(parts.store), event_log)
         me = parts.keys.address
         self._events = NetworkEvents(
