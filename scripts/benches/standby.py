@@ -73,7 +73,7 @@ async def rescue(story: OnDuty, world: World, index: int, price: int, usual: set
 async def measure(story: OnDuty, world: World, goals: list[bool]) -> None:
     """Measure the member without orders, with one, and with `MANY` more."""
     await story.start_network(world)
-    await trio.sleep(ACTIVE_S + 30)  # until it polls for traders' orders at its idle rate
+    await trio.sleep(ACTIVE_S + 30)  # until it checks for reorgs of orders at its idle rate
     baseline = await calls_a_day(world, BASELINE_S)
     usual = {kind for sent in world.sent for kind in sent.kinds}
     figure("standby_calls_without_orders", baseline, "a day")

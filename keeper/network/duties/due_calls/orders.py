@@ -18,13 +18,14 @@ from keeper.flows.fill_fee import fill_fee
 from keeper.network.duties.due_calls.call import Check, DueCall, first_for
 from keeper.settings.network import ChainSpec
 
-IDLE_POLL_S, ACTIVE_S = 16.0, 600.0
-"""The poll interval after `ACTIVE_S` without orders. The first order after a pause is filled up to
-this much later, at the same price."""
+IDLE_CHECK_S, ACTIVE_S = 40.0, 600.0
+"""The logs are read at every new head. The check for a reorg costs a third request, so after
+`ACTIVE_S` without orders it waits for a log, or for this long."""
 REREAD_S = 600.0
 """The interval for starting again at the final block, since an endpoint may have withheld a log."""
 MAX_FILLS = 16
 """Fills in one transaction. An owner can queue eight orders, and flows add theirs."""
+_TOPICS = ORDERED_TOPIC, FILLED_TOPIC
 
 Queues = Mapping[bytes, tuple[int, int]]
 """Account → (completed orders, placed orders)."""
@@ -56,25 +57,23 @@ class UnfilledOrders:
         self.queues: Queues = {}
         self.fee: int | None = None
         """The fee of a fill; None if the venue takes no orders."""
-        self.active_at = now
-        """When an order was last pending or expected."""
         self._read: BlockRef | None = None
-        self._polls, self._rereads = Schedule(), Schedule()
+        """The block that `queues` describes."""
+        self._searched: BlockRef | None = None
+        """The newest block whose logs were read. There were none after `_read`."""
+        self._active_at, self._checks, self._rereads = now, Schedule(), Schedule()
 
     async def read(self, now: float) -> None:
-        """Read the events up to the head, if that is due.
+        """Read the events up to the head, if it is new.
 
         Raises:
             RemoteFault: the chain cannot be read. The queues are then unchanged.
         """
         venue, chain = self._spec.contract("Perps"), self._watcher.chain
         head, final = self._watcher.head, self._watcher.index.newest
-        self.active_at = now if self.queues else self.active_at
-        # Polls are not exactly on time, so the interval is a second shorter.
-        is_idle = now - self.active_at >= ACTIVE_S and not self._polls.is_due(IDLE_POLL_S - 1)
-        if venue is None or head is None or final is None or is_idle or head == self._read:
+        self._active_at = now if self.queues else self._active_at
+        if venue is None or head is None or final is None or head == self._searched:
             return
-        self._polls.start()
         if self._rereads.is_due(REREAD_S):
             self.fee, self._read = await fill_fee(chain, venue), None
             self._rereads.finish()
@@ -82,13 +81,15 @@ class UnfilledOrders:
             return
         # Orders wait for these reads, so the RPC rate limiter serves them before old logs.
         with priority(Priority.LIQUIDATION):
+            if await self._is_still_idle(venue, head, now):
+                self._searched = head
+                return
             if self._read is not None and await self._is_ancestor(self._read, head):
                 queues, until = dict(self.queues), int(self._read.number)
             else:
                 queues, until = order_queues(self._spec, final.table), final.number
             while until < head.number:
-                topics = [ORDERED_TOPIC, FILLED_TOPIC]
-                until, logs = await chain.span([venue], until + 1, head, topics)
+                until, logs = await chain.span([venue], until + 1, head, _TOPICS)
                 for log in logs:
                     account, number = log.topics[1], unsigned(log.data, 0)
                     completed, placed = queues.get(account, (number - 1, number - 1))
@@ -96,7 +97,20 @@ class UnfilledOrders:
                         completed = max(completed, number)
                     queues[account] = completed, max(placed, number)
         self.queues = {account: queue for account, queue in queues.items() if queue[0] < queue[1]}
-        self._read = head
+        self._read = self._searched = head
+        self._checks.finish()
+
+    async def _is_still_idle(self, venue: bytes, head: BlockRef, now: float) -> bool:
+        """Return whether an idle venue has no log in the new blocks, and no check is due."""
+        is_idle = now - self._active_at >= ACTIVE_S and not self._checks.is_due(IDLE_CHECK_S)
+        if not is_idle or self._searched is None or self._searched.number >= head.number:
+            return False
+        until = int(self._searched.number)
+        while until < head.number:
+            until, logs = await self._watcher.chain.span([venue], until + 1, head, _TOPICS)
+            if logs:
+                return False
+        return True
 
     async def _is_ancestor(self, block: BlockRef, head: BlockRef) -> bool:
         """Return whether no reorg has removed a block."""

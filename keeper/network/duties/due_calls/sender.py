@@ -114,8 +114,6 @@ class DueCallSender:
             for call in self._listed(chain):
                 listed[call.function].append(call)
                 chain.outputs[call] = outputs.get(call, b"")
-            if any(call.urgent for call in listed["pay"]):  # that call places an order
-                chain.orders.active_at = now
             for function, schedule in chain.schedules.items():
                 schedule.update(listed[function], now)
                 try:

@@ -1,6 +1,7 @@
 """Members take turns to fill orders that have a price and pay the whole fee or hold up another."""
 
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 import pytest
 import trio
@@ -10,6 +11,7 @@ from keeper.common.round_robin import TURN_S
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.perps import FILLED_TOPIC, ORDERED_TOPIC
+from keeper.network.duties.due_calls.orders import ACTIVE_S, IDLE_CHECK_S
 from keeper.network.duties.due_calls.schedule import BATCH_SIZE
 from keeper.network.duties.due_calls.sender import POLL_S
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -128,3 +130,57 @@ async def test_a_venue_of_the_first_release_has_no_orders(autojump_clock: object
     venue = Venue(fee=None, pays={account_id(0): FEE})
     venue.emit(ORDERED_TOPIC, account_id(0), 1)
     assert await run(venue, 10) == []
+
+
+@dataclass
+class IdleRollup(Venue):
+    """A chain whose head is sampled every 8 s. `requests` counts as an endpoint does."""
+
+    requests: int = 0
+
+    async def by_number(self, numbers: Any) -> Any:
+        self.requests += 1
+        return await super().by_number(numbers)
+
+    async def span(self, *query: Any) -> Any:
+        self.requests += 2  # the logs, and the header of their last block
+        return await super().span(*query)
+
+    async def mine(self) -> None:
+        while True:
+            await trio.sleep(8)
+            self.emit(bytes(32), account_id(9), 0)
+
+
+@pytest.mark.parametrize("phase_s", [1, 9, 17])
+@pytest.mark.parametrize("in_reorg", [False, True])
+async def test_the_first_order_after_a_pause_is_filled_at_the_next_head(
+    autojump_clock: object, phase_s: int, in_reorg: bool
+) -> None:
+    venue = IdleRollup(pays={account_id(0): FEE})
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(venue.mine)
+        nursery.start_soon(run, venue, 2 * ACTIVE_S)
+        await trio.sleep(ACTIVE_S + 96 + phase_s)
+        if in_reorg:  # the order replaces a block that was read
+            venue.logs.pop()
+            venue.branch = b"other"
+        venue.emit(ORDERED_TOPIC, account_id(0), 1)
+        if in_reorg:
+            venue.emit(bytes(32), account_id(9), 0)
+        await trio.sleep(POLL_S + in_reorg * (IDLE_CHECK_S + 8))
+        assert venue.sent
+        nursery.cancel_scope.cancel()
+
+
+async def test_the_requests_of_an_idle_member(autojump_clock: object) -> None:
+    """The member's other work takes about 50,000 of its 75,000 requests a day."""
+    venue = IdleRollup()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(venue.mine)
+        nursery.start_soon(run, venue, ACTIVE_S + 3_600)
+        await trio.sleep(ACTIVE_S)
+        venue.requests = 0
+        await trio.sleep(3_600)
+        nursery.cancel_scope.cancel()
+    assert 24 * venue.requests < 24_000
