@@ -74,7 +74,7 @@ def upkeep_calls(
             if leaf in legitimate:
                 yield DueCall(spec.id, one.vault, "finish", (leaf,), first=first_for(leaf))
     for one in vault.migrating_vaults(spec, table, now):
-        yield from _moves(snapshot, one, table, max(1, parameters.clearing.transfer_minimum))
+        yield from _moves(snapshot, one, table, worth_gas_uusd(parameters, spec.id))
     if venue := spec.contract("Perps"):
         pot, least = (
             perps.realised_of(spec, table, pot_account(network, venue)),

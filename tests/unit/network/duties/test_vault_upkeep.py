@@ -101,6 +101,14 @@ def test_the_transfer_minimum_follows_governance():
     assert not sent(holding(ACCOUNT), rules={STATE_KEY: GovernanceState(raised.encode()).encode()})
 
 
+@pytest.mark.parametrize(("amount", "moves"), [(6 * USD - 1, 0), (6 * USD, 1)])
+def test_a_balance_moves_only_if_it_is_worth_the_gas_of_its_chain(amount, moves):
+    base = Parameters.devnet([ChainId(A), ChainId(B)])
+    chains = tuple(replace(chain, transfer_minimum=6 * USD) for chain in base.margin.chains)
+    state = GovernanceState(replace(base, margin=replace(base.margin, chains=chains)).encode())
+    assert len(sent(holding(ACCOUNT, amount=amount), rules={STATE_KEY: state.encode()})) == moves
+
+
 @pytest.mark.parametrize(("final", "head", "calls"), [(0, 0, 1), (-1, 0, 0), (0, -1, 0)])
 def test_a_pot_is_split_if_it_is_worth_the_gas_and_no_member_has_split_it(final, head, calls):
     least, venue = min_pot(ClearingEnv().parameters), address(B, "Perps")
