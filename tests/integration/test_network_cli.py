@@ -112,7 +112,7 @@ async def found_by_record(hub, spec, outcome, monkeypatch):
     assert after["first group key"].startswith(f"0x{key}, made by the 4 first members")
     kept = Path(outcome[1]).with_suffix(".record")
     kept.unlink()
-    await invoke("verify", outcome[1], "--strict", code=1)
+    assert "key is not checked. Ask" in await invoke("verify", outcome[1], "--strict", code=1)
     kept.write_bytes(record.encode())
     first = (
         int(GENERATED["group_key"], 16),

@@ -34,8 +34,14 @@ from keeper.network.deploy import (
     plan_parameters,
 )
 from keeper.network.deploy.network_plan import NetworkPlan
-from keeper.network.verify.deployed import SEATS, deployed_rows, is_unfit, members_text
-from keeper.network.verify.founder import unadmitted_members
+from keeper.network.verify.deployed import (
+    SEATS,
+    deployed_rows,
+    is_unfit,
+    members_text,
+    needs_record,
+)
+from keeper.network.verify.founder import ASK_FOR_RECORD, unadmitted_members
 from keeper.network.verify.plan import (
     check_pins,
     check_plan,
@@ -109,7 +115,7 @@ async def verify(
             "--strict",
             help="Exit with status 1 for a warning about the plan, unsafe, unproven or undeployed"
             " contracts, a chain without a committee, a stale endpoint, a member with no bond left"
-            " to slash, or a list of members without the ceremony's record.",
+            " to slash, or a network founded with rule set 4 or later without its record.",
         ),
     ] = False,
     record: Annotated[
@@ -148,7 +154,10 @@ async def verify(
     if rows["unsafe_contracts"]:
         console(err=as_json).print(f"[bold red]{UNSAFE}[/]", soft_wrap=True)
     unchecked_pin = any(ledger.spec.start_block and not ledger.rpc for ledger in plan.ledgers)
-    if strict and (is_unfit(plan, rows) or warning or unchecked_pin):
+    if strict and needs_record(deployed, rows):
+        typer.echo(f"The first group key is not checked. {ASK_FOR_RECORD}.", err=True)
+        raise typer.Exit(1)
+    if strict and (is_unfit(rows) or warning or unchecked_pin):
         raise typer.Exit(1)
 
 

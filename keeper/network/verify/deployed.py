@@ -52,13 +52,18 @@ QUORUM, MEMBERS, FIRST_KEY = "a quorum without a list", "members", "first group 
 UNPROVEN_ROW, STALE_ROW = "creation", "stale state"
 
 
-def is_unfit(plan: NetworkPlan, rows: Mapping[str, Any]) -> bool:
-    """Return whether these rows fail `--strict`. A plan with a list needs a checked key."""
+def needs_record(spec: NetworkSpec | None, rows: Mapping[str, Any]) -> bool:
+    """Return whether `--strict` fails for an unchecked first key, as from rule set 4 on."""
+    is_required = spec is not None and rules_of(spec.rule_set).admits_members
+    return is_required and founder.UNCHECKED in rows.get(FIRST_KEY, "")
+
+
+def is_unfit(rows: Mapping[str, Any]) -> bool:
+    """Return whether these rows fail `--strict` under every rule set."""
     return bool(
         rows["unsafe_contracts"]
         or (rows["deployment"], rows.get("committee")) != (COMPLETE, REGISTERED)
         or rows.keys() & {NO_BOND, UNPROVEN_ROW, STALE_ROW}
-        or (plan.members and founder.UNCHECKED in rows.get(FIRST_KEY, ""))
     )
 
 

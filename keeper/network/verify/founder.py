@@ -31,6 +31,7 @@ from keeper.snapshot.governance import PROPOSED_TOPIC
 from p2p.types import Member
 
 UNCHECKED = "NOT CHECKED"
+ASK_FOR_RECORD = f"Ask a member for keys/recovery-{FIRST_EPOCH}.bin, and give it as --record"
 
 
 def key_text(spec: NetworkSpec, first: Sequence[Any], record: Path | None) -> str:
@@ -42,10 +43,7 @@ def key_text(spec: NetworkSpec, first: Sequence[Any], record: Path | None) -> st
     """
     key, config, *addresses = first
     if record is None:
-        return (
-            f"0x{key:064x}, {UNCHECKED}: the founder could have made it alone. Ask a member for"
-            f" keys/recovery-{FIRST_EPOCH}.bin, and give it as --record"
-        )
+        return f"0x{key:064x}, {UNCHECKED}: the founder could have made it alone. {ASK_FOR_RECORD}"
     terms, made = read_record(spec, record)
     # The config contains the peer ids, so only the registered members can have signed these terms.
     members = tuple(map(Member, map(read_address, addresses), terms.hosts))
