@@ -241,6 +241,9 @@ class Rules:
     admits_members: bool = False
     """Governance can list the keepers that may have seats. Otherwise refundable bonds can buy a
     quorum, which controls all funds."""
+    seats_need_bonds: bool = False
+    """A member whose bond does not cover the smallest lock is replaced like one that leaves.
+    Otherwise it keeps its seat with nothing at stake."""
     retains_leavers: bool = False
     """If more members leave than one change may replace, some stay for another epoch."""
     keeps_ceremony_date: bool = False
@@ -378,6 +381,7 @@ RULES_4 = replace(
     counts_closes_once=True,
     excuses_blocked_payers=True,
     admits_members=True,
+    seats_need_bonds=True,
     borrowing_fee=True,
     redeems_for_tokens=True,
     carries_small_losses=True,

@@ -318,7 +318,8 @@ def next_members(
         return ()
     selected_peers = {member.address: member.peer_id for member in selected}
     posted, admits = bonded(network, context.tables), context.parameters.rotation.admits
-    bonds = {keeper: bond for keeper, bond in posted.items() if admits(keeper)}
+    least = _least_bond(context)
+    bonds = {one: bond for one, bond in posted.items() if admits(one) and bond[0] >= least}
     # A newcomer needs half the median member's bond, from rule set 2 on.
     min_bond = seat_price([bonds[member][0] for member in old if member in bonds], context.rule_set)
     eligible = {
@@ -331,8 +332,8 @@ def next_members(
     # as possible then stay for another epoch.
     may_stay = context.rules.retains_leavers and any(member not in bonds for member in old)
     leaving = departing(network, context.tables, old) if may_stay else {}
-    # A member that governance has removed from the list is replaced in the same way.
-    leaving |= {member: posted[member] for member in old if member in posted and not admits(member)}
+    # A member that is no longer on the list, or has lost its bond, is replaced in the same way.
+    leaving |= {one: posted[one] for one in old if one in posted and one not in bonds}
     reserve = sorted(
         leaving.keys() - excluded,
         key=lambda keeper: (keeper not in selected_peers, -leaving[keeper][0], keeper),
@@ -342,6 +343,14 @@ def next_members(
         eligible[keeper] = 0, selected_peers.get(keeper, leaving[keeper][1])
     same = [member.address for member in members] == sorted(old)
     return () if same and not renew else members
+
+
+def _least_bond(context: Context) -> int:
+    """Return the bond that any seat needs, in wei. Other keepers' bonds cannot raise it."""
+    if not context.rules.seats_need_bonds:
+        return 0
+    rules = context.parameters.competition
+    return max(1, rules.lock_minimum * rules.bond_per_unit)
 
 
 def _safe_committee(

@@ -69,7 +69,10 @@ def context(
         rule_set=rule_set,
         rules=rules_of(rule_set),
         tables={HUB: EMPTY_TABLE.apply(logs)},
-        parameters=SimpleNamespace(rotation=replace(ROTATION, seats=seats)),
+        parameters=SimpleNamespace(
+            rotation=replace(ROTATION, seats=seats),
+            competition=SimpleNamespace(lock_minimum=1, bond_per_unit=2),
+        ),
     )
     return cast(Context, cast(Any, namespace))
 

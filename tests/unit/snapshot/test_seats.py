@@ -79,10 +79,28 @@ def listing(admitted):
 )
 def test_the_committee_becomes_the_list_in_safe_steps_whatever_others_bond(admitted, epochs):
     rules, changes = context(FOUNDERS, BONDS, rule_set=4), 0
-    rules.parameters = listing(admitted)
+    rules.parameters.rotation = listing(admitted).rotation
     while chosen := next_members(rules, frozenset()):
         rules.members, changes = tuple(member.address for member in chosen), changes + 1
     assert (rules.members, changes) == (admitted, epochs)
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "bond", "keeps_seat"), [(3, 0, True), (4, 0, False), (4, 1, False), (4, 2, True)]
+)
+def test_a_member_without_a_bond_loses_its_seat(rule_set, bond, keeps_seat):
+    bonds = dict.fromkeys(FOUNDERS, (100, 1)) | {NEW[0]: (bond, 1)}
+    chosen = next_members(context((*FOUNDERS, NEW[0]), bonds, rule_set=rule_set), frozenset())
+    assert tuple(member.address for member in chosen) == (() if keeps_seat else FOUNDERS)
+
+
+def test_members_without_bonds_stay_only_as_far_as_a_safe_change_needs_them():
+    bonds = dict.fromkeys(FOUNDERS[:2], (0, 1)) | dict.fromkeys(FOUNDERS[2:], (100, 1))
+    assert next_members(context(FOUNDERS, bonds, rule_set=4), frozenset()) == ()
+    rules = context(FOUNDERS, bonds | dict.fromkeys(NEW, (100, 1)), rule_set=4)
+    for _ in range(2):
+        rules.members = tuple(member.address for member in next_members(rules, frozenset()))
+    assert rules.members == (*FOUNDERS[2:], *NEW)
 
 
 def test_an_outsider_cannot_displace_a_first_member_or_take_its_peer_id():
