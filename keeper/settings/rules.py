@@ -169,6 +169,9 @@ class Rules:
     """The rules derive a penalty's id, so a keeper cannot choose that of a smaller one."""
     refunds_relaying: bool = False
     """Members' gas for relaying decisions is refunded."""
+    weighs_rewards_by_bonus: bool = False
+    """The consistency reward weighs each execution and missed turn by its bonus. Otherwise a keeper
+    can raise its share by liquidating small accounts of its own."""
     timed_rounds: bool = False
     """Only f + 1 members can close a round early, so a slow bidder can still compete."""
     winner_owes_price: bool = False
@@ -382,6 +385,7 @@ RULES_4 = replace(
     excuses_blocked_payers=True,
     admits_members=True,
     seats_need_bonds=True,
+    weighs_rewards_by_bonus=True,
     borrowing_fee=True,
     redeems_for_tokens=True,
     carries_small_losses=True,

@@ -30,11 +30,16 @@ from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 48
 """Maximum payments per view: one and a half pools at 31 members. The rest wait."""
+MAX_WEIGHT = 100_000 * PPM
+"""The most µUSD that one award counts, so that a wrong price cannot decide all later rewards."""
 
 
 @dataclass(frozen=True, slots=True)
 class TrackRecord:
-    """A keeper's all-time record: awards executed, awards missed, and gas to refund in µUSD."""
+    """A keeper's all-time record: awards executed, awards missed, and gas to refund in µUSD.
+
+    From rule set 4 on, an award counts as its bonus in µUSD. Earlier ones keep their count of 1.
+    """
 
     executed: int = 0
     missed: int = 0
@@ -146,6 +151,7 @@ def _add_executions(
 ) -> dict[bytes, TrackRecord]:
     """Add executions and no-shows of the chains that prune old events, or of the others."""
     rules, after = context.parameters.competition, dict(track_records)
+    by_bonus = context.rules.weighs_rewards_by_bonus
     for spec, records in context.chains_at_cut():
         if spec.folds != pruning_chains:  # a chain "folds" if its index drops old events
             continue
@@ -153,7 +159,9 @@ def _add_executions(
             spec.id, spec.contract("Awards")
         ):
             continue  # the thief chose the keepers that these events reward and blame
+        weights: dict[bytes, int] = {}  # a no-show is logged with its task's execution
         for execution in executions(spec, records):
+            weight = weights[execution.task] = min(execution.bonus, MAX_WEIGHT) if by_bonus else 1
             if execution.rank == 0:
                 spent = execution.spent // rules.bond_per_unit  # wei to µUSD
                 # `gas_allowance` is the gas cost allowed for one execution, and the rest of it
@@ -161,11 +169,12 @@ def _add_executions(
                 refund = gas_refund(spent, rules.gas_allowance, execution.bonus)
                 record = after.get(execution.keeper, _EMPTY_RECORD)
                 after[execution.keeper] = replace(
-                    record, executed=record.executed + 1, gas=record.gas + refund
+                    record, executed=record.executed + weight, gas=record.gas + refund
                 )
         for absent in no_shows(spec, records):
             record = after.get(absent.keeper, _EMPTY_RECORD)
-            after[absent.keeper] = replace(record, missed=record.missed + 1)
+            missed = record.missed + weights.get(absent.task, 1)
+            after[absent.keeper] = replace(record, missed=missed)
     return after
 
 

@@ -83,11 +83,23 @@ def test_the_consistency_pool_pays_by_execution_record() -> None:
     model = env.chains[B]
     for number, keeper in enumerate((good, good, bad)):
         executed(env, number, keeper)
-    topics = [b"\1" * 32, bad.rjust(32, b"\0")]
+    executed(env, 3, good, rank=1)
+    topics = [(3).to_bytes(32), bad.rjust(32, b"\0")]
     model.log("Awards", "NoShow(bytes32,address,uint256)", topics, ["uint256"], 5)
     pay(env)
     assert env.balance(NETWORK.account(good), B) == 8 * USD
     assert env.balance(NETWORK.account(bad), B) == 2 * USD
+
+
+@pytest.mark.parametrize(("rule_set", "share"), [(3, 9 * USD), (4, USD // 10)])
+def test_small_liquidations_earn_a_small_share(rule_set: int, share: int) -> None:
+    env, small, large = priced(rule_set), b"\x07" * 20, b"\x08" * 20
+    env.deposit(CONSISTENCY, B, 10 * USD)
+    for number in range(9):
+        executed(env, number, small)
+    executed(env, 9, large, bonus=891 * USD)
+    pay(env)
+    assert env.balance(NETWORK.account(small), B) == share
 
 
 def refunds(protocol_balance: int) -> tuple[ClearingEnv, bytes, bytes]:
