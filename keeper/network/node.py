@@ -26,6 +26,7 @@ from keeper.common.json_object import Json
 from keeper.common.units import PRICE_DECIMALS, ChainId, symbol
 from keeper.guard.loans.balances import ASSUMED_DOLLARS
 from keeper.network.components import NodeComponents
+from keeper.network.duties.evidence import EvidenceSubmitter
 from keeper.network.duties.slashing import Slasher
 from keeper.network.epoch.committee_files import card_addresses
 from keeper.network.epoch.manager import EpochManager
@@ -185,7 +186,7 @@ class Node(BaseNode):
         )
         # Liquidates on the external venues in the settings, such as Aave.
         self.venues = self._venue_manager(config, evm_chains, keys.address)
-        self.slasher = Slasher(network, self.executor, self.watchers[network.hub])
+        self.slasher = Slasher(network, EvidenceSubmitter(self.store, self.executor, self.watchers))
         self.epochs = EpochManager(self.parts, config, self._kdf_cost)
         self.equivocations = 0
         self._network_status = network_status = NetworkStatus(

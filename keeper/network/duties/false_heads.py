@@ -5,8 +5,8 @@ see on the chains. They are compared with this node's own index, which each chai
 
 The evidence goes to `Committee.accuse_head` on that chain, and consensus then decides the penalty.
 This also applies to the hub. Older contracts offer `Bonds.slash_head` there, but it is not used,
-because it slashes at once, even if the chain itself broke finality. One report per member and epoch
-is enough.
+because it slashes at once, even if the chain itself broke finality. One accepted report per member
+and epoch is enough.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,19 +15,21 @@ import structlog
 import trio
 
 from keeper.chain.index.watcher import Watcher
+from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call
-from keeper.network.duties.evidence import submit_evidence
+from keeper.network.duties.evidence import EvidenceSubmitter
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.false_heads import FalseHead, find_false_heads
-from keeper.transactions.executor import Executor
 from p2p.types import SignedObservation
 
 log = structlog.get_logger(__name__)
 
 MAX_QUEUED_REPORTS = 64
 """Queued reports: one per member, of at most 31."""
+REJECTED_PAUSE_S = 60
+"""The pause after a rejected report, before that member's next false head is reported."""
 
 
 class FalseHeadReporter:
@@ -36,11 +38,11 @@ class FalseHeadReporter:
     def __init__(
         self,
         network: NetworkSpec,
-        executor: Executor,
+        submitter: EvidenceSubmitter,
         watchers: Mapping[ChainId, Watcher],
         me: int,
     ) -> None:
-        self._network, self._executor, self._watchers = network, executor, watchers
+        self._network, self._submitter, self._watchers = network, submitter, watchers
         self._sender, self._receiver = trio.open_memory_channel[FalseHead](MAX_QUEUED_REPORTS)
         self._accused: set[int] = {me}
 
@@ -74,8 +76,11 @@ class FalseHeadReporter:
         assert contract is not None, "`_own_hash` skips the other chains"
         call = Call(chain, contract, encode_call("Committee", "accuse_head", *evidence.arguments()))
         description = f"member {member} signed a false head {evidence.head.number}"
-        outcome = await submit_evidence(self._executor, self._watchers[chain], call, description)
+        outcome = await self._submitter.submit(call, description)
         if outcome is None:
             self._accused.discard(member)
         elif outcome.succeeded:
             log.info("accused", member=member, status=outcome.status.value)
+        elif outcome.reason is not Reason.MODE_OFF:
+            await trio.sleep(REJECTED_PAUSE_S)
+            self._accused.discard(member)

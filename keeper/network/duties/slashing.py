@@ -11,12 +11,10 @@ Slashing for a missed award or a falsely signed block is in keeper/snapshot/comp
 import structlog
 import trio
 
-from keeper.chain.index.watcher import Watcher
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call
-from keeper.network.duties.evidence import submit_evidence
+from keeper.network.duties.evidence import EvidenceSubmitter
 from keeper.settings.network import NetworkSpec
-from keeper.transactions.executor import Executor
 from p2p.consensus.voting import Evidence, slash_arguments
 
 log = structlog.get_logger(__name__)
@@ -28,8 +26,8 @@ MAX_QUEUED_EVIDENCE = 64
 class Slasher:
     """Submits evidence as this keeper."""
 
-    def __init__(self, network: NetworkSpec, executor: Executor, hub: Watcher) -> None:
-        self._network, self._executor, self._hub = network, executor, hub
+    def __init__(self, network: NetworkSpec, submitter: EvidenceSubmitter) -> None:
+        self._network, self._submitter = network, submitter
         self._sender, self._receiver = trio.open_memory_channel[Evidence](MAX_QUEUED_EVIDENCE)
         self._reported: set[tuple[bytes, int]] = set()
         """The reported members of the latest committee, as (committee hash, member index)."""
@@ -48,8 +46,9 @@ class Slasher:
         } | {culprit}
 
     async def run(self) -> None:
-        """Submit until cancelled."""
+        """Submit until cancelled, also all evidence from before a restart."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._submitter.resume)
             async for evidence in self._receiver:
                 nursery.start_soon(self._submit, evidence)
 
@@ -60,7 +59,7 @@ class Slasher:
         data = encode_call("Bonds", "slash_conflict", *slash_arguments(evidence))
         call = Call(self._network.hub, bonds, data)
         description = f"member {evidence.culprit} equivocated in view {evidence.view}"
-        outcome = await submit_evidence(self._executor, self._hub, call, description)
+        outcome = await self._submitter.submit(call, description)
         # None means that no attempt reached the contract, so the member may be reported again.
         if outcome is None:
             self._reported.discard((evidence.config, evidence.culprit))

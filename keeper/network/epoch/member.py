@@ -24,6 +24,7 @@ from keeper.network.duties.authorization import Authorizations
 from keeper.network.duties.awards import AwardRunner
 from keeper.network.duties.bridges import BridgeRelayers
 from keeper.network.duties.due_calls.sender import DueCallSender
+from keeper.network.duties.evidence import EvidenceSubmitter
 from keeper.network.duties.false_heads import FalseHeadReporter
 from keeper.network.duties.headers import HeaderLog
 from keeper.network.duties.relayer import DecisionRelayer
@@ -153,8 +154,9 @@ class MemberWork:
         )
         # `session.setting` holds the epoch's constants, and `session.me` is this member's index.
         self.state = self.session.state
+        evidence = EvidenceSubmitter(parts.store, parts.executor, parts.watchers)
         self.false_heads = FalseHeadReporter(
-            parts.network, parts.executor, parts.watchers, self.session.me
+            parts.network, evidence, parts.watchers, self.session.me
         )
         self._catch_up = EpochCatchUp(
             committee,

@@ -3,11 +3,14 @@
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+import trio
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.store import Store
 from keeper.contracts.port import Call
-from keeper.network.duties.evidence import RETRY_DELAYS_S, submit_evidence
+from keeper.network.duties.evidence import RETRY_DELAYS_S, EvidenceSubmitter
+from keeper.network.duties.slashing import Slasher
 from keeper.transactions.request import Status, TaskOutcome
 
 SUCCEEDED, DROPPED = TaskOutcome(b"", Status.SUCCEEDED), TaskOutcome(b"", Status.DROPPED)
@@ -24,5 +27,22 @@ ALREADY_SLASHED = TaskOutcome(b"", Status.REFUSED, Reason.REVERTED)
 )
 async def test_only_inconclusive_attempts_are_repeated(attempts, result, autojump_clock):
     executor, call = Mock(submit=AsyncMock(side_effect=attempts)), Call(1, bytes(20), b"")
-    assert await submit_evidence(executor, Mock(time=0), call, "member 2 equivocated") is result
+    submitter = EvidenceSubmitter(Store(":memory:"), executor, {1: Mock(time=0)})
+    assert await submitter.submit(call, "member 2 equivocated") is result
+    await submitter.resume()
     assert executor.submit.call_count == len(attempts)
+
+
+async def test_evidence_is_submitted_after_a_restart(tmp_path, autojump_clock):
+    call, watchers = Call(1, b"\7" * 20, b"two votes"), {1: Mock(time=0)}
+    store, failing = Store(tmp_path / "keeper.db"), Mock(submit=AsyncMock(return_value=DROPPED))
+    with trio.move_on_after(30):
+        await EvidenceSubmitter(store, failing, watchers).submit(call, "member 2 equivocated")
+    store.close()
+    store, executor = Store(tmp_path / "keeper.db"), Mock(submit=AsyncMock(return_value=SUCCEEDED))
+    for _ in range(2):
+        with trio.move_on_after(30):
+            await Slasher(Mock(), EvidenceSubmitter(store, executor, watchers)).run()
+    store.close()
+    ((request,), _) = executor.submit.call_args
+    assert (executor.submit.call_count, request.to, request.data) == (1, call.to, call.data)

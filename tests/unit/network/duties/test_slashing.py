@@ -7,7 +7,9 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from keeper.common.hashing import keccak
+from keeper.common.store import Store
 from keeper.common.units import ChainId
+from keeper.network.duties.evidence import EvidenceSubmitter
 from keeper.network.duties.slashing import Slasher
 from keeper.transactions.request import Status, TaskOutcome, TransactionRequest
 from p2p.consensus.voting import Evidence
@@ -41,7 +43,8 @@ def test_a_seat_is_reported_again_when_another_keeper_has_it() -> None:
         network = SimpleNamespace(hub=HUB, chain=lambda _chain: chain)
         hub = SimpleNamespace(index=SimpleNamespace(newest=object()), time=0)
         sent = RecordingExecutor()
-        slasher = Slasher(cast(Any, network), cast(Any, sent), cast(Any, hub))
+        submitter = EvidenceSubmitter(Store(":memory:"), cast(Any, sent), {HUB: cast(Any, hub)})
+        slasher = Slasher(cast(Any, network), submitter)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(slasher.run)
             for epoch, member, view in ((1, 3, 10), (1, 3, 11), (1, 2, 12), (2, 3, 13), (2, 3, 14)):
