@@ -165,6 +165,9 @@ class Rules:
     """A missed turn on the hub is charged unless the Bonds contract has slashed it."""
     remembers_false_heads: bool = False
     """The state records the false heads that were charged."""
+    counts_fork_witnesses: bool = False
+    """A false head is excused as a fork only if more than f members of one recent committee signed
+    it. Otherwise former members, who have no bond left, can suspend slashing on a chain."""
     derives_penalty_ids: bool = False
     """The rules derive a penalty's id, so a keeper cannot choose that of a smaller one."""
     refunds_relaying: bool = False
@@ -385,6 +388,7 @@ RULES_4 = replace(
     excuses_blocked_payers=True,
     admits_members=True,
     seats_need_bonds=True,
+    counts_fork_witnesses=True,
     weighs_rewards_by_bonus=True,
     borrowing_fee=True,
     redeems_for_tokens=True,

@@ -15,7 +15,7 @@ accused of one head than can be Byzantine. It then excuses all heads up to `FORK
 cut. A member that is slashed (charged) is not charged again for blocks up to the cut of that view.
 """
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
@@ -24,16 +24,21 @@ from keeper.common.hashing import keccak, leaf_hash
 from keeper.common.merkle import merkle_proof
 from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import bonds, is_slashed
-from keeper.contracts.records.committee import FALSE_HEAD
+from keeper.contracts.records.committee import FALSE_HEAD, installed
 from keeper.contracts.records.events import address, rows, unsigned
 from keeper.settings.rules import rules_of
+from keeper.snapshot import rotation
 from keeper.snapshot.breaker_levels import finality_broken
 from keeper.snapshot.competition.state import Charge, Excused
 from keeper.snapshot.decisions import Context
+from p2p.consensus.quorum import faults
 from p2p.types import SignedObservation
 
 FORK_BLOCKS = 1_024
 """How far past the cut a member may have seen final blocks on the abandoned fork."""
+PREVIOUS_COMMITTEE_S = 2 * 86_400
+"""How long after its epoch a committee still witnesses a fork. Its heads can be accused for about
+a day, and its bonds stay at stake for longer."""
 _ALL_MEMBERS = b""
 _Proven = tuple[bytes, bytes, ChainId, int]
 """(member, block hash, chain, block number)."""
@@ -134,11 +139,28 @@ def _excused(
     """Return the excused heads, extended for each chain that has broken its finality."""
     excused = dict(already_excused)
     for chain, block in context.cut.items() if context.rules.excuses_chain_faults else ():
-        signers = Counter(head for _, head, signed_chain, _ in proven if signed_chain == chain)
-        is_fork = max(signers.values(), default=0) > context.faults
+        signers = defaultdict[bytes, list[bytes]](list)
+        for member, head, signed_chain, _ in proven:
+            if signed_chain == chain:
+                signers[head].append(member)
+        is_fork = any(_include_an_honest_member(context, chain, one) for one in signers.values())
         if is_fork or finality_broken(context, chain):
             excused[chain, _ALL_MEMBERS] = block.number + FORK_BLOCKS
     return excused
+
+
+def _include_an_honest_member(context: Context, chain: ChainId, signers: Sequence[bytes]) -> bool:
+    """Return whether more members of one committee signed a head than can be Byzantine."""
+    if not context.rules.counts_fork_witnesses:
+        return len(signers) > context.faults
+    committees = [context.members]
+    state = rotation.decode(context.previous_states.get(rotation.NAME, b""))
+    since = state.since if state and state.epoch == context.epoch else context.tick
+    if (context.tick - since) * context.network.tick_ms < PREVIOUS_COMMITTEE_S * 1000:
+        spec, records = context.network.chain(chain), context.tables[chain]
+        if previous := installed(spec, records, context.epoch - 1):
+            committees.append(previous.members)
+    return any(len(set(signers) & set(members)) > faults(len(members)) for members in committees)
 
 
 def _proven_false_heads(context: Context) -> Iterator[_Proven]:

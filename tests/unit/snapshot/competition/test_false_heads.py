@@ -1,5 +1,6 @@
 """A confirmed false head costs a member its whole bond, once."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -9,9 +10,18 @@ import trio.testing
 
 from keeper.chain.index.observation import ObservationBody, SeenHead, encode
 from keeper.common.hashing import keccak
+from keeper.common.reasons import Reason
+from keeper.common.store import Store
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
-from keeper.network.duties.false_heads import FalseHeadReporter
-from keeper.snapshot.competition.false_heads import FalseHead, find_false_heads
+from keeper.network.duties.evidence import EvidenceSubmitter
+from keeper.network.duties.false_heads import REJECTED_PAUSE_S, FalseHeadReporter
+from keeper.snapshot.competition.award import AwardRule
+from keeper.snapshot.competition.false_heads import (
+    PREVIOUS_COMMITTEE_S,
+    FalseHead,
+    find_false_heads,
+)
+from keeper.snapshot.rotation import CommitteeRule
 from keeper.transactions.request import Status, TaskOutcome
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.types import Committee, Member, SignedObservation
@@ -109,27 +119,34 @@ def observed(member: int, chain: Any, block_hash: bytes) -> SignedObservation:
 class RecordingExecutor:
     """An executor that only records its intents."""
 
-    def __init__(self) -> None:
+    def __init__(self, refusal: Reason | None) -> None:
         self.intents: list[Any] = []
+        self.refusal = refusal
 
     async def submit(self, intent: Any) -> Any:
         await trio.lowlevel.checkpoint()
         self.intents.append(intent)
-        return TaskOutcome(intent.key, Status.SUCCEEDED)
+        return TaskOutcome(
+            intent.key, Status.REFUSED if self.refusal else Status.SUCCEEDED, self.refusal
+        )
 
 
-async def reported(*observations: SignedObservation) -> list[Any]:
+async def reported(
+    *observations: SignedObservation, refusal: Reason | None = None, every_s: float = 0
+) -> list[Any]:
     """Return the intents, in order, of a keeper that received these observations."""
     index = SimpleNamespace(
         hash_at=lambda number: OURS if number == 9 else None, newest=SimpleNamespace(number=20)
     )
     watchers: Any = {chain: SimpleNamespace(index=index, time=20) for chain in (A, B)}
-    executor: Any = RecordingExecutor()
-    watch = FalseHeadReporter(NETWORK, executor, watchers, ME)
+    executor: Any = RecordingExecutor(refusal)
+    submitter = EvidenceSubmitter(Store(":memory:"), executor, watchers)
+    watch = FalseHeadReporter(NETWORK, submitter, watchers, ME)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch.run)
         for observation in observations:
             watch.on_observations([observation])
+            await trio.sleep(every_s)
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
     produced: list[Any] = executor.intents
@@ -142,6 +159,14 @@ async def test_a_false_head_is_reported_once_on_its_own_chain() -> None:
     assert (on_venue.chain, on_venue.to) == (B, NETWORK.chain(B).contract("Committee"))
     assert (on_hub.chain, on_hub.to) == (A, NETWORK.chain(A).contract("Committee"))
     assert on_venue.data[:4] == on_hub.data[:4]
+
+
+@pytest.mark.parametrize(
+    ("refusal", "reports"), [(None, 1), (Reason.MODE_OFF, 1), (Reason.REVERTED, 2)]
+)
+async def test_a_member_is_reported_again_after_a_rejection(refusal, reports, autojump_clock):
+    lies = [observed(2, B, keccak(bytes([number]))) for number in range(4)]
+    assert len(await reported(*lies, refusal=refusal, every_s=0.6 * REJECTED_PAUSE_S)) == reports
 
 
 async def test_honest_members_and_the_keeper_itself_are_not_reported() -> None:
@@ -172,6 +197,35 @@ def test_a_broken_finality_costs_no_bond(rule_set, signers, cursed, charged) -> 
         env.view()
         graded(env.chains[B], bytes(32), RestrictedAction.SIGN, BreakerLevel.CLOSED, 1, 0)
     for member in env.addresses[:signers]:
+        confirm(env, HEAD, member)
+    assert len(penalties(env)) == charged
+
+
+@pytest.mark.parametrize(("rule_set", "members", "charged"), [(3, 1, 0), (4, 1, 1), (4, 2, 0)])
+def test_former_members_cannot_excuse_a_false_head(rule_set, members, charged) -> None:
+    env = ClearingEnv(rule_set=rule_set)
+    for member in env.addresses[:members]:
+        env.bond(member)
+        confirm(env, HEAD, member)
+    for former in range(1, 4):
+        confirm(env, HEAD, bytes([former]) * 20)
+    assert len(penalties(env)) == charged
+
+
+@pytest.mark.parametrize(("age_s", "charged"), [(60, 0), (PREVIOUS_COMMITTEE_S, 2)])
+def test_the_previous_committee_witnesses_a_fork_for_a_time(age_s, charged) -> None:
+    env = ClearingEnv(rule_set=4, rules=(AwardRule(), CommitteeRule()))
+    env.setting = replace(env.setting, epoch=2)
+    previous = (CULPRIT, *env.addresses[:3])
+    event, types = (
+        "EpochInstalled(uint32,uint256,bytes32,address[])",
+        ["uint256", "bytes32", "address[]"],
+    )
+    env.chains[B].log("Committee", event, [(1).to_bytes(32)], types, 1, HEAD, previous)
+    env.view()
+    env.view(skip=age_s * 1000 // NETWORK.tick_ms)
+    for member in previous[:2]:
+        env.bond(member)
         confirm(env, HEAD, member)
     assert len(penalties(env)) == charged
 
