@@ -112,7 +112,9 @@ async def found_by_record(hub, spec, outcome, monkeypatch):
     assert after["first group key"].startswith(f"0x{key}, made by the 4 first members")
     kept = Path(outcome[1]).with_suffix(".record")
     kept.unlink()
-    assert "key is not checked. Ask" in await invoke("verify", outcome[1], "--strict", code=1)
+    strict = ["network", "verify", outcome[1], "--strict"]
+    done = await trio.to_thread.run_sync(CliRunner().invoke, app, strict)
+    assert (done.exit_code, "key is not checked. Ask" in done.stderr) == (1, True)
     kept.write_bytes(record.encode())
     first = (
         int(GENERATED["group_key"], 16),
