@@ -33,12 +33,13 @@ class Bucket:
     _pieces: tuple[_BucketPiece, ...] = ()
     _last_keys: tuple[bytes, ...] = ()
     """The last key of each piece."""
+    _length: int = 0
 
     def __iter__(self) -> Iterator[bytes]:
         return (key for piece in self._pieces for key in piece.keys)
 
     def __len__(self) -> int:
-        return sum(len(piece.keys) for piece in self._pieces)
+        return self._length
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None."""
@@ -61,11 +62,13 @@ class Bucket:
         for key in sorted(changes):
             at = bisect_left(self._last_keys, key, hi=len(pieces) - 1)
             touched.setdefault(at, []).append(key)
-        last_keys = list(self._last_keys)
+        last_keys, length = list(self._last_keys), self._length
         for at, keys in reversed(touched.items()):
-            new = pieces[at : at + 1] = _changed_pieces(pieces[at], keys, changes)
+            old = pieces[at]
+            new = pieces[at : at + 1] = _changed_pieces(old, keys, changes)
+            length += sum(len(piece.keys) for piece in new) - len(old.keys)
             last_keys[at : at + 1] = [piece.keys[-1] for piece in new]
-        return Bucket(tuple(pieces), tuple(last_keys)) if touched else self
+        return Bucket(tuple(pieces), tuple(last_keys), length) if touched else self
 
 
 def record_leaf(key: bytes, value: bytes) -> bytes:
