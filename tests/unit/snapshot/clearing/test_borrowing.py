@@ -47,15 +47,10 @@ def hold(env, account, side=1):
     env.chains[B].set_position(account, ETH, side * 10 * UNIT, -side * 20_000 * USD)
 
 
-def reserve(env, dollars):
-    env.chains[B].log("Perps", "AtRisk(uint256)", [], ["uint256"], dollars * USD)
-
-
 def fully_used(rule_set=4, parameters=BASE):
     env = ClearingEnv(rule_set=rule_set, parameters=parameters)
-    env.deposit(HOUSE, A, 100_000 * USD)
-    hold(env, ALICE)
-    reserve(env, 200_000)
+    env.deposit(HOUSE, A, 10_000 * USD)
+    hold(env, ALICE)  # it reserves half of its value
     run(env)
     return env
 
@@ -75,13 +70,13 @@ def test_the_rate_rises_slowly_up_to_the_kink_and_steeply_above_it():
 
 def test_each_part_of_a_period_costs_the_rate_of_its_time():
     env = fully_used()
-    reserve(env, 36_000)
+    env.deposit(HOUSE, A, 17_778 * USD)
     run(env, HOUR_S // 2)
     index = ledger(env).borrowing[B]
-    assert (paid(env), index.rate_ppm, index.yield_ppm) == (0, 60_000, 12_000)
+    assert (paid(env), index.rate_ppm, index.yield_ppm) == (0, 60_000, 43_199)
     run(env, HOUR_S // 2)
     assert paid(env) == pytest.approx(HOURLY / 2 + HOURLY / 20, rel=0.01)
-    assert env.balance(HOUSE, A) == 100_000 * USD + paid(env)
+    assert env.balance(HOUSE, A) == 27_778 * USD + paid(env)
 
 
 def test_nothing_is_charged_for_the_time_before_rule_set_4_even_if_the_final_block_is_old():
@@ -140,15 +135,15 @@ def test_a_lender_keeps_earning_on_the_part_that_is_a_traders_open_loss():
     env.request_pool(LENA, lend=50_000 * USD)
     run(env, views=24)
     hold(env, ALICE)
-    env.prices[ETH] = 1_500 * E8
+    env.prices[ETH] = 1_250 * E8  # the loss of $7,500 exceeds the $6,250 that the position reserves
     env.request_pool(LENA, part=10**6)
     run(env, views=24)
     assert (env.balance(LENA, A), ledger(env).borrowing[B].rate_ppm) == (50_000 * USD, 600_000)
-    assert ledger(env).borrowing[B].yield_ppm == 600_000 * 20_000 // 5_000  # on the entry cost
+    assert ledger(env).borrowing[B].yield_ppm == 600_000 * 20_000 // 7_500  # on the entry cost
     run(env, HOUR_S)
     env.close(ALICE)
     run(env, views=24)
-    assert env.balance(LENA, A) - 55_000 * USD == pytest.approx(HOURLY, rel=0.01)
+    assert env.balance(LENA, A) - 57_500 * USD == pytest.approx(HOURLY, rel=0.01)
     assert not ledger(env).pool_shares[B].lenders
 
 
