@@ -81,3 +81,17 @@ class BlockReader:
             if self._open is batch:
                 self._open = None
             batch.done.set()
+
+
+class CachingReader(BlockReader):
+    """Keeps its outputs, so that a repeated read needs no request."""
+
+    def __init__(self, chain: Chain, head: Header) -> None:
+        super().__init__(chain, head)
+        self._outputs: dict[Read, bytes] = {}
+
+    async def __call__(self, reads: Sequence[Read]) -> list[bytes]:
+        """Return each read's output, as `BlockReader` does."""
+        new = [call for call in reads if call not in self._outputs]
+        self._outputs.update(zip(new, await super().__call__(new), strict=True))
+        return [self._outputs[call] for call in reads]

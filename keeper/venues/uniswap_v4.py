@@ -135,6 +135,12 @@ def swap_data(path: bytes, recipient: bytes) -> bytes:
     return calldata("execute(bytes,bytes[])", bytes(commands), list(commands.values()))
 
 
+def state_reads(manager: bytes, hop: Hop) -> list[Read]:
+    """Return the reads of the words whose lowest bits are a pool's price and its liquidity."""
+    slots = (_pool_slot(hop) + offset for offset in (0, _LIQUIDITY))
+    return [Read(manager, calldata("extsload(bytes32)", slot.to_bytes(32))) for slot in slots]
+
+
 async def read_pools(manager: bytes, paths: Iterable[bytes], reader: Reader) -> Pools:
     """Read the pools of some paths, in up to three round trips."""
     hops = list(dict.fromkeys(hop for path in paths for hop in hops_of(path)))

@@ -1,13 +1,18 @@
 """The protection state and the gas follow the real rescue, on unmodified Aave and Uniswap."""
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 import trio
 from vyper import compile_code
 
-from keeper.common.schedule import URGENT, Schedule
+from keeper.bridges.port import BridgeCall
+from keeper.common.abi import calldata
+from keeper.common.clock import CLOCK
+from keeper.common.schedule import URGENT, Backoff, Schedule
 from keeper.common.store import Store
+from keeper.guard.loans.liquidity import CHANGED_S
 from keeper.guard.loans.simulation import simulate_in_order
 from keeper.guard.orders.funding.vault_gas import vault_gas
 from keeper.guard.orders.model import ANY_HEALTH, PRICE_SCALE, Funds, OrderAction, Source
@@ -18,16 +23,18 @@ from keeper.transactions.lifecycle import OUT_OF_GAS
 from tests.integration.test_guard_orders import (
     ETHER_LIMITS,
     FALLEN,
+    OWNER,
     health,
     loaned,
     prepared,
     read,
 )
-from tests.support.guard_chains import closed, guard_of, mine, undone, until
+from tests.support.guard_chains import closed, guard_of, mine, signed_by, undone, until
 from tests.support.lending import ETHER, USD
 from tests.support.manual_clock import ManualClock
 from tests.support.order_terms import raw
-from tests.support.stand_in_tokens import BUSY_VAULT
+from tests.support.stand_in_tokens import BUSY_VAULT, VAULT_V2
+from tests.support.unwinds import v2_order
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 
@@ -39,8 +46,16 @@ async def test_caps_stops_and_pools_below_the_oracle(anvil_binary):
             a_stop_ends_with_its_loan,
             a_simulation_that_raced_a_payment_is_repeated,
             a_sale_beats_the_penalty,
+            a_pool_below_the_oracle_is_shown_at_once,
+            a_pool_without_cash_for_the_flash_loan_is_shown_at_once,
+            a_vault_without_cash_is_shown_at_once,
+            an_unwind_order_shows_its_pool_at_once,
+            a_stop_sells_although_the_price_falls_after_each_reading,
         ):
             async with undone(it.harness):
+                # A revert also sets the chain's clock back, which makes its readings seem old.
+                await it.harness.anvil.rpc.call("evm_setTime", [CLOCK.unix_s()])
+                await it.harness.anvil.mine()
                 await case(it)
 
 
@@ -91,13 +106,102 @@ async def sale(it, **changes):
     return await it.approved(it.order(funds, limits=ETHER_LIMITS, **changes))
 
 
+async def stop_loss(it, dollars):
+    return await sale(
+        it, action=OrderAction.CLOSE, below_ppm=ANY_HEALTH, above_ppm=ANY_HEALTH,
+        stop_price=dollars * USD * PRICE_SCALE // ETHER,
+    )  # fmt: skip
+
+
+async def shows_loss_and_recovery(it, order, lose, restore, warning, failure):
+    """Expect a warning in the first reading after a loss, and few simulations."""
+    async with it.guard(order) as guard:
+        assert (await read(guard)).protection.state == "protected"
+        (current,), clock = guard.venues.order_funding().loan_orders.values(), ManualClock()
+        rehearsals = current.watched.rehearsals = Schedule(Backoff(900, 900), clock)
+        rehearsals.finish()
+        clock.elapsed_s = 3_000
+        await read(guard)
+        assert rehearsals.idle_s == 3_000, "nothing has changed, so nothing is simulated"
+        await lose()
+        await guard.read_again()
+        protection = guard.statuses()[0].protection
+        assert protection.state == "degraded", protection.reason
+        assert warning in protection.reason
+        protection = (await read(guard)).protection
+        assert protection.state == "unprotected", protection.reason
+        assert failure in protection.reason
+        clock.elapsed_s += CHANGED_S
+        await read(guard)
+        assert rehearsals.idle_s == CHANGED_S, "a lasting loss is simulated once"
+        await restore()
+        assert (await read(guard)).protection.state == "protected"
+
+
+async def a_pool_below_the_oracle_is_shown_at_once(it):
+    env = it.env
+    lose, restore = (
+        partial(env.dex.move, env.weth, env.usdc, (ETHER, dollars * USD))
+        for dollars in (1_880, 1_990)
+    )
+    stop = await stop_loss(it, 1_650)
+    await shows_loss_and_recovery(it, stop, lose, restore, "its pool pays less", "allows 2 %")
+
+
+async def a_pool_without_cash_for_the_flash_loan_is_shown_at_once(it):
+    env, usdc = it.env, it.env.usdc
+    cash = await usdc.call("balanceOf", (await env.aave.a_token(usdc)).address)
+    whale, collateral = it.harness.accounts[3], cash * ETHER // (500 * USD)
+    lose = partial(env.aave.borrow, whale, env.weth, collateral, usdc, cash - USD)
+    restore, order = partial(env.aave.lend, usdc, cash), await sale(it)
+    await shows_loss_and_recovery(it, order, lose, restore, "have less cash", "of USDC in cash")
+
+
+async def a_vault_without_cash_is_shown_at_once(it):
+    usdc, code = it.env.usdc, compile_code(VAULT_V2, output_formats=("abi", "bytecode"))
+    cash, rpc = 9_000 * USD, it.harness.anvil.rpc
+    vault = await it.harness.deploy(code["abi"], code["bytecode"], usdc.address, it.owner, cash)
+    await (restore := partial(usdc.tx, "mint", vault.address, cash))()
+    await rpc.call("anvil_impersonateAccount", [vault.address])
+    await rpc.call("anvil_setBalance", [vault.address, hex(ETHER)])
+    lend = BridgeCall(it.chain, usdc.raw, calldata("transfer(address,uint256)", usdc.raw, cash))
+    lose = partial(it.send, lend, vault.address)
+    order = await it.approved(it.order(Funds(Source.SHARES, usdc.raw, vault.raw)))
+    await shows_loss_and_recovery(it, order, lose, restore, "has less cash", "cannot be used")
+
+
+async def an_unwind_order_shows_its_pool_at_once(it):
+    env, account = it.env, (await it.status()).account
+    unwind = await it.harness.deploy_own("UnwindV2", env.aave.pool.address)
+    order = v2_order(env, executor=raw(it.keeper), max_amount=10**12)
+    book = GuardStore(store := Store(":memory:"))
+    book.save_account(account)
+    book.save_order(account, await signed_by(env, OWNER, order, unwind))
+    guard, _, chains = guard_of(env, {}, (), book, store)
+    assert "pays less" not in (await read(guard)).protection.reason
+    await env.dex.move(env.weth, env.usdc, (ETHER, 1_880 * USD))
+    protection = (await read(guard)).protection
+    await closed(chains)
+    guard.close()
+    assert protection.state == "degraded", protection.reason
+    assert "its pool pays less" in protection.reason
+
+
+async def a_stop_sells_although_the_price_falls_after_each_reading(it):
+    async with it.guard(await stop_loss(it, 1_950)) as guard:
+        await guard.read_again()
+        await it.env.fall(1_900)
+        await guard.venues.refresh()
+        await guard.read_again()
+        (status,) = guard.statuses()
+        await it.env.fall(1_805)
+        await it.send((await prepared(guard, status)).sends[-1], it.keeper)
+        assert not (await read(guard)).planned.state.debts
+
+
 async def a_stop_ends_with_its_loan(it):
     env, pool = it.env, it.env.aave.pool
-    stop = await sale(
-        it, action=OrderAction.CLOSE, below_ppm=ANY_HEALTH, above_ppm=ANY_HEALTH,
-        stop_price=1_650 * USD * PRICE_SCALE // ETHER,
-    )  # fmt: skip
-    async with it.guard(stop) as guard:
+    async with it.guard(await stop_loss(it, 1_650)) as guard:
         key = (await read(guard)).account.key
         assert not guard.after_fall(key, 170_000)[1].actions
         assert "stop price: raise $1" in guard.after_fall(key, 180_000)[1].why

@@ -5,7 +5,7 @@ chain that only holds funds is read after `IDLE_S`, which is about 3,100 calls a
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -55,6 +55,7 @@ class ChainFunds:
         age: of that block when it was read.
         unread: the tokens whose balance could not be read, and is therefore older.
         views: the results of the calls that `Balances.watch` named.
+        liquidity: the outputs of those that `Balances.watch_liquidity` named.
     """
 
     number: int = 0
@@ -67,6 +68,7 @@ class ChainFunds:
     age: HeadAge = field(default_factory=HeadAge)
     views: Mapping[Call, Simulation] = field(default_factory=dict)
     unread: frozenset[bytes] = frozenset()
+    liquidity: Mapping[Call, bytes] = field(default_factory=dict)
 
     def doubt(self, token: bytes) -> str:
         """Return why a token's balance may not be the present one, or an empty string."""
@@ -113,6 +115,7 @@ class Balances:
         self.native_prices: dict[ChainId, int] = {}
         self._tracked: dict[ChainId, dict[bytes, Call]] = {}
         self._watched: dict[ChainId, tuple[Call, ...]] = {}
+        self._liquidity: dict[ChainId, tuple[Call, ...]] = {}
         # Without new fees, the last tip and the base fee of the balances' block still give a price.
         self._fees = {
             chain: Observed(partial(self._read_fees, chain), timeout_s=TIMEOUT_S, clock=clock)
@@ -165,6 +168,10 @@ class Balances:
             self.funds[chain] = replace(self.funds[chain], read_at=NEVER)
         self._watched[chain] = tuple(calls)
 
+    def watch_liquidity(self, chain: ChainId, calls: Iterable[Call]) -> None:
+        """Replace the views of pools and vaults. They change often, and cause no reading."""
+        self._liquidity[chain] = tuple(dict.fromkeys(calls))
+
     @property
     def in_use(self) -> list[ChainId]:
         """The chains where an account borrows, or from which funds could reach one."""
@@ -188,10 +195,10 @@ class Balances:
             RemoteFault: the chain cannot be read.
         """
         tokens, watched = dict(self._tracked.get(chain, {})), self._watched.get(chain, ())
+        liquidity = self._liquidity.get(chain, ())
+        asked = [*tokens.values(), *calls, *watched, *liquidity]
         try:
-            reading = await read(
-                self.chains[chain], [*tokens.values(), *calls, *watched], balances=[self.account]
-            )
+            reading = await read(self.chains[chain], asked, balances=[self.account])
         except RemoteFault as fault:
             self._record_failure(chain, str(fault))
             raise
@@ -208,8 +215,9 @@ class Balances:
         funds = self.funds[chain] = ChainFunds(
             reading.number, reading.timestamp, reading.base_fee, reading.balances[0],
             token_balances, self.clock.now() if complete else NEVER, "", reading.age,
-            dict(zip(watched, reading.results[end:], strict=True)),
+            dict(zip(watched, reading.results[end:], strict=False)),
             frozenset(token for token, output in zip(tokens, outputs, strict=False) if not output),
+            dict(zip(liquidity, outputs[end + len(watched) :], strict=True)),
         )  # fmt: skip
         return funds, outputs[len(tokens) : end]
 

@@ -168,7 +168,10 @@ class LendingVenues:
         async def read_funds(chain: ChainId) -> None:
             before = self.balances.funds[chain]
             await self.balances.refresh(chain)
-            if self.balances.funds[chain].is_worse_than(before) and not self.balances.urgent:
+            funds, orders = self.balances.funds[chain], self._order_funding
+            if funds is before or self.balances.urgent:
+                return
+            if funds.is_worse_than(before) or (orders and orders.has_lost_liquidity(chain)):
                 wake()
 
         async with trio.open_nursery() as nursery:

@@ -37,6 +37,7 @@ from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.guard.sources.port import Debt, GuardedLoan, LendingReading, SourceOffer, SourceServices
 from keeper.guard.sources.signed_order import SignedOrders
 from keeper.guard.unwind.routes import lifetime_s, urgency_of
+from keeper.venues.block_reader import BlockReader
 from keeper.venues.underlyings import underlying_of
 
 MIN_CASH_DIVISOR = 100
@@ -261,6 +262,7 @@ async def _calls(
     deadline: int,
     below_ppm: int = ANY_HEALTH,
     urgency: int = 0,
+    reader: BlockReader | None = None,
 ) -> tuple[int, tuple[BridgeCall, ...]]:
     """Return the amount, which a thin market may reduce, and the transactions that use it."""
     order, funds = signed.order, signed.order.terms.funds
@@ -273,11 +275,11 @@ async def _calls(
             raise ValueError("its swap has no quote")
         debt = loan.token.amount if loan.token and order.action == OrderAction.CLOSE else UNLIMITED
         firm = await swaps.bind(
-            quote, loan.market.chain, order, amount, loan.view.price, block=loan.view.block,
-            sender=sender, read_cash=loan.flash_cash, urgency=urgency, closes_above=debt,
+            quote, reader or await loan.reader(), order, amount, loan.view.price, sender=sender,
+            read_cash=loan.flash_cash, urgency=urgency, closes_above=debt,
         )  # fmt: skip
     else:
-        if (cash := await loan.flash_cash()).largest < amount:
+        if (cash := await loan.flash_cash(reader)).largest < amount:
             raise ValueError(cash.shortage)
         spend = order.max_spend(amount + order.terms.limits.max_fee(amount), loan.view.price)
         firm = swaps.FirmSwap(amount, spend, (), cash.lender(amount))
@@ -296,22 +298,26 @@ async def _calls(
 async def _rehearse(loan: LoanOrder, *, receives: bool) -> OrderRehearsal:
     """Quote an order's swap and simulate its use; with `receives`, a bridge can bring more funds.
 
+    All steps use one block, so a price that moves between them cannot make it fail.
+
     Raises:
         RemoteFault: the chain cannot be read.
     """
     order, view, result = loan.order, loan.view, OrderRehearsal()
     size = min(loan.most_needed, loan.room, view.left if receives else view.usable)
+    reader = await loan.reader()
     if order.swaps and size:
-        try:
-            quote = await swaps.search(loan.market, order, size, view.price, view.block)
-        except ValueError as error:
-            return OrderRehearsal(str(error))
-        result = OrderRehearsal(
-            quote=quote, capacity=UNLIMITED if quote.capacity == size else quote.capacity
-        )
-    if (cash := await loan.flash_cash()).largest < loan.amount_for(min(size, result.capacity)):
+        quote, pools = await swaps.search(loan.market, order, size, reader)
+        if isinstance(quote, str):
+            return OrderRehearsal(quote, liquidity=pools)
+        capacity = UNLIMITED if quote.capacity == size else quote.capacity
+        result = OrderRehearsal(quote=quote, capacity=capacity, liquidity=pools)
+    raised = loan.amount_for(min(size, result.capacity))
+    lenders = await loan.flash_liquidity(raised, reader)
+    result = replace(result, liquidity=result.liquidity + lenders)
+    if (cash := await loan.flash_cash(reader)).largest < raised:
         if cash.largest * MIN_CASH_DIVISOR < cash.owed:
-            return OrderRehearsal(cash.shortage)
+            return OrderRehearsal(cash.shortage, liquidity=lenders)
         lent = cash.largest * PRICE_SCALE // view.price
         result = replace(result, capacity=lent, limitation=cash.shortage)
     lifted = replace(order, below_ppm=ANY_HEALTH, above_ppm=ANY_HEALTH, stop_price=0)
@@ -322,14 +328,14 @@ async def _rehearse(loan: LoanOrder, *, receives: bool) -> OrderRehearsal:
             break  # dust may be too small to raise the health factor, and the planner never uses it
         try:
             _, sends = await _calls(
-                loan, SignedProtectOrder(lifted), amount, result.quote, owner, UNLIMITED
-            )
+                loan, SignedProtectOrder(lifted), amount, result.quote, owner, UNLIMITED,
+                reader=reader,
+            )  # fmt: skip
         except ValueError as error:
             return OrderRehearsal(str(error))
         steps = [Call(call.to, call.data, owner, call.value) for call in sends]
-        simulation = await simulate(
-            loan.market.chain, in_sequence(owner, steps) if len(steps) > 1 else steps[0], view
-        )
+        whole = in_sequence(owner, steps) if len(steps) > 1 else steps[0]
+        simulation = await simulate(loan.market.chain, whole, view, reader.head.ref)
         if simulation.ok:
             capacity = size // divisor if failure else result.capacity
             return replace(result, capacity=capacity, gas=simulation.gas)

@@ -1,7 +1,8 @@
 """Provide what the sources of protection orders and bridge orders share: rehearsals and races.
 
-The orders' views are part of the call that reads their chain anyway. Only a rehearsal, a swap and
-the search for a foreign transfer make requests of their own.
+The orders' views are part of the call that reads their chain anyway, and so are the pools and the
+cash on which their rehearsals rest. Only a rehearsal, a swap and the search for a foreign transfer
+make requests of their own.
 """
 
 import math
@@ -14,14 +15,17 @@ from typing import Generic, TypeVar
 import trio
 
 from keeper.chain.concurrent import gather
+from keeper.chain.reads import head_since
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import URGENT
 from keeper.common.timeouts import AdaptiveTimeout
+from keeper.guard.loans.liquidity import CHANGED_S
 from keeper.guard.loans.quotes import CHECK_TIMED_OUT, MAX_PREPARE_S, PREPARE_S
 from keeper.guard.orders.errors import OrderProblem, problem_of
 from keeper.guard.orders.funding.loan_order import LoanOrder
 from keeper.guard.orders.funding.service import SUPERSEDED, OrderFunding, OrderKey
 from keeper.guard.orders.funding.transfers import RouteOrder
+from keeper.guard.orders.funding.vault_cash import read_vault_cash
 from keeper.guard.orders.funding.watched import OrderRehearsal, OrderView
 from keeper.guard.orders.model import UNLIMITED
 from keeper.guard.port import FundingSource, Phase, RescueProgress, Reserve
@@ -36,6 +40,7 @@ from keeper.guard.sources.port import (
     SourceOffer,
     SourceServices,
 )
+from keeper.venues.block_reader import CachingReader
 
 RETRIED = "a later attempt of this keeper took its place"
 FAILED_PHASES = (Phase.REVERTED, Phase.FAILED)
@@ -165,7 +170,7 @@ class SignedOrders(LoanSource, Generic[Current]):
         watched = current.watched
         try:
             with trio.fail_after(MAX_PREPARE_S):
-                result = await self.simulate(current)
+                result = await self._simulate_with_cash(current)
         except (RemoteFault, trio.TooSlowError) as fault:
             watched.rehearsals.fail(str(fault) or CHECK_TIMED_OUT)
             return
@@ -173,6 +178,22 @@ class SignedOrders(LoanSource, Generic[Current]):
             result = OrderRehearsal(f"it cannot be simulated: {type(error).__name__}")
         watched.rehearsal, watched.rehearsed_view = result, current.view
         watched.rehearsals.finish(result.failure)
+        if not self.services.for_fee:
+            self.book.watch_liquidity()
+
+    async def _simulate_with_cash(self, current: Current) -> OrderRehearsal:
+        """Rehearse an order, and measure the cash of a vault that does not report it."""
+        view, terms = current.view, current.watched.order.terms
+        if not view.is_estimate or self.services.for_fee:
+            return await self.simulate(current)
+        # The cash is read first, so that a withdrawal during the simulation counts as a loss.
+        chain = self.balances.chains[terms.chain]
+        reader = CachingReader(chain, await head_since(chain, view.block))
+        cash = await read_vault_cash(terms.funds, reader)
+        result: OrderRehearsal = await self.simulate(current)
+        wanted = min(view.reported, view.allowance, view.left, result.needed)
+        cash = cash.for_cash(0 if result.failure else min(wanted, result.capacity), wanted)
+        return replace(result, liquidity=(*result.liquidity, cash))
 
     def _interval_s(self, current: Current) -> float:
         """Return the age at which an order's rehearsal is repeated."""
@@ -185,8 +206,12 @@ class SignedOrders(LoanSource, Generic[Current]):
         # A pool moves before the oracle does, so a swap that was too expensive may fit now.
         if (result.failure and view.price != before.price) or (is_failing and is_near):
             return URGENT.max_s
+        has_changed = bool(view.liquidity_loss) or view.has_more_liquidity
         if is_failing:
-            return min(watched.rehearsals.retry_s, ORDER_FAULTY_S)
+            # A simulation without an answer leaves the change in place, so it keeps its backoff.
+            is_answered = watched.rehearsals.failure == result.failure
+            limit_s = CHANGED_S if has_changed and is_answered else ORDER_FAULTY_S
+            return min(watched.rehearsals.retry_s, limit_s)
         # A swap's capacity is in asset units, of which the loan needs more as their price falls.
         has_moved = abs(view.price - before.price) * 10 > before.price
         has_grown = current.most_needed * 4 > result.needed * 5
@@ -196,4 +221,4 @@ class SignedOrders(LoanSource, Generic[Current]):
             return URGENT.max_s
         if has_moved or has_grown or not before.name or view.usable > 2 * before.usable:
             return URGENT.max_s
-        return ORDER_NEAR_S if is_near else ORDER_IDLE_S
+        return CHANGED_S if has_changed else ORDER_NEAR_S if is_near else ORDER_IDLE_S

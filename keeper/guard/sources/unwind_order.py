@@ -20,6 +20,7 @@ from keeper.guard.background import RECHECK
 from keeper.guard.formatting import duration
 from keeper.guard.loans import funding
 from keeper.guard.loans.gas_reserve import gas_limit
+from keeper.guard.loans.liquidity import CHANGED_S, compare, loss_text
 from keeper.guard.market import LendingMarket
 from keeper.guard.port import NOT_CHECKED, FundingSource
 from keeper.guard.position import Position, find_token
@@ -39,7 +40,7 @@ from keeper.guard.store import GuardStore
 from keeper.guard.unwind import watch
 from keeper.guard.unwind.check import quote_unwind
 from keeper.guard.unwind.order import SignedOrder
-from keeper.guard.unwind.quote import UnwindQuote
+from keeper.guard.unwind.quote import UnwindQuote, oracle_price
 from keeper.guard.unwind.routes import SaleAttempt, urgency_of
 from keeper.venues.underlyings import underlying_of
 
@@ -49,8 +50,6 @@ UNWIND_ID = "unwind"
 HEDGE_S = 30
 """The age at which a usable hedge order is quoted again. Only a quote shows that a pool has left
 the oracle's price, and the other side is reduced on the strength of it."""
-CHANGED_S = 15
-"""The least age of a quote whose conditions have changed. Outsiders can move a pool's cash."""
 PRICE_MOVE_PPM = 5_000
 """A change of the health factor after which an unusable order is quoted again at once."""
 HEDGE_MOVE_PPM = 50_000
@@ -59,11 +58,12 @@ HEDGE_MOVE_PPM = 50_000
 
 @dataclass(frozen=True, slots=True)
 class _Seen:
-    """An order's loan at one block, with the result of `watch.conditions`."""
+    """An order's loan at one block, with the results of `watch.conditions` and `compare`."""
 
     loan: GuardedLoan
     block: int
     conditions: tuple[object, ...]
+    liquidity: tuple[str, bool] = "", False
 
 
 @dataclass(slots=True)
@@ -117,7 +117,7 @@ class _Order:
             usual_s = min(self.checks.retry_s, ORDER_NEAR_S if is_near else ORDER_FAULTY_S)
         else:
             usual_s = HEDGE_S if is_hedge_order else ORDER_NEAR_S if is_near else ORDER_IDLE_S
-        has_changed = self.seen.conditions != self.quoted.conditions
+        has_changed = self.seen.conditions != self.quoted.conditions or any(self.seen.liquidity)
         return min(usual_s, CHANGED_S) if has_changed else usual_s
 
 
@@ -148,7 +148,9 @@ class UnwindOrders(LoanSource):
     def reads(self, markets: Mapping[bytes, LendingMarket], debts: Collection[Debt]) -> list[Call]:
         """Return the reads that show when an order needs a new quote."""
         ordered = ((one, markets[key]) for key, one in self._signed.items() if key in markets)
-        return [call for signed, market in ordered for call in watch.reads(signed, market)]
+        calls = [call for signed, market in ordered for call in watch.reads(signed, market)]
+        quotes = (one.quote for key, one in self._orders.items() if key in markets and one.quote)
+        return calls + [call for quote in quotes for one in quote.liquidity for call in one.calls]
 
     def offers(self, loan: GuardedLoan, reading: LendingReading) -> Iterator[SourceOffer]:
         """Yield the sale that a loan's order allows, by its last quote."""
@@ -161,9 +163,15 @@ class UnwindOrders(LoanSource):
         seen = _Seen(loan, reading.funds.number, conditions)
         if key not in self._orders:
             self._orders[key] = _Order(signed, Schedule(RECHECK, self.balances.clock), seen, seen)
+        if (quote := self._orders[key].quote) and quote.liquidity:
+            price = oracle_price(signed.order, position)
+            changes = compare(quote.liquidity, seen.block, reading.outputs, price)
+            seen = replace(seen, liquidity=changes)
         self._orders[key].see(seen)
         quote = self._orders[key].quote
         terms = funding.with_refusal(self._terms(position, quote, reading), reading.refusal)
+        if (loss := seen.liquidity[0]) and not (terms.unusable or terms.warning):
+            terms = replace(terms, warning=loss_text(terms.name, loss))
         gas = gas_limit(quote.gas) if quote else 0
         steps = () if gas else (CallKind.UNWIND,)
         yield SourceOffer(terms, steps=steps, is_unchecked=quote is None, gas=gas)
@@ -251,4 +259,5 @@ class UnwindOrders(LoanSource):
             # A reading during the request may have found collateral that changes the sale.
             is_current = order.seen.loan.position.withdraw_first == position.withdraw_first
             order.quote, order.quoted = quote if is_current else None, seen
+            order.seen = replace(order.seen, liquidity=("", False))
             order.checks.finish(quote.reason)

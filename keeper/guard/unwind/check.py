@@ -18,6 +18,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.units import PPM, ceil_div, ppm_ceil
 from keeper.contracts import encode_call
 from keeper.guard.formatting import NO_DEBT, USD
+from keeper.guard.loans import liquidity
 from keeper.guard.position import Position, TokenPosition, find_token
 from keeper.guard.unwind.order import (
     UNLIMITED,
@@ -30,6 +31,7 @@ from keeper.guard.unwind.order import (
 from keeper.guard.unwind.quote import (
     POSITION_CHANGED,
     UnwindQuote,
+    oracle_price,
     sells_beyond_debt,
     worst_case_proceeds,
 )
@@ -40,7 +42,7 @@ from keeper.guard.unwind.routes import (
     SandboxSale,
     optional_sources,
 )
-from keeper.venues.block_reader import BlockReader
+from keeper.venues.block_reader import BlockReader, CachingReader
 from keeper.venues.collateral_sales import Sales
 from keeper.venues.port import outputs
 from keeper.venues.reverts import explain_rescue_revert
@@ -48,7 +50,7 @@ from keeper.venues.routes.onchain import UniswapRoute
 from keeper.venues.routes.port import RouteSource
 from keeper.venues.tokens import decode_symbol, symbol_read
 from keeper.venues.uniswap_pools import read_pools
-from keeper.venues.uniswap_v3 import Dex, candidate_paths, quoted_amount, router_read
+from keeper.venues.uniswap_v3 import Dex, candidate_paths, encode_path, quoted_amount, router_read
 
 SIZE_DIVISORS = (1, 2, 4, 10, 30, 100)
 """The largest possible amount is quoted in these fractions."""
@@ -150,14 +152,14 @@ async def _quote(
     except _UnusableOrderError as error:
         return replace(quote, reason=str(error))
     quote = replace(quote, needs_permit=permission.needs_permit, router02=permission.router02)
-    reader = BlockReader(chain, head)
+    reader = CachingReader(chain, head)
     dex = replace(dex, is_router02=permission.router02)
     quote, second = await _with_offers(quote, position, debt, sold, permission, dex, routes, reader)
-    quote = await _checked(quote, position, sold, reader)
+    quote = await _checked(quote, position, sold, dex, reader)
     if (
         second
         and (cause := quote.reason or _drawback(quote, second, position, sold))
-        and not (second := await _checked(second, position, sold, reader)).reason
+        and not (second := await _checked(second, position, sold, dex, reader)).reason
     ):
         return replace(second, unbound=f"a sale is not bound to its quote: {cause}")
     for failed in (quote, second) if quote.reason else ():
@@ -201,18 +203,37 @@ def _drawback(
 
 
 async def _checked(
-    quote: UnwindQuote, position: Position, sold: TokenPosition, reader: BlockReader
+    quote: UnwindQuote, position: Position, sold: TokenPosition, dex: Dex, reader: BlockReader
 ) -> UnwindQuote:
-    """Return a quote with the venue's limits on withdrawals, and with its simulation."""
+    """Return a quote with the venue's limits on withdrawals, its pools and its simulation."""
     if (
         not quote.reason
         and position.debts
         and (blocked := position.withdrawal_blocker(sold.symbol))
     ):
         quote = replace(quote, whole_only=True, reason="" if quote.can_close(position) else blocked)
-    return (
-        quote if quote.reason else await _simulated(reader.chain, quote, position, reader.head.ref)
-    )
+    if quote.reason:
+        return quote
+    if not quote.signed.order.max_sold:  # a hedge order is quoted often instead
+        quote = replace(quote, liquidity=await _pools_of(quote, position, sold, dex, reader))
+    return await _simulated(reader.chain, quote, position, reader.head.ref)
+
+
+async def _pools_of(
+    quote: UnwindQuote, position: Position, sold: TokenPosition, dex: Dex, reader: BlockReader
+) -> tuple[liquidity.Liquidity, ...]:
+    """Measure the pools of a quote's largest sale."""
+    order, offer, debt = quote.signed.order, quote.offers[-1], quote.debt_of(position)
+    if (route := offer.route) is None:
+        if not (path := offer.path):  # a flash swap names only its pool
+            (fee,) = await reader([Call(offer.venue, calldata("fee()"))])
+            path = encode_path((order.debt, sold.token), (quoted_amount(fee[-3:]),))
+        route = UniswapRoute(dex, _reversed(path))
+    if debt is None or not liquidity.has_pools(route):
+        return ()
+    size, price = sold.units(debt.value_of(offer.amount)), oracle_price(order, position)
+    pools = await liquidity.read_pools(route, size, price, reader)
+    return (pools.for_swap(offer.cost_ppm, order.slip_bps * 100, is_partial=bool(quote.warning)),)
 
 
 async def _read_permission(

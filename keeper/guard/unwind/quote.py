@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 
 from keeper.bridges.port import BridgeCall
 from keeper.common.units import PPM, ChainId
+from keeper.guard.loans.liquidity import Liquidity
 from keeper.guard.position import Position, TokenPosition, find_token, to_unwind
 from keeper.guard.unwind.order import (
     UNLIMITED,
@@ -45,6 +46,7 @@ class UnwindQuote:
         sale: makes the calls of offers that sell in the sandbox.
         sender: the account that sends the unwind.
         unbound: a clause if the sales of a version 2 order are not bound to their quotes.
+        liquidity: the pools on which it rests.
     """
 
     chain: ChainId
@@ -60,6 +62,7 @@ class UnwindQuote:
     sale: SandboxSale | None = None
     sender: bytes = b""
     unbound: str = ""
+    liquidity: tuple[Liquidity, ...] = ()
 
     @property
     def capacity(self) -> int:
@@ -187,6 +190,13 @@ class UnwindQuote:
 def sells_beyond_debt(order: UnwindOrder, position: Position) -> bool:
     """Return whether it is a hedge order, and no debt in another token needs the collateral."""
     return order.max_sold > 0 and all(debt.token == order.debt for debt in position.debts)
+
+
+def oracle_price(order: UnwindOrder, position: Position) -> float:
+    """Return the price of an order's collateral in its debt, or 0 if the position lacks one."""
+    debt = find_token(position.debts, order.debt)
+    sold = find_token(position.collaterals, order.collateral)
+    return sold.price / debt.price if debt and sold and debt.price else 0
 
 
 def worst_case_proceeds(order: UnwindOrder, debt: TokenPosition, sold: TokenPosition) -> int:

@@ -1,8 +1,13 @@
 """Read the cash of those who can lend the debt's token for a sale at Aave."""
 
+from collections.abc import Sequence
+from functools import partial
+
+from keeper.chain.port import Call
 from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.formatting import approx_dollars
 from keeper.guard.loans.funding import units_to_repay
+from keeper.guard.loans.liquidity import Liquidity, read_liquidity
 from keeper.guard.orders.model import UNLIMITED, ZERO
 from keeper.guard.position import TokenPosition
 from keeper.venues.aave_v3.calls import first_word
@@ -17,11 +22,25 @@ async def read_cash(market: AaveMarket, debt: TokenPosition, reader: BlockReader
     Raises:
         RemoteFault: the chain cannot be read.
     """
-    reads = [balance_read(debt.token, market.morpho)] if market.morpho else []
-    outputs = await reader([*market.cash_reads(debt.token), *reads])
-    free = first_word(outputs.pop()) if reads else 0
-    pool = min(map(first_word, filter(None, outputs)), default=UNLIMITED)
-    lenders = "the pool or Morpho Blue" if reads else "the pool"
+    pool, free = _cash(await reader(_reads(market, debt)), has_morpho=bool(market.morpho))
+    lenders = "the pool or Morpho Blue" if market.morpho else "the pool"
     cash = approx_dollars(debt.value_of(min(max(pool, free), debt.amount)))
     shortage = f"{lenders} has only {cash} of {debt.symbol} in cash for a sale's flash loan"
     return FlashCash(units_to_repay(debt, debt.value), pool, free, market.morpho or ZERO, shortage)
+
+
+async def measure_cash(market: AaveMarket, debt: TokenPosition, reader: BlockReader) -> Liquidity:
+    """Measure the largest flash loan, or raise `RemoteFault`."""
+    cash, loss = partial(_cash, has_morpho=bool(market.morpho)), "its flash lenders have less cash"
+    return await read_liquidity(loss, _reads(market, debt), lambda row: max(cash(row)), reader)
+
+
+def _reads(market: AaveMarket, debt: TokenPosition) -> list[Call]:
+    free = [balance_read(debt.token, market.morpho)] if market.morpho else []
+    return [*market.cash_reads(debt.token), *free]
+
+
+def _cash(outputs: Sequence[bytes], *, has_morpho: bool) -> tuple[int, int]:
+    """Return the cash of the pool and of Morpho Blue."""
+    of_pool, free = (outputs[:-1], first_word(outputs[-1])) if has_morpho else (outputs, 0)
+    return min(map(first_word, filter(None, of_pool)), default=UNLIMITED), free

@@ -9,8 +9,9 @@ from keeper.common.units import PPM
 from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.formatting import USD, approx_dollars
 from keeper.guard.loans import funding
+from keeper.guard.loans.liquidity import Liquidity
 from keeper.guard.market import LendingMarket
-from keeper.guard.orders.funding.flash_loans import read_cash
+from keeper.guard.orders.funding.flash_loans import measure_cash, read_cash
 from keeper.guard.orders.funding.watched import OrderRehearsal, OrderView, WatchedOrder, priced_by
 from keeper.guard.orders.model import (
     PRICE_SCALE,
@@ -22,7 +23,7 @@ from keeper.guard.orders.model import (
 from keeper.guard.position import Position, TokenPosition, find_token
 from keeper.guard.rescue import GuardedAccount
 from keeper.venues.aave_v3.flash_cash import FlashCash
-from keeper.venues.block_reader import BlockReader
+from keeper.venues.block_reader import BlockReader, CachingReader
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,14 +114,31 @@ class LoanOrder:
         owed = approx_dollars(debt.value)
         return f"an order repays only {debt.symbol}, of which the loan owes {owed}"
 
-    async def flash_cash(self, reader: BlockReader | None = None) -> FlashCash:
-        """Read what a sale at Aave can borrow, or raise `RemoteFault`. No other order borrows."""
+    async def reader(self) -> BlockReader:
+        """Return a reader of the newest block, or raise `RemoteFault`."""
+        chain = self.market.chain
+        return CachingReader(chain, await head_since(chain, self.view.block))
+
+    @property
+    def _flash_loan(self) -> tuple[AaveMarket, TokenPosition] | None:
+        """The market and the debt of a sale at Aave. No other order borrows."""
         market, debt = self.market, self.token
-        if not (self.is_sale and isinstance(market, AaveMarket) and debt and debt.amount):
+        if self.is_sale and isinstance(market, AaveMarket) and debt and debt.amount:
+            return market, debt
+        return None
+
+    async def flash_cash(self, reader: BlockReader | None = None) -> FlashCash:
+        """Read what a sale can borrow, or raise `RemoteFault`."""
+        if (borrowed := self._flash_loan) is None:
             return FlashCash()
-        if reader is None:
-            reader = BlockReader(market.chain, await head_since(market.chain, self.view.block))
-        return await read_cash(market, debt, reader)
+        return await read_cash(*borrowed, reader or await self.reader())
+
+    async def flash_liquidity(self, amount: int, reader: BlockReader) -> tuple[Liquidity, ...]:
+        """Measure the cash that a sale of some token units borrows, or raise `RemoteFault`."""
+        if (borrowed := self._flash_loan) is None:
+            return ()
+        cash, wanted = await measure_cash(*borrowed, reader), min(amount, borrowed[1].amount)
+        return (cash.for_cash(min(int(cash.simulated), wanted), wanted),)
 
 
 def loan_order(

@@ -6,6 +6,7 @@ from typing import Any
 
 from keeper.chain.port import Call
 from keeper.common.schedule import Schedule
+from keeper.common.units import ChainId
 from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.background import RECHECK
 from keeper.guard.loans.balances import Balances
@@ -77,11 +78,25 @@ class OrderFunding:
         return WatchedOrder(signed, self._balances.account, rehearsals=rehearsals)
 
     def _watch_calls(self) -> None:
-        orders = [one for group in self._watched.values() for one in group]
         for chain in self._balances.chains:
-            calls = [call for one in orders if one.order.terms.chain == chain for call in one.calls]
+            calls = [call for one in self._on_chain(chain) for call in one.calls]
             calls += self.cancellations.calls(chain)
             self._balances.watch(chain, list(dict.fromkeys(calls)))
+        self.watch_liquidity()
+
+    def _on_chain(self, chain: ChainId) -> list[WatchedOrder[Any]]:
+        orders = (one for group in self._watched.values() for one in group)
+        return [one for one in orders if one.order.terms.chain == chain]
+
+    def watch_liquidity(self) -> None:
+        """Include the pools and the cash that the last rehearsals used in the chains' readings."""
+        for chain in self._balances.chains:
+            measures = (measure for one in self._on_chain(chain) for measure in one.liquidity)
+            self._balances.watch_liquidity(chain, (call for one in measures for call in one.calls))
+
+    def has_lost_liquidity(self, chain: ChainId) -> bool:
+        """Return whether the last reading of a chain contradicts an order's rehearsal."""
+        return any(one.liquidity and self.view(one).liquidity_loss for one in self._on_chain(chain))
 
     def check_cancellations(self) -> None:
         """Look for undone cancellations in the last readings. It makes no request."""

@@ -5,6 +5,9 @@ transaction therefore sells what a fresh quote needs plus a tolerance, and the o
 surplus. That tolerance, and not the order's wider slippage, is the most that a sandwich can take.
 A sale that closes a loan is the exception: it sells a given amount, and raises what the quote
 promises less that tolerance.
+
+A quote is compared with the oracle's price at its own block. In a fast fall, the price of the
+order's last reading would make the swap seem to cost more than the order allows.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -14,13 +17,14 @@ from typing import Any
 
 from keeper.bridges import known
 from keeper.chain.concurrent import gather
-from keeper.chain.port import Call, Chain
-from keeper.chain.reads import head_since
+from keeper.chain.port import Call
 from keeper.common.abi import calldata
 from keeper.common.units import PPM, ceil_div, ppm_ceil
+from keeper.guard.loans.liquidity import Liquidity, has_pools, read_pools
 from keeper.guard.market import LendingMarket
 from keeper.guard.orders.calls import sandbox_of
 from keeper.guard.orders.model import PRICE_SCALE, UNLIMITED, ZERO, ProtectionOrder, Source
+from keeper.guard.orders.reads import price_of, price_read
 from keeper.guard.unwind.routes import ROUTE_TIMEOUT_S, optional_sources, tolerance
 from keeper.venues.aave_v3.flash_cash import FlashCash
 from keeper.venues.block_reader import BlockReader
@@ -33,6 +37,7 @@ _SIZE_DIVISORS = (1, 2, 4, 10, 30, 100)
 _FIRM_DIVISORS = (1, 2, 4)
 """If the pools have become too thin for a swap, the guard makes a half or a quarter of it."""
 _MAX_ROUTES = 3
+NO_PRICE = "the order's oracle has no price"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,24 +75,25 @@ class FirmSwap:
 
 
 async def search(
-    market: LendingMarket, order: ProtectionOrder, largest: int, price: int, block: int
-) -> SwapQuote:
-    """Find the routes for up to some asset units; `price` is the oracle's at `block`.
+    market: LendingMarket, order: ProtectionOrder, largest: int, reader: BlockReader
+) -> tuple[SwapQuote | str, tuple[Liquidity, ...]]:
+    """Return the routes for up to some asset units or why none fits, and the pools that decide it.
 
     Raises:
         RemoteFault: the chain cannot be read.
-        ValueError: no route fits the order's slippage.
     """
     if market.dex is None:
-        raise ValueError("the venue has no Uniswap v3 router and quoter")
-    reader = BlockReader(market.chain, await head_since(market.chain, block))
-    is_router02, wrapped, premium_bps = await reader(
+        return "the venue has no Uniswap v3 router and quoter", ()
+    priced, is_router02, wrapped, premium_bps = await reader(
         [
+            price_read(order),
             router_read(market.dex.router),
             Call(market.dex.router, calldata("WETH9()")),
             Call(order.loan.venue, calldata("FLASHLOAN_PREMIUM_TOTAL()")),
         ]
     )
+    if not (price := price_of(priced)):
+        return NO_PRICE, ()
     is_sale = order.terms.funds.source == Source.COLLATERAL
     premium_ppm = 100 * quoted_amount(premium_bps) if is_sale else 0
     dex = replace(market.dex, is_router02=bool(is_router02))
@@ -115,10 +121,20 @@ async def search(
     fitting = await add([("", UniswapSource(dex, hubs)), ("", sales.unwrapping)]) if sizes else []
     if sizes and market.routes and not (fitting and fitting[0][0] == largest):
         fitting = await add(list((await optional_sources(sales, market.routes)).items()))
+    pools: tuple[Liquidity, ...] = ()
+    if offers:
+        size, cost, route = fitting[0] if fitting else min(offers, key=lambda offer: offer[1])
+        is_partial = size < largest
+        if not has_pools(route):  # an outside service's price follows that of the deepest pools
+            ranked = sorted(offers, key=lambda offer: (-offer[0], offer[1]))
+            size, route = 0, next((one for *_, one in ranked if has_pools(one)), route)
+        if has_pools(route):
+            measured = await read_pools(route, size, price, reader)
+            pools = (measured.for_swap(cost, order.slippage_ppm, is_partial=is_partial),)
     if not fitting:
-        raise ValueError(_no_route_text(order, [cost for _, cost, _ in offers], sales.problems))
+        return _no_route_text(order, [cost for _, cost, _ in offers], sales.problems), pools
     routes = list({id(route): route for _, _, route in fitting}.values())[:_MAX_ROUTES]
-    return SwapQuote(sales, tuple(routes), fitting[0][0], max(fitting[0][1], 0), premium_ppm)
+    return SwapQuote(sales, tuple(routes), fitting[0][0], max(fitting[0][1], 0), premium_ppm), pools
 
 
 def _no_route_text(order: ProtectionOrder, costs: list[int], problems: Mapping[str, Any]) -> str:
@@ -133,12 +149,11 @@ def _no_route_text(order: ProtectionOrder, costs: list[int], problems: Mapping[s
 
 async def bind(
     quote: SwapQuote,
-    chain: Chain,
+    reader: BlockReader,
     order: ProtectionOrder,
     amount: int,
     price: int,
     *,
-    block: int,
     sender: bytes,
     read_cash: Callable[[BlockReader], Awaitable[FlashCash]],
     urgency: int = 0,
@@ -147,21 +162,25 @@ async def bind(
     """Quote an amount of the order's token again, and return the best route's calls for it.
 
     For an amount above `closes_above`, the swap sells all that the order's slippage allows for it.
+    If the oracle has fallen below `price`, the same asset units raise a smaller amount.
 
     Raises:
         RemoteFault: the chain cannot be read.
         ValueError: the pools have moved beyond the order's slippage, the route failed, or no
             lender has the cash.
     """
-    reader, fee_of = BlockReader(chain, await head_since(chain, block)), order.terms.limits.max_fee
+    fee_of = order.terms.limits.max_fee
     amounts = sorted({amount // divisor for divisor in _FIRM_DIVISORS} - {0})
     limits = [order.max_spend(part + fee_of(part), price) for part in amounts]
     tokens = order.terms.funds.asset, order.token
     jobs: list[Callable[[], Awaitable[Any]]] = [
         partial(quote.sales.search, quote, tokens, limits, reader),
         partial(read_cash, reader),
+        partial(reader, [price_read(order)]),
     ]
-    quotes, cash = await gather(jobs)
+    quotes, cash, (priced,) = await gather(jobs)
+    if 0 < (fallen := price_of(priced)) < price:
+        amounts = [max(part * fallen // price, 1) for part in amounts]
     if cash.largest < amounts[0]:
         raise ValueError(cash.shortage)
     for at, part in reversed(list(enumerate(amounts))) if quotes else ():

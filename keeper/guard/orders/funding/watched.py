@@ -13,10 +13,11 @@ from keeper.guard.formatting import approx_dollars, duration
 from keeper.guard.loans.balances import ChainFunds
 from keeper.guard.loans.funding import EXPIRY_WARNING_S
 from keeper.guard.loans.gas_reserve import gas_limit
+from keeper.guard.loans.liquidity import Liquidity, compare, loss_text
 from keeper.guard.orders import reads
 from keeper.guard.orders.condition import condition_text
 from keeper.guard.orders.errors import OrderProblem
-from keeper.guard.orders.funding.swaps import SwapQuote
+from keeper.guard.orders.funding.swaps import NO_PRICE, SwapQuote
 from keeper.guard.orders.model import (
     PRICE_SCALE,
     UNLIMITED,
@@ -61,6 +62,8 @@ class OrderView:
         block: the number of that block.
         symbol: of its asset.
         reported: `withdrawable` as its vault reports it, whatever a rehearsal has shown.
+        liquidity_loss: a clause if a pool or some cash no longer allows what was rehearsed.
+        has_more_liquidity: they may allow more than what was rehearsed.
     """
 
     name: str
@@ -78,6 +81,8 @@ class OrderView:
     block: int = 0
     symbol: str = ""
     reported: int = 0
+    liquidity_loss: str = ""
+    has_more_liquidity: bool = False
 
     @property
     def funds(self) -> int:
@@ -114,6 +119,7 @@ class OrderRehearsal:
         gas: of the simulation; 0 if there was none.
         limitation: why the capacity is limited, if that is known.
         needed: the asset amount that its loan could need at that time.
+        liquidity: the pools and the cash on which this result rests.
     """
 
     failure: str = ""
@@ -122,6 +128,7 @@ class OrderRehearsal:
     gas: int = 0
     limitation: str = ""
     needed: int = UNLIMITED
+    liquidity: tuple[Liquidity, ...] = ()
 
 
 @dataclass(eq=False, slots=True)
@@ -181,6 +188,11 @@ class WatchedOrder(Generic[OrderT]):
         return gas_limit(gas, varies=self.order.terms.funds.source == Source.SHARES)
 
     @property
+    def liquidity(self) -> tuple[Liquidity, ...]:
+        """The pools and the cash on which its last rehearsal rests."""
+        return self.rehearsal.liquidity if self.rehearsal else ()
+
+    @property
     def reserve(self) -> str:
         """The id of its funds, which other orders may share."""
         terms = self.order.terms
@@ -229,9 +241,13 @@ class WatchedOrder(Generic[OrderT]):
             view = replace(
                 view, warning=f"the balance of {view.name} is not current: {funds.age.stale}"
             )
+        swaps = isinstance(order, ProtectionOrder) and order.swaps
+        price = reads.price_of(outputs[2]) if swaps else PRICE_SCALE
+        if self.liquidity:
+            loss, has_more = compare(self.liquidity, funds.number, funds.liquidity, price)
+            view = replace(view, liquidity_loss=loss, has_more_liquidity=has_more)
         if isinstance(order, ProtectionOrder):
-            price = reads.price_of(outputs[2]) if order.swaps else PRICE_SCALE
-            missing = "" if price else "the order's oracle has no price"
+            missing = "" if price else NO_PRICE
             return replace(view, price=price or PRICE_SCALE, unusable=view.unusable or missing)
         if self.rehearsal is not None:
             view = replace(view, withdrawable=min(view.withdrawable, self.rehearsal.capacity))
@@ -265,11 +281,13 @@ class WatchedOrder(Generic[OrderT]):
         return problem.sentence if problem and problem not in waived else ""
 
     def with_warning(self, view: OrderView, source: FundingSource) -> FundingSource:
-        """Return the order's funding source, with a warning if it has no recent rehearsal."""
+        """Return the order's funding source, with a warning if it has no valid rehearsal."""
         if source.unusable or source.warning:
             return source
         if self.rehearsal is None:
             return replace(source, warning=f"the order for {view.name} {NOT_SIMULATED}")
+        if view.liquidity_loss:
+            return replace(source, warning=loss_text(view.name, view.liquidity_loss))
         if self.rehearsals.failing_s < ORDER_FAULTY_S:
             return source
         text = f"no endpoint has answered a simulation of the order for {view.name}"
