@@ -25,6 +25,7 @@ from keeper.devnet.chains import Anvil, AnvilSpec, free_port, run_anvil
 from keeper.devnet.launch import BOND_WEI, FIRST_CHAIN
 from keeper.network.deploy.contract_calls import creation, transaction
 from keeper.network.deploy.contracts import install_committee
+from keeper.network.verify.deployed import is_unfit
 from keeper.settings import home, network
 from keeper.settings.parameters import Parameters
 from keeper.transactions.calls import BatchCall
@@ -162,11 +163,13 @@ class Verify(NetworkCommand):
 
     def words(self) -> Sequence[str]:
         """Return the command."""
-        return "network", "verify", str(self.plan), "--strict", "--json"
+        return "network", "verify", str(self.plan), "--json"
 
     def is_whole(self, output: str, failed: bool) -> bool:
-        """Return whether the network passes."""
-        return not failed
+        """Return whether the network passes `--strict`, apart from its key without a ceremony."""
+        return not failed and not is_unfit(
+            json.JSONDecoder().raw_decode(output, output.index("{"))[0]
+        )
 
 
 class Doctor(NetworkCommand):
