@@ -132,6 +132,11 @@ class Position:
         return (100 * secured + self.debt // 2) // self.debt
 
     @property
+    def is_repaid(self) -> bool:
+        """Whether this reading shows no debt. `LoanContinuity` confirms that a loan has ended."""
+        return not self.debts or self.health_ppm >= REPAID_PPM
+
+    @property
     def at_stake(self) -> int:
         """The penalty of liquidating the whole debt."""
         return self.debt * self.penalty_ppm // PPM

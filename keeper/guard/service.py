@@ -10,10 +10,11 @@ from contextlib import closing
 import trio
 
 from keeper.chain.rate_limit import Priority, priority
-from keeper.common.clock import CLOCK, Clock, Instant
+from keeper.common.clock import CLOCK, Clock
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.guard.account_record import AccountRecord, VenueFeed
+from keeper.guard.continuity import LoanContinuity
 from keeper.guard.formatting import approx_dollars
 from keeper.guard.hedges import Hedges
 from keeper.guard.history import phase_of
@@ -61,7 +62,8 @@ class Guard:
         self.journal = RescueJournal(store, blocking, clock)
         self._hedges = Hedges(store, venues, self.status_of, clock, blocking, live=self.live)
         self.hedging, self.carry = self._hedges.monitor, self._hedges.carry
-        self._state = GuardState(self.journal, self._hedges, clock, live=self.live)
+        self.continuity = LoanContinuity(store, clock)
+        self._state = GuardState(self.journal, self._hedges, self.continuity, clock, live=self.live)
         self.progress, self.liquidations = self._state.progress, self._state.liquidations
         self.advice = self._state.advice
         """By account key, how the orders differ from the intent. `setup/` fills it in."""
@@ -93,6 +95,8 @@ class Guard:
         """Replace the set of guarded accounts."""
         previous, self._state.records = self._state.records, {}
         self.owners = frozenset(account.owner for account in accounts)
+        # The owner of a published order cannot be asked, and the order is valid until its end.
+        self.continuity.load([] if self._background else [account.key for account in accounts])
         for loop in self._loops.values():
             loop.records = []
         for account in accounts:
@@ -184,10 +188,6 @@ class Guard:
     def statuses(self, *, advised: bool = True) -> list[AccountStatus]:
         """Return the current status of every account, by default with the `advice`."""
         return [self._state.status(one, advised=advised) for one in self._state.records.values()]
-
-    def read_at(self, key: bytes) -> Instant:
-        """Return the time that an account's last reading shows."""
-        return self._state.records[key].read_at
 
     def status(self) -> list[Json[GuardRow]]:
         """Return the `guards` of /status."""

@@ -10,6 +10,7 @@ import msgspec
 
 from keeper.common.store import Store
 from keeper.common.units import ChainId
+from keeper.guard.known_loan import KnownLoan
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueState
 from keeper.guard.setup.intent import Intent
 from keeper.guard.unwind.order import SignedOrder
@@ -39,6 +40,7 @@ _ENDED_TABLE = """CREATE TABLE guard_ended (
 _ENDED_UNWIND_TABLE = """CREATE TABLE guard_ended_unwind (
     owner BLOB NOT NULL, chain INTEGER NOT NULL, helper BLOB NOT NULL, block INTEGER NOT NULL,
     body BLOB NOT NULL, PRIMARY KEY (owner, chain, helper))"""
+_KNOWN_TABLE = "CREATE TABLE guard_known_loan (account BLOB PRIMARY KEY, body BLOB NOT NULL)"
 MAX_ENDED = 64
 """The ended orders that are kept for one owner. Each adds a call to a renewal's reading."""
 UNCANCELLED = 0
@@ -63,6 +65,7 @@ class GuardStore:
         store.table("guard_intent", 1, _INTENT_TABLE, added=True)
         store.table("guard_ended", 1, _ENDED_TABLE, added=True)
         store.table("guard_ended_unwind", 1, _ENDED_UNWIND_TABLE, added=True)
+        store.table("guard_known_loan", 1, _KNOWN_TABLE, added=True)
 
     def close(self) -> None:
         """Close the database."""
@@ -90,6 +93,7 @@ class GuardStore:
             connection.execute("DELETE FROM guard_order WHERE ward = ?", (account.key,))
             connection.execute("DELETE FROM guard_signed WHERE account = ?", (account.key,))
             connection.execute("DELETE FROM guard_order_options WHERE account = ?", (account.key,))
+            connection.execute("DELETE FROM guard_known_loan WHERE account = ?", (account.key,))
         self._edits += 1
 
     def signal_change(self) -> None:
@@ -185,6 +189,21 @@ class GuardStore:
         with self._store.durable() as connection:
             connection.execute("DELETE FROM guard_intent WHERE owner = ?", (owner,))
         self._edits += 1
+
+    def known_loans(self) -> dict[bytes, KnownLoan]:
+        """Return by account key each loan as it was last known."""
+        decode = msgspec.msgpack.Decoder(KnownLoan, strict=False).decode
+        rows = self._store.read("SELECT account, body FROM guard_known_loan")
+        return {key: decode(body) for key, body in rows}
+
+    def save_known_loan(self, key: bytes, loan: KnownLoan | None) -> None:
+        """Store or forget an account's known loan. Only other connections see a new `version`."""
+        with self._store.durable() as connection:
+            connection.execute("DELETE FROM guard_known_loan WHERE account = ?", (key,))
+            if loan is not None:
+                connection.execute(
+                    "INSERT INTO guard_known_loan VALUES (?, ?)", (key, encode(loan))
+                )
 
     def replace_accounts(
         self, orders: Sequence[tuple[GuardedAccount, "model.SignedProtectOrder[model.Order]"]]

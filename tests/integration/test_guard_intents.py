@@ -57,17 +57,22 @@ async def watching(stage, home):
         nursery.cancel_scope.cancel()
 
 
+async def add_swap_pool(stage):
+    harness = stage.harnesses[BASE]
+    dex = await deploy_uniswap(harness, stage.weth.address, CACHE)
+    await dex.add_pool((stage.weth, stage.usdc[BASE]), (300_000 * ETHER, 600_000_000 * USD))
+    await harness.copy_to(dex.router02, section_of("aave_v3@base")["router"])
+    await harness.copy_to(dex.quoter, section_of("aave_v3@base")["quoter"])
+
+
 @pytest.mark.long
 async def test_a_loan_grows_ends_and_moves(anvil_binary, tmp_path, monkeypatch):
     monkeypatch.setattr("keeper.guard.background.TICK_S", 0.2)
-    monkeypatch.setattr("keeper.guard.setup.watch.CONFIRM_S", 1)
+    monkeypatch.setattr("keeper.guard.continuity.CONFIRM_S", 1)
     async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
         harness, usdc, home = stage.harnesses[BASE], stage.usdc[BASE], tmp_path / "home"
         owner, key = harness.accounts[OWNER], f"--key={tmp_path / 'key'}"
-        dex = await deploy_uniswap(harness, stage.weth.address, CACHE)
-        await dex.add_pool((stage.weth, usdc), (300_000 * ETHER, 600_000_000 * USD))
-        await harness.copy_to(dex.router02, section_of("aave_v3@base")["router"])
-        await harness.copy_to(dex.quoter, section_of("aave_v3@base")["quoter"])
+        await add_swap_pool(stage)
         blue = section_of("morpho_blue@base")["blue"]
         morpho = await deploy_morpho(harness, usdc, stage.weth, 10**12, CACHE, at=blue)
         await morpho.price(ETHER, 2_000 * USD)
@@ -76,7 +81,7 @@ async def test_a_loan_grows_ends_and_moves(anvil_binary, tmp_path, monkeypatch):
 
         async def follow(remedy):
             words = shlex.split(remedy.command.replace("--browser", key))[1:]
-            output = await keeper(*words)
+            output = await while_mining(stage, keeper, *words)
             assert "error: " not in output
             return output
 
@@ -94,7 +99,7 @@ async def test_a_loan_grows_ends_and_moves(anvil_binary, tmp_path, monkeypatch):
             assert "owes $120,000 at Morpho" in moved.cause
             assert not moved.tolerated
             await follow(moved.remedies[1])
-            await alerts("orders", saying="the loan has ended")
+            await alerts("orders", saying="cancelled; the stop loss for WETH at 1,650 is suspended")
             assert not any(map(is_stop_loss, stored(home)))
             output = await follow(moved.remedies[0])
             assert "a loan is excluded" in output
@@ -103,6 +108,45 @@ async def test_a_loan_grows_ends_and_moves(anvil_binary, tmp_path, monkeypatch):
             await keeper("guard", "add", owner, key, "--venue", moved.venue)
             await alerts()
             assert [order.loan.is_morpho for order in stored(home)] == [True]
+
+
+@pytest.mark.long
+async def test_a_stop_loss_serves_only_its_own_loan(anvil_binary, tmp_path, monkeypatch):
+    monkeypatch.setattr("keeper.guard.background.TICK_S", 0.2)
+    monkeypatch.setattr("keeper.guard.continuity.CONFIRM_S", 3)
+    monkeypatch.setattr("keeper.guard.setup.loan_ends.READ_S", 0.5)
+    async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
+        harness, usdc, home = stage.harnesses[BASE], stage.usdc[BASE], tmp_path / "home"
+        owner, pool = harness.accounts[OWNER], stage.aave.pool
+        add = "guard", "add", owner, f"--key={tmp_path / 'key'}"
+        await add_swap_pool(stage)
+        await usdc.tx("approve", pool.address, 2**255, sender=owner)
+        await stage.aave.borrow(owner, stage.weth, 100 * ETHER, usdc, 90_000 * USD)
+        await keeper(*add, "--funds=auto", "--stop-loss=1650")
+
+        async def repay():
+            await usdc.tx("mint", owner, 1_000 * USD)
+            await pool.tx("repay", usdc.address, 2**256 - 1, 2, owner, sender=owner)
+
+        await repay()  # the chain stays at this block, as an endpoint that lags does
+        assert "no recent block confirms" in await keeper(*add)
+        assert len(stored(home)) == 2
+
+        await pool.tx("borrow", usdc.address, 5_000 * USD, 2, 0, owner, sender=owner)
+        assert "its stop loss is held" in await while_mining(
+            stage, keeper, "guard", "explain", owner
+        )
+        async with watching(stage, home) as alerts:
+            suspended = await alerts("degraded", saying="WETH at 1,650 is suspended")
+            assert not any(map(is_stop_loss, stored(home)))
+            assert "--stop-loss 1650" in suspended["degraded"].remedies[0].command
+            assert "cancel 1 earlier order" in await keeper(*add, "--stop-loss=1650")
+            await alerts()
+
+        await repay()
+        output = await while_mining(stage, keeper, *add)
+        assert "cancel 2 earlier orders" in output
+        assert "WETH at 1,650 is suspended" in output
 
 
 async def test_a_loan_in_a_safe_uses_its_owners_funds(anvil_binary, tmp_path, monkeypatch):

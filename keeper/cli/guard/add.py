@@ -40,6 +40,7 @@ from keeper.guard.setup.edits import NONE, IntentEdit
 from keeper.guard.setup.grant import grant_orders
 from keeper.guard.setup.intent import ChosenTerms
 from keeper.guard.setup.keeper_orders import plan_keeper_orders, save_keeper_orders
+from keeper.guard.setup.loan_ends import read_confirmed_facts
 from keeper.guard.setup.records import save_accounts
 from keeper.guard.setup.search import find_accounts, read_facts, stored_intent, takes_orders
 from keeper.guard.setup.signers import payer_proposal, signer_of, validate_plan
@@ -252,7 +253,8 @@ async def add(
         )
     facts = None
     if is_served and (signs or is_whole):
-        facts = await read_facts(guard, accounts, signer, edit.funds or ())
+        read = read_confirmed_facts if signs else read_facts
+        facts = await read(guard, accounts, signer, edit.funds or ())
     intent = settings.apply(facts.intent if facts else intent, accounts, is_whole=is_whole)
     if facts and signs:
         intent = replace(edit.apply(intent, facts, venues), payer=paying)

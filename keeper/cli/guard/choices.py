@@ -80,7 +80,14 @@ class PlanEditor:
                 not chosen.excluded,
                 _dollars_text(chosen.daily_limit),
                 frozenset(held & {sale.collateral for sale in sales if not sale.stop_loss}),
-                next((f"{sale.stop_loss:,f}" for sale in sales if sale.stop_loss), None),
+                next(
+                    (
+                        f"{sale.stop_loss:,f}"
+                        for sale in sales
+                        if sale.stop_loss and not sale.suspended
+                    ),
+                    None,
+                ),
             )
         totals = {_dollars_text(self.first.intent.of(venue).terms.total) for venue in loans}
         days = {str(one.days) for one in terms}

@@ -76,7 +76,7 @@ def adopted(
             if isinstance(order, ProtectionOrder) and is_sale(order):
                 chosen = _with_sale(chosen, facts, loan, order, sale_options.get(venue))
         loans[venue] = chosen if chosen == loans[venue] else chosen.signed_in(*signed_in)
-        if loan.has_ended and not default.has_orders:  # the loan may have moved
+        if loan.is_repaid and not default.has_orders:  # the loan may have moved
             default = replace(loans[venue].without_stop_loss(), daily_limit=default.daily_limit)
     return replace(intent, default=default, loans=loans)
 
@@ -102,14 +102,13 @@ def _with_sale(
     options: Options | None,
 ) -> LoanIntent:
     sold, debt = (_token(facts, loan, token) for token in (order.terms.funds.asset, order.token))
-    known = [(sale.collateral.lower(), bool(sale.stop_loss)) for sale in chosen.sales]
+    sales = [sale for sale in chosen.sales if not (sale.suspended and order.stop_price)]
+    known = [(sale.collateral.lower(), bool(sale.stop_loss)) for sale in sales]
     if not (sold and debt) or (sold.symbol.lower(), bool(order.stop_price)) in known:
         return chosen
     price = (Decimal(order.stop_price) / PRICE_SCALE).scaleb(sold.decimals - debt.decimals)
     terms = with_options(ChosenTerms(), options) if options else _terms_of([order], facts, loan)
-    return replace(
-        chosen, sales=(*chosen.sales, ChosenSale(sold.symbol, price, terms, order.token))
-    )
+    return replace(chosen, sales=(*sales, ChosenSale(sold.symbol, price, terms, order.token)))
 
 
 def _token(facts: OwnerFacts, loan: LoanFacts, token: bytes) -> TokenPosition | None:

@@ -18,9 +18,9 @@ from keeper.guard.setup.comparison import Difference, OrderChange
 from keeper.guard.setup.difference import OrderPlan, plan_orders, planner_of
 from keeper.guard.setup.edits import NONE, IntentEdit
 from keeper.guard.setup.facts import LoanFacts, OwnerFacts, is_sale
-from keeper.guard.setup.intent import AUTO_FUNDS
+from keeper.guard.setup.intent import AUTO_FUNDS, ChosenSale
 from keeper.guard.setup.limits import fitted_limit, one_rescue
-from keeper.guard.setup.plan import PlannedOrder
+from keeper.guard.setup.plan import PlannedOrder, stop_loss_problem
 from keeper.guard.status import OrderAdvice
 
 SIGN = "Sign what has changed:"
@@ -56,10 +56,12 @@ def advise(facts: OwnerFacts, loan: LoanFacts, need: AccountNeed) -> OrderAdvice
     """Return an account's differences, and the step that protects it."""
     venue, intent = loan.account.venue, facts.intent
     differences = [one for one in plan_orders(intent, facts).differences if one.venue == venue]
+    if (stop := intent.of(venue).suspended_stop) and loan.position and not loan.is_repaid:
+        return advise_on_suspension(loan.position, need.venue, stop)
     cause = "; ".join(dict.fromkeys(one.text for one in differences))
     step = _for_sales(facts, loan, differences)
     pays = facts.signer == (intent.payer if loan.position else intent.owner)
-    if step is None and need.is_short and pays and not loan.has_ended:
+    if step is None and need.is_short and pays and not loan.is_repaid:
         step = _for_shortage(facts, loan, need)
     if step is None and differences:
         only_cancels = all(one.change is OrderChange.CANCEL for one in differences)
@@ -73,12 +75,33 @@ def advise(facts: OwnerFacts, loan: LoanFacts, need: AccountNeed) -> OrderAdvice
         edit == IntentEdit()
         and loan.position is not None
         and (intent.all_loans or bool(others))
-        and all(one.has_ended or intent.of(one.account.venue).has_orders for one in others)
+        and all(one.is_repaid or intent.of(one.account.venue).has_orders for one in others)
     )
-    place = "" if is_whole else f"--venue {shlex.quote(need.venue)}"
-    words = "keeper guard add", f"0x{intent.owner.hex()}", place, options_text(edit), "--browser"
-    remedy = Remedy(text, " ".join(filter(None, words)))
+    remedy = Remedy(text, _command(intent.owner, "" if is_whole else need.venue, edit))
     return OrderAdvice(cause, remedy, degrades=any(one.sale for one in differences))
+
+
+def advise_on_suspension(position: Position, venue: str, stop: ChosenSale) -> OrderAdvice:
+    """Return the step that renews or drops a suspended stop loss, for a loan that has debt."""
+    name = stop.collateral.lower()
+    sold = next((one for one in position.collaterals if one.symbol.lower() == name), None)
+    text, edit = (
+        "Give --stop-loss a price that suits this loan, or drop it:",
+        IntentEdit(stop_loss=Decimal(0)),
+    )
+    is_same = sold and position.debts[0].token == stop.debt
+    if sold and is_same and not stop_loss_problem(stop.stop_loss, position, sold)[0]:
+        sell = sold.symbol * (sold is not position.collaterals[0])
+        text = f"Renew it, or drop it with --stop-loss {NONE}{' and no --sell' * bool(sell)}:"
+        edit = IntentEdit(sell=sell, stop_loss=stop.stop_loss)
+    remedy = Remedy(text, _command(position.owner, venue, edit))
+    return OrderAdvice(stop.suspension_text, remedy, degrades=True)
+
+
+def _command(owner: bytes, venue: str, edit: IntentEdit) -> str:
+    place = venue and f"--venue {shlex.quote(venue)}"
+    words = "keeper guard add", f"0x{owner.hex()}", place, options_text(edit), "--browser"
+    return " ".join(filter(None, words))
 
 
 def _for_sales(
@@ -96,7 +119,10 @@ def _for_sales(
         return None
     # Only an option for sales makes the command ask the borrower, and not the payer.
     sales = [one.sale for one in differences if one.sale]
-    sales += () if loan.has_ended else facts.intent.of(loan.account.venue).sales
+    chosen = facts.intent.of(loan.account.venue)
+    sales += () if loan.is_repaid else chosen.sales
+    if not sales and chosen.sales and all(one.stop_loss for one in chosen.sales):
+        return SIGN, IntentEdit(sell=NONE)  # it keeps the stop loss as suspended
     if not sales:
         return SIGN, IntentEdit(stop_loss=Decimal(0))
     return SIGN, IntentEdit(sell=sales[0].collateral, stop_loss=sales[0].stop_loss or None)

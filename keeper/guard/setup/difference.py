@@ -11,11 +11,18 @@ from msgspec import structs
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
+from keeper.guard.continuity import REPAID
 from keeper.guard.discovery.search import unsearched
 from keeper.guard.orders.model import MAX_EXECUTORS, Order
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup import text as order_text
-from keeper.guard.setup.comparison import Comparison, Difference, FundsComparison, compare_sale
+from keeper.guard.setup.comparison import (
+    Comparison,
+    Difference,
+    FundsComparison,
+    OrderChange,
+    compare_sale,
+)
 from keeper.guard.setup.facts import LoanFacts, OwnerFacts, is_sale
 from keeper.guard.setup.intent import FOLLOWS_LOAN, ChosenSale, ChosenTerms, Intent, LoanIntent
 from keeper.guard.setup.plan import (
@@ -84,11 +91,15 @@ def plan_orders(intent: Intent, facts: OwnerFacts, renew: Collection[str] = ()) 
     for loan in facts.loans:
         chosen = intent.of(venue := loan.account.venue)
         results.append(result := Comparison(planner_of(intent, facts, loan)))
-        if chosen.excluded or loan.has_ended:
+        if loan.is_in_doubt and not chosen.excluded:
+            loans[venue] = facts.intent.of(venue)
+            continue
+        if chosen.excluded or loan.is_repaid:
             why = "the loan is excluded" if chosen.excluded else "the loan has ended"
             signed = [one.order for one in loan.signed if one.order.terms.chain in facts.epochs]
             result.end([*signed, *loan.retired], f"{why}, and its orders are not cancelled")
-            loans[venue] = chosen.without_stop_loss()
+            ended = chosen.without_stop_loss() if chosen.excluded else chosen
+            loans[venue] = ended.with_stop_suspended(REPAID)
             continue
         if facts.signer == (intent.payer if loan.position else intent.owner):
             before = facts.intent.of(venue)
@@ -160,6 +171,10 @@ def _compare_sales(
 ) -> LoanIntent:
     sales, before = list[ChosenSale](), facts.intent.of(loan.account.venue).sales
     for sale in chosen.sales:
+        if sale.suspended:
+            result.note(OrderChange.CHOOSE, sale.suspension_text, sale)
+            sales.append(sale)
+            continue
         options = options_of(sale.terms, facts.keeper)
         options = replace(options, sell=sale.collateral, stop_loss=sale.stop_loss)
         planner = replace(result.planner, options=options)

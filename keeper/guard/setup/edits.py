@@ -75,7 +75,7 @@ class IntentEdit:
 
     def _sold(self, loan: LoanFacts) -> str:
         """Return the symbol of the loan's collateral that a new sale names, if there is one."""
-        if not self._adds_sale or loan.position is None or loan.has_ended:
+        if not self._adds_sale or loan.position is None or loan.is_repaid:
             return ""
         symbols = (part.symbol for part in loan.position.collaterals)
         return next((one for one in symbols if self.sell.lower() in ("", NONE, one.lower())), "")
@@ -99,6 +99,7 @@ class IntentEdit:
             terms = chosen.terms if self.funds else with_options(earlier, self.terms)
             job = sold.lower(), bool(self.stop_loss)
             sales = [one for one in sales if (one.collateral.lower(), bool(one.stop_loss)) != job]
+            sales = [one for one in sales if not (one.suspended and self.stop_loss)]
             sales.append(ChosenSale(sold, self.stop_loss or Decimal(0), terms))
         elif not (chosen.funds or self.is_about_sales):
             sales = [replace(one, terms=with_options(one.terms, self.terms)) for one in sales]

@@ -7,15 +7,10 @@ from keeper.common.units import ChainId
 from keeper.guard.discovery.funds import FoundFunds
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.orders.model import UNLIMITED, Loan, Order, ProtectionOrder, Source
-from keeper.guard.position import REPAID_PPM, Position
+from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.intent import Intent
 from keeper.guard.setup.routes import OrderRoute
-
-
-def has_ended(position: Position) -> bool:
-    """Return whether a loan is repaid."""
-    return not position.debts or position.health_ppm >= REPAID_PPM
 
 
 def is_sale(order: Order) -> bool:
@@ -65,6 +60,7 @@ class LoanFacts:
         signed: the signer's stored orders for it, oldest first.
         retired: its orders that the keeper no longer uses, and that are still valid on chain.
         spent: the µUSD that count against its daily limit.
+        is_in_doubt: its loan seems to have ended, and no block confirms that. Its orders stay.
     """
 
     account: GuardedAccount
@@ -74,11 +70,12 @@ class LoanFacts:
     signed: Sequence[OrderFacts] = ()
     retired: Sequence[Order] = ()
     spent: int = 0
+    is_in_doubt: bool = False
 
     @property
-    def has_ended(self) -> bool:
+    def is_repaid(self) -> bool:
         """Whether it is a repaid loan."""
-        return self.position is not None and has_ended(self.position)
+        return self.position is not None and self.position.is_repaid
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,7 +26,7 @@ def funds_id(funds: OwnerFunds) -> str:
 
 def open_loans(plan: OrderPlan) -> list[LoanFacts]:
     """Return the accounts about which the owner can decide."""
-    return [loan for loan in plan.facts.loans if not loan.has_ended]
+    return [loan for loan in plan.facts.loans if not loan.is_repaid]
 
 
 def _used(plan: OrderPlan) -> list[OwnerFunds]:

@@ -25,7 +25,7 @@ from keeper.guard.setup.facts import is_sale, is_stop_loss
 from keeper.guard.setup.intent import ChosenSale
 from keeper.guard.setup.page import plan_page
 from keeper.guard.setup.plan import PlannedOrder
-from keeper.guard.setup.records import save_accounts, save_choices
+from keeper.guard.setup.records import save_accounts, save_choices, save_stopped_loans
 from keeper.guard.setup.requests import OwnerRequests, by_allowance
 from keeper.guard.setup.search import Chains
 from keeper.guard.setup.wallet import Wallet, WalletPage, WalletRequest
@@ -53,6 +53,7 @@ async def grant_orders(guard: GuardContext, plan: OrderPlan, wallet: Wallet) -> 
     session = guard.session
     with guard.open_database() as store:
         save_accounts(store, plan.intent, [planner.account for planner in plan.planners])
+        save_stopped_loans(store, plan)
         owner, postponed, chains = plan.facts.signer, list[Order](), session.chains()
         plan = resumed(plan, draft := draft_file(guard, owner))
         published = [one.order for one in plan.orders if _is_published(plan, one)]
@@ -108,6 +109,9 @@ async def grant_orders(guard: GuardContext, plan: OrderPlan, wallet: Wallet) -> 
         for account, order in _replaced(plan, store):
             if order not in postponed:  # it is not cancelled, because another loan uses it
                 store.remove_signed(account, digest(order))
+        for loan in plan.facts.loans:
+            if stop := plan.intent.of(loan.account.venue).suspended_stop:
+                session.report(f"warning: at {loan.account.venue}, {stop.suspension_text}")
         if published:
             await _publish(guard, store, draft, published)
         with guard.user_errors():

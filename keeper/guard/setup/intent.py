@@ -44,12 +44,20 @@ class ChosenSale(msgspec.Struct, frozen=True):
         stop_loss: the price at which the loan is closed; 0 for a sale as the last resort.
         terms: of its order.
         debt: the token in which that price is stated. The first plan sets it and the symbol.
+        suspended: why a stop loss has no order until the owner renews it, or an empty string.
     """
 
     collateral: str
     stop_loss: Decimal = Decimal(0)
     terms: ChosenTerms = ChosenTerms()
     debt: bytes = b""
+    suspended: str = ""
+
+    @property
+    def suspension_text(self) -> str:
+        """The clause that names a suspended stop loss."""
+        stop = f"the stop loss for {self.collateral} at {self.stop_loss.normalize():,f}"
+        return f"{stop} is suspended, because {self.suspended}"
 
 
 class LoanIntent(msgspec.Struct, frozen=True):
@@ -75,8 +83,21 @@ class LoanIntent(msgspec.Struct, frozen=True):
         """Whether it calls for any order."""
         return bool(self.funds or self.sales)
 
+    @property
+    def suspended_stop(self) -> ChosenSale | None:
+        """Its stop loss, if that is suspended."""
+        return next((sale for sale in self.sales if sale.suspended), None)
+
+    def with_stop_suspended(self, why: str) -> "LoanIntent":
+        """Return the choices after the end of their loan."""
+        sales = (
+            replace(sale, suspended=sale.suspended or why) if sale.stop_loss else sale
+            for sale in self.sales
+        )
+        return replace(self, sales=tuple(sales))
+
     def without_stop_loss(self) -> "LoanIntent":
-        """Return the choices that outlast the loan."""
+        """Return the choices that suit another loan."""
         sales = tuple(sale for sale in self.sales if not sale.stop_loss)
         return replace(self, sales=sales, epochs=self.epochs if self.funds or sales else ())
 

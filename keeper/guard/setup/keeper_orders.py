@@ -33,7 +33,7 @@ def plan_keeper_orders(
     ]
     found = replace(facts.found, funds=[*facts.found.funds, *native])
     orders, refusals, usable = list[PlannedOrder](), dict[str, ConfigError](), set[str]()
-    for loan in (loan for loan in facts.loans if not loan.has_ended):
+    for loan in (loan for loan in facts.loans if not loan.is_repaid):
         total = KEEPER_ORDER_DAYS * loan.account.settings.daily_limit
         options = options_of(ChosenTerms(total, KEEPER_ORDER_DAYS, slippage_ppm), facts.keeper)
         planner = OrderPlanner(

@@ -22,7 +22,7 @@ def outlooks_of(plan: OrderPlan) -> dict[str, Outlook]:
     settings = {planner.account.venue: planner.account.settings for planner in plan.planners}
     loans = {}
     for loan in plan.facts.loans:
-        if loan.position and not loan.has_ended:
+        if loan.position and not loan.is_repaid:
             venue = loan.account.venue
             orders = [one for one in plan.standing if one.account.venue == venue]
             loans[venue] = loan.position, settings.get(venue, loan.account.settings), orders

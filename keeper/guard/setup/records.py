@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from eth_utils.address import to_checksum_address
 from msgspec.structs import replace
 
+from keeper.guard.known_loan import KnownLoan
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.difference import OrderPlan
 from keeper.guard.setup.facts import is_sale, is_stop_loss
@@ -31,7 +32,7 @@ def save_choices(store: GuardStore, plan: OrderPlan, report: Callable[[str], Non
     loans = {}
     for loan in facts.loans:
         chosen = intent.of(venue := loan.account.venue)
-        is_undecided = loan.has_ended and not chosen.has_orders
+        is_undecided = loan.is_repaid and not chosen.has_orders
         loans[venue] = chosen if is_undecided else chosen.signed_in(facts.signer, facts.epochs)
     if intent.default.has_orders:
         intent = replace(intent, default=intent.default.signed_in(facts.signer, facts.epochs))
@@ -63,10 +64,9 @@ def exclude(store: GuardStore, owner: bytes, venue: str) -> bool:
     return True
 
 
-def retire_stop_loss(store: GuardStore, account: GuardedAccount) -> None:
-    """Take a repaid loan's stop loss out of use, so that it cannot close a later loan."""
-    intent = stored_intent(store, account.owner)
-    chosen = intent.of(account.venue).without_stop_loss()
-    store.save_intent(intent.with_loans({account.venue: chosen}))
-    orders = [one.order for one in store.signed_orders().get(account.key, ())]
-    store.end_signed(filter(is_stop_loss, orders), UNCANCELLED)
+def save_stopped_loans(store: GuardStore, plan: OrderPlan) -> None:
+    """Store the loans for which a plan's new stop losses are signed."""
+    stopped = {one.account.key for one in plan.orders if is_stop_loss(one.order)}
+    for loan in plan.facts.loans:
+        if loan.position and loan.account.key in stopped:
+            store.save_known_loan(loan.account.key, KnownLoan.of(loan.position))

@@ -4,6 +4,7 @@ import shlex
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from keeper.bridges.known import chain_name
 from keeper.common.condition import Remedy
@@ -14,13 +15,13 @@ from keeper.guard.discovery.loans import find_loans
 from keeper.guard.formatting import approx_dollars, ratio
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.planner import Shortage
-from keeper.guard.position import REPAID_PPM, Position
+from keeper.guard.position import Position
 from keeper.guard.protection import ProtectionState
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
-from keeper.guard.setup.advice import AccountNeed, advise
+from keeper.guard.setup.advice import AccountNeed, advise, advise_on_suspension
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.setup.facts import LoanFacts, OwnerFacts, has_ended, is_sale
+from keeper.guard.setup.facts import LoanFacts, OwnerFacts, is_sale
 from keeper.guard.setup.intent import Intent
 from keeper.guard.setup.search import new_account, read_facts, stored_intent
 from keeper.guard.status import AccountStatus, OrderAdvice
@@ -38,7 +39,7 @@ def position_of(status: AccountStatus) -> Position | None:
 def is_repaid(status: AccountStatus) -> bool:
     """Return whether an account's last reading shows a repaid loan."""
     position = position_of(status)
-    return position is not None and not position.is_reloading and position.health_ppm >= REPAID_PPM
+    return position is not None and not position.is_reloading and position.is_repaid
 
 
 def unguarded(context: GuardContext, intent: Intent, found: Loans) -> Loans:
@@ -46,7 +47,7 @@ def unguarded(context: GuardContext, intent: Intent, found: Loans) -> Loans:
     return {
         name: position
         for name, position in found.items()
-        if context.section(name) not in intent.loans and not has_ended(position)
+        if context.section(name) not in intent.loans and not position.is_repaid
     }
 
 
@@ -124,9 +125,12 @@ def _need(status: AccountStatus, loan: LoanFacts, facts: OwnerFacts) -> AccountN
 
 
 def by_account(
-    statuses: Sequence[AccountStatus], advice: Mapping[str, OrderAdvice], new: Loans
+    intent: Intent, statuses: Sequence[AccountStatus], advice: Mapping[str, OrderAdvice], new: Loans
 ) -> dict[bytes, OrderAdvice]:
-    """Return the advice by account key. A repaid loan is degraded while another is unguarded."""
+    """Return the advice by account key. A repaid loan is degraded while another is unguarded.
+
+    A suspended stop loss is reported without a review, so that it depends on no request.
+    """
     found = {}
     for status in statuses:
         account = status.account
@@ -136,6 +140,11 @@ def by_account(
             found[account.key] = OrderAdvice(unguarded_text(position), remedy, degrades=True)
         elif account.venue in advice:
             found[account.key] = advice[account.venue]
+        stop, loan = intent.of(account.venue).suspended_stop, position_of(status)
+        if stop and loan and not loan.is_repaid:
+            found[account.key] = advise_on_suspension(loan, account.venue, stop)
+        elif stop and (other := found.get(account.key)) and other.cause:
+            found[account.key] = replace(other, cause=f"{other.cause}; {stop.suspension_text}")
     return found
 
 
@@ -144,18 +153,20 @@ async def review_once(
 ) -> None:
     """Give a command's guard the advice of a running one, where that can change a report."""
     owners = {account.owner for account in accounts}
-    for owner in sorted(owners) if context.settings.guard.search_loans else ():
+    for owner in sorted(owners):
         statuses = [one for one in guard.statuses() if one.account.owner == owner]
-        if not any(map(_may_differ, statuses)):
+        intent = stored_intent(guard.store, owner)
+        guard.advice.update(by_account(intent, statuses, {}, {}))
+        if not (context.settings.guard.search_loans and any(map(_may_differ, statuses))):
             continue
         new: Loans = {}
         if any(map(is_repaid, statuses)):
             found = await find_loans(context.session, context.settings.venues, [owner])
-            new = unguarded(context, stored_intent(guard.store, owner), found.of(owner))
+            new = unguarded(context, intent, found.of(owner))
         advice: Mapping[str, OrderAdvice] = {}
         with suppress(FlowkeeperError):  # the accounts' own states name a chain that fails
             advice = await review_orders(context, statuses, new)
-        guard.advice.update(by_account(statuses, advice, new))
+        guard.advice.update(by_account(intent, statuses, advice, new))
 
 
 def _may_differ(status: AccountStatus) -> bool:

@@ -33,7 +33,7 @@ from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, Rescue, Res
 from keeper.guard.setup.adoption import adopted, from_options
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.drafts import draft_file, read_draft
-from keeper.guard.setup.facts import LoanFacts, OrderFacts, OwnerFacts, has_ended, is_sale
+from keeper.guard.setup.facts import LoanFacts, OrderFacts, OwnerFacts, is_sale
 from keeper.guard.setup.intent import Intent
 from keeper.guard.setup.routes import routes_to_chain, routes_to_exchange, takes_deposit_orders
 from keeper.guard.store import UNCANCELLED, GuardStore
@@ -98,7 +98,7 @@ async def find_accounts(guard: GuardContext, owner: bytes) -> list[GuardedAccoun
             accounts.append(stored.pop(venue))
         elif intent.of(venue).excluded:
             guard.session.report(f"note: a loan is excluded; --venue {venue} guards it again")
-        elif not has_ended(position):
+        elif not position.is_repaid:
             accounts.append(new_account(intent, guard.propose_venue(name), position))
     for venue, account in stored.items():
         with suppress(ConfigError):  # it is at an exchange, or its section was removed

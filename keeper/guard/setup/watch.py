@@ -31,9 +31,9 @@ from keeper.guard.protection import ProtectionState
 from keeper.guard.service import Guard
 from keeper.guard.setup import review
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.setup.facts import has_ended, is_stop_loss
+from keeper.guard.setup.facts import is_stop_loss
 from keeper.guard.setup.intent import Intent
-from keeper.guard.setup.records import retire_stop_loss
+from keeper.guard.setup.loan_ends import suspend_stop_loss
 from keeper.guard.setup.search import Chains, stored_intent
 from keeper.guard.status import AccountStatus, OrderAdvice
 from keeper.guard.store import GuardStore
@@ -49,8 +49,6 @@ CALM_S = 12 * 3_600.0
 """The time between two readings of a protected address's funds. Otherwise it is `SEARCH_S`."""
 UNSTEADY = Backoff(1, 600)
 """For readings that only a status causes, so that one which flaps stays cheap."""
-CONFIRM_S = 10.0
-"""A stop loss is retired once all readings of this time have shown its loan as repaid."""
 TOLERATED_S = 120.0
 """A search that fails for less than this still finds a new loan within the hour."""
 _BUSY = (ProtectionState.RESCUING, ProtectionState.OVERDUE, ProtectionState.UNKNOWN)
@@ -155,24 +153,29 @@ class IntentWatch:
         return statuses
 
     async def _follow(self) -> None:
-        """Pass on the advice, and retire the stop losses of repaid loans. It makes no request."""
+        """Pass on the advice, and suspend the stop losses of ended loans. It makes no request."""
         self._load()
-        self._latest, repaid, due = self._statuses(), {}, []
+        self._latest, repaid, loans = self._statuses(), {}, self._guard.continuity
         self._guard.advice.clear()
         for owner, statuses in self._latest.items():
             address = self._addresses[owner]
             self._guard.advice |= review.by_account(
-                statuses, address.advice or {}, address.new or {}
+                address.intent, statuses, address.advice or {}, address.new or {}
             )
             for status in filter(review.is_repaid, statuses):
                 key = status.account.key
-                since = repaid[key] = self._repaid_at.get(key, CLOCK.now())
-                if key in self._with_stop and self._guard.read_at(key) >= since + CONFIRM_S:
-                    due.append(status.account)
+                repaid[key] = self._repaid_at.get(key, CLOCK.now())
         if repaid != self._repaid_at:
             self._repaid_at, self._acted_at = repaid, CLOCK.now()
-        for account in due:
-            await trio.to_thread.run_sync(retire_stop_loss, self._guard.store, account)
+        ended = [account for account in self._guard.accounts if loans.ended(account.key)]
+        for account in ended:
+            if account.key not in self._with_stop and account.key not in repaid:
+                loans.forget(account.key)
+        if not loans.is_saved:
+            await trio.to_thread.run_sync(loans.save)
+        for account in ended:
+            if account.key in self._with_stop and loans.ended(account.key):
+                await suspend_stop_loss(self._guard, account)
 
     async def _search(self) -> None:
         # An exchange account's address may be only a name.
@@ -219,7 +222,7 @@ class IntentWatch:
                 read = partial(self._cache.read_again, now_s=CLOCK.unix_s())
                 loans = {name: await read(name, loan) for name, loan in before.items()}
                 if address.new is before:
-                    address.new = {name: one for name, one in loans.items() if not has_ended(one)}
+                    address.new = {name: one for name, one in loans.items() if not one.is_repaid}
 
     async def _review_all(self) -> None:
         for owner in list(self._latest):
@@ -322,7 +325,7 @@ def _unguarded_conditions(
 def _order_conditions(address: _Address, statuses: Sequence[AccountStatus]) -> Iterator[Condition]:
     """Yield the differences that no other alert of an account names."""
     subject = short(address.intent.owner)
-    found = review.by_account(statuses, address.advice or {}, address.new or {})
+    found = review.by_account(address.intent, statuses, address.advice or {}, address.new or {})
     for status in statuses:
         advice, venue = found.get(status.account.key, OrderAdvice()), status.account.venue
         is_alone = status.protection.state is ProtectionState.PROTECTED and not advice.degrades

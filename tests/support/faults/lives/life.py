@@ -23,6 +23,8 @@ from tests.support.faults.lives.checker import (
     require,
 )
 from tests.support.faults.lives.market import (
+    AAVE,
+    MORPHO,
     PLACES,
     REMOTE,
     THRESHOLDS,
@@ -173,6 +175,8 @@ class Life:
         self._checker.may_sell |= "--sell" in command
         if "--stop-loss none" in command:
             self._checker.stops.clear()
+        elif renewed := re.search(r"--venue (\S+) --stop-loss ([\d.]+)", command):
+            self._checker.stops[MORPHO if "/0x" in renewed[1] else AAVE] = float(renewed[2])
         await self._run(command)
         return wait_s
 

@@ -45,6 +45,23 @@ def test_the_advice_for_a_grown_loan_leaves_nothing_to_advise(chosen, funds, adv
     assert options(owner) is None
 
 
+@pytest.mark.parametrize(
+    ("debts", "advised", "price"),
+    [({"USDC": 9_000}, "1650", 1_650), ({"USDC": 15_000}, "none", 0), ({"USDT": 9_000}, "none", 0)],
+)
+def test_a_later_loan_is_degraded_until_its_stop_loss_is_renewed_or_dropped(debts, advised, price):
+    owner = signed(RICH, funds=("auto",), stop_loss=Decimal(1_650))
+    owner.borrow(20_000)
+    owner.sign()
+    owner.borrow(20_000, **debts)
+    advice = advise(owner.facts, owner.loans["base"], AccountNeed("base"))
+    assert advice.degrades
+    assert "at 1,650 is suspended" in advice.cause
+    assert options(owner) == f"--stop-loss {advised} "
+    assert len(owner.sign(stop_loss=Decimal(price)).orders) == 1 + bool(price)
+    assert options(owner) is None
+
+
 def test_funds_whose_order_fails_are_replaced_only_if_there_are_others():
     owner = signed(in_vault(90_000))
     assert options(owner, [(BASE, VAULT)]) is None

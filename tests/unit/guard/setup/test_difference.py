@@ -134,7 +134,7 @@ def test_an_expiring_sale_is_renewed_with_its_terms():
     assert len(owner.sign(sell="none").ending) == 1
 
 
-def test_a_stop_loss_grows_and_ends_with_its_loan():
+def test_a_stop_loss_grows_and_is_suspended_with_its_loan():
     owner = signed(stop_loss=STOP)
     owner.borrow(80_000, USDC=48_000)
     (stop,) = owner.sign().orders
@@ -146,6 +146,17 @@ def test_a_stop_loss_grows_and_ends_with_its_loan():
     assert len(owner.sign().ending) == 1
     owner.borrow(80_000, USDC=48_000)
     assert not owner.plan().orders
+    assert [one.text for one in owner.plan().differences] == [
+        "the stop loss for WETH at 1,650 is suspended, because its loan was repaid"
+    ]
+
+
+def test_an_end_that_is_in_doubt_changes_nothing():
+    owner = signed(held("USDC", 9_000), funds=("auto",), stop_loss=STOP)
+    owner.borrow(20_000)
+    owner.change(is_in_doubt=True)
+    step = owner.plan()
+    assert (step.ending, step.differences, step.intent) == ([], [], owner.intent)
 
 
 def test_orders_without_an_intent_are_kept_and_renewed_alike():
