@@ -149,6 +149,29 @@ async def test_a_stop_loss_serves_only_its_own_loan(anvil_binary, tmp_path, monk
         assert "WETH at 1,650 is suspended" in output
 
 
+async def test_an_order_stays_until_a_swap_reaches_the_largest_debt(
+    anvil_binary, tmp_path, monkeypatch
+):
+    async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
+        owner, usdc, home = (
+            stage.harnesses[BASE].accounts[OWNER],
+            stage.usdc[BASE],
+            tmp_path / "home",
+        )
+        add = "guard", "add", owner, f"--key={tmp_path / 'key'}"
+        await stage.aave.borrow(owner, stage.weth, 100 * ETHER, usdc, 3_000 * USD)
+        await keeper(*add, "--funds=USDC")
+        working = stored(home)
+        await stage.aave.pool.tx(
+            "borrow", stage.weth.address, 10 * ETHER, 2, 0, owner, sender=owner
+        )
+        await keeper(*add)
+        assert [order.token for order in stored(home)] == [working[0].token]
+        await add_swap_pool(stage)
+        await keeper(*add)
+        assert [order.token for order in stored(home)] == [stage.weth.raw]
+
+
 async def test_a_loan_in_a_safe_uses_its_owners_funds(anvil_binary, tmp_path, monkeypatch):
     async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
         harness, usdc, home = stage.harnesses[BASE], stage.usdc[BASE], tmp_path / "home"

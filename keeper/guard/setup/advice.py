@@ -137,7 +137,11 @@ def _for_shortage(
     needed = one_rescue(planner)
     for edit in _edits(facts, loan, need):
         with suppress(ConfigError):
-            plans.append((edit, edit.plan(facts, [venue])))
+            plan = edit.plan(facts, [venue])
+            if edit.funds and (lost := _lost_for_swaps(plan, loan, need)):
+                edit = replace(edit, funds=(*edit.funds, *lost))
+                plan = edit.plan(facts, [venue])
+            plans.append((edit, plan))
 
     def worth(plan: OrderPlan) -> tuple[int, bool]:
         own = [one for one in plan.kept if one.account.venue == venue]
@@ -167,6 +171,25 @@ def _for_shortage(
         return f"{text}, and then run:", edit
     sale = replace(edit, sell=position.collaterals[0].symbol, terms={})
     return f"{text} and leave out --sell, or allow a sale as the last resort:", sale
+
+
+def _lost_for_swaps(plan: OrderPlan, loan: LoanFacts, need: AccountNeed) -> list[str]:
+    """Return the working funds that a plan gives up for a swap, which may have no route."""
+    new = [one for one in plan.orders if one.account.key == loan.account.key]
+    if not any(isinstance(one.order, ProtectionOrder) and one.order.swaps for one in new):
+        return []
+    planner, used = planner_of(plan.intent, plan.facts, loan), [one.funds for one in new]
+    terms = [one.order.terms for one in loan.signed if not is_sale(one.order)]
+    earlier = dict.fromkeys(planner.balance(t.chain, t.funds.approved_token) for t in terms)
+    return [
+        f"{one.chain}:0x{one.token.hex()}"
+        for one in earlier
+        if one
+        and one.value >= USD
+        and one not in used
+        and not planner.obstacle(one)
+        and (one.chain, one.token) not in need.failing
+    ]
 
 
 def _is_late_stop(sale: PlannedOrder, position: Position) -> bool:

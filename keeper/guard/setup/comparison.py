@@ -319,11 +319,12 @@ def _sale_flaw(signed: OrderFacts, wanted: PlannedOrder, planner: OrderPlanner, 
     order, position = signed.order, planner.position
     assert isinstance(order, ProtectionOrder)
     assert position is not None
+    assert wanted.token is not None
     debt = find_token(position.debts, order.token)
     if lapse := _lapse(signed, planner):
         return lapse
-    if debt is None or 2 * debt.value < position.debts[0].value:
-        return f"does not repay {position.debts[0].symbol}"
+    if debt is None or 2 * debt.value < wanted.token.value:
+        return f"does not repay {wanted.token.symbol}"
     if _is_below(signed.total_left, needed):
         return f"covers only {token_text(wanted.funds.asset, signed.total_left)}"
     if _is_below(order.below_ppm, position.rule.unwind_below_ppm):

@@ -161,7 +161,7 @@ def planner_of(intent: Intent, facts: OwnerFacts, loan: LoanFacts) -> OrderPlann
         loan.loan, facts.found, facts.signer, loan.routes, facts.epochs,
         # The time is the orders' salt. Loans with an identical bridge order would share its limit.
         facts.now_s + facts.loans.index(loan) * (chosen.daily_limit == FOLLOWS_LOAN),
-        debt * PPM // (sum(debts.values()) + facts.other_debt) if debt else PPM,
+        debt * PPM // (sum(debts.values()) + facts.other_debt) if debt else PPM, loan.kept_debts,
     )  # fmt: skip
     return planner.with_limit(chosen.daily_limit or loan.account.settings.daily_limit)
 

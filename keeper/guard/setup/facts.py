@@ -1,7 +1,7 @@
 """Define the facts from which orders are planned."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from keeper.common.units import ChainId
 from keeper.guard.discovery.funds import FoundFunds
@@ -61,6 +61,8 @@ class LoanFacts:
         retired: its orders that the keeper no longer uses, and that are still valid on chain.
         spent: the µUSD that count against its daily limit.
         is_in_doubt: its loan seems to have ended, and no block confirms that. Its orders stay.
+        kept_debts: by asset, the smaller debt that its order goes on repaying, because no swap
+            route to the largest debt is known.
     """
 
     account: GuardedAccount
@@ -71,6 +73,7 @@ class LoanFacts:
     retired: Sequence[Order] = ()
     spent: int = 0
     is_in_doubt: bool = False
+    kept_debts: Mapping[bytes, bytes] = field(default_factory=dict)
 
     @property
     def is_repaid(self) -> bool:

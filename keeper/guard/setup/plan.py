@@ -119,6 +119,7 @@ class OrderPlanner:
         epochs: the payer's epoch on each chain that answered.
         now_s: unix seconds.
         share_ppm: the account's share of the funds, which the payer's loans divide by their debt.
+        kept_debts: see `LoanFacts`.
     """
 
     account: GuardedAccount
@@ -131,6 +132,7 @@ class OrderPlanner:
     epochs: Mapping[ChainId, int]
     now_s: int
     share_ppm: int = PPM
+    kept_debts: Mapping[bytes, bytes] = field(default_factory=dict)
 
     def with_limit(self, daily_limit: int) -> "OrderPlanner":
         """Return the planner for another daily limit."""
@@ -184,14 +186,21 @@ class OrderPlanner:
         """Return the payer's balance of a token, if it was read."""
         return next((f for f in self.found.funds if (f.chain, f.token) == (chain, token)), None)
 
+    def _debt_for(self, asset: bytes) -> TokenPosition:
+        """Return the debt for which an asset is swapped or sold."""
+        assert self.position is not None
+        debts = self.position.debts
+        return find_token(debts, self.kept_debts.get(asset, b"")) or debts[0]
+
     def _use(
         self, funds: OwnerFunds, *, sells: bool = False
     ) -> tuple[OrderAction, TokenPosition, bytes] | None:
         """Return what funds on the loan's chain do, to which token, and the pool that prices it."""
         assert self.position is not None
         assert self.loan is not None
-        debt, same = self.position.debts[0], find_token(self.position.debts, funds.asset.token)
-        if same and self._is_large(same):
+        debt = self._debt_for(funds.asset.token)
+        same = find_token(self.position.debts, funds.asset.token)
+        if same and (same is debt or self._is_large(same)):
             return OrderAction.REPAY, same, ZERO
         if not sells and (collateral := find_token(self.position.collaterals, funds.asset.token)):
             return OrderAction.SUPPLY, collateral, ZERO
@@ -382,7 +391,8 @@ class OrderPlanner:
         sold = next((c for c in position.collaterals if name in ("", c.symbol.lower())), None)
         if sold is None:
             return None
-        debt, is_aave = position.debts[0], not loan.is_morpho
+        debt = position.debts[0] if options.stop_loss else self._debt_for(sold.token)
+        is_aave = not loan.is_morpho
         deposit = (loan.venue, sold.token)
         share = next(
             (f.token for f in self.found.funds if (f.pool, f.asset.token) == deposit), ZERO

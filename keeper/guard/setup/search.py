@@ -36,6 +36,7 @@ from keeper.guard.setup.drafts import draft_file, read_draft
 from keeper.guard.setup.facts import LoanFacts, OrderFacts, OwnerFacts, is_sale
 from keeper.guard.setup.intent import Intent
 from keeper.guard.setup.routes import routes_to_chain, routes_to_exchange, takes_deposit_orders
+from keeper.guard.setup.swap_routes import kept_debts
 from keeper.guard.store import UNCANCELLED, GuardStore
 
 Chains = Mapping[ChainId, EvmChain]
@@ -187,7 +188,7 @@ async def read_facts(
             cause = found.failures[known.chain_name(loan.position.chain)]
             raise UnreachableError(f"{chain_name(loan.position.chain)} cannot be read: {cause}")
         own = [rescue for rescue in rescues if rescue.account == loan.account.key]
-        loans[index] = replace(
+        loan = replace(
             loan,
             signed=[states[one.order] for one in signed[loan.account]],
             retired=[
@@ -197,6 +198,7 @@ async def read_facts(
             ],
             spent=_spent(own, now_s),
         )
+        loans[index] = replace(loan, kept_debts=await kept_debts(guard, loan, found))
     other_debt = await _debt_of(guard, others)
     facts = OwnerFacts(intent, signer, guard.address, loans, found, epochs, now_s, other_debt)
     return replace(facts, intent=adopted(facts, sale_options, drafted))

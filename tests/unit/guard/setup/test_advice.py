@@ -5,6 +5,7 @@ from decimal import Decimal
 import pytest
 
 from keeper.guard.setup.advice import AccountNeed, advise
+from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_difference import signed
 from tests.unit.guard.setup.test_plan import BASE, OWNER, USD, VAULT, held, in_vault
 
@@ -60,6 +61,23 @@ def test_a_later_loan_is_degraded_until_its_stop_loss_is_renewed_or_dropped(debt
     assert options(owner) == f"--stop-loss {advised} "
     assert len(owner.sign(stop_loss=Decimal(price)).orders) == 1 + bool(price)
     assert options(owner) is None
+
+
+@pytest.mark.parametrize("chosen", [{}, {"sell": "WETH"}])
+def test_an_order_is_not_replaced_by_one_without_a_swap_route(chosen):
+    owner = Owner(RICH, held("WBTC", 0))
+    (working,) = owner.sign(**chosen).orders
+    owner.borrow(20_000, WBTC=11_000, USDC=1_000)
+    assert [order for _, order in owner.plan().ending] == [working.order]
+    owner.change(kept_debts={working.funds.asset.token: working.order.token})
+    assert not owner.plan().differences
+
+
+def test_funds_that_need_a_swap_are_advised_beside_the_working_ones():
+    owner = signed(held("USDC", 9_000), funds=("USDC",))
+    owner.borrow(350_000, USDC=220_000)
+    owner.funds = held("USDC", 900), held("WBTC", 500_000)
+    assert options(owner) == f"--funds auto --funds {BASE}:0x{RICH.token.hex()} "
 
 
 def test_funds_whose_order_fails_are_replaced_only_if_there_are_others():
