@@ -2,15 +2,18 @@
 
 import shlex
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import pytest
 import trio
 
 from keeper.common.condition import State
+from keeper.common.schedule import Backoff
 from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.uniswap import deploy_uniswap
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.facts import is_stop_loss
+from keeper.guard.setup.search import read_facts
 from keeper.guard.setup.watch import IntentWatch
 from keeper.node.dashboard.guard_alerts import AccountConditions
 from keeper.transactions.session import open_session
@@ -170,6 +173,28 @@ async def test_an_order_stays_until_a_swap_reaches_the_largest_debt(
         await add_swap_pool(stage)
         await keeper(*add)
         assert [order.token for order in stored(home)] == [stage.weth.raw]
+
+
+@pytest.mark.long
+async def test_a_difference_from_one_wrong_reading_ends_soon(anvil_binary, tmp_path, monkeypatch):
+    monkeypatch.setattr("keeper.guard.background.TICK_S", 0.2)
+    monkeypatch.setattr("keeper.guard.setup.watch.DIFFERING", Backoff(3, 60))
+    readings = []
+
+    async def first_without_allowances(*arguments, **options):
+        readings.append(facts := await read_facts(*arguments, **options))
+        (loan,) = facts.loans
+        signed = [replace(one, allowance=0) for one in loan.signed]
+        return facts if readings[1:] else replace(facts, loans=[replace(loan, signed=signed)])
+
+    async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
+        owner = stage.harnesses[BASE].accounts[OWNER]
+        await stage.aave.borrow(owner, stage.weth, 10 * ETHER, stage.usdc[BASE], 11_000 * USD)
+        await keeper("guard", "add", owner, f"--key={tmp_path / 'key'}")
+        monkeypatch.setattr("keeper.guard.setup.review.read_facts", first_without_allowances)
+        async with watching(stage, tmp_path / "home") as alerts:
+            await alerts("orders", saying="lacks its allowance")
+            await alerts()
 
 
 async def test_a_loan_in_a_safe_uses_its_owners_funds(anvil_binary, tmp_path, monkeypatch):

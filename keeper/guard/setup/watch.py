@@ -5,6 +5,7 @@ a change and at long intervals, and other loans are searched hourly and after a 
 """
 
 import math
+import re
 import shlex
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -49,6 +50,8 @@ CALM_S = 12 * 3_600.0
 """The time between two readings of a protected address's funds. Otherwise it is `SEARCH_S`."""
 UNSTEADY = Backoff(1, 600)
 """For readings that only a status causes, so that one which flaps stays cheap."""
+DIFFERING = Backoff(15, SEARCH_S)
+"""For readings that repeat one which showed a difference, because its answers may have been old."""
 TOLERATED_S = 120.0
 """A search that fails for less than this still finds a new loan within the hour."""
 _BUSY = (ProtectionState.RESCUING, ProtectionState.OVERDUE, ProtectionState.UNKNOWN)
@@ -81,6 +84,7 @@ class _Address:
         advice: by `--venue`, from the last review; None if `stored` has changed since.
         seen, reviewed: its loans and its statuses at the last tick, and at the last review.
         reviews, unsteady: the reviews, and how many in a row only a status has caused.
+        differences: fails at each review that shows differences, with these as its cause.
     """
 
     intent: Intent
@@ -92,6 +96,7 @@ class _Address:
     reviewed: tuple[object, object] = (None, None)
     reviews: Schedule = field(default_factory=lambda: Schedule(BACKGROUND))
     unsteady: int = 0
+    differences: Schedule = field(default_factory=lambda: Schedule(DIFFERING))
 
 
 class IntentWatch:
@@ -230,7 +235,7 @@ class IntentWatch:
             if address and statuses and _start_review(address, statuses):
                 stored, seen = address.stored, address.seen
                 if not address.has_orders:
-                    address.advice, address.reviewed = {}, seen
+                    _take_review(address, {}, seen)
                     continue
                 try:
                     advice = await review.review_orders(
@@ -241,7 +246,7 @@ class IntentWatch:
                     continue
                 address.reviews.succeed()
                 if address.stored is stored:
-                    address.advice, address.reviewed = advice, seen
+                    _take_review(address, advice, seen)
 
     def conditions(self) -> Iterator[Condition]:
         """Report the unguarded loans, the differences of protected accounts, and failed reads."""
@@ -261,6 +266,17 @@ class IntentWatch:
                 yield from _order_conditions(address, statuses)
 
 
+def _take_review(
+    address: _Address, advice: Mapping[str, OrderAdvice], seen: tuple[object, object]
+) -> None:
+    """Record a review. Differences other than the last ones, apart from amounts, are new."""
+    address.advice, address.reviewed = advice, seen
+    causes = re.sub(r"[\d,.]", "", "".join(one.cause for one in advice.values()))
+    if causes != address.differences.failure:
+        address.differences.succeed()
+    address.differences.finish(causes)
+
+
 def _start_review(address: _Address, statuses: Sequence[AccountStatus]) -> bool:
     """Return whether an address's funds must be read now, and record that."""
     loans = [*filter(None, map(review.position_of, statuses)), *(address.new or {}).values()]
@@ -278,6 +294,8 @@ def _start_review(address: _Address, statuses: Sequence[AccountStatus]) -> bool:
     elif address.seen != address.reviewed:
         unsteady = 0 if reviews.idle_s > 2 * UNSTEADY.max_s else address.unsteady + 1
         every_s = UNSTEADY.pause_s(unsteady)
+    if address.differences.failure:
+        every_s = min(every_s, address.differences.retry_s)
     if is_due := reviews.start_if_due(every_s):
         address.unsteady = unsteady
     return is_due
