@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from keeper.guard.account_record import AccountRecord
 from keeper.guard.formatting import ratio
 from keeper.guard.planner import Action, describe
-from keeper.guard.position import adds_collateral
+from keeper.guard.position import Position, adds_collateral
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.guard.status import AccountStatus
 
@@ -51,4 +51,5 @@ def draft_of(status: AccountStatus, action: Action, now_s: int) -> Rescue:
         partial=action.partial, order=source.order, adds_collateral=adds_collateral(source),
         approval=approval if source.reserve and not source.order else b"",
         price=action.price, limit=action.limit, fair=action.fair,
+        debt=state.debt if isinstance(state, Position) else 0,
     )  # fmt: skip

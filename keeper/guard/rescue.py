@@ -133,6 +133,7 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
             the worst price that it accepts, and the average price that it got; 0 if unknown.
         fair: the price from which such an order's cost is measured, by the group's other legs.
         units: of `token`, which it takes from the keeper's account; 0 if they equal its µUSD.
+        debt: of its loan when it was decided; 0 if unknown. A sale can raise more than that.
     """
 
     id: bytes
@@ -179,6 +180,13 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
     fill_price: Decimal = Decimal(0)
     fair: Decimal = Decimal(0)
     units: int = 0
+    debt: int = 0
+
+    @property
+    def applied(self) -> int:
+        """Its amount, without the proceeds of a sale that go to the owner."""
+        is_sale = self.method is RescueMethod.UNWIND and self.debt
+        return min(self.amount, self.debt) if is_sale else self.amount
 
     @property
     def chain(self) -> ChainId:

@@ -93,6 +93,7 @@ def percent_option(
     maximum: int | None = None,
     scale: int = PPM,
     needs_sign: bool = False,
+    show_default: bool = True,
 ) -> Any:
     """Return an option whose value is a whole number of parts, of which `scale` are 100 %.
 
@@ -108,7 +109,8 @@ def percent_option(
         return number
 
     example = f"a percentage such as 0.5%, or a whole number of parts in {scale:,}"
-    return _option(names, help_text, PERCENT, _number(read, example, minimum, maximum, whole=True))
+    parse = _number(read, example, minimum, maximum, whole=True)
+    return _option(names, help_text, PERCENT, parse, show_default=show_default)
 
 
 def amount_option(
@@ -118,6 +120,7 @@ def amount_option(
     maximum: float | None = None,
     whole: bool = True,
     dollars: bool = True,
+    show_default: bool = True,
 ) -> Any:
     """Return an option whose value is an amount: an int, or else a float."""
 
@@ -127,11 +130,21 @@ def amount_option(
         return parse_number(text.removeprefix("$") if dollars else text)
 
     example = "a whole amount such as 250,000" if whole else "an amount such as 1,250.5"
-    return _option(names, help_text, AMOUNT, _number(read, example, minimum, maximum, whole))
+    parse = _number(read, example, minimum, maximum, whole)
+    return _option(names, help_text, AMOUNT, parse, show_default=show_default)
 
 
-def _option(names: tuple[str, ...], help_text: str, kind: str, parse: Callable[[Any], Any]) -> Any:
-    return typer.Option(*names, help=help_text, metavar=kind, parser=parse)
+def _option(
+    names: tuple[str, ...],
+    help_text: str,
+    kind: str,
+    parse: Callable[[Any], Any],
+    *,
+    show_default: bool = True,
+) -> Any:
+    return typer.Option(
+        *names, help=help_text, metavar=kind, parser=parse, show_default=show_default
+    )
 
 
 def _number(

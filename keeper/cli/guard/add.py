@@ -22,7 +22,6 @@ from keeper.cli.guard.options import (
     DEFAULT_FLOOR,
     DEFAULT_TARGET,
     Address,
-    DailyLimit,
     Floor,
     Target,
 )
@@ -68,7 +67,16 @@ async def add(
         list[str] | None,
         typer.Option("--from", help="CHAIN:ASSET that may be bridged; repeat it. Default: all."),
     ] = None,
-    daily_limit: DailyLimit = DEFAULT_DAILY_LIMIT,
+    daily_limit: Annotated[
+        str,
+        typer.Option(
+            "--max",
+            metavar=AMOUNT,
+            help="Dollars that rescues may use within 24 hours, or `auto` for a limit that follows"
+            " the loan. Default: auto with orders or without --venue, and otherwise 10,000.",
+            show_default=False,
+        ),
+    ] = DEFAULT_DAILY_LIMIT,
     browser: Browser = False,
     key: KeyFile = None,
     signatures: Annotated[
@@ -121,6 +129,7 @@ async def add(
             "Dollars that an order may use until it expires, and that the wallet approves."
             " Default: three times --max, or all of a collateral that is sold.",
             maximum=10**10,
+            show_default=False,
         ),
     ] = 0,
     days: Annotated[
@@ -136,6 +145,7 @@ async def add(
             " liquidation penalty for a collateral that only your keepers may sell.",
             minimum=500,
             maximum=10**5,
+            show_default=False,
         ),
     ] = 10_000,
     executors: Annotated[

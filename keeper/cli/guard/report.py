@@ -31,7 +31,13 @@ from keeper.guard.planner import (
     needed_limit,
 )
 from keeper.guard.port import AccountState, FundingSource
-from keeper.guard.protection import coverage_text, move_text, rising_token, while_stopped
+from keeper.guard.protection import (
+    ProtectionState,
+    coverage_text,
+    move_text,
+    rising_token,
+    while_stopped,
+)
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext, read_status
@@ -228,7 +234,9 @@ def _todo_steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[s
     remedies = [gas_remedy(need, address) for need in status.gas if need.is_short]
     if status.advice and status.advice.remedy:
         remedies.append(status.advice.remedy)
-    elif status.protection.shortage in (Shortage.FUNDS, Shortage.LIMIT):
+    elif status.protection.shortage in (Shortage.FUNDS, Shortage.LIMIT) and not (
+        status.orders and status.advice and status.protection.state is ProtectionState.PROTECTED
+    ):
         remedies.append(remedy_of(status, address, live=True))
     if not guard.live:
         remedies.append(remedy_of(status, address, live=False))

@@ -178,7 +178,8 @@ class GuardDashboard:
                 RescueMethod.UNWIND: "by selling collateral",
             }
             done = "added as collateral" if rescue.adds_collateral else "repaid"
-            text = f"{name} was rescued: {amount} {done} {method_text.get(rescue.method, '')}"
+            applied = truncated_dollars(rescue.applied)
+            text = f"{name} was rescued: {applied} {done} {method_text.get(rescue.method, '')}"
             text = text.rstrip()
             if rescue.venue:
                 done = (
@@ -307,7 +308,7 @@ class GuardDashboard:
                 kind = total_kind(rescue)
                 row = rows.setdefault(kind, RescueTotalRow(kind, TOTAL_LABELS[kind], 0, 0, 0))
                 row.times += 1
-                row.uusd += rescue.amount
+                row.uusd += rescue.applied
                 row.cost_uusd += rescue.cost
         return [row.json() for row in rows.values()]
 

@@ -66,3 +66,10 @@ def test_addresses_need_no_password_unless_they_or_the_key_have_changed(tmp_path
     (tmp_path / "other/keys/operator.key").replace(settings.keys / "operator.key")
     with pytest.raises(ConfigError, match="no password"):
         account_addresses(settings)
+
+
+def test_the_help_of_add_states_only_defaults_that_apply():
+    shown = CliRunner().invoke(app, ["guard", "add", "--help"], env={"COLUMNS": "400"}).output
+    assert "[default: 10000]" not in shown
+    assert "[default: 0]" not in shown
+    assert "limit that follows the loan" in shown

@@ -1,11 +1,17 @@
 """The guard's reports name each quantity, its assumption, and each chain that lacks gas."""
 
+from dataclasses import replace
+from unittest.mock import MagicMock
+
 import pytest
 import trio
 
 from keeper.cli.guard.report import covered_text, explanation, time_to_liquidation_text
 from keeper.guard.formatting import USD
 from keeper.guard.loans.trigger import VOLATILE_RULE
+from keeper.guard.planner import Shortage
+from keeper.guard.protection import ProtectionState
+from keeper.guard.status import OrderAdvice
 from tests.support.guard_memory_chains import AWAY, HOME, GuardEnv
 from tests.unit.guard.planner.test_plan import HERE, decide, loan
 
@@ -70,3 +76,15 @@ def test_the_coverage_says_why_the_guard_adds_nothing():
         "a fall of 28 % by the position alone; the guard has no usable funds;"
         " selling part of the position is not counted"
     )
+
+
+@pytest.mark.parametrize("state", [ProtectionState.PROTECTED, ProtectionState.DEGRADED])
+async def test_a_loan_that_a_sale_protects_has_no_cause_to_remove(autojump_clock, state):
+    async with GuardEnv().run() as env:
+        await trio.sleep(10)
+        (status,) = env.guard.statuses()
+        protection = replace(status.protection, state=state, shortage=Shortage.FUNDS)
+        order = MagicMock(limit_left=0, until=0, unusable="", warning="", condition="")
+        status = replace(status, protection=protection, orders=(order,), advice=OrderAdvice())
+        rows = explanation(env.guard, status, running=True)
+    assert ("No new order would help" in str(rows)) is (state is ProtectionState.DEGRADED)
