@@ -383,8 +383,11 @@ class GuardedVenue(Protocol):
         """
         ...
 
-    async def prepare(self, drafts: Sequence[Rescue]) -> list[Rescue | str]:
-        """Check each draft's whole path, and return it with its steps or the reason against it."""
+    async def prepare(self, drafts: Sequence[Rescue]) -> Sequence[Rescue | str | None]:
+        """Check each draft's whole path, and return it with its steps or the reason against it.
+
+        None defers a draft: it leaves no record, and the next round plans it again.
+        """
         ...
 
     async def rehearse(self, draft: Rescue) -> str:

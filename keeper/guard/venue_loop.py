@@ -223,6 +223,7 @@ class VenueLoop:
         return [
             draft.ended(RescueState.FAILED, now_s, result) if isinstance(result, str) else result
             for draft, result in zip(drafts, await self.venue.prepare(drafts), strict=True)
+            if result is not None
         ]
 
     def _execute(self, rescue: Rescue, nursery: trio.Nursery) -> None:

@@ -442,7 +442,19 @@ async def test_two_keepers_bridge_once_to_the_owner_over_across(anvil_binary):
             local, bridged = stale.planned.sources[-2:]
             assert local.repays == bridged.repays == env.usdc.raw
             assert set(local.shared_limits) < set(bridged.shared_limits)
+
+            # A second transfer waits for the keeper's own, and that is no lost race.
+            (source,) = (one for one in first.venues.sources() if one.owns(winner))
+            venue, planned = first.venues.for_account(stale.account), first.statuses()[0]
+            draft = draft_of(planned, planned.decision.actions[0], 0)
+            smaller, larger = await venue.prepare([draft.changed(amount=100 * USD), draft])
+            assert (smaller, larger.number) == (None, winner.number)
+            sending = {winner.id: RescueProgress(winner, Phase.SENDING)}
+            source.follow(sending, LendingReading(it.chain))
+            assert await venue.prepare([draft]) == [None]
             await it.send(winner.sends[0], it.keeper, there)
+            assert (await prepared(first, planned)).number == winner.number + 1
+
             with pytest.raises(LocalError):
                 await it.send(loser.sends[0], it.keeper, there)
             assert (await prepared(second, stale)).state is RescueState.SUPERSEDED
@@ -459,7 +471,6 @@ async def test_two_keepers_bridge_once_to_the_owner_over_across(anvil_binary):
                 loser.id: RescueProgress(loser, Phase.REVERTED),
             }
             loans = {status.account.key: GuardedLoan(status.account, None, status.planned.state)}
-            (source,) = (one for one in first.venues.sources() if one.owns(winner))
             source.follow(progress, LendingReading(it.chain, loans=loans))
             assert progress.keys() == {winner.id, loser.id}, "its own transfer counts once"
             expired = loser.changed(began_s=winner.began_s - 60)

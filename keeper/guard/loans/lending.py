@@ -39,6 +39,7 @@ from keeper.guard.sources.port import (
     GuardedLoan,
     LendingReading,
     LoanSource,
+    Prepared,
     SourceOffer,
     SourceServices,
     simulated_gas,
@@ -341,7 +342,7 @@ class LendingChain:
         (source,) = (one for one in self._services.sources() if one.owns(rescue))
         return source
 
-    async def prepare(self, drafts: Sequence[Rescue]) -> list[Rescue | str]:
+    async def prepare(self, drafts: Sequence[Rescue]) -> list[Prepared]:
         """Let each draft's source add the transactions. The sources work concurrently."""
         batches: dict[LoanSource, list[Rescue]] = defaultdict(list)
         owners = [self._source_of(draft) for draft in drafts]
@@ -351,15 +352,15 @@ class LendingChain:
         results = dict(zip(batches, map(iter, await gather(jobs)), strict=True))
         return [self._with_limits(next(results[source])) for source in owners]
 
-    async def _prepare(self, source: LoanSource, drafts: Sequence[Rescue]) -> list[Rescue | str]:
+    async def _prepare(self, source: LoanSource, drafts: Sequence[Rescue]) -> Sequence[Prepared]:
         try:
             return await source.prepare(drafts, self._reading)
         except Exception as error:  # noqa: BLE001 the other sources' rescues must still be sent
             return [source.cause_of(error)] * len(drafts)
 
-    def _with_limits(self, rescue: Rescue | str) -> Rescue | str:
+    def _with_limits(self, rescue: Prepared) -> Prepared:
         """Add the deadline and the fee cap of a rescue's transactions."""
-        if isinstance(rescue, str) or not rescue.sends:
+        if not isinstance(rescue, Rescue) or not rescue.sends:
             return rescue
         chain, position = rescue.sends[-1].chain, self._reading.loans[rescue.account].position
         # The gas may cost as much as the liquidation penalty (`at_stake`). A sale beyond the

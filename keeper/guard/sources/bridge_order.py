@@ -15,7 +15,7 @@ from keeper.bridges.known import chain_name
 from keeper.bridges.port import LaneTerms, amount_after_fees, build_lane
 from keeper.chain.concurrent import gather
 from keeper.chain.gas_estimates import CallKind
-from keeper.common.units import PPM, ceil_div
+from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.guard.background import repeat
 from keeper.guard.history import DAY_S
 from keeper.guard.loans.balances import Balances
@@ -40,9 +40,18 @@ from keeper.guard.position import find_token
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.guard.sources import protection_order
 from keeper.guard.sources.own_bridge import crash_fill_fee, with_relayer_gas
-from keeper.guard.sources.port import GuardedLoan, LendingReading, SourceOffer, SourceServices
+from keeper.guard.sources.port import (
+    GuardedLoan,
+    LendingReading,
+    Prepared,
+    SourceOffer,
+    SourceServices,
+)
 from keeper.guard.sources.signed_order import FAILED_PHASES, SignedOrders
 from keeper.route.risk import failure_ppm
+
+_Transfer = tuple[bytes, ChainId, int]
+"""Names a transfer among those to one chain: its owner, its origin, and its number."""
 
 
 class BridgeOrders(SignedOrders[RouteOrder]):
@@ -51,6 +60,8 @@ class BridgeOrders(SignedOrders[RouteOrder]):
     def __init__(self, services: SourceServices, book: OrderFunding) -> None:
         super().__init__(services, book, book.route_orders)
         self._departures = Departures(services.balances)
+        self._own: dict[ChainId, set[_Transfer]] = {}
+        """By destination, this keeper's open transfers that have not failed."""
 
     def owns(self, rescue: Rescue) -> bool:
         """Return whether a rescue uses a bridge order."""
@@ -94,22 +105,34 @@ class BridgeOrders(SignedOrders[RouteOrder]):
             return None, None
         return min(receivers, key=lambda row: (bool(row[1].unusable), row[1].cost_ppm))
 
-    async def prepare(
-        self, drafts: Sequence[Rescue], reading: LendingReading
-    ) -> list[Rescue | str]:
-        """Prepare the transfers. An owner's between two chains share a count, so one is sent."""
-        prepared, lanes = await super().prepare(drafts, reading), set()
-        for at, draft in sorted(enumerate(drafts), key=lambda row: -row[1].amount):
-            rescue, current = prepared[at], self.latest.get((draft.account, draft.order))
-            if current and isinstance(rescue, Rescue) and rescue.crossing is not None:
-                owner = current.watched.order.terms.owner
-                lane = owner, rescue.crossing.origin, rescue.crossing.destination
-                prepared[at] = self._superseded(draft) if lane in lanes else rescue
-                lanes.add(lane)
+    async def prepare(self, drafts: Sequence[Rescue], reading: LendingReading) -> list[Prepared]:
+        """Prepare the transfers, and defer those whose number another one of this keeper has.
+
+        An owner's transfers between two chains share a count, so they leave one after the other.
+        """
+        prepared = await super().prepare(drafts, reading)
+        taken = set(self._own.get(reading.chain, ()))
+        for at, _ in sorted(enumerate(drafts), key=lambda row: -row[1].amount):
+            if isinstance(rescue := prepared[at], Rescue) and (transfer := self._transfer(rescue)):
+                prepared[at] = None if transfer in taken else rescue
+                taken.add(transfer)
         return prepared
 
-    def _superseded(self, draft: Rescue) -> Rescue:
-        return draft.ended(RescueState.SUPERSEDED, self.balances.clock.unix_s(), SUPERSEDED)
+    def _transfer(self, rescue: Rescue) -> _Transfer | None:
+        current = self.latest.get((rescue.account, rescue.order))
+        if current is None or not rescue.sends:
+            return None
+        terms = current.watched.order.terms
+        return terms.owner, terms.chain, rescue.number
+
+    def _has_foreign_transfer(self, planned: RouteOrder) -> bool:
+        """Return whether another keeper's transfer has left since an order's loan was read."""
+        order, last = planned.watched.order, self.book.view(planned.watched).last_transfer
+        if last is None or last == (before := planned.view.last_transfer):
+            return False
+        is_next = before is not None and last.count == before.count + 1
+        transfer = order.terms.owner, order.terms.chain, last.count
+        return not (is_next and transfer in self._own.get(order.destination, ()))
 
     async def build(self, current: RouteOrder, draft: Rescue) -> Rescue:
         """Check the route, and return a draft with its transaction unless another keeper's left."""
@@ -126,9 +149,8 @@ class BridgeOrders(SignedOrders[RouteOrder]):
                 *(partial(tracker.read_origin, origin) for origin in origins),
             ]
         )
-        for one in rivals:
-            if self.book.view(one.watched).last_transfer not in (None, one.view.last_transfer):
-                return self._superseded(draft)
+        if any(map(self._has_foreign_transfer, rivals)):
+            return draft.ended(RescueState.SUPERSEDED, self.balances.clock.unix_s(), SUPERSEDED)
         current = replace(current, view=self.book.view(current.watched))
         deadline = tracker.deadline(current.watched.order.terms.chain)
         return _with_call(current, draft, self.balances, deadline)
@@ -146,6 +168,8 @@ class BridgeOrders(SignedOrders[RouteOrder]):
                 progress[key] = followed = self._followed(entry)
                 if followed.phase in (Phase.DONE, Phase.FAILED):
                     self._departures.forget(entry.rescue)
+        live = (one.rescue for one in progress.values() if one.phase not in FAILED_PHASES)
+        self._own[reading.chain] = set(filter(None, map(self._transfer, filter(self.owns, live))))
         self._add_foreign(progress, reading)
 
     def _followed(self, entry: RescueProgress) -> RescueProgress:

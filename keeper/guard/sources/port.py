@@ -30,6 +30,8 @@ ORDER_IDLE_S, ORDER_FAULTY_S, ORDER_NEAR_S = 3_600, 600, 60
 T = TypeVar("T")
 Debt = tuple[bytes, bytes]
 """A token that a loan owes, and the contract at which it is repaid."""
+Prepared = Rescue | str | None
+"""A draft with its transactions, the reason against it, or None if it waits for the next round."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,8 +137,8 @@ class LoanSource(ABC):
     @abstractmethod
     async def prepare(
         self, drafts: Sequence[Rescue], reading: LendingReading
-    ) -> list[Rescue | str]:
-        """Return each draft with its transactions, or the reason against it.
+    ) -> Sequence[Prepared]:
+        """Return the result for each draft.
 
         The chain is not read meanwhile. It adds the fee cap, and a deadline if there is none.
         """

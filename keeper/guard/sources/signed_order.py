@@ -37,6 +37,7 @@ from keeper.guard.sources.port import (
     GuardedLoan,
     LendingReading,
     LoanSource,
+    Prepared,
     SourceOffer,
     SourceServices,
 )
@@ -105,13 +106,11 @@ class SignedOrders(LoanSource, Generic[Current]):
             terms, reserve, order=status, is_unchecked=is_new and not current.unusable
         )
 
-    async def prepare(
-        self, drafts: Sequence[Rescue], reading: LendingReading
-    ) -> list[Rescue | str]:
+    async def prepare(self, drafts: Sequence[Rescue], reading: LendingReading) -> list[Prepared]:
         """Prepare the drafts concurrently, so that a slow service costs one timeout in all."""
         return await gather([partial(self._prepare, draft) for draft in drafts])
 
-    async def _prepare(self, draft: Rescue) -> Rescue | str:
+    async def _prepare(self, draft: Rescue) -> Prepared:
         if (current := self.latest.get((draft.account, draft.order))) is None:
             return "the order was removed"
         cause = CHECK_TIMED_OUT

@@ -202,8 +202,9 @@ def _state_of(status: AccountStatus) -> object:
 
 def _rescue_text(rescue: Rescue) -> str:
     amount = approx_dollars(rescue.amount)
-    if rescue.crossing:
-        return f"a transfer of {amount} from {chain_name(rescue.crossing.origin)}"
+    if rescue.method is RescueMethod.TRANSFER:  # one that was never sent has no route
+        origin = f" from {chain_name(rescue.crossing.origin)}" if rescue.crossing else ""
+        return f"a transfer of {amount}{origin}"
     if rescue.method is RescueMethod.UNWIND:
         return f"a sale of collateral for {amount}"
     return f"a {'deposit of collateral' if rescue.adds_collateral else 'repayment'} of {amount}"
