@@ -120,6 +120,8 @@ class _GuardUse:
     """The tokens that the guard can deposit at an exchange."""
     incoming: Counter[ChainId] = field(default_factory=Counter)
     unsent: Counter[ChainId] = field(default_factory=Counter)
+    accounts: Counter[str] = field(default_factory=Counter)
+    """The number of guarded accounts at each venue."""
 
 
 def account_name(text: str) -> str:
@@ -197,6 +199,7 @@ def _read_guard(settings: Config) -> _GuardUse:
         use.orders = [one.order for group in signed.values() for one in group]
         for account in store.guarded_accounts():
             use.venues.add(account.venue)
+            use.accounts[account.venue] += 1
             with suppress(ConfigError, ValueError):  # `keeper doctor` reports a malformed section
                 routes = routes_to_exchange(settings, account)
                 use.deposit_tokens |= {(route.origin, route.token) for route in routes}
@@ -329,8 +332,8 @@ def _gas_need(
     def cost(actions: int, units: int) -> int:
         return actions * (units * price + fees.data)  # data: a rollup's L1 fee
 
-    def in_a_crash(units: int, prepaid: int = 0) -> int:
-        return GasNeed(chain, holding.native, units, price, fees.data, prepaid).advised_wei
+    def in_a_crash(units: int, prepaid: int = 0, loans: int = 1) -> int:
+        return GasNeed(chain, holding.native, units, price, fees.data, prepaid, loans).advised_wei
 
     def is_local(venues: set[str]) -> bool:
         return any(venue.partition("/")[0] in local_venues for venue in venues)
@@ -345,12 +348,14 @@ def _gas_need(
                 estimates, chain, delivers=delivers, unwinds=is_local(guard.with_orders)
             )
             units += guard.vault_gas[chain]
-            return "rescues", max(in_a_crash(units, prepaid), minimum)
+            loans = sum(count for venue, count in guard.accounts.items() if is_local({venue}))
+            return "rescues", max(in_a_crash(units, prepaid, loans), minimum)
         ordered = any(order.terms.chain == chain for order in guard.orders)
         deposits = any((chain, one.address) in guard.deposit_tokens for one, _ in holding.tokens)
         if ordered or deposits or any(crossing.origin == chain for crossing in crossings):
             units = transfer_gas(estimates, chain, ordered=ordered) + guard.vault_gas[chain]
-            return "sending funds over a bridge", max(in_a_crash(units, prepaid), minimum)
+            wei = in_a_crash(units, prepaid, guard.accounts.total())
+            return "sending funds over a bridge", max(wei, minimum)
     if holding.incoming:
         return "delivering a transfer", cost(RESERVE_ACTIONS, gas(CallKind.BRIDGE_DELIVERY))
     duties = max(minimum + cost(RESERVE_ACTIONS, gas()), in_a_crash(gas()) * (chain in FACTS))

@@ -590,6 +590,17 @@ async def test_gas_for_a_calm_day_only_is_not_full_protection(autojump_clock, ch
         assert (state(env), kinds(env)) == ("protected", set())
 
 
+async def test_the_advised_gas_grows_with_the_number_of_loans(autojump_clock):
+    env = GuardEnv(0, 20_000, (SETTINGS, SETTINGS))
+    async with env.run():
+        await trio.sleep(10)
+        needs = env.guard.statuses()[0].gas
+        assert {(one.chain, one.advised_wei / one.crash_wei) for one in needs} == {
+            (HOME, 6),
+            (AWAY, 6),
+        }
+
+
 async def test_a_transfer_that_turns_out_to_be_slow_is_announced_at_once(
     autojump_clock, monkeypatch
 ):

@@ -13,7 +13,8 @@ from keeper.common.units import ChainId, ppm_ceil
 from keeper.transactions.fees import URGENT_GAS_PPM
 
 ADVISED_RESCUES = 3
-"""The advised balance pays for this many rescues in a crash. A balance below one is reported."""
+"""The advised balance pays for this many rescues of each loan in a crash. A balance below one
+rescue is reported."""
 
 
 def gas_limit(simulated: int, *, varies: bool = False) -> int:
@@ -60,6 +61,7 @@ class GasNeed:
         price: the current price of gas in wei.
         value: wei that it pays besides gas, such as a bridge's fee.
         value_rise: wei that a crash adds to `value`.
+        loans: how many loans this balance serves. A crash reaches them all.
     """
 
     chain: ChainId
@@ -68,6 +70,7 @@ class GasNeed:
     price: int
     value: int = 0
     value_rise: int = 0
+    loans: int = 1
 
     @property
     def crash_wei(self) -> int:
@@ -77,7 +80,7 @@ class GasNeed:
     @property
     def advised_wei(self) -> int:
         """The balance that the owner is advised to keep."""
-        return ADVISED_RESCUES * self.crash_wei
+        return ADVISED_RESCUES * max(self.loans, 1) * self.crash_wei
 
     def affordable(self, fee_cap: int) -> int:
         """Return the part of its gas that the balance and a cap pay at 1.5 times the price."""

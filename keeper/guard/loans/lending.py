@@ -6,9 +6,9 @@ build the rescues.
 """
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
 
@@ -156,6 +156,11 @@ class LendingChain:
     ) -> dict[bytes, AccountReading]:
         conditions = (one for source in sources for one in source.conditions())
         bad, readings = [one for one in conditions if one.state is State.BAD], {}
+        origins = {
+            key: dict.fromkeys(offer.origin_gas for offer in own if offer.origin_gas)
+            for key, own in offers.items()
+        }
+        served = Counter(at for own in origins.values() for at in {need.chain for need in own})
         for key, loan in self._reading.loans.items():
             own = offers[key]
             keep_for(self._balances, loan, own)
@@ -165,7 +170,7 @@ class LendingChain:
             readings[key] = AccountReading(
                 loan.position,
                 tuple(offer.terms for offer in own),
-                gas=(here, *dict.fromkeys(offer.origin_gas for offer in own if offer.origin_gas)),
+                gas=(here, *(replace(need, loans=served[need.chain]) for need in origins[key])),
                 orders=tuple(offer.order for offer in own if offer.order),
                 warnings=tuple(
                     one.cause for one in bad if one.subject == short(loan.account.owner)
@@ -183,7 +188,7 @@ class LendingChain:
             repayment=repayment,
             sale=sale,
         )
-        return self._balances.gas_need(self.chain, units)
+        return replace(self._balances.gas_need(self.chain, units), loans=len(self._reading.loans))
 
     def _age(self) -> tuple[float, str]:
         """Return how much older than a usual block the reading is, and why.

@@ -54,6 +54,9 @@ async def test_gas_that_is_advised_on_a_calm_day_pays_for_rescues_in_a_crash(mon
     units = rescue_gas(estimates, 8453, unwinds=True)
     assert not GasNeed(8453, holding.recommended // 3, units, 5 * GWEI).is_short
     assert GasNeed(8453, 21 * 10**13, units, calm.base).is_short
+    use.accounts["base"] = 2
+    (holding,) = await _read_chain(settings, port, {"guard": bytes(20)}, [], use, estimates)
+    assert holding.recommended == pytest.approx(44 * 10**15, rel=0.03)
 
 
 def test_a_chain_with_usdc_for_an_exchange_is_advised_gas_for_a_crash(monkeypatch):

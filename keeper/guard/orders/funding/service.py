@@ -119,7 +119,8 @@ class OrderFunding:
         funds, spare_wei = balances.funds.get(terms.chain), 0
         if funds and watched.is_own and terms.funds.source == Source.NATIVE:
             units = rescue_gas(balances.gas, terms.chain, delivers=True, unwinds=True)
-            spare_wei = max(funds.native - balances.gas_need(terms.chain, units).advised_wei, 0)
+            need = replace(balances.gas_need(terms.chain, units), loans=len(self._watched))
+            spare_wei = max(funds.native - need.advised_wei, 0)
         return watched.view(funds, spare_wei)
 
     def supply_reads(self, markets: Mapping[bytes, LendingMarket]) -> list[Call]:
