@@ -36,7 +36,7 @@ from keeper.guard.orders.ended import (
     unwind_read,
 )
 from keeper.guard.orders.errors import OrderProblem
-from keeper.guard.orders.funding.vault_gas import vault_gas
+from keeper.guard.orders.funding.vault_gas import served_loans, vault_gas
 from keeper.guard.orders.model import (
     PRICE_SCALE,
     ZERO,
@@ -200,7 +200,9 @@ class OwnerRequests:
             delivers = any(order.destination == chain for order in bridged)
             units = max(units, rescue_gas(estimates, chain, delivers=delivers, unwinds=True))
         units += await vault_gas(client, orders)
-        need = GasNeed(chain, balance, units, fees.base + fees.tip, fees.data)
+        stored = [one.order for group in self._store.signed_orders().values() for one in group]
+        loans = served_loans(chain, [*orders, *stored])
+        need = GasNeed(chain, balance, units, fees.base + fees.tip, fees.data, loans=loans)
         wei = round_up(ceil_div(max(need.advised_wei - balance, 1), _GAS_STEP)) * _GAS_STEP
         # The advice moves with the fees, so a balance that nearly meets it is left alone.
         enough = need.advised_wei - need.crash_wei

@@ -1,14 +1,31 @@
-"""Measure the gas of a withdrawal from an order's vault, which needs no approval or signature."""
+"""Find what orders add to the advised gas, before they have an approval or a signature."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from keeper.chain.port import Call, Chain
 from keeper.common.abi import calldata
+from keeper.common.units import ChainId
 from keeper.guard.loans.gas_reserve import gas_limit
 from keeper.guard.market import read_outputs
 from keeper.guard.orders import reads
 from keeper.guard.orders.funding.rehearsal import REHEARSED_DIVISORS
-from keeper.guard.orders.model import Order, Source
+from keeper.guard.orders.model import BridgeOrder, Order, ProtectionOrder, Source
+
+
+def served_loans(chain: ChainId, orders: Sequence[Order]) -> int:
+    """Return the number of loans whose rescues can need a transaction on a chain."""
+    reached = {
+        (one.terms.owner, one.destination)
+        for one in orders
+        if isinstance(one, BridgeOrder) and one.terms.chain == chain
+    }
+    loans = {
+        (one.terms.chain, one.loan)
+        for one in orders
+        if isinstance(one, ProtectionOrder)
+        and (one.terms.chain == chain or (one.terms.owner, one.terms.chain) in reached)
+    }
+    return len(loans)
 
 
 async def vault_gas(chain: Chain, orders: Iterable[Order]) -> int:

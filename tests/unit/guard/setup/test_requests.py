@@ -8,7 +8,8 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 import msgspec
 import pytest
 
-from keeper.chain.port import Simulation
+from keeper.chain.gas_estimates import GasEstimates
+from keeper.chain.port import Fees, Simulation
 from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
 from keeper.guard.loans.balances import ChainFunds
@@ -68,6 +69,20 @@ async def test_an_allowance_of_usdt_is_reset_before_it_is_raised(allowance, appr
         sent.append(chain.allowance // USD)
         assert await request.check(None)
     assert sent == approved
+
+
+@pytest.mark.parametrize("chain", [BASE, ARBITRUM])
+async def test_the_requested_gas_covers_each_loan_on_its_chain_and_on_that_of_its_funds(chain):
+    orders = [one.order for one in planned(planner(held("USDC", 40_000, ARBITRUM)))]
+    first = next(order for order in orders if order.terms.chain == BASE)
+    second = replace(first, loan=replace(first.loan, market=b"m" * 32))
+    client = Mock(fees=AsyncMock(return_value=Fees(1, 0)), balances=AsyncMock(return_value=[0]))
+    ask = OwnerRequests({chain: client}, Mock(signed_orders=dict), OWNER)
+    one, two = [
+        (await ask.gas(chain, HELPER, some, GasEstimates())).content.value
+        for some in (orders, [*orders, second])
+    ]
+    assert two == pytest.approx(2 * one, rel=0.05)
 
 
 class ProtectChain:
