@@ -136,9 +136,9 @@ async def test_a_stop_loss_serves_only_its_own_loan(anvil_binary, tmp_path, monk
         assert len(stored(home)) == 2
 
         await pool.tx("borrow", usdc.address, 5_000 * USD, 2, 0, owner, sender=owner)
-        assert "its stop loss is held" in await while_mining(
-            stage, keeper, "guard", "explain", owner
-        )
+        report = await while_mining(stage, keeper, "guard", "explain", owner)
+        assert "its stop loss is held" in report
+        assert "fallen to the order's stop price" not in report
         async with watching(stage, home) as alerts:
             suspended = await alerts("degraded", saying="WETH at 1,650 is suspended")
             assert not any(map(is_stop_loss, stored(home)))
