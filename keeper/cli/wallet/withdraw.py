@@ -1,7 +1,6 @@
 """`keeper wallet withdraw`: send the keeper's funds to another address."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -11,16 +10,13 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges import known
 from keeper.bridges.quotes import amount_text
-from keeper.chain.evm.client import EvmChain
-from keeper.chain.port import Call
 from keeper.cli.common.amounts import chain_of, parse_units
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import send, session_of
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
-from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError, FlowkeeperError, LocalError, StoreError
 from keeper.common.hex_input import parse_address_option
-from keeper.common.units import ChainId, ppm_ceil
+from keeper.common.units import ChainId
 from keeper.guard.chain_names import unread_text
 from keeper.guard.wiring import request_balance_refresh
 from keeper.node.holdings import (
@@ -31,24 +27,9 @@ from keeper.node.holdings import (
     evm_chains,
     read_holdings,
 )
+from keeper.node.withdrawal import NATIVE, WalletTransfer, withdrawal_call
 from keeper.settings import config, keys
-from keeper.transactions import fees
 from keeper.transactions.accounts import account_of, sender_for
-from keeper.transactions.calls import BatchCall
-
-NATIVE = WalletToken(b"", "native", 18)
-_FEE_MARGIN_PPM = 1_250_000
-"""The gas price may rise between computing the remainder and signing the transaction."""
-
-
-@dataclass(frozen=True, slots=True)
-class WalletTransfer:
-    """One transfer. `everything` makes a native transfer leave only its own fee."""
-
-    holding: AccountBalances
-    token: WalletToken
-    units: int
-    everything: bool
 
 
 @asynchronous
@@ -207,7 +188,7 @@ async def _send_all(
         try:
             if transfer.token is NATIVE and holding in failed:
                 raise LocalError("kept as gas, because a token of this account was not withdrawn")
-            prepare = partial(_call, transfer=transfer, recipient=recipient)
+            prepare = partial(withdrawal_call, transfer=transfer, recipient=recipient)
             call, units = await session_of(settings).read(holding.chain, prepare)
             sender = sender_for(own_keys, ROLE_BY_ACCOUNT_NAME[holding.name])
             sent = (await send(settings, holding.chain, sender, [call]))[0] if units else ""
@@ -216,39 +197,3 @@ async def _send_all(
             failed.add(holding)
             rows.append(_row(transfer, 0) | {"transaction": "", "error": str(error)})
     return rows
-
-
-async def _call(
-    client: EvmChain, transfer: WalletTransfer, recipient: bytes
-) -> tuple[BatchCall, int]:
-    """Return the transaction and the amount that it moves; 0 if its fee would use up the balance.
-
-    Raises:
-        LocalError: the transfer would fail, or its gas cannot be paid.
-    """
-    sender, head = transfer.holding.address, await client.head()
-    if transfer.token is NATIVE:
-        trial = Call(recipient, b"", sender, 1)
-    else:
-        data = calldata("transfer(address,uint256)", recipient, transfer.units)
-        trial = Call(transfer.token.address, data, sender)
-    result = await client.simulate(trial, head.ref)
-    if not result.ok or (result.output and not any(result.output) and transfer.token is not NATIVE):
-        raise LocalError(f"the transfer would fail: {result.reason or 'the token returned false'}")
-    # The most that the sender could pay: the gas estimate scaled by `gas_ppm`, at the fee cap.
-    schedule, market = fees.FeeSchedule(), fees.cautious_fees(await client.fees(), head.base_fee)
-    fee = (
-        ppm_ceil(result.gas, schedule.gas_ppm) * fees.first_offer(schedule, market).max_fee
-        + market.data  # a rollup's L1 fee
-    )
-    (balance,) = await client.balances([sender])
-    if transfer.token is NATIVE and transfer.everything:
-        units = max(balance - ppm_ceil(fee, _FEE_MARGIN_PPM), 0)
-        return BatchCall(recipient, value=units), units
-    value = transfer.units if transfer.token is NATIVE else 0
-    if balance < fee + value:
-        raise LocalError(
-            f"{to_checksum_address(sender)} lacks {amount_text(fee + value - balance, 18)} of the"
-            f" native token for gas on {known.chain_name(client.id)}"
-        )
-    return BatchCall(trial.to, trial.data, value), transfer.units
