@@ -302,6 +302,13 @@ class EvmChain:
         with _as_missing_block(last), priority(current_priority(Priority.HISTORY)):
             return await self._logs.span(addresses, first, last, topics)
 
+    async def peek(
+        self, addresses: Sequence[bytes], first: int, last: BlockRef, topics: Sequence[bytes]
+    ) -> tuple[int, tuple[Log, ...]]:
+        """Return a `span` in one request, without the check that the endpoint has `last`."""
+        with _as_missing_block(last), priority(current_priority(Priority.HISTORY)):
+            return await self._logs.span(addresses, first, last, topics, checks_last=False)
+
     async def history(
         self,
         addresses: Sequence[bytes],

@@ -95,13 +95,19 @@ class Logs:
         return tuple(logs)
 
     async def span(
-        self, addresses: Sequence[bytes], first: int, last: BlockRef, topics: Sequence[bytes] = ()
+        self,
+        addresses: Sequence[bytes],
+        first: int,
+        last: BlockRef,
+        topics: Sequence[bytes] = (),
+        *,
+        checks_last: bool = True,
     ) -> tuple[int, tuple[Log, ...]]:
         """Return (end, logs of first..end). If `end` is `last`, that block must be canonical."""
         while True:
             end = self._span.end(first, last.number)
             try:
-                logs = await self._read_range(addresses, first, end, topics, last)
+                logs = await self._read_range(addresses, first, end, topics, last, checks_last)
             except TooFewAnswers as fault:
                 if fault.refusals & NEEDS_SMALLER_RANGE and end > first:
                     self._span.narrow(end - first + 1, fault.refusals)
@@ -125,9 +131,10 @@ class Logs:
         end: int,
         topics: Sequence[bytes],
         last: BlockRef,
+        checks_last: bool = True,
     ) -> tuple[Log, ...]:
         """Return a quorum's logs of first..end. If `end` is `last`, each must have that block."""
-        at = last if end == last.number else None
+        at = last if checks_last and end == last.number else None
         block_filter: dict[str, str] = {"fromBlock": hex(first), "toBlock": hex(end)}
         check: list[Request] = []
         if at is not None:

@@ -6,10 +6,11 @@ account's whole queue in one transaction. An order that pays less than the full 
 close, is left to its owner, unless another order waits behind it.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Protocol, runtime_checkable
 
 from keeper.chain.index.watcher import Watcher
-from keeper.chain.port import BlockRef
+from keeper.chain.port import BlockRef, Log
 from keeper.chain.rate_limit import Priority, priority
 from keeper.common.schedule import Schedule
 from keeper.contracts.records.events import unsigned
@@ -19,13 +20,24 @@ from keeper.network.duties.due_calls.call import Check, DueCall, first_for
 from keeper.settings.network import ChainSpec
 
 IDLE_CHECK_S, ACTIVE_S = 40.0, 600.0
-"""The logs are read at every new head. The check for a reorg costs a third request, so after
-`ACTIVE_S` without orders it waits for a log, or for this long."""
+"""The logs are read at every new head. The checks for a lagging endpoint and a reorg cost two more
+requests, so after `ACTIVE_S` without orders they wait for a log, or for this long."""
 REREAD_S = 600.0
 """The interval for starting again at the final block, since an endpoint may have withheld a log."""
 MAX_FILLS = 16
 """Fills in one transaction. An owner can queue eight orders, and flows add theirs."""
 _TOPICS = ORDERED_TOPIC, FILLED_TOPIC
+
+
+@runtime_checkable
+class PeekingChain(Protocol):
+    """A chain that can read logs without a check of their last block."""
+
+    async def peek(
+        self, addresses: Sequence[bytes], first: int, last: BlockRef, topics: Sequence[bytes]
+    ) -> tuple[int, tuple[Log, ...]]:
+        """Return the last block that one query covers, and its logs."""
+
 
 Queues = Mapping[bytes, tuple[int, int]]
 """Account → (completed orders, placed orders)."""
@@ -105,9 +117,10 @@ class UnfilledOrders:
         is_idle = now - self._active_at >= ACTIVE_S and not self._checks.is_due(IDLE_CHECK_S)
         if not is_idle or self._searched is None or self._searched.number >= head.number:
             return False
-        until = int(self._searched.number)
+        chain, until = self._watcher.chain, int(self._searched.number)
+        search = chain.peek if isinstance(chain, PeekingChain) else chain.span
         while until < head.number:
-            until, logs = await self._watcher.chain.span([venue], until + 1, head, _TOPICS)
+            until, logs = await search([venue], until + 1, head, _TOPICS)
             if logs:
                 return False
         return True

@@ -146,6 +146,10 @@ class IdleRollup(Venue):
         self.requests += 2  # the logs, and the header of their last block
         return await super().span(*query)
 
+    async def peek(self, *query: Any) -> Any:
+        self.requests += 1
+        return await super().span(*query)
+
     async def mine(self) -> None:
         while True:
             await trio.sleep(8)
@@ -174,7 +178,7 @@ async def test_the_first_order_after_a_pause_is_filled_at_the_next_head(
 
 
 async def test_the_requests_of_an_idle_member(autojump_clock: object) -> None:
-    """The member's other work takes about 50,000 of its 75,000 requests a day."""
+    """The member's other work takes about 55,000 of its 75,000 requests a day."""
     venue = IdleRollup()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(venue.mine)
@@ -183,4 +187,4 @@ async def test_the_requests_of_an_idle_member(autojump_clock: object) -> None:
         venue.requests = 0
         await trio.sleep(3_600)
         nursery.cancel_scope.cancel()
-    assert 24 * venue.requests < 24_000
+    assert 24 * venue.requests < 16_000
