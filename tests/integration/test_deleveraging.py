@@ -3,6 +3,7 @@
 import json
 import secrets
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.playground import deposit_calls, faucet
 from keeper.flows.client import Client
+from keeper.network.deploy.contract_calls import view
 from keeper.web.client import get_json
 from tests.support.anvil import anvil_binary
 from tests.support.timeouts import fail_after
@@ -48,6 +50,8 @@ async def test_keepers_close_both_sides_of_a_hedge_at_the_pools_expense(anvil_bi
         for chain, funds in ((small, 100_000), (large, 1_000_000)):
             wallet, pool = cluster.wallets[chain.id], pool_account(cluster.spec, chain.id)
             await wallet.send(*deposit_calls(chain, wallet.address, pool, funds))
+            rpc, venue = cluster.chains[chain.id].rpc, chain.contract("Perps")
+            await until(partial(view, rpc, "Perps", venue, "credit", pool), lambda at: at[0])
         client = Client(tmp_path, secrets.token_bytes(32), state_dir=tmp_path / "trader")
         urls = {str(chain): endpoints[0] for chain, endpoints in cluster.endpoints.items()}
         await faucet(cluster.contracts, urls, client.connection.owner, 40_000)
