@@ -20,11 +20,12 @@ from keeper.venues.deployments import section_of
 from tests.support.across_contracts import spoke
 from tests.support.anvil import CACHE as ANVIL_CACHE
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, MESSENGER
-from tests.support.fork_origins import DEBT, ForkOrigins, fork_origins
+from tests.support.fork_origins import DEBT, OWNER, ForkOrigins, fork_origins
 from tests.support.lending import CACHE, ETHER, USD
 from tests.support.morpho import deploy_morpho
 from tests.support.orders import deploy_protect
 from tests.support.price_oracles import morpho_oracle
+from tests.support.safe import deploy_safe
 
 pytestmark = pytest.mark.anvil
 
@@ -124,6 +125,7 @@ async def test_signed_orders_cross_across_for_two_loans_and_fail_without_gas(
     before, report = origins.files(), await origins.rehearse()
     assert (report["planned_orders"], origins.writes(), origins.files()) == ([], [], before)
     assert len(report["loans"]) == 2
+    assert [event for event in report["events"] if "acted first" in event] == []
     assert all(loan["repaid_uusd"] and loan["unguarded_loss_uusd"] for loan in report["loans"])
     assert await origins.working_replays(report, [base.deployer]) == []
 
@@ -148,6 +150,27 @@ async def test_a_planned_stop_loss_sells_at_the_fallen_price(origins: ForkOrigin
     assert report["loans"][0]["health_after_ppm"] is None
     # The pool's fee, the price impact and the flash loan. At the old price, it would be a gain.
     assert 100 * USD < report["fees_uusd"] < 400 * USD
+
+    await dex.move(stage.weth, stage.usdc[BASE], (ETHER, 1_880 * USD))
+    report = await origins.rehearse("--stop-loss=1950", "--fall=5%", status=1)
+    assert report["loans"][0]["missed_stop"]
+    assert "is due and has not sold" in report["events"][-1]
+
+
+@pytest.mark.long
+async def test_a_payers_own_loan_takes_its_part_of_the_funds(origins: ForkOrigins) -> None:
+    stage, usdc = origins.stage, origins.stage.usdc[BASE]
+    safe = await deploy_safe(stage.harnesses[BASE], (OWNER,))
+    rpc = stage.harnesses[BASE].anvil.rpc
+    await rpc.call("anvil_impersonateAccount", [safe.address])
+    await rpc.call("anvil_setBalance", [safe.address, hex(ETHER)])
+    await stage.aave.borrow(safe.address, stage.weth, 50 * ETHER, usdc, DEBT * USD)
+    await usdc.tx("mint", origins.owner, 20_000 * USD)
+    await origins.sign("--funds=base:USDC")
+    payer, origins.owner = origins.owner, safe.address
+    report = await origins.rehearse(f"--payer={payer}", "--funds=base:USDC", "--fall=1%")
+    assert [loan["protection"] for loan in report["loans"]] == ["degraded", "degraded"]
+    assert sum(payer[-4:].lower() in loan["name"] for loan in report["loans"]) == 1
 
 
 @pytest.mark.long

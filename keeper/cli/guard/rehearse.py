@@ -86,7 +86,7 @@ async def rehearse(
     The exit status is 1 if a source that has funds would fail, or if no source has funds.
 
     --fork needs no signature, key or gas, and the address need not be guarded yet. The exit status
-    is then 1 if a loan becomes liquidatable, or if its last rescue fails.
+    is then 1 if a loan becomes liquidatable or misses its stop loss, or if its last rescue fails.
     """
     guard = GuardContext(home, session_of)
     if not fork:
@@ -107,7 +107,7 @@ async def rehearse(
     paying = parse_address_option(payer, "--payer") if payer else b""
     plan = partial(_plan, owner, venue, settings, edit, paying)
     planned |= any((funds, sell, stop_loss, payer, floor, target, daily_limit))
-    request = ForkRequest(owner, plan, KeylessNode, planned, venue, fall or 0)
+    request = ForkRequest(owner, plan, KeylessNode, planned, venue, fall or 0, paying)
     configure_command_logs(("keeper.",))
     with trio.CancelScope() as scope:
         running_command.get().nursery.start_soon(_cancel_at_signal, scope)

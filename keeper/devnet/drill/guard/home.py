@@ -63,16 +63,25 @@ def left_out(original: Config, services: Collection[str]) -> list[str]:
     ]
 
 
-def copy_records(original: Config, copy: GuardContext, owner: bytes) -> list[str]:
-    """Copy an owner's loans with their orders and spending, and name the accounts left out."""
+def copy_records(
+    original: Config, copy: GuardContext, owner: bytes, payer: bytes = b""
+) -> list[str]:
+    """Copy an owner's loans with their orders and spending, and name the accounts left out.
+
+    Other addresses' loans are copied too if their orders use the funds of the same payer.
+    """
     if not (original.home / "guard.db").exists():
         return []
     with closing(open_store(original, read_only=True)) as source, copy.open_database() as target:
         others, signed, rescues = [], source.signed_orders(), source.rescues()
+        accounts, payers = source.guarded_accounts(), {owner, payer}
+        paid_by = {key: {one.order.terms.owner for one in some} for key, some in signed.items()}
+        payers.update(*(paid_by.get(one.key, ()) for one in accounts if one.owner == owner))
         if intent := source.intent(owner):
             target.save_intent(intent)
-        for account in source.guarded_accounts():
-            if account.owner != owner:
+            payers.add(intent.payer)
+        for account in accounts:
+            if account.owner != owner and payers.isdisjoint(paid_by.get(account.key, ())):
                 others.append("other addresses, which share the guard's account")
             elif account.venue.partition("/")[0] not in copy.settings.venues:
                 others.append(f"the account at {account.venue}")

@@ -6,6 +6,7 @@ from math import floor
 
 from keeper.bridges import known
 from keeper.bridges.settings import bridges_of_home
+from keeper.common.formatting import short
 from keeper.common.hex_input import read_address
 from keeper.common.units import ChainId
 from keeper.devnet.drill.guard.crash import Crash
@@ -13,9 +14,11 @@ from keeper.devnet.drill.guard.fork import KeylessFork
 from keeper.devnet.drill.guard.holdings import ForkHoldings, Units, WatchedBalance
 from keeper.devnet.drill.guard.home import CopiedHome
 from keeper.devnet.drill.guard.prices import ForkPrices
-from keeper.guard.market import read_position
+from keeper.guard.formatting import USD
+from keeper.guard.market import read_outputs, read_position
 from keeper.guard.orders.model import Order, ProtectionOrder, Source
-from keeper.guard.position import Position
+from keeper.guard.orders.reads import price_of, price_read
+from keeper.guard.position import REPAID_PPM, Position, find_token
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.wiring import Markets
 
@@ -23,8 +26,10 @@ from keeper.guard.wiring import Markets
 class ForkMarket:
     """The loans of a copied home, read apart from its keeper. Call `load`, `begin`, then `move`."""
 
-    def __init__(self, home: CopiedHome, forks: Mapping[ChainId, KeylessFork]) -> None:
-        self.home, self.forks = home, forks
+    def __init__(
+        self, home: CopiedHome, forks: Mapping[ChainId, KeylessFork], owner: bytes
+    ) -> None:
+        self.home, self.forks, self._owner = home, forks, owner
         self.holdings = ForkHoldings(forks, set())
         self.start: dict[GuardedAccount, Position] = {}
         """The loans before the crash."""
@@ -36,6 +41,7 @@ class ForkMarket:
         self._oracles: dict[ChainId, set[bytes]] = defaultdict(set)
         self._swaps: dict[str, set[bytes]] = defaultdict(set)
         """The tokens that may be swapped, by the section of their venue."""
+        self._stops: list[tuple[GuardedAccount, ProtectionOrder]] = []
 
     async def load(self) -> None:
         """Read the loans, and find the oracles and the balances that their rescues depend on."""
@@ -61,6 +67,8 @@ class ForkMarket:
             for order in orders:
                 if isinstance(order, ProtectionOrder) and order.swaps:
                     self._swaps[section] |= {order.terms.funds.asset, order.token}
+                    if order.stop_price:
+                        self._stops.append((account, order))
                     if any(order.price_pool):
                         self._oracles[chain].add(await self._oracle_of(chain, order.price_pool))
         await self.holdings.load_assets(self.start.values(), self._oracles)
@@ -106,6 +114,30 @@ class ForkMarket:
         """Return the loans now, in the order of `start`."""
         markets = Markets(self.home.settings, self._clients)  # new ones have no cached holdings
         return [await read_position(markets.get(one.venue), one.owner) for one in self.start]
+
+    async def due_stops(self) -> set[GuardedAccount]:
+        """Return the loans that are at the price of a stop loss and still have what it sells."""
+        due = set()
+        positions = (
+            dict(zip(self.start, await self.positions(), strict=True)) if self._stops else {}
+        )
+        for account, order in self._stops:
+            position = positions[account]
+            (price,) = await read_outputs(self._clients[position.chain], [price_read(order)])
+            sold = find_token(position.collaterals, order.terms.funds.asset)
+            debt = find_token(position.debts, order.token)
+            if (
+                0 < price_of(price) <= order.stop_price
+                and position.health_ppm < min(order.below_ppm, REPAID_PPM)
+                and all(part and part.value >= USD for part in (sold, debt))
+            ):
+                due.add(account)
+        return due
+
+    def name_of(self, account: GuardedAccount) -> str:
+        """Return a loan's name, with its address if that is not the rehearsed one."""
+        place = self.start[account].place
+        return place if account.owner == self._owner else f"{place} of {short(account.owner)}"
 
     def native_value(self, chain: ChainId, wei: int) -> int:
         """Return the µUSD that some of a native token is worth now; 0 if no loan's venue knows."""

@@ -27,6 +27,8 @@ from keeper.transactions.signer import unsigned_of
 POLL_S = 0.25
 QUIET_S, PATIENCE_S = 1.25, 6.0
 """A step ends when the guard has been idle this long: briefly, or longer if a loan is in danger."""
+STOP_PATIENCE_S = 20.0
+"""The same in the step that reaches a stop loss. Its sale may first need a new simulation."""
 STEP_TIMEOUT_S = 60.0
 """A step ends after this time anyway. The time in which a fork fetches state does not count."""
 _PENDING, _EFFECTIVE = (Phase.SENDING, Phase.IN_TRANSIT), (Phase.APPLIED, Phase.DONE)
@@ -41,6 +43,8 @@ class CrashPlay:
         self.transactions: dict[str, ForkTransaction] = {}
         self.gas = self.fees = 0
         """The µUSD that the keeper's gas cost, and those that bridges and swaps took."""
+        self.missed_stops: set[GuardedAccount] = set()
+        """The loans whose stop loss was due and had not sold at the end of the last step."""
         self._earlier = set(guard.journal.rescues)
         self._told: set[tuple[bytes, str]] = set()
         self._positions = list(market.start.values())
@@ -56,7 +60,7 @@ class CrashPlay:
         market = self._market
         await self._settle()
         for status in map(self._status, market.start):
-            name, protection = market.start[status.account].place, status.protection
+            name, protection = market.name_of(status.account), status.protection
             if status.decision is None:
                 raise LocalError(f"the keeper cannot read {name} on the fork: {protection.reason}")
             self._tell(f"{name} is {protection.state}: {protection.reason}")
@@ -102,6 +106,7 @@ class CrashPlay:
         """Wait until the guard has read the present prices and is idle, and count its costs."""
         market, waited_s, quiet_s = self._market, 0.0, 0.0
         readings, fetched = Counter[GuardedAccount](), -1
+        reached = await market.due_stops() - self.missed_stops
         last = {account: _state_of(self._status(account)) for account in market.start}
         while waited_s < STEP_TIMEOUT_S:
             for account in market.start:
@@ -127,9 +132,17 @@ class CrashPlay:
                 for one in statuses
             )
             # The first reading may have begun before the prices moved.
-            if min(readings.values()) > 1 and quiet_s >= (PATIENCE_S if is_in_doubt else QUIET_S):
+            if min(readings.values()) < 2 or quiet_s < (PATIENCE_S if is_in_doubt else QUIET_S):
+                continue
+            if not reached or quiet_s >= STOP_PATIENCE_S or not reached & await market.due_stops():
                 break
         await self._count_costs()
+        self.missed_stops = await market.due_stops()
+        for account in (one for one in market.start if one in reached & self.missed_stops):
+            reason = self._status(account).protection.reason
+            self._tell(
+                f"the stop loss of {market.name_of(account)} is due and has not sold: {reason}"
+            )
 
     def _tell_rescues(self) -> None:
         for rescue, phase in self._rescues():
@@ -185,11 +198,11 @@ class CrashPlay:
             is_aave = market.home.venue(account.venue)["kind"] == "aave_v3"
             rows.append(
                 RehearsedLoan(
-                    account.venue, start.place, start.health_ppm, min([lowest, *decided]),
-                    now.health_ppm if now.health_ppm < NO_DEBT else None,
+                    account.venue, market.name_of(account), start.health_ppm,
+                    min([lowest, *decided]), now.health_ppm if now.health_ppm < NO_DEBT else None,
                     max(unguarded.debt - now.debt, 0), rescues[account.key],
                     protection.state.value, protection.reason, unguarded.health_ppm,
-                    *liquidation(unguarded, is_aave=is_aave),
+                    *liquidation(unguarded, is_aave=is_aave), account in self.missed_stops,
                 )
             )  # fmt: skip
         return rows

@@ -27,6 +27,7 @@ class RehearsedLoan:
         unguarded_health_ppm: its health factor at the last prices if nobody had acted.
         unguarded_liquidated_uusd, unguarded_loss_uusd: the debt that the first liquidation may then
             repay, and its penalty. They are computed from the venue's rules.
+        missed_stop: the price is at its stop loss, which has not sold.
     """
 
     venue: str
@@ -41,6 +42,7 @@ class RehearsedLoan:
     unguarded_health_ppm: int
     unguarded_liquidated_uusd: int
     unguarded_loss_uusd: int
+    missed_stop: bool = False
 
     @property
     def survived(self) -> bool:
@@ -51,6 +53,7 @@ class RehearsedLoan:
         """Return it for people."""
         after = NO_DEBT if self.health_after_ppm is None else self.health_after_ppm
         verdict = "saved" if self.rescues else "not rescued, and not liquidatable in this crash"
+        verdict = "NOT SOLD AT ITS STOP LOSS" if self.missed_stop else verdict
         guarded = (
             f"{verdict if self.survived else 'LIQUIDATABLE'}. Its health factor fell from"
             f" {ratio(self.health_before_ppm)} to {ratio(self.lowest_health_ppm)}, and it ended"
@@ -87,12 +90,14 @@ class ForkReport:
     """One rehearsal.
 
     Args:
-        ok: no loan became liquidatable, and the last rescue of none failed or stayed pending.
+        ok: no loan became liquidatable or missed its stop loss, and the last rescue of none failed
+            or stayed pending.
         planned_orders: the orders that were accepted only on the forks.
         blocks: the forked block of each chain.
         crash: the last prices and the fees, for people.
         events: what happened, in order.
-        loans, transactions: the owner's and the keeper's.
+        loans, transactions: the owner's loans with those that share their funds, and the keeper's
+            transactions.
         gas_uusd, fees_uusd: the keeper's gas, and what bridges and swaps took.
         fork_calls: the forks' requests to the user's endpoints.
         warnings: how this rehearsal differs from the user's keeper.

@@ -63,6 +63,7 @@ class ForkRequest:
         always_plans: whether to plan although the owner has orders or the guard has funds.
         venue: the loan whose liquidation price the crash must pass; empty for all.
         fall_ppm: where the crash ends instead, if not 0.
+        payer: the address whose funds the planned orders use, if it is not the stored one.
     """
 
     owner: bytes
@@ -71,6 +72,7 @@ class ForkRequest:
     always_plans: bool = False
     venue: str = ""
     fall_ppm: int = 0
+    payer: bytes = b""
 
 
 async def rehearse_on_forks(
@@ -111,7 +113,8 @@ async def _rehearse(
         folder, copied_settings(settings, settings.chains, services.urls), real, keeper
     )
     home.where = original.where
-    omitted = left_out(settings, services.urls) + copy_records(settings, home, request.owner)
+    omitted = left_out(settings, services.urls)
+    omitted += copy_records(settings, home, request.owner, request.payer)
     plan, chains = await _prepare(home, request, silent)
     omitted += [f"{chain_name(one)}, which does not answer" for one in set(silent) - chains]
 
@@ -128,14 +131,14 @@ async def _rehearse(
     forked = Session(nursery, {chain: [fork] for chain, fork in forks.items()}, lambda _: None)
     content = copied_settings(home.settings, forks, services.urls)
     content["chains"] = {str(chain): {"rpc": [fork.anvil.url]} for chain, fork in forks.items()}
-    market = ForkMarket(home := CopiedHome(folder, content, forked, keeper), forks)
+    market = ForkMarket(home := CopiedHome(folder, content, forked, keeper), forks, request.owner)
     await services.follow(nursery, home.settings, forks, market.gas_in_token)
     planned = list({one.order: order_title(one) for one in plan.orders}.values()) if plan else []
     if plan:
         announce(f"granting {count(len(planned), 'planned order')}, on the forks only")
         await grant_on_forks(home, plan, forks)
     await market.load()
-    chosen = _chosen(home, list(market.start), request.venue)
+    chosen = _chosen(home, list(market.start), request)
     announce("starting the keeper")
     node = request.node(home.settings, keeper, {at: fork.client() for at, fork in forks.items()})
     play = CrashPlay(market, node.guard, announce)
@@ -155,14 +158,15 @@ async def _prepare(
 ) -> tuple[OrderPlan | None, set[ChainId]]:
     """Return the orders to grant, if any, and the chains that a rescue can use."""
     with home.open_database() as store:
-        accounts, has_unwinds = store.guarded_accounts(), bool(store.orders())
-        orders = [one.order for some in store.signed_orders().values() for one in some]
+        accounts, unwinds, signed = store.guarded_accounts(), store.orders(), store.signed_orders()
+    orders = [one.order for some in signed.values() for one in some]
     funded, plan = await _funded_chains(home, accounts, silent), None
-    if request.always_plans or not (accounts and (orders or has_unwinds or funded)):
+    own = (one.key for one in accounts if one.owner == request.owner)
+    if request.always_plans or not any(funded or signed.get(key) or key in unwinds for key in own):
         plan = await request.plan(home)
         accounts += [planner.account for planner in plan.planners]
         orders += [one.order for one in plan.orders]
-    _chosen(home, accounts, request.venue)  # refuses a wrong name before the forks are made
+    _chosen(home, accounts, request)  # refuses a wrong name before the forks are made
     loans = {ChainId(home.venue(account.venue)["chain"]) for account in accounts}
     return plan, funded | loans | (
         {one.terms.chain for one in orders} & home.settings.chains.keys()
@@ -189,9 +193,12 @@ async def _funded_chains(
     return funded
 
 
-def _chosen(home: CopiedHome, loans: Sequence[GuardedAccount], venue: str) -> list[GuardedAccount]:
-    name = home.section(venue)
-    chosen = [one for one in loans if name in ("", one.venue, one.venue.partition("/")[0])]
+def _chosen(
+    home: CopiedHome, loans: Sequence[GuardedAccount], request: ForkRequest
+) -> list[GuardedAccount]:
+    name = home.section(venue := request.venue)
+    own = (one for one in loans if one.owner == request.owner)
+    chosen = [one for one in own if name in ("", one.venue, one.venue.partition("/")[0])]
     if not chosen:
         raise ConfigError(
             f"the address has no loan at {venue or 'Aave v3 or Morpho Blue'}",
@@ -218,7 +225,8 @@ def _report(
             )
     fees = (f"{one.anvil.base_fee / GWEI:,.4g} gwei on {chain_name(one.chain)}" for one in forks)
     return ForkReport(
-        ok=all(loan.survived for loan in loans) and not play.has_unfinished_rescue,
+        ok=all(loan.survived and not loan.missed_stop for loan in loans)
+        and not play.has_unfinished_rescue,
         planned_orders=planned,
         blocks={str(fork.chain): fork.gateway.block for fork in forks},
         crash=f"{market.prices_text()}, with gas at {' and '.join(fees)}",
