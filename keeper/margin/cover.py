@@ -81,7 +81,8 @@ class PoolCover:
 
     def has_final_shortfall(self, now_s: int) -> bool:
         """Return whether its value is negative, and a price move can no longer restore it."""
-        is_closed = 100 * self.requirement <= -self.value
+        # Positions that are too small to close may remain: up to 1 % of all gains at risk.
+        is_closed = 100 * self.requirement * (PPM - self.payable_ppm) <= -self.value * PPM
         wait_s = CHARGE_AFTER_S if is_closed else CHARGE_LATEST_S
         return self.value < 0 and now_s >= self.insolvent_since + wait_s
 

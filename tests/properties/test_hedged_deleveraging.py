@@ -1,5 +1,7 @@
 """Deleveraging costs a hedger nothing, also when its first side cannot be closed as awarded."""
 
+from dataclasses import replace
+
 import pytest
 
 from keeper.margin.cover import CHARGE_LATEST_S, PoolCover
@@ -77,26 +79,33 @@ def test_the_other_side_stays_open_while_the_first_cannot_be_closed(outage):
     assert (net.awards, net_size(net)) == ([], 0)
 
 
-def test_the_bids_of_f_members_do_not_confirm_the_first_side():
+@pytest.mark.parametrize("side", [SMALL, LARGE])
+def test_the_bids_of_f_members_confirm_nothing(side):
     net = hedged()
     net.chains[SMALL].halted_until, net.price = net.now + HOUR, 2_750
     net.let_pass(5)
-    net.liquidate()
-    (task,) = net.auctions.tasks
-    assert (task.target.chain, len(task.awaits)) == (net.chains[LARGE].spec.id, 1)
+    if side == LARGE:
+        (first,) = net.auctions.tasks
+        net.bid({name: [Bid(first.target.subject, first.reserve)] for name in FOUNDERS})
+        net.let_pass(1)
+    (task,), before = net.auctions.tasks, len(net.auctions.awards)
+    assert (task.target.chain, len(task.awaits)) == (net.chains[side].spec.id, before)
     bids, faults = [Bid(task.target.subject, task.reserve)], net.setting.faults
-    for bidders, awards in ((faults, 1), (faults + 1, 2)):
+    for bidders, awards in ((faults, before), (faults + 1, before + 1)):
         net.bid(dict.fromkeys(FOUNDERS[:bidders], bids))
         net.let_pass(1)
         assert len(net.auctions.awards) == awards
 
 
 @pytest.mark.parametrize(("side", "price"), [(1, 2_750), (-1, 930)])
-def test_a_close_at_a_lagging_feed_is_settled_at_the_agreed_price(side, price):
+def test_a_close_waits_for_a_lagging_feed(side, price):
     net = hedged(side)
     net.stale.add(SMALL_FEED)
     net.price = price
     net.let_pass(300)
+    net.wait(3)
+    assert (len(net.auctions.tasks), net.awards) == (1, [])
+    net.stale.clear()
     net.wait(3)
     assert (len(net.awards), net_size(net)) == (2, 0)
     assert -FEES < result(net) < 0
@@ -125,6 +134,12 @@ def test_a_shortfall_is_charged_after_a_week_although_nobody_closes_the_winners(
     net.let_pass(CHARGE_LATEST_S)
     net.wait(3)
     assert cover(net).value >= 0 < cover(net).requirement
+
+
+def test_positions_that_are_too_small_to_close_do_not_delay_the_payment_of_gains():
+    pool = PoolCover(-1_808 * USD, 130 * USD, payable_ppm=982_000, insolvent_since=1)
+    assert [pool.has_final_shortfall(at) for at in (HOUR, HOUR + 1)] == [False, True]
+    assert not replace(pool, requirement=1_300 * USD).has_final_shortfall(HOUR + 1)
 
 
 @pytest.mark.parametrize(("dollars", "kept"), [(100, 100), (60_000, 0)])

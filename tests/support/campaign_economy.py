@@ -31,11 +31,13 @@ from keeper.margin.engine import AccountMargin
 from keeper.network.deploy.creation import FILL_FEE, HOURLY_LIMIT_UUSD
 from keeper.network.duties.due_calls.call import KINDS, DueCall
 from keeper.network.duties.due_calls.upkeep import market_calls, upkeep_calls
+from keeper.network.runners.auction.deleveraging_checks import is_complete, is_near
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.bids import Bid
 from keeper.snapshot.competition.state import OpenAward
+from keeper.snapshot.competition.task import LiquidationTask
 from tests.support.campaign_chains import FEEDS, HOUR, USDC, Chain, Terms, deploy
 from tests.support.campaign_committee import FOUNDERS
 from tests.support.campaign_network import ModelledNetwork
@@ -88,7 +90,7 @@ class Economy(ModelledNetwork):
         """The bonus that the venue charged for each of them, by its leaf."""
         self.paid_in = defaultdict[str, float](float)
         self._closed: set[bytes] = set()
-        """The tasks that were executed in full, which keepers see before that is final."""
+        """The tasks that were executed, which keepers see before that is final."""
         self._listed: dict[DueCall, int] = {}
         deployed = [deploy(at + 1, "", (ETH_USD, BTC_USD, USDC), terms) for at in CHAINS]
         super().__init__([Chain(*one, Fraction(1), final_s) for one in deployed], rule_set)
@@ -171,7 +173,7 @@ class Economy(ModelledNetwork):
         bids = [
             Bid(task.target.subject, max(task.reserve, int(task.bonus * self.bid_share)))
             for task in self.auctions.tasks
-            if self._closed.issuperset(task.awaits)
+            if self._is_confirmed(task)
         ]
         if not bids or not self.bid(dict.fromkeys(FOUNDERS, bids)):
             return
@@ -187,11 +189,21 @@ class Economy(ModelledNetwork):
             position = (award.task.target.account, award.task.target.market)
             size = self.read(at, "position", *position)[0]
             if not self.submit(at, call, winner):
-                if abs(size - self.read(at, "position", *position)[0]) == award.task.size:
+                closed = abs(size - self.read(at, "position", *position)[0])
+                if is_complete(closed, award.task.size):
                     self._closed.add(award.task.id)
                 self.awards.append(award)
                 after = sum(self.read(at, "realised", payee) for payee in payees)
                 self.bonuses[award.leaf] = (after - before) / USD
+
+    def _is_confirmed(self, task: LiquidationTask) -> bool:
+        """Return whether keepers bid for a task, as `DeleveragingChecks` decides."""
+        if task.pool != (target := task.target).chain:
+            return self._closed.issuperset(task.awaits)
+        if self.snapshot.book.is_unhealthy(target.account):
+            return True
+        feed = self.chains[target.chain - 1].env.call(FEEDS[target.market][0], "latestAnswer")
+        return is_near(feed.value, self.snapshot.state.prices[target.market].price_e8)
 
     # --- transactions
 

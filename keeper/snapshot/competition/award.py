@@ -30,7 +30,11 @@ from keeper.snapshot.bounds import Queues
 from keeper.snapshot.competition import orders
 from keeper.snapshot.competition.bond import FreeBonds, free_bonds_of
 from keeper.snapshot.competition.decisions import award_decision
-from keeper.snapshot.competition.deleveraging import broken_hedges, without_failed_closes
+from keeper.snapshot.competition.deleveraging import (
+    broken_hedges,
+    needs_members,
+    without_failed_closes,
+)
 from keeper.snapshot.competition.duties import DutyStep
 from keeper.snapshot.competition.handover import carried_over
 from keeper.snapshot.competition.open_awards import MAX_VOIDS_PER_VIEW, OpenAwards, max_bonus_ppm
@@ -214,7 +218,7 @@ class CompetitionStep:
         if not rows:
             return None
         witnesses = (vector.bidder for vector, _ in rows if vector.view >= task.view)
-        if task.awaits and not has_honest_member(self.context, witnesses):
+        if needs_members(self.context, task) and not has_honest_member(self.context, witnesses):
             return None
         cooling_down = self.penalties.cooling_down()
         valid = [  # a winner could not execute at a price above the maximum bonus

@@ -3,12 +3,14 @@
     cover below 1 ─▶ tasks for the largest gains on each market's larger side ─▶ cover 1.5
                        └─ awarded, and one side of a hedge ─▶ a task for the other side
 
-These tasks are auctioned and executed like liquidations, and cost the account nothing
+These tasks are auctioned and executed like liquidations, and the pool refunds their bonuses
 (clearing/deleveraging_refunds.py). Open awards count as executed.
 
-Closing the other side alone would leave the hedger exposed, and so would a wait for finality. Until
-the first side's execution is final, the other side is therefore awarded only if f + 1 members bid
-for it, which they do once they have seen that execution.
+The agreed state shows neither a venue's own price nor its newest blocks. A task is therefore
+awarded only if f + 1 members bid for it, and a member bids only after it has checked both
+(network/runners/auction/deleveraging_checks.py): the venue would close at about the agreed price,
+and the first side of a hedge is closed before the other. An insolvent pool and an unhealthy account
+do not wait for the first check.
 """
 
 from collections import defaultdict
@@ -211,6 +213,14 @@ class Deleveraging:
         return ceil_div(least_bonus(self._engine, chain) * PPM, highest)
 
 
+def needs_members(context: Context, task: LiquidationTask) -> bool:
+    """Return whether a task is awarded only if f + 1 members bid for it."""
+    if task.awaits or not task.pool:
+        return bool(task.awaits)
+    is_healthy = not context.book.is_unhealthy(task.target.account)
+    return is_healthy and context.pool_pays(ChainId(task.pool))
+
+
 def without_failed_closes(
     context: Context, before: AwardState, still_open: Sequence[OpenAward]
 ) -> BrokenHedges:
@@ -221,10 +231,11 @@ def without_failed_closes(
     if not closes:
         return before.hedges
     hedges, chains = dict(before.hedges), context.chains_at_cut()
-    closed = {at.task: at.size for spec, records in chains for at in executions(spec, records)}
+    executed = (at for spec, records in chains for at in executions(spec, records))
+    closed = {(at.chain, at.task, at.account): at.size for at in executed}
     for task in closes.values():
         target, key = task.target, (task.target.account, task.target.market)
-        if not (missing := task.size - closed.get(task.id, 0)):
+        if not (missing := task.size - closed.get((target.chain, task.id, target.account), 0)):
             continue
         old = hedges.pop(key, None)
         size = (old.size if old else 0) + (missing if task.is_short else -missing)

@@ -29,7 +29,7 @@ from keeper.contracts.records import bonds
 from keeper.network.objects import AuctionStatus
 from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
-from keeper.network.runners.auction.first_sides import FirstSides
+from keeper.network.runners.auction.deleveraging_checks import DeleveragingChecks
 from keeper.network.runners.auction.gas_funds import BidderGas
 from keeper.network.runners.auction.market_view import ExecutionCosts, desired_bids_of, market_view
 from keeper.network.runners.auction.store import BidStorage
@@ -113,7 +113,7 @@ class AuctionRunner:
         self._gas_funds = BidderGas(
             {at: node.watchers[at].chain for at in evm_chains if at in node.watchers}, node.executor
         )
-        self._first_sides = FirstSides(node.network, node.watchers)
+        self._checks = DeleveragingChecks(node.network, node.watchers)
         self._on_state = on_state
         self._mode = mode or node.executor.mode
         self._bonds: dict[bytes, bonds.BondRecord] = {}
@@ -190,7 +190,7 @@ class AuctionRunner:
             self._publish(REVEAL_TAG, body)
         self._report_uncertified(state)
         self._on_state(state)
-        self._first_sides.on_state(state)
+        self._checks.on_state(state)
         self._final_at, me = trio.current_time(), self._node.keys.address
         now_ms = network.genesis_time_ms + snapshot.header.tick * network.tick_ms
         now = now_ms // 1000 if network.contracts.counts_seconds else 0
@@ -255,7 +255,7 @@ class AuctionRunner:
         accounts = {task.target.account for task in near}
         listed = (*state.tasks, *(award.task for award in state.awards)) if near else ()
         taken = {task.target for task in listed if task.target.account in accounts}
-        confirmed = filter(self._first_sides.confirms, state.tasks)
+        confirmed = (at for at in state.tasks if self._checks.confirms(at, snapshot))
         return [*confirmed, *(task for task in near if task.target not in taken)]
 
     def _market_view(self, snapshot: Snapshot, *, needs_gas: bool = True) -> api.MarketView:
@@ -284,7 +284,7 @@ class AuctionRunner:
             nursery.start_soon(self.policy.run)
             nursery.start_soon(self.costs.run)
             nursery.start_soon(self._gas_funds.run)
-            nursery.start_soon(self._first_sides.run)
+            nursery.start_soon(self._checks.run)
             for runner in filter(None, (self.filler, self.duty_bidder)):
                 nursery.start_soon(runner.run)
             while True:

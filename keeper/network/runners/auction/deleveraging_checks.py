@@ -1,8 +1,12 @@
-"""Confirm that the first side of a hedge is closed, before this keeper bids for the other side.
+"""Check what the agreed state cannot show, before this keeper bids for a deleveraging.
 
-Such a task is awarded only if f + 1 members bid for it (snapshot/competition/deleveraging.py).
-A bid therefore states that this keeper has seen the awaited awards executed in full, in blocks that
-need not be final. While a chain cannot be read, its awards stay unconfirmed.
+Such a task is awarded only if f + 1 members bid for it (snapshot/competition/deleveraging.py), so
+a bid confirms one of these facts:
+
+    a pool's own close           the venue's feed is near the agreed price
+    the other side of a hedge    the awaited awards are executed, in blocks that need not be final
+
+While a chain cannot be read, its awards stay unconfirmed.
 """
 
 from collections.abc import Mapping
@@ -12,16 +16,32 @@ import trio
 
 from keeper.chain.index.watcher import Watcher
 from keeper.common.errors import RemoteFault
-from keeper.common.units import ChainId
+from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.awards import EXECUTED_TOPIC, closed_size
 from keeper.network.duties.used_leaves import LOOKBACK_BLOCKS, MAX_READ_S
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.competition.task import LiquidationTask
+from keeper.snapshot.derive import Snapshot
+
+MAX_FEED_GAP_PPM = 10_000
+"""Two correct feeds with the usual deviation threshold of 0.5 % can differ by this much."""
+MIN_CLOSED_PPM = 990_000
+"""After a smaller execution, the other side waits until a final block shows its size."""
 
 
-class FirstSides:
-    """Reads the executions of the awards that a task may await."""
+def is_near(feed_price: int, agreed_price: int) -> bool:
+    """Return whether a venue with this price may close a healthy account's position."""
+    return abs(feed_price - agreed_price) * PPM <= agreed_price * MAX_FEED_GAP_PPM
+
+
+def is_complete(closed: int, awarded: int) -> bool:
+    """Return whether the other side may follow an execution of this size."""
+    return closed * PPM >= awarded * MIN_CLOSED_PPM
+
+
+class DeleveragingChecks:
+    """Reads the executions of the awards that a task may await, and the venues' prices."""
 
     def __init__(self, network: NetworkSpec, watchers: Mapping[ChainId, Watcher]) -> None:
         self._network, self._watchers = network, watchers
@@ -45,12 +65,22 @@ class FirstSides:
         if self._next_block:
             self._wake.set()
 
-    def confirms(self, task: LiquidationTask) -> bool:
+    def confirms(self, task: LiquidationTask, snapshot: Snapshot) -> bool:
         """Return whether this keeper may bid for a task."""
-        return all(
-            task_id in self._awaited and self._closed.get(task_id) == self._awaited[task_id].size
-            for task_id in task.awaits
+        if task.pool != (target := task.target).chain:
+            return all(map(self._is_closed, task.awaits))
+        if snapshot.book.is_unhealthy(target.account):
+            return True  # this close takes the place of its liquidation
+        watcher = self._watchers.get(target.chain)
+        agreed = snapshot.state.prices[target.market].price_e8
+        return watcher is not None and any(
+            seen.market == target.market and is_near(seen.price_e8, agreed)
+            for seen in watcher.prices
         )
+
+    def _is_closed(self, task_id: bytes) -> bool:
+        task = self._awaited.get(task_id)
+        return task is not None and is_complete(self._closed.get(task_id, 0), task.size)
 
     async def run(self) -> None:
         """Read the newest logs after each view that awaits an execution, until cancelled."""
