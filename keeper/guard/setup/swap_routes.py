@@ -6,12 +6,13 @@ from dataclasses import replace
 from keeper.common.errors import RemoteFault
 from keeper.guard.discovery.funds import FoundFunds
 from keeper.guard.orders.funding import swaps
-from keeper.guard.orders.model import PRICE_SCALE, OrderAction, ProtectionOrder
-from keeper.guard.position import TokenPosition, find_token
+from keeper.guard.orders.model import OrderAction, ProtectionOrder
+from keeper.guard.position import find_token
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.facts import LoanFacts
 from keeper.guard.setup.plan import DEFAULT_SLIPPAGE_PPM
 from keeper.guard.wiring import Markets
+from keeper.venues.block_reader import CachingReader
 
 
 async def kept_debts(guard: GuardContext, loan: LoanFacts, found: FoundFunds) -> dict[bytes, bytes]:
@@ -31,21 +32,22 @@ async def kept_debts(guard: GuardContext, loan: LoanFacts, found: FoundFunds) ->
         debt = find_token(position.debts, order.token)
         if asset and debt and asset.token not in served:
             size = min(asset.units(debt.value), order.terms.limits.daily)
-            if not await _can_swap(guard, loan, order, asset, size):
+            if not await _can_swap(guard, loan, order, size):
                 kept[asset.token] = debt.token
     return kept
 
 
 async def _can_swap(
-    guard: GuardContext, loan: LoanFacts, order: ProtectionOrder, asset: TokenPosition, size: int
+    guard: GuardContext, loan: LoanFacts, order: ProtectionOrder, size: int
 ) -> bool:
     """Return whether a quote shows that some asset units can be swapped for the largest debt."""
     assert loan.position is not None
     debt, slippage_ppm = loan.position.debts[0], order.slippage_ppm or DEFAULT_SLIPPAGE_PPM
     # Only Aave has loans with several debts, and its pool prices them.
     order = replace(order, token=debt.token, slippage_ppm=slippage_ppm, price_pool=order.loan.venue)
-    price = debt.units(asset.value_of(PRICE_SCALE))
     with suppress(RemoteFault, ValueError):
         market = Markets(guard.settings, guard.session.chains()).get(loan.account.venue)
-        return (await swaps.search(market, order, size, price, 0)).capacity == size
+        reader = CachingReader(market.chain, await market.chain.head())
+        quote, _ = await swaps.search(market, order, size, reader)
+        return not isinstance(quote, str) and quote.capacity == size
     return False
