@@ -41,3 +41,8 @@ def test_the_change_of_rules_liquidates_nobody_at_solvent_pools():
 @pytest.mark.long
 def test_pools_are_worth_their_tokens_after_a_real_crash():
     assert not SolvencyRun(1, NEWEST, crash_day(CRASH_DAYS[0])).play()
+
+
+def test_a_lender_is_paid_to_wait_for_the_risk_that_the_venue_logged_before_a_fall():
+    run = WaitingRun(13, NEWEST)
+    assert (run.play(), bool(run.rate)) == ({}, True)

@@ -80,7 +80,7 @@ def serve_pools(
         if not stale_positions and not any(map(context.is_disputed, markets)):
             active_limit = _active_limit(context, spec.id, granted)
             # `at_risk` is the pool's loss on the open positions if prices gap.
-            at_risk = max(perps.at_risk(spec, records), _at_risk(context, spec))
+            at_risk = _at_risk(context, spec)
             uncollected = _uncollected(context, spec.id, value.low, balances)
             needed = max(max(active_limit, at_risk) + for_flows, uncollected)
             ledger, value = lenders.serve(spec, records, ledger, value, needed)
@@ -97,11 +97,12 @@ def serve_pools(
 
 
 def _at_risk(context: Context, spec: ChainSpec) -> int:
-    """Return a pool's risk at the agreed prices. The venue's figure dates from its last trade."""
-    book = context.book
+    """Return a pool's risk: that of the venue's last trade, or today's if it is higher."""
+    book, logged = context.book, perps.at_risk(spec, context.tables[spec.id])
     if not context.rules.borrowing_fee:
-        return 0
-    return book.cached(f"risk on {spec.id}", (), lambda: total_risk(gap_risks(book, spec)))
+        return logged
+    now = book.cached(f"risk on {spec.id}", (), lambda: total_risk(gap_risks(book, spec)))
+    return max(logged, now)
 
 
 def _use(
