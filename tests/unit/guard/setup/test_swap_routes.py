@@ -1,0 +1,49 @@
+"""The set-up quotes a swap before it relies on one."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.guard.orders.model import PRICE_SCALE
+from keeper.guard.orders.typed_data import contract_address
+from keeper.guard.position import TokenPosition
+from keeper.guard.setup import swap_routes
+from tests.support.stub_lenders import DEX, StubChain, StubUniswap, Token
+from tests.unit.guard.setup.owner import Owner
+from tests.unit.guard.setup.test_plan import held, token
+
+GUARD = SimpleNamespace(settings=None, session=SimpleNamespace(chains=dict))
+PRICE = "price((address,address,bytes32),address,address,address)"
+USDC, WBTC = token("USDC", 0), token("WBTC", 0)
+
+
+@pytest.fixture
+def chain(monkeypatch: pytest.MonkeyPatch) -> StubChain:
+    """The chain of the venue `base`."""
+    chain = StubUniswap(StubChain()).chain
+    market = SimpleNamespace(chain=chain, dex=DEX, routes=())
+    monkeypatch.setattr(swap_routes, "Markets", lambda *_: {"base": market})
+    return chain
+
+
+def list_pair(
+    chain: StubChain, sold: TokenPosition, bought: TokenPosition, *, has_pool: bool
+) -> None:
+    """Give two tokens an oracle's price, and possibly a pool."""
+    chain.on(contract_address(), PRICE, bought.units(sold.value_of(PRICE_SCALE)))
+    for one in (sold, bought) if has_pool else ():
+        chain.add_token(one.token, Token(one.symbol, one.decimals, one.price))
+
+
+@pytest.mark.parametrize("has_pool", [True, False])
+async def test_an_order_keeps_its_debt_only_without_a_route(
+    chain: StubChain, has_pool: bool
+) -> None:
+    owner = Owner(held("USDC", 200_000), held("WBTC", 0))
+    owner.sign()
+    assert await swap_routes.kept_debts(GUARD, owner.loans["base"], owner.facts.found) == {}
+    assert not chain.asked
+    owner.borrow(20_000, WBTC=11_000, USDC=1_000)
+    list_pair(chain, USDC, WBTC, has_pool=has_pool)
+    kept = await swap_routes.kept_debts(GUARD, owner.loans["base"], owner.facts.found)
+    assert kept == ({} if has_pool else {USDC.token: USDC.token})
