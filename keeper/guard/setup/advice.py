@@ -82,7 +82,7 @@ def advise(facts: OwnerFacts, loan: LoanFacts, need: AccountNeed) -> OrderAdvice
 
 
 def advise_on_suspension(position: Position, venue: str, stop: ChosenSale) -> OrderAdvice:
-    """Return the step that renews or drops a suspended stop loss, for a loan that has debt."""
+    """Return the step that renews, replaces or drops the suspended stop loss of a loan."""
     name = stop.collateral.lower()
     sold = next((one for one in position.collaterals if one.symbol.lower() == name), None)
     text, edit = (
@@ -94,6 +94,12 @@ def advise_on_suspension(position: Position, venue: str, stop: ChosenSale) -> Or
         sell = sold.symbol * (sold is not position.collaterals[0])
         text = f"Renew it, or drop it with --stop-loss {NONE}{' and no --sell' * bool(sell)}:"
         edit = IntentEdit(sell=sell, stop_loss=stop.stop_loss)
+    elif sold and is_same and sold.price <= stop.stop_loss * position.debts[0].price:
+        text = (
+            f"The price of {sold.symbol} has passed the stop. Replace the stop loss by a sale as"
+            " the last resort, or give --stop-loss a lower price:"
+        )
+        edit = replace(edit, sell=sold.symbol)
     remedy = Remedy(text, _command(position.owner, venue, edit))
     return OrderAdvice(stop.suspension_text, remedy, degrades=True)
 

@@ -1,5 +1,6 @@
 """Which command an alert advises."""
 
+from dataclasses import replace
 from decimal import Decimal
 
 import pytest
@@ -60,6 +61,22 @@ def test_a_later_loan_is_degraded_until_its_stop_loss_is_renewed_or_dropped(debt
     assert "at 1,650 is suspended" in advice.cause
     assert options(owner) == f"--stop-loss {advised} "
     assert len(owner.sign(stop_loss=Decimal(price)).orders) == 1 + bool(price)
+    assert options(owner) is None
+
+
+def test_a_suspended_stop_loss_that_the_price_has_passed_is_replaced_by_a_sale() -> None:
+    owner = signed(RICH, stop_loss=Decimal(1_650))
+    owner.borrow(20_000)
+    owner.sign()
+    owner.borrow(20_000, USDC=5_000)
+    position = owner.loans["base"].position
+    fallen = replace(position.collaterals[0], price=1_600 * 10**8)
+    owner.change(position=replace(position, collaterals=(fallen,)))
+    advice = advise(owner.facts, owner.loans["base"], AccountNeed("base"))
+    assert advice.remedy.text.startswith("The price of WETH has passed the stop.")
+    assert options(owner) == "--sell WETH --stop-loss none "
+    (sale,) = owner.sign(sell="WETH", stop_loss=Decimal(0)).orders
+    assert not sale.order.stop_price
     assert options(owner) is None
 
 
