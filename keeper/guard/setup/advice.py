@@ -34,11 +34,13 @@ class AccountNeed:
         venue: its `--venue`, which differs from the account's while it has no section.
         is_short: its sources do not protect it, or it is not guarded.
         failing: the (chain, token) of the funds none of whose orders works.
+        can_sell: false if a quote has shown that a sale of its largest collateral has no route.
     """
 
     venue: str
     is_short: bool = False
     failing: Collection[tuple[ChainId, bytes]] = ()
+    can_sell: bool = True
 
 
 def options_text(edit: IntentEdit) -> str:
@@ -159,6 +161,7 @@ def _for_shortage(
     if (
         position
         and sales
+        and need.can_sell
         and plan.covers[venue] < needed
         and all(_is_late_stop(one, position) for one in sales)
     ):
@@ -173,7 +176,7 @@ def _for_shortage(
         f"Add {approx_dollars(round_up(missing))} of {position.debts[0].symbol} to"
         f" 0x{facts.signer.hex()} on {chain_name(position.chain)}"
     )
-    if facts.signer != facts.intent.owner or not position.collaterals:
+    if facts.signer != facts.intent.owner or not position.collaterals or not need.can_sell:
         return f"{text}, and then run:", edit
     sale = replace(edit, sell=position.collaterals[0].symbol, terms={})
     return f"{text} and leave out --sell, or allow a sale as the last resort:", sale

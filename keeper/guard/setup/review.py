@@ -19,11 +19,12 @@ from keeper.guard.position import Position
 from keeper.guard.protection import ProtectionState
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
-from keeper.guard.setup.advice import AccountNeed, advise, advise_on_suspension
+from keeper.guard.setup.advice import AccountNeed, advise_on_suspension
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.facts import LoanFacts, OwnerFacts, is_sale
 from keeper.guard.setup.intent import Intent
 from keeper.guard.setup.search import new_account, read_facts, stored_intent
+from keeper.guard.setup.swap_routes import advise_with_quote
 from keeper.guard.status import AccountStatus, OrderAdvice
 
 Loans = Mapping[str, Position]
@@ -94,7 +95,7 @@ async def review_orders(
         for loan in facts.loans:
             name = names.get(venue := loan.account.venue, venue)
             need = _need(known[venue], loan, facts) if venue in known else AccountNeed(name, True)
-            found = advise(facts, loan, need)
+            found = await advise_with_quote(context, facts, loan, need)
             if name not in advice or found.degrades or not advice[name].remedy:
                 advice[name] = found
     return advice

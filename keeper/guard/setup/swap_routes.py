@@ -1,4 +1,4 @@
-"""Find the orders that must keep their debt, because no swap reaches the loan's largest one."""
+"""Quote a swap before an order changes its debt, and before a sale is advised."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -8,9 +8,12 @@ from keeper.guard.discovery.funds import FoundFunds
 from keeper.guard.orders.funding import swaps
 from keeper.guard.orders.model import OrderAction, ProtectionOrder
 from keeper.guard.position import find_token
+from keeper.guard.setup.advice import AccountNeed, advise
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.setup.facts import LoanFacts
+from keeper.guard.setup.difference import planner_of
+from keeper.guard.setup.facts import LoanFacts, OwnerFacts
 from keeper.guard.setup.plan import DEFAULT_SLIPPAGE_PPM
+from keeper.guard.status import OrderAdvice
 from keeper.guard.wiring import Markets
 from keeper.venues.block_reader import CachingReader
 
@@ -45,9 +48,40 @@ async def _can_swap(
     debt, slippage_ppm = loan.position.debts[0], order.slippage_ppm or DEFAULT_SLIPPAGE_PPM
     # Only Aave has loans with several debts, and its pool prices them.
     order = replace(order, token=debt.token, slippage_ppm=slippage_ppm, price_pool=order.loan.venue)
+    quote = await _quote(guard, loan, order, size)
+    return isinstance(quote, swaps.SwapQuote) and quote.capacity == size
+
+
+async def advise_with_quote(
+    guard: GuardContext, facts: OwnerFacts, loan: LoanFacts, need: AccountNeed
+) -> OrderAdvice:
+    """Return an account's advice. Only a sale that is advised for a shortage causes a request."""
+    advice = advise(facts, loan, need)
+    if not (need.is_short and advice.remedy):
+        return advice
+    without_sale = advise(facts, loan, replace(need, can_sell=False))
+    if without_sale != advice and await _lacks_sale_route(guard, facts, loan):
+        return without_sale
+    return advice
+
+
+async def _lacks_sale_route(guard: GuardContext, facts: OwnerFacts, loan: LoanFacts) -> bool:
+    """Return whether a quote shows that no route fits a sale of the largest collateral."""
+    sale = planner_of(facts.intent, facts, loan).sale()
+    if not (sale and sale.token and isinstance(sale.order, ProtectionOrder) and sale.order.swaps):
+        return False
+    sold = sale.funds.asset
+    quote = await _quote(guard, loan, sale.order, min(sold.units(sale.token.value), sold.amount))
+    return isinstance(quote, str) and quote != swaps.NO_PRICE
+
+
+async def _quote(
+    guard: GuardContext, loan: LoanFacts, order: ProtectionOrder, size: int
+) -> swaps.SwapQuote | str | None:
+    """Return the routes of an order's swap, why none fits, or None if the venue cannot be read."""
     with suppress(RemoteFault, ValueError):
         market = Markets(guard.settings, guard.session.chains()).get(loan.account.venue)
         reader = CachingReader(market.chain, await market.chain.head())
         quote, _ = await swaps.search(market, order, size, reader)
-        return not isinstance(quote, str) and quote.capacity == size
-    return False
+        return quote
+    return None
