@@ -37,6 +37,7 @@ class Liquidity:
         block, simulated: the simulation's block, and the measure there.
         price: the oracle's price there, if the measure is a pool's price.
         low, high: below the first the rescue may fail, and above the second it may be larger.
+        is_withdrawn: it is the cash from which the order takes its funds.
     """
 
     loss: str
@@ -47,6 +48,7 @@ class Liquidity:
     price: float = 0
     low: float = 0
     high: float = math.inf
+    is_withdrawn: bool = False
 
     def at(self, block: int, outputs: Mapping[Call, bytes], price: float) -> float:
         """Return the measure at a reading and its oracle price, unless the simulation is newer."""
@@ -74,12 +76,19 @@ class Liquidity:
 
 
 def compare(
-    measures: Sequence[Liquidity], block: int, outputs: Mapping[Call, bytes], price: float
+    measures: Sequence[Liquidity],
+    block: int,
+    outputs: Mapping[Call, bytes],
+    price: float,
+    spent: int = 0,
 ) -> tuple[str, bool]:
-    """Return a clause if a reading shows a loss of liquidity, and whether it shows a gain."""
+    """Return a clause if a reading shows a loss of liquidity, and whether it shows a gain.
+
+    The asset units that the order itself has `spent` since the simulation are no loss of cash.
+    """
     values = [(one, one.at(block, outputs, price)) for one in measures]
-    loss = next((one.loss for one, value in values if value < one.low), "")
-    return loss, any(value > one.high for one, value in values)
+    losses = (one.loss for one, value in values if value + spent * one.is_withdrawn < one.low)
+    return next(losses, ""), any(value > one.high for one, value in values)
 
 
 def loss_text(name: str, loss: str) -> str:

@@ -220,4 +220,6 @@ class SignedOrders(LoanSource, Generic[Current]):
             return URGENT.max_s
         if has_moved or has_grown or not before.name or view.usable > 2 * before.usable:
             return URGENT.max_s
+        # The order's own withdrawal raises no warning, but the vault may now pay out less.
+        has_changed |= view.is_estimate and view.total_left < before.total_left
         return CHANGED_S if has_changed else ORDER_NEAR_S if is_near else ORDER_IDLE_S

@@ -5,6 +5,7 @@ a market of Morpho Blue, or holds the shares of a Vault V1. Another adapter's ca
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 
 from keeper.chain.port import Call
@@ -41,7 +42,8 @@ async def read_vault_cash(funds: Funds, reader: BlockReader) -> Liquidity:
                 Call(morpho[12:32], calldata("market(bytes32)", market)),
                 Call(morpho[12:32], calldata("position(bytes32,address)", market, adapter)),
             )
-    return await read_liquidity("its vault has less cash", calls, partial(_cash, named), reader)
+    cash = await read_liquidity("its vault has less cash", calls, partial(_cash, named), reader)
+    return replace(cash, is_withdrawn=True)
 
 
 def _cash(named: Sequence[bytes], outputs: Sequence[bytes]) -> int:

@@ -244,7 +244,8 @@ class WatchedOrder(Generic[OrderT]):
         swaps = isinstance(order, ProtectionOrder) and order.swaps
         price = reads.price_of(outputs[2]) if swaps else PRICE_SCALE
         if self.liquidity:
-            loss, has_more = compare(self.liquidity, funds.number, funds.liquidity, price)
+            spent = max(self.rehearsed_view.total_left - view.total_left, 0)
+            loss, has_more = compare(self.liquidity, funds.number, funds.liquidity, price, spent)
             view = replace(view, liquidity_loss=loss, has_more_liquidity=has_more)
         if isinstance(order, ProtectionOrder):
             missing = "" if price else NO_PRICE
