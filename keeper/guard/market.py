@@ -5,7 +5,7 @@ markets of a chain, the keeper's balances and the bridge arrivals share one RPC 
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
 from keeper.bridges.port import BridgeCall
@@ -124,9 +124,10 @@ async def read_position(market: LendingMarket, owner: bytes) -> Position:
     now_s = (await market.chain.head()).timestamp
     while True:
         await market.refresh([owner], now_s)
-        outputs = await read_outputs(market.chain, market.reads([owner]))
+        answer = await read(market.chain, market.reads([owner]))
+        outputs = [result.output if result.ok else b"" for result in answer.results]
         (position,) = market.positions([owner], outputs, now_s)
         if not await market.refresh([owner], now_s):
             if isinstance(position, str):
                 raise ValueError(position)
-            return position
+            return replace(position, block=answer.number)

@@ -6,7 +6,7 @@ lending market's own figure. A margin account must report this value too, and no
 maintenance margin. Values are µUSD and ratios are ppm.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 from enum import StrEnum
@@ -22,6 +22,11 @@ from keeper.venues.trading import MarketBook
 NOT_READ, NOT_CHECKED = "it has not been read yet", "it was not checked yet"
 NOT_SIMULATED = "was not simulated yet"
 """These end the reason or the warning of a source whose first check has no result yet."""
+
+DebtChange = tuple[bytes, int]
+"""A token, and the units by which one event changed a debt in it. A repayment is negative."""
+DebtHistory = Callable[[int, int], Awaitable[Sequence[DebtChange] | None]]
+"""(first block, last block) → a loan's changes in order, or None if they cannot be read in time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -260,6 +265,7 @@ class AccountReading:
         forced: the recent fills that the venue has forced.
         notices: by the id of a reduction, a risk to that holding, such as a delisting.
         warnings: the clauses that degrade it, and that concern no single source.
+        debt_history: reads a loan's events, if its market can decode them.
     """
 
     state: AccountState
@@ -273,6 +279,7 @@ class AccountReading:
     forced: tuple[ForcedFill, ...] = ()
     notices: Mapping[str, str] = field(default_factory=dict)
     warnings: tuple[str, ...] = ()
+    debt_history: DebtHistory | None = field(default=None, compare=False)
 
 
 class Phase(StrEnum):

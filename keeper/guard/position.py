@@ -87,6 +87,7 @@ class Position:
         fixed_rule: replaces the trigger levels that the collateral would get.
         is_reloading: `debts` and `collaterals` may be those of an earlier block. The next reading
             loads them again.
+        block: the number of the block that was read, or 0 if it is unknown.
     """
 
     owner: bytes
@@ -99,6 +100,7 @@ class Position:
     protocol: str = ""
     fixed_rule: TriggerRule | None = None
     is_reloading: bool = False
+    block: int = field(default=0, compare=False)
     debt: int = field(init=False)
     rule: TriggerRule = field(init=False)
     _move: list[LiquidatingMove | None] = field(

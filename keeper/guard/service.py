@@ -62,7 +62,7 @@ class Guard:
         self.journal = RescueJournal(store, blocking, clock)
         self._hedges = Hedges(store, venues, self.status_of, clock, blocking, live=self.live)
         self.hedging, self.carry = self._hedges.monitor, self._hedges.carry
-        self.continuity = LoanContinuity(store, clock)
+        self.continuity = LoanContinuity(store, clock, blocking)
         self._state = GuardState(self.journal, self._hedges, self.continuity, clock, live=self.live)
         self.progress, self.liquidations = self._state.progress, self._state.liquidations
         self.advice = self._state.advice

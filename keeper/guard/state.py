@@ -81,7 +81,7 @@ class GuardState:
             if key in self.records and not isinstance(entry, str):
                 self.records[key].observe(entry, read_at)
                 if isinstance(entry.state, Position):
-                    self.continuity.observe(key, entry.state, reading.age_s)
+                    self.continuity.observe(key, entry.state, reading.age_s, entry.debt_history)
         self.progress.update(reading.progress)
         self.liquidations.extend(reading.liquidations)
         self.planner.observe(reading)

@@ -29,7 +29,9 @@ from keeper.common.legs import LegKind
 from keeper.common.units import PPM, symbol_text
 from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.loans import repay_helper
+from keeper.guard.loans.debt_history import data_word
 from keeper.guard.market import LendingProtocol, Survey, read_outputs
+from keeper.guard.port import DebtChange
 from keeper.guard.position import Position, TokenPosition
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.reserves import read_reserves
@@ -82,6 +84,7 @@ class AaveMarket:
     """
 
     liquidation_topic = aave_v3.LIQUIDATION_CALL
+    debt_topics = aave_v3.BORROW_TOPIC, aave_v3.REPAY_TOPIC, liquidation_topic
 
     def __init__(
         self,
@@ -317,6 +320,19 @@ class AaveMarket:
     def liquidated(self, log: Log) -> bytes:
         """Return the borrower of a `LiquidationCall` event."""
         return log.topics[3][12:] if len(log.topics) == 4 else b""
+
+    def debt_change(self, log: Log, owner: bytes) -> DebtChange | None:
+        """Return what an event added to an owner's debt, or None if it concerns another loan."""
+        if len(log.topics) != 4:
+            return None
+        event, first, second, third = log.topics
+        if event == aave_v3.BORROW_TOPIC and second[12:] == owner:
+            return first[12:], data_word(log, 1)
+        if event == aave_v3.REPAY_TOPIC and second[12:] == owner:
+            return first[12:], -data_word(log, 0)
+        if event == aave_v3.LIQUIDATION_CALL and third[12:] == owner:
+            return second[12:], -data_word(log, 0)
+        return None
 
 
 def _matches_totals(position: Position, account_data: bytes) -> bool:

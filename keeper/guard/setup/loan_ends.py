@@ -4,9 +4,11 @@ A stop loss is suspended with its loan: the keeper no longer uses its order, and
 its price until the owner renews or drops it.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from decimal import Decimal
+from functools import partial
+from itertools import count
 
 import trio
 from msgspec import structs
@@ -71,8 +73,8 @@ async def read_confirmed_facts(
     facts = await read_facts(context, accounts, signer, texts)
     if not (doubted := _doubted(context, facts)):
         return facts
-    context.session.report("note: a loan seems to have ended; waiting for blocks that confirm it")
-    ended = await context.inspect(lambda guard: _confirm(guard, doubted), read=False, once=True)
+    confirm = partial(_confirm, accounts=doubted, report=context.session.report)
+    ended = await context.inspect(confirm, read=False, once=True)
     facts = await read_facts(context, accounts, signer, texts)
     unconfirmed = [account for account in _doubted(context, facts) if account not in ended]
     for account in unconfirmed:
@@ -85,7 +87,7 @@ async def read_confirmed_facts(
 
 
 def _doubted(context: GuardContext, facts: OwnerFacts) -> list[GuardedAccount]:
-    """Return the accounts that would lose an order if their loan had ended, as it seems to have."""
+    """Return the accounts that would lose an order if their loan had ended, as it may have."""
     doubted = []
     with context.open_database() as store:
         known = store.known_loans()
@@ -93,9 +95,8 @@ def _doubted(context: GuardContext, facts: OwnerFacts) -> list[GuardedAccount]:
             if (position := loan.position) is None:
                 continue
             before = known.get(loan.account.key, KnownLoan())
-            is_other = (
-                position.is_repaid or before.ended or before.is_unlike(KnownLoan.of(position))
-            )
+            has_changed = before.debts and not before.is_close_to(KnownLoan.of(position))
+            is_other = position.is_repaid or before.ended or has_changed
             if (position.is_repaid and loan.signed) or (
                 is_other and _stop_orders(store, loan.account)
             ):
@@ -103,17 +104,23 @@ def _doubted(context: GuardContext, facts: OwnerFacts) -> list[GuardedAccount]:
     return doubted
 
 
-async def _confirm(guard: Guard, accounts: Sequence[GuardedAccount]) -> list[GuardedAccount]:
+async def _confirm(
+    guard: Guard, accounts: Sequence[GuardedAccount], report: Callable[[str], None]
+) -> list[GuardedAccount]:
     """Read loans until their doubts are settled, and return the accounts of the repaid ones."""
     loans = guard.continuity
     with trio.move_on_after(WAIT_FACTOR * (continuity.CONFIRM_S + READ_S)):
-        while True:
+        for attempt in count():
             guard.watch(accounts)  # a running keeper may have stored a partial repayment meanwhile
             await guard.read_again()
             if all(loans.is_settled(account.key) for account in accounts):
                 break
+            if not attempt:
+                report("note: a loan seems to have ended; waiting for blocks that confirm it")
             await trio.sleep(READ_S)
     for account in accounts:
         if loans.ended(account.key):
             await suspend_stop_loss(guard, account)
+        elif loans.is_settled(account.key) and not loans.doubt(account.key):
+            guard.store.save_known_loan(account.key, loans.known(account.key))
     return [account for account in accounts if loans.is_repaid(account.key)]

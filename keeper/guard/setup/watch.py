@@ -176,8 +176,7 @@ class IntentWatch:
         for account in ended:
             if account.key not in self._with_stop and account.key not in repaid:
                 loans.forget(account.key)
-        if not loans.is_saved:
-            await trio.to_thread.run_sync(loans.save)
+        await loans.save()
         for account in ended:
             if account.key in self._with_stop and loans.ended(account.key):
                 await suspend_stop_loss(self._guard, account)

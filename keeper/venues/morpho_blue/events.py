@@ -9,11 +9,12 @@ from keeper.venues.morpho_blue.calls import BORROW_TOPIC
 LIQUIDATE_TOPIC = type_hash(
     "Liquidate(bytes32,address,address,uint256,uint256,uint256,uint256,uint256)"
 )
+REPAY_TOPIC = type_hash("Repay(bytes32,address,address,uint256,uint256)")
 SET_AUTHORIZATION_TOPIC = type_hash("SetAuthorization(address,address,address,bool)")
 _USER_TOPIC = {
     BORROW_TOPIC: 2,
     LIQUIDATE_TOPIC: 3,
-    type_hash("Repay(bytes32,address,address,uint256,uint256)"): 3,
+    REPAY_TOPIC: 3,
     type_hash("SupplyCollateral(bytes32,address,address,uint256)"): 3,
     type_hash("WithdrawCollateral(bytes32,address,address,address,uint256)"): 2,
 }
