@@ -107,13 +107,12 @@ def test_every_breaker_and_scope_has_a_name():
 
 
 def test_the_api_and_the_dashboard_show_each_pools_rate_and_yield(tmp_path):
-    page = DashboardFixture(tmp_path, traders=1)  # with a position of $8,000
+    page = DashboardFixture(tmp_path, traders=1)  # its position of $8,000 reserves $4,000
     env, keys = page.env, ("utilization_ppm", "borrowing_rate_ppm", "yield_ppm")
     assert [page.snapshots.pools()["pools"][1][key] for key in keys] == [None, 0, 0]
     env.setting = replace(env.setting, rule_set=4)
     env.deposit(HOUSE, B, 10_000 * USD)
-    env.chains[B].log("Perps", "AtRisk(uint256)", [], ["uint256"], 3_600 * USD)
     for _ in range(4):
         page.view()
     for answer in (page.snapshots.pools(), page.dashboard.sections(page.now)["network"]):
-        assert [answer["pools"][1][key] for key in keys] == [400_000, 60_000, 48_000]
+        assert [answer["pools"][1][key] for key in keys] == [444_445, 66_667, 53_333]
