@@ -363,14 +363,14 @@ class ChildProcess:
         process waits for a CPU counts only against `limit_s`.
         """
         began = trio.current_time()
-        before = self._cpu_times()
+        before = self.cpu_times()
         deadline = began + budget_s
         while True:
             with contextlib.suppress(trio.TooSlowError), trio.fail_at(deadline):
                 await self._flush()
                 return await self.frame()
             now = trio.current_time()
-            ran_s, waited_s = (a - b for a, b in zip(self._cpu_times(), before, strict=True))
+            ran_s, waited_s = (a - b for a, b in zip(self.cpu_times(), before, strict=True))
             # The kernel adds a wait to `waited_s` only once it has ended.
             used_s = ran_s if self._is_runnable() else now - began - waited_s
             if used_s >= budget_s and not self._waits_for_host():
@@ -396,7 +396,7 @@ class ChildProcess:
     def _is_runnable(self) -> bool:
         return self._proc("stat").rpartition(b") ")[2].startswith(b"R")
 
-    def _cpu_times(self) -> tuple[float, float]:
+    def cpu_times(self) -> tuple[float, float]:
         """Return how long the child has run and waited for a CPU; zeros if that is unknown."""
         fields = self._proc("schedstat").split()
         return (int(fields[0]) / 1e9, int(fields[1]) / 1e9) if len(fields) > 1 else (0.0, 0.0)

@@ -24,7 +24,7 @@ class PolicySession:
         self.child, self.ready, self.feed = child, child.ready, ViewFeed(child.ready)
         self.state = b""
         self.elapsed_us = 0
-        """The time of the latest decision; 0 if the policy imported a module during it."""
+        """The latest decision's time without waits for a CPU; 0 if it imported a module."""
         self._encode = api.encoder().encode
 
     @property
@@ -43,6 +43,7 @@ class PolicySession:
             PolicyFault: the policy crashed, timed out or gave an invalid answer.
         """
         body = self._encode(api.Request(view, self.state))
+        _, waited_s = self.child.cpu_times()
         before = trio.current_time()
         try:
             answer = await self.child.decide(body, view.view, TIMEOUT_S)
@@ -50,7 +51,8 @@ class PolicySession:
             if fault.cause != "slow":
                 raise
             raise PolicyFault("slow", f"no answer to view {view.view} in {TIMEOUT_S:g} s") from None
-        self.elapsed_us = 0 if self.child.imported else int((trio.current_time() - before) * 1e6)
+        elapsed_s = trio.current_time() - before - max(0, self.child.cpu_times()[1] - waited_s)
+        self.elapsed_us = 0 if self.child.imported else max(1, int(elapsed_s * 1e6))
         self.state = answer.state
         return answer
 

@@ -209,7 +209,7 @@ async def test_a_slow_machine_is_named_and_the_policy_is_not_blamed(keeper, monk
             patch.setattr(type(host), "budget_s", 0.01)
             patch.setattr(ChildProcess, "_flush", no_cpu)
             patch.setattr(ChildProcess, "_is_runnable", lambda _: True)
-            patch.setattr(ChildProcess, "_cpu_times", lambda _: (0, 0))
+            patch.setattr(ChildProcess, "cpu_times", lambda _: (0, 0))
             assert await keeper.price() is None
         keeper.page.poll(trio.current_time())
         assert not host.faults

@@ -67,7 +67,7 @@ async def test_a_violation_is_reported_and_the_node_is_unharmed(
 async def test_time_lost_to_machine_load_is_not_a_policy_fault(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(ChildProcess, "_cpu_times", lambda _: (0, trio.current_time()))
+    monkeypatch.setattr(ChildProcess, "cpu_times", lambda _: (0, trio.current_time()))
     monkeypatch.setattr(
         "policies.sandbox.process.MAX_BUDGET_MULTIPLE", 1_000
     )  # the machine may be loaded too
@@ -82,7 +82,7 @@ async def test_a_child_that_does_not_read_its_input_gets_the_usual_timeout(
     process = await trio.lowlevel.open_process(["sleep", "60"], start_new_session=True, **pipes)
     child = ChildProcess(process)
     child._is_runnable = lambda: False  # it has started, and sleeps
-    child._cpu_times = lambda: (0, 0)
+    child.cpu_times = lambda: (0, 0)
     started = trio.current_time()
     with pytest.raises(PolicyFault, match="slow"):
         await child.decide(bytes(4 << 20), 1, 0.05)
