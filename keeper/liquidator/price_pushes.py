@@ -43,7 +43,7 @@ _REMEMBERED_ANSWERS = 4_096
 def sockets_of(chain: Chain) -> list[SocketRpc]:
     """Return the chain's endpoints that can push."""
     health = chain.endpoints.health if isinstance(chain, EvmChain) else ()
-    return [rpc for endpoint in health if isinstance(rpc := endpoint.rpc.inner, SocketRpc)]
+    return [rpc for endpoint in health if isinstance(rpc := endpoint.rpc.transport, SocketRpc)]
 
 
 async def feeds_outdated(venue: IndexedVenue) -> None:

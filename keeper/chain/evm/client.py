@@ -185,8 +185,8 @@ class EvmChain:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.endpoints.run)
                 for endpoint in self.endpoints.health:
-                    if isinstance(endpoint.rpc.inner, SocketRpc):
-                        nursery.start_soon(endpoint.rpc.inner.follow_heads, self.poke)
+                    if isinstance(endpoint.rpc.transport, SocketRpc):
+                        nursery.start_soon(endpoint.rpc.transport.follow_heads, self.poke)
                 await self._follower.run(emit)
                 nursery.cancel_scope.cancel()
         finally:

@@ -9,9 +9,11 @@ from keeper.chain.port import Fees
 from keeper.chain.preflight import Preflight
 from keeper.common.store import Store
 from keeper.liquidator.execution import ActResult
+from keeper.liquidator.price_pushes import sockets_of
 from keeper.liquidator.reaction import EndpointTiming
 from keeper.liquidator.speed import SIGNING_STATE_S, Haste, Hastener
 from keeper.transactions.request import Status, TaskOutcome
+from keeper.transactions.session import open_session
 from keeper.venues.settings import Speed
 from tests.support.stub_lenders import DOLLAR, GWEI, WAD, StubChain
 
@@ -100,3 +102,9 @@ async def test_the_nonce_is_read_again_only_after_an_act_that_was_sent(autojump_
     assert not fast.is_due
     fast.settle(b"sent", 0)
     assert fast.is_due
+
+
+async def test_a_command_recognises_an_endpoint_that_can_push(tmp_path):
+    """Otherwise `venue add --speed fast` writes a `poll_s` that multiplies the RPC bill."""
+    async with open_session({8453: [str(tmp_path / "node.ipc")]}) as session:
+        assert len(sockets_of(session.chain(8453))) == 1
