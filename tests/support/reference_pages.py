@@ -136,6 +136,7 @@ def _option(option: Any) -> str:
         return names
     value = option.default
     no_default = value in (None, "", (), []) or callable(value) or str(value) == "."
+    no_default = no_default or not option.show_default  # the help then describes it
     placeholder = option.metavar or max(option.opts, key=len).lstrip("-").replace("-", "_").upper()
     return f"{names} {placeholder}" + ("" if no_default else f" = {value}")
 
