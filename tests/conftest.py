@@ -35,7 +35,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--update", action="store_true", help="rewrite golden files")
     parser.addoption("--no-skips", action="store_true", help="fail a test that would be skipped")
     parser.addoption(
-        "--latency", action="store_true", help="for `scripts/bench hostile_peers` only"
+        "--latency", action="store_true", help="also judge the latency under hostile peers"
     )
 
 

@@ -1,7 +1,7 @@
 """Nodes of a bench as forked processes on loopback: real libp2p, one clock, one result each.
 
     run(size, job) ── fork ──► node 0 … n−1: full mesh, then `job(node)` from a common moment on
-                   ◄────────── what each job returned, as JSON, with memory and CPU
+                   ◄────────── what each job returned, as JSON
 
 All share this machine, and CLOCK_MONOTONIC.
 """
@@ -9,49 +9,27 @@ All share this machine, and CLOCK_MONOTONIC.
 import json
 import os
 import signal
-import statistics
 import struct
 import sys
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, TextIO
 
 import structlog
 import trio
-from libp2p.network.swarm import Swarm
 
 from keeper.common.quantile import quantile
 from p2p.identity import peer_id_text
-from p2p.port import Inbound
 from p2p.transport.host import Libp2pNetwork
 from tests.support.p2p_port_contract import id_of, seed_of
 from tests.support.p2p_ports import free_ports
 
-POLL_S = 0.23
-"""The resource sampling interval, chosen not to coincide with any of a node's timers."""
 LINKED_S = 60.0
 """The timeout for forming a full mesh on a loaded machine; measuring starts afterwards."""
 MESHED_S = 2.5
 """Gossip meshes form at a heartbeat of one second."""
-
-
-@dataclass
-class ResourceSamples:
-    """Periodic samples of a node's memory in MiB, tasks and streams."""
-
-    memory: list[float] = field(default_factory=list)
-    tasks: list[float] = field(default_factory=list)
-    streams: list[float] = field(default_factory=list)
-
-    async def watch(self, network: Libp2pNetwork) -> None:
-        """Sample until cancelled."""
-        while True:
-            self.memory.append(resident())
-            self.tasks.append(trio.lowlevel.current_statistics().tasks_living)
-            self.streams.append(streams_of(network))
-            await trio.sleep(POLL_S)
 
 
 @dataclass
@@ -69,42 +47,6 @@ class Node:
 
 
 Job = Callable[[Node], Awaitable[dict[str, Any]]]
-
-
-def stamp(number: int, size: int) -> bytes:
-    """Return a frame of `size` bytes that contains its send time."""
-    return struct.pack(">dI", time.monotonic(), number) + bytes(size - 12)
-
-
-def age(item: Inbound) -> float:
-    """Return how long a stamped frame was under way, in seconds."""
-    sent: float = struct.unpack(">d", item.frame[:8])[0]
-    return time.monotonic() - sent
-
-
-def resident() -> float:
-    """Return MiB held by this process."""
-    with open("/proc/self/statm") as file:
-        return int(file.read().split()[1]) * 4096 / 2**20
-
-
-def streams_of(network: Libp2pNetwork) -> int:
-    """Return the streams open on all connections of a node."""
-    if network._host is None:
-        return 0
-    swarm = network._host.get_network()
-    assert isinstance(swarm, Swarm)
-    return sum(len(connection.get_streams()) for connection in swarm.get_connections())
-
-
-def drift(series: Sequence[float]) -> float:
-    """Return the median of the last quarter minus that of the second.
-
-    Medians ignore brief changes, such as a reconnection on a loaded machine.
-    """
-    quarter = len(series) // 4
-    late, early = series[-quarter:], series[quarter : 2 * quarter]
-    return statistics.median(late) - statistics.median(early)
 
 
 def percentile_ms(values: Sequence[float], ppm: int) -> float:
@@ -136,9 +78,7 @@ def _child(
             start = await trio.to_thread.run_sync(os.read, start_reader, 8)
             node = Node(index, size, network, struct.unpack(">d", start)[0])
             await node.until(0.0)
-            cpu = time.process_time()
             result = await job(node)
-            result |= {"cpu": time.process_time() - cpu, "rss": resident()}
             nursery.cancel_scope.cancel()
         return result
 

@@ -10,8 +10,6 @@ import trio
 from keeper.common import ecdsa
 from keeper.common.hashing import keccak
 
-RECOVERY_S = 50e-6
-"""An ECDSA recovery on the machine that the goals were set on."""
 VIEW, IDLE_S = 267, 325
 """The CPU budget, in recoveries, of one view and of one idle second with 60 traders. That is 15 ms
 and 2 % of a core on a machine where release 0.1.0 took 45 ms and 7 %. That release takes 800 to 840
@@ -29,11 +27,6 @@ def recoveries_s(count: int) -> float:
     for _ in range(count):
         ecdsa.signer_of(DIGEST, SIGNATURE)
     return (time.process_time() - start) / count
-
-
-def recovery_s() -> float:
-    """Return the time of a recovery in a busy process without competing load."""
-    return min(recoveries_s(50) for _ in range(20))
 
 
 async def watch_pace(samples: list[float]) -> None:

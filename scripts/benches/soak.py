@@ -1,7 +1,6 @@
 """Run a devnet with price shocks for two hours, and compare a keeper's resource use after each.
 
-`PYTHONPATH=. python scripts/benches/soak.py MINUTES` sets another duration. The part `aged` of
-`scripts/bench network` simulates a year.
+`PYTHONPATH=. python scripts/benches/soak.py MINUTES` sets another duration.
 
     an hour of shocks ─▶ memory, files, restarts of one keeper ─▶ the same once more
 

@@ -1,7 +1,6 @@
 """Real processes on loopback form a mesh, and recover from a kill, a hang and a partition.
 
 Every node knows only one bootstrap address, so each test also exercises peer exchange.
-`scripts/bench reconnect` measures how long each recovery takes.
 """
 
 import signal

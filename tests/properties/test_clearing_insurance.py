@@ -2,8 +2,7 @@
 
 Traders hedge one venue with the other, withdraw their spare collateral, and then face price jumps
 of about a third. House accounts run empty and are refilled. Payments arrive late or never. A
-checker that sees every venue's true state inspects each insurance payment. `scripts/bench clearing`
-runs many more seeds.
+checker that sees every venue's true state inspects each insurance payment.
 """
 
 from collections import Counter

@@ -3,7 +3,6 @@
 import json
 import shutil
 import subprocess
-import time
 from pathlib import Path
 from typing import Any
 
@@ -40,10 +39,6 @@ def missing() -> str:
     return ""
 
 
-REDIAL_S = 0.2
-"""Pause before another try: nodes that all dial at once drop handshakes."""
-
-
 class JsNode:
     """One js-libp2p process."""
 
@@ -75,17 +70,6 @@ class JsNode:
         while key not in (value := self.read()):
             assert "error" not in value, value
         return value
-
-    def dial(self, address: str, tries: int = 5) -> None:
-        """Connect it; a crowded machine resets a connection now and then."""
-        for left in reversed(range(tries)):
-            self.tell(dial=address)
-            while not (value := self.read()).keys() & {"dialled", "error"}:
-                pass
-            if "dialled" in value:
-                return
-            assert left, value
-            time.sleep(REDIAL_S)
 
     def stop(self) -> None:
         """End it."""

@@ -2,7 +2,7 @@
 
 Tests require that no honest message is lost, memory grows by at most 48 MiB and no task is left.
 
-Latency depends on the machine, so only a timed target judges it, for `scripts/bench hostile_peers`:
+Latency depends on the machine, so only a timed target judges it, with `pytest --latency`:
 the p99 of honest traffic with the victim may be twice that with the twin at the same time. A p99
 below 10 ms counts as 10 ms, because the scheduler decides below that. A harmful attack harms every
 time, so the best of three attempts counts.

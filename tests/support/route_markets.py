@@ -12,6 +12,8 @@ from keeper.route.pools import (
     Problem,
     WeightedPool,
 )
+from keeper.route.rebalance import RebalancingProblem
+from keeper.route.risk import hazards_of, scenarios
 from keeper.route.ticks import TickState, sqrt_ratio, tick_at
 from keeper.settings.parameters import BridgeClass
 
@@ -219,3 +221,46 @@ def tick_book(seed: int, ranges: int = 6, spacing: int = 10) -> TickState:
 def tick_swap(number: int, seed: int) -> TickSwap:
     """Return a pool of USDC and WETH on the home chain."""
     return TickSwap(HOME, bytes([number]) * 20, (USDC, WETH), tick_book(seed))
+
+
+def lanes(chains: int, bridges: int, seed: int) -> tuple[tuple[Lane, ...], RebalancingProblem]:
+    """Return a seeded bridge network and a task: half of the chains have, half need."""
+    rng = np.random.default_rng(seed)
+    kinds = list(BridgeClass)
+    routes = []
+    for bridge in range(bridges):
+        kind = kinds[bridge % len(kinds)]
+        slow = (7_200_000, 1_800_000, 300_000, 60_000)[kind]
+        for origin in range(chains):
+            for other in range(chains):
+                if origin == other or rng.random() > 0.6:
+                    continue
+                late = int(slow * rng.uniform(0.5, 1.5))
+                routes.append(
+                    Lane(
+                        bytes([bridge + 1]) * 20,
+                        ChainId(origin + 1),
+                        ChainId(other + 1),
+                        USDC,
+                        int(rng.integers(1, 30)) * 10**6,
+                        int(rng.integers(10, 1500)),
+                        late // 2,
+                        late,
+                        int(rng.integers(50, 800)) * 10**9,
+                        kind,
+                        bytes([bridge % 5 + 1]) * 32,
+                    )
+                )
+    half = chains // 2
+    need = tuple(
+        (ChainId(half + at + 1), int(rng.integers(100, 400)) * 10**9) for at in range(chains - half)
+    )
+    total = sum(amount for _, amount in need)
+    surplus = tuple((ChainId(at + 1), total * 3 // (2 * half)) for at in range(half))
+    gas = tuple((ChainId(at + 1), int(rng.integers(1, 40)) * 10**6) for at in range(chains))
+    exposure = tuple((bytes([at + 1]) * 32, total * 2 // 3) for at in range(min(bridges, 5)))
+    cases = scenarios(hazards_of(routes))
+    task = RebalancingProblem(
+        surplus, need, 10_000_000, gas, exposure, cases, 950_000, total // 2, 50_000
+    )
+    return tuple(routes), task
