@@ -15,7 +15,8 @@ import trio
 
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm.client import connect
-from keeper.chain.rpc import Rpc, malformed
+from keeper.chain.identity import served_chain
+from keeper.chain.rpc import Rpc
 from keeper.common.errors import ConfigError
 from keeper.common.schedule import Backoff, Schedule
 from keeper.common.units import ChainId
@@ -76,14 +77,9 @@ async def until_reached(
     """
 
     async def identify(rpc: Rpc) -> None:
-        answer = await rpc.call("eth_chainId")
-        try:
-            served_chain = int(answer, 16)
-        except (TypeError, ValueError) as error:
-            raise malformed(rpc.name, f"{str(answer)[:80]!r} is not a chain id") from error
-        if served_chain != chain:
+        if (served := await served_chain(rpc)) != chain:
             raise ConfigError(
-                f"the endpoint serves chain {served_chain}, not {chain}",
+                f"the endpoint serves chain {served}, not {chain}",
                 where=rpc.name,
                 remedy="correct [chains] in keeper.toml",
             )

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 import trio
 
 from keeper.chain.evm.client import EvmChain
+from keeper.chain.identity import IdentifiedEndpoint, WrongChain, served_chain
 from keeper.chain.port import Receipt
 from keeper.chain.rpc import Request, Rpc
 from keeper.common.background import background_tasks
@@ -57,14 +58,15 @@ class Session:
         self._senders: dict[tuple[ChainId, bytes], SessionSender] = {}
 
     def chain(self, chain: ChainId) -> EvmChain:
-        """Return a chain's client."""
+        """Return a chain's client. It uses no endpoint that serves another chain."""
         if chain not in self._chains:
             urls = self._endpoints[chain]
             client = self._chains[chain] = EvmChain(
                 chain, urls, attempt_s=_REQUEST_TIMEOUT_S, failover=True, trust_headers=True
             )
             for endpoint in client.endpoints.health:
-                endpoint.rpc.inner = WatchedEndpoint(endpoint.rpc.inner, chain, self.steps.answered)
+                identified = IdentifiedEndpoint(endpoint.rpc.inner, chain)
+                endpoint.rpc.inner = WatchedEndpoint(identified, chain, self.steps.answered)
             client.endpoints.wait_for_rate_limits()
             self._nursery.start_soon(_keep_connected, client)
         return self._chains[chain]
@@ -114,9 +116,11 @@ class Session:
         wrong: list[tuple[ChainId, str, ChainId]] = []
 
         async def identify(chain: ChainId, rpc: Rpc) -> None:
-            with suppress(RemoteFault, TypeError, ValueError):
-                if (served := int(await rpc.call("eth_chainId"), 16)) != chain:
-                    wrong.append((chain, rpc.name, ChainId(served)))
+            with suppress(RemoteFault):
+                try:
+                    await served_chain(rpc)
+                except WrongChain as fault:
+                    wrong.append((chain, rpc.name, fault.served))
                 self._identified.add(chain)
 
         with trio.move_on_after(_IDENTIFY_S):

@@ -13,12 +13,13 @@ SILENT = object()
 
 
 class ScriptedNode:
-    """`times` has the time of each request."""
+    """`times` has the time of each request, except the `id_requests` for the chain id."""
 
     name = "node"
 
-    def __init__(self, *answers: object) -> None:
-        self.answers, self.times = list(answers), list[float]()
+    def __init__(self, *answers: object, chain_id: object = "0x1") -> None:
+        self.answers, self.times, self._chain_id = list(answers), list[float](), chain_id
+        self.id_requests = 0
 
     async def run(self) -> None:
         """Do nothing, because there is no connection."""
@@ -27,8 +28,11 @@ class ScriptedNode:
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         """Return the next answer, or raise it if it is a failure of the transport."""
-        self.times.append(trio.current_time())
-        answer = self.answers.pop(0) if self.answers else "0x1"
+        if requests[0][0] == "eth_chainId":
+            answer, self.id_requests = self._chain_id, self.id_requests + 1
+        else:
+            self.times.append(trio.current_time())
+            answer = self.answers.pop(0) if self.answers else "0x1"
         if answer is SILENT:
             await trio.sleep_forever()
         if isinstance(answer, RemoteFault) and not isinstance(answer, RpcError):

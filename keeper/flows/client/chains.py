@@ -8,7 +8,6 @@ import threading
 import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
 from typing import Any, TypeVar
 
 import trio
@@ -23,48 +22,31 @@ T = TypeVar("T")
 _Loop = tuple[trio.lowlevel.TrioToken, trio.Nursery, Session]
 
 
-class _Checked:
-    """An endpoint that fails unless its URL is valid and it serves the expected chain."""
+class _InvalidUrl:
+    """An endpoint that fails each request, so that the chain's other endpoints are used."""
 
-    def __init__(self, url: str, chain: ChainId) -> None:
-        self._chain, self._is_verified = chain, False
-        self._rpc: Rpc | None = None
-        try:
-            self._rpc = connect(url)
-            self.name, self._fault = self._rpc.name, ""
-        except ConfigError as error:
-            self.name, self._fault = "an endpoint", str(error)
+    name = "an endpoint"
 
-    async def _verified(self) -> Rpc:
-        if self._rpc is None:
-            raise endpoint_down(self.name, self._fault)
-        if not self._is_verified:
-            served = await self._rpc.call("eth_chainId")
-            with suppress(TypeError, ValueError):
-                served = int(served, 16)
-            if served != self._chain:
-                raise endpoint_down(self.name, f"it serves chain {served!r:.40}")
-            self._is_verified = True
-        return self._rpc
+    def __init__(self, error: ConfigError) -> None:
+        self._cause = str(error)
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
-        return await (await self._verified()).call(method, params)
+        raise endpoint_down(self.name, self._cause)
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
-        return await (await self._verified()).batch(requests)
+        raise endpoint_down(self.name, self._cause)
 
     async def run(self) -> None:
-        if self._rpc is not None:
-            await self._rpc.run()
+        """Do nothing, because there is no connection."""
 
-    async def aclose(self) -> None:
-        if self._rpc is not None:
-            await self._rpc.aclose()
+    aclose = run
 
 
-def checked(urls: Mapping[ChainId, Sequence[str]]) -> dict[ChainId, list[Rpc]]:
-    """Return endpoints that each check their chain id before their first request."""
-    return {chain: [_Checked(url, chain) for url in some] for chain, some in urls.items()}
+def _endpoint(url: str) -> Rpc:
+    try:
+        return connect(url)
+    except ConfigError as error:
+        return _InvalidUrl(error)
 
 
 class BlockingSession:
@@ -94,7 +76,8 @@ class BlockingSession:
             token.run_sync_soon(scope.cancel)
 
     def _start(self) -> _Loop:
-        endpoints, started = checked(self._urls), Future[_Loop]()
+        endpoints = {chain: list(map(_endpoint, urls)) for chain, urls in self._urls.items()}
+        started = Future[_Loop]()
 
         async def serve() -> None:
             async with open_session(endpoints) as session, trio.open_nursery() as nursery:

@@ -6,8 +6,9 @@ from functools import partial
 
 from keeper.chain.batching import request_timeout_s
 from keeper.chain.evm.client import EvmChain
+from keeper.chain.identity import served_chain
 from keeper.chain.port import Header, Level
-from keeper.chain.rpc import Rpc, malformed
+from keeper.chain.rpc import Rpc
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, feed_price_e8
@@ -83,14 +84,9 @@ async def _check_every_endpoint(chain: EvmChain) -> None:
     for endpoint in chain.endpoints.health:
         token = request_timeout_s.set(_CHAIN_ID_TIMEOUT_S)
         try:
-            served = int(await endpoint.rpc.call("eth_chainId"), 16)
-        except (TypeError, ValueError):
-            raise malformed(endpoint.rpc.name, "no result of eth_chainId") from None
+            await served_chain(endpoint.rpc)
         finally:
             request_timeout_s.reset(token)
-        if served != chain.id:
-            detail = f"it serves chain {served}, not {chain.id}"
-            raise RemoteFault(endpoint.rpc.name, Reason.ENDPOINT_LIED, detail)
 
 
 async def _read_feeds(

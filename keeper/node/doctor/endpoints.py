@@ -22,6 +22,7 @@ from keeper.chain.evm import codec
 from keeper.chain.evm.headers import UNVERIFIED
 from keeper.chain.evm.latest import LAG_S
 from keeper.chain.head_age import HeadClock
+from keeper.chain.identity import WrongChain
 from keeper.chain.provider_limits import NEEDS_COOLDOWN
 from keeper.chain.rpc import RpcError
 from keeper.common.endpoint_url import redact_url
@@ -59,6 +60,8 @@ async def sample_endpoint(url: str, rpc: RpcCall) -> EndpointSample:
         return EndpointSample(
             url, latency_s, chain, int(block["number"], 16), int(block["timestamp"], 16)
         )
+    except WrongChain as fault:
+        return EndpointSample(url, chain=fault.served)
     except RemoteFault as fault:
         return EndpointSample(url, error=fault.detail or fault.reason.value)
     except PARSE_ERRORS as error:

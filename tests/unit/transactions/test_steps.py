@@ -59,7 +59,7 @@ async def test_outages_at_the_same_time_spend_the_budget_once(autojump_clock):
         await trio.sleep(chain / 10)
         await session.read(chain, call)
 
-    nodes = {chain: [ScriptedNode("0x", *[DOWN] * 5)] for chain in (1, 2, 3)}
+    nodes = {chain: [ScriptedNode("0x", *[DOWN] * 5, chain_id=hex(chain))] for chain in (1, 2, 3)}
     async with open_session(nodes) as session, trio.open_nursery() as nursery:
         for chain in nodes:
             nursery.start_soon(read_twice, chain)
@@ -99,7 +99,7 @@ async def test_a_wrong_endpoint_and_a_final_refusal_cause_no_wait(
 
 
 async def test_a_chain_that_has_answered_only_its_id_causes_no_wait(autojump_clock):
-    lines, nodes = [], {1: [ScriptedNode()], 10: [ScriptedNode("0xa", *[DOWN] * 20)]}
+    lines, nodes = [], {1: [ScriptedNode()], 10: [ScriptedNode(*[DOWN] * 20, chain_id="0xa")]}
     async with open_session(nodes, lines.append) as session:
         assert await session.check_chain_ids() == []
         await session.read(1, call)
@@ -112,7 +112,7 @@ async def test_a_chain_that_has_answered_only_its_id_causes_no_wait(autojump_clo
 async def test_a_command_that_needs_every_chain_waits_for_one_that_responds(
     autojump_clock, fault, waits
 ):
-    lines, nodes = [], {1: [ScriptedNode()], 10: [ScriptedNode(*[fault] * 20)]}
+    lines, nodes = [], {1: [ScriptedNode()], 10: [ScriptedNode(chain_id=fault)]}
     async with open_session(nodes, lines.append) as session:
         session.steps.needs_every_chain = True
         await session.read(1, call)
@@ -170,19 +170,41 @@ async def test_a_request_that_is_refused_again_waits_longer_each_time(autojump_c
 
 async def test_each_endpoint_is_asked_once_for_its_chain(autojump_clock):
     good, wrong = ScriptedNode(), ScriptedNode()
-    async with open_session({1: [good], 10: [wrong], 5: [ScriptedNode(SILENT)]}) as session:
+    async with open_session(
+        {1: [good], 10: [wrong], 5: [ScriptedNode(chain_id=SILENT)]}
+    ) as session:
         assert await session.check_chain_ids([1, 5]) == [5]
         with pytest.raises(ConfigError, match=r"serves Ethereum \(1\), not .* \(10\)"):
             await session.check_chain_ids([1, 10])
-    assert len(good.times) == 1
+        await session.read(1, call)
+    assert good.id_requests == 1
 
 
 async def test_a_read_at_a_block_is_repeated_at_a_node_that_has_it(autojump_clock):
     class LaggingOnce(ScriptedNode):
         async def call(self, method, params=()):
-            assert params == ["0xab", "0x7"]
+            assert method == "eth_chainId" or params == ["0xab", "0x7"]
             return await super().call(method, params)
 
     node = LaggingOnce(RpcError("node", -32000, "header not found"), "0xfe")
     async with open_session({1: [node]}) as session:
         assert await session.rpc(1, 7).call("eth_getCode", ["0xab", "latest"]) == "0xfe"
+
+
+async def test_an_endpoint_of_another_chain_gets_no_request_and_causes_no_wait(autojump_clock):
+    other = ScriptedNode(chain_id="0x2")
+    async with open_session({1: [other], 3: [other, ScriptedNode("0x33", chain_id="0x3")]}) as both:
+        with pytest.raises(RemoteFault, match="it serves chain 2, not 1"):
+            await both.read(1, call)
+        assert await both.read(3, call) == "0x33"
+    assert (other.times, trio.current_time()) == ([], 0)
+
+
+@pytest.mark.parametrize(
+    ("answer", "result"),
+    [(RpcError("node", -32601, "no such method"), "0x1"), (UNKNOWN, None), (None, None)],
+)
+async def test_only_a_gateway_without_the_method_need_not_name_its_chain(
+    autojump_clock, answer, result
+):
+    assert await run(ScriptedNode(chain_id=answer), steps=1) == (result, [])

@@ -23,7 +23,6 @@ from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import ChainId
 from keeper.devnet.batch_sender import BatchSender
 from keeper.flows.client import Client, RefusedError, connection
-from keeper.flows.client.chains import checked
 from keeper.flows.client.connection import hex_of
 from keeper.flows.client.intent import TraderIntent
 from keeper.transactions.session import Session
@@ -54,7 +53,7 @@ async def run_blocking(command: Callable[[], Any]) -> Any:
         return to_thread.get().unwrap()
 
     def blocking_session(urls: Mapping[ChainId, Sequence[str]]) -> SimpleNamespace:
-        session = Session(nursery, checked(urls), lambda _: None)
+        session = Session(nursery, urls, lambda _: None)
         return SimpleNamespace(run=lambda work: in_loop(work, session))
 
     clock = SimpleNamespace(monotonic=time.monotonic, sleep=partial(in_loop, trio.sleep))

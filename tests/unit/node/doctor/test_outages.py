@@ -45,7 +45,7 @@ async def test_an_outage_that_was_waited_out_is_a_warning(autojump_clock, nurser
 async def test_a_lasting_fault_fails_its_check(
     autojump_clock, nursery, first, second, fault, waited_s
 ):
-    node = ScriptedNode("0x1" if second is HEAD else {}, *[fault] * 20)
+    node = ScriptedNode(fault if second is HEAD else {}, *[fault] * 20)
     endpoint = CheckedEndpoint(Session(nursery, {1: [node]}, print), 1)
     await endpoint.call(*first)
     for _ in range(2):

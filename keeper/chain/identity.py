@@ -1,0 +1,70 @@
+"""Check that an endpoint serves the chain that it was configured for."""
+
+from collections.abc import Sequence
+from typing import Any
+
+import trio
+
+from keeper.chain.rpc import Request, Rpc, malformed
+from keeper.common.errors import Failure, RemoteFault
+from keeper.common.reasons import Reason
+from keeper.common.units import ChainId
+
+_METHOD = "eth_chainId"
+
+
+class WrongChain(RemoteFault):
+    """An endpoint serves another chain, so it gets no other request."""
+
+    def __init__(self, endpoint: str, served: ChainId, expected: ChainId) -> None:
+        detail = f"it serves chain {served}, not {expected}"
+        super().__init__(endpoint, Reason.ENDPOINT_DOWN, detail, failure=Failure.UNREACHABLE)
+        self.served = served
+
+
+async def served_chain(rpc: Rpc) -> ChainId:
+    """Return the chain that an endpoint says it serves."""
+    answer = await rpc.call(_METHOD)
+    try:
+        return ChainId(int(answer, 16))
+    except (TypeError, ValueError):
+        raise malformed(rpc.name, f"{str(answer)[:80]!r} is not a chain id") from None
+
+
+class IdentifiedEndpoint:
+    """An endpoint that is asked for its chain id before its first request.
+
+    Requests raise `WrongChain` if the id differs. A gateway that never serves the id is trusted.
+    """
+
+    def __init__(self, rpc: Rpc, chain: ChainId) -> None:
+        self.name, self.run, self.aclose = rpc.name, rpc.run, rpc.aclose
+        self._rpc, self._chain, self._asking = rpc, chain, trio.Lock()
+        self._served: ChainId | None = None
+
+    async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
+        """Return the result of one call. A call for the chain id serves as the check."""
+        if method == _METHOD:
+            self._served = await served_chain(self._rpc)
+        await self._identify()
+        return hex(self._chain) if method == _METHOD else await self._rpc.call(method, params)
+
+    async def batch(self, requests: Sequence[Request]) -> list[Any]:
+        """Return results in order; a failed one is its `RpcError`."""
+        await self._identify()
+        return await self._rpc.batch(requests)
+
+    async def _identify(self) -> None:
+        if self._served is None:
+            async with self._asking:
+                self._served = self._served or await self._ask()
+        if self._served != self._chain:
+            raise WrongChain(self.name, self._served, self._chain)
+
+    async def _ask(self) -> ChainId:
+        try:
+            return await served_chain(self._rpc)
+        except RemoteFault as fault:
+            if fault.failure is not Failure.UNSUPPORTED:
+                raise
+            return self._chain
