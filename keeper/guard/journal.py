@@ -1,6 +1,7 @@
 """Hold the running guard's rescues in memory, and write them through to `guard.db`."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import closing
 from decimal import Decimal
 from functools import partial
 
@@ -10,6 +11,7 @@ import trio
 from keeper.common.clock import CLOCK, Clock
 from keeper.common.errors import StoreBlockedError
 from keeper.common.schedule import URGENT, Schedule
+from keeper.common.store import Store
 from keeper.guard.history import DAY_S
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueState
@@ -139,6 +141,17 @@ class RescueJournal:
         if ended:
             await self.save(ended, now_s)
         return [self.rescues[rescue.id] for rescue in rescues]
+
+    def store_unsaved(self) -> None:
+        """Write the rescues that are only in memory, after the guard has closed its database.
+
+        Raises:
+            StoreBlockedError: the database still cannot be written.
+        """
+        if self._unsaved:
+            with closing(Store(self._store.database.path)) as database:
+                GuardStore(database).save(self._unsaved.values())
+            self._unsaved.clear()
 
     def _expired(self, now_s: int) -> list[bytes]:
         """Return the oldest closed rescues beyond `MAX_CLOSED` that no daily limit depends on."""

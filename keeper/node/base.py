@@ -126,6 +126,10 @@ class BaseNode(ABC):
         """Return the readiness. A service that has no first result yet is not ready."""
         return self.monitor.health()
 
+    def store_unsaved(self) -> None:
+        """Write the rescues that the guard sent during a storage outage."""
+        self.guard.journal.store_unsaved()
+
     def conditions(self) -> Iterator[Condition]:
         """Report each light client that has neither a first result nor an error yet."""
         for chain, service in self.light_clients.items():

@@ -36,6 +36,9 @@ class SupervisedNode(Protocol):
     async def run(self) -> None:
         """Run until cancelled."""
 
+    def store_unsaved(self) -> None:
+        """After `run`, write what the next node must know, or raise `StoreBlockedError`."""
+
 
 LOCK_FILE = "keeper.lock"
 MIN_FREE_BYTES = 1 << 20
@@ -85,21 +88,25 @@ async def supervise(config: Config, make: Callable[[], SupervisedNode], name: st
     """
     while True:
         blocked: StoreBlockedError | None = None
+        node: SupervisedNode | None = None
         # The reserve is a file that is given up on a full disk, so that writes can continue.
         if config.node.mode == "live" and (cause := disk_reserve.fill(config.store_file.parent)):
             log.warning("disk_reserve_incomplete", cause=cause)
         try:
-            await make().run()
+            node = make()
+            await node.run()
         except* StoreBlockedError as group:
             blocked = first_error(group)
         if blocked is None:
             return
         log.warning("node_waits", error=str(blocked))
-        await _until_writable(config, StorageOutage(config, name, blocked))
+        await _until_writable(config, StorageOutage(config, name, blocked), node)
         log.info("node_goes_on")
 
 
-async def _until_writable(config: Config, outage: StorageOutage) -> None:
+async def _until_writable(
+    config: Config, outage: StorageOutage, stopped: SupervisedNode | None
+) -> None:
     routes = {
         "/livez": lambda _: Response(b'{"live": true}'),
         "/readyz": lambda _: readiness(outage.conditions()).response(),
@@ -111,17 +118,19 @@ async def _until_writable(config: Config, outage: StorageOutage) -> None:
         while not writable:
             outage.poll()
             await trio.sleep(POLL_S)
-            writable = await trio.to_thread.run_sync(_writable, config.store_file, outage)
+            writable = await trio.to_thread.run_sync(_writable, config.store_file, outage, stopped)
         nursery.cancel_scope.cancel()
 
 
-def _writable(file: Path, outage: StorageOutage) -> bool:
+def _writable(file: Path, outage: StorageOutage, stopped: SupervisedNode | None) -> bool:
     """Return whether the disk has space and no other program writes to the database."""
     try:
         with tempfile.TemporaryFile(dir=file.parent) as probe:
             probe.write(bytes(MIN_FREE_BYTES))
             probe.flush()
             os.fsync(probe.fileno())
+        if stopped is not None:
+            stopped.store_unsaved()
         with closing(Store(file)) as store:
             store.hold_write_lock()
             outage.save_alerts(store)

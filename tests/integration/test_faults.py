@@ -166,6 +166,12 @@ def test_a_restart_after_a_full_disk_repeats_no_withdrawal():
     assert outcome["struck"] == 1
 
 
+def test_a_restart_after_a_full_disk_remembers_a_reduction():
+    faults = "http-503@hyperliquid@*@20.5+58", "full-disk@binance-fapi@GET/fapi/v3/account@19.9+0"
+    (outcome,) = harness("--story=binance-pair", "--replay", *faults)
+    assert outcome["struck"] == 2
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("fault", ["clock-ahead@*@*@5+60", "clock-behind@*@*@5+60"])
 def test_a_networks_only_member_survives_a_jump_of_its_clock(fault):

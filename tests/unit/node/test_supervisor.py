@@ -68,12 +68,14 @@ async def test_a_node_waits_while_another_program_writes(
     Store(settings.store_file).close()
     editor = sqlite3.connect(settings.store_file, isolation_level=None)
     editor.execute("BEGIN IMMEDIATE")
-    lives = 0
+    calls = []
 
     class Node:
+        def store_unsaved(self) -> None:
+            calls.append("store_unsaved")
+
         async def run(self) -> None:
-            nonlocal lives
-            lives += 1
+            calls.append("run")
             with closing(Store(settings.store_file)) as store:
                 store.read("PRAGMA busy_timeout=0")
                 store.hold_write_lock()
@@ -85,7 +87,8 @@ async def test_a_node_waits_while_another_program_writes(
             answer = await client.get_json("127.0.0.1", settings.http.port, "/readyz")
         assert "database is locked" in answer["reasons"][0]["text"]
         editor.close()
-    assert lives == 2
+    assert calls.count("run") == 2
+    assert calls[-2:] == ["store_unsaved", "run"]
 
 
 KEEPER = """[node]
