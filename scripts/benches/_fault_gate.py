@@ -1,4 +1,4 @@
-"""Run the gate of the fault harness: each story in its own process, one process on each core.
+"""Run the gate of the fault harness: each story in its own process, a few at a time.
 
 The seed orders the stories. A story's process reports its groups of cases, and runs those that no
 earlier story has. The selection therefore depends only on the seed and the code.
@@ -19,6 +19,8 @@ from scripts.benches._figure import at_most, figure
 GOAL_MINUTES = 30
 COSTLY = ("member", "full-block", "duty", "duty-settlement", "withheld-reveals", "policy")
 """A case of these stories takes several times longer, so they come last."""
+PROCESSES = (os.cpu_count() or 1) + 1
+"""One more than there are cores, because a story waits for blocks while it is built."""
 _GROUPS = b'{"groups": '
 
 
@@ -39,14 +41,14 @@ class Gate:
 
     async def run(self, stories: Sequence[str]) -> bool:
         """Print the figures, and return whether every story passed in time."""
-        began, cores = time.monotonic(), trio.Semaphore(os.cpu_count() or 1)
+        began, slots = time.monotonic(), trio.Semaphore(PROCESSES)
         order = random.Random(self._seed).sample(sorted(stories), len(stories))
         turn = trio.Event()
         turn.set()
         async with trio.open_nursery() as nursery:
             for story in sorted(order, key=COSTLY.__contains__):
-                await cores.acquire()
-                nursery.start_soon(self._run_story, story, turn, turn := trio.Event(), cores)
+                await slots.acquire()
+                nursery.start_soon(self._run_story, story, turn, turn := trio.Event(), slots)
         figure("faults_gate_seed", self._seed, "")
         figure("faults_gate_groups", len(self._taken), "cases")
         if self._failed:
@@ -56,7 +58,7 @@ class Gate:
         return at_most("faults_gate_time", minutes, "minutes", GOAL_MINUTES) and passed
 
     async def _run_story(
-        self, story: str, turn: trio.Event, next_turn: trio.Event, cores: trio.Semaphore
+        self, story: str, turn: trio.Event, next_turn: trio.Event, slots: trio.Semaphore
     ) -> None:
         command = [sys.executable, "-m", "scripts.benches.faults", *self._options]
         process = await trio.lowlevel.open_process(
@@ -81,4 +83,4 @@ class Gate:
             self._failed.append(story)
         await turn.wait()
         next_turn.set()
-        cores.release()
+        slots.release()

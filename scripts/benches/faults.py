@@ -41,7 +41,7 @@ from tests.support.faults.story import Story
 STORMS = 1_000
 GATE_STORMS = 2
 """The storms of each story in the gate."""
-BATCH = 50
+BATCH = 100
 """So many cases share one run without faults."""
 SHARED_DATA = Path(__file__).resolve().parents[3] / "shared" / "data"
 
@@ -142,9 +142,12 @@ class Session:
 
     def _gate_cases(self, name: str, runner: Runner) -> list[Fault]:
         """Return one case of each group that no earlier story has, in a random order."""
-        groups, rng = gate.groups(runner, name), random.Random(f"{self.options.seed} {name}")
-        chosen = [rng.choice(sorted(groups[group], key=str)) for group in own_groups(groups)]
-        return rng.sample(chosen, len(chosen))
+        groups, seed = gate.groups(runner, name), self.options.seed
+        chosen = [
+            random.Random(f"{seed} {group}").choice(sorted(groups[group], key=str))
+            for group in own_groups(groups)
+        ]
+        return random.Random(f"{seed} {name}").sample(chosen, len(chosen))
 
     async def replay(self, name: str) -> bool:
         """Run one case, print its outcome, and return whether it passed."""

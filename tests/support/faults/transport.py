@@ -89,10 +89,10 @@ def _take_request(buffer: bytearray) -> HttpRequest | None:
     return HttpRequest(method, target, rest[:length], headers)
 
 
-async def _respond(arrive: Callable[[], HttpReply | None]) -> bytes:
-    await trio.sleep(LATENCY_S / 2)
+async def _respond(arrive: Callable[[], HttpReply | None], latency_s: float = LATENCY_S) -> bytes:
+    await trio.sleep(latency_s / 2)
     reply = arrive()
-    await trio.sleep(HANG_S if reply is None else LATENCY_S / 2 + reply.delay_s)
+    await trio.sleep(HANG_S if reply is None else latency_s / 2 + reply.delay_s)
     return b"" if reply is None else reply.encode()
 
 
@@ -118,7 +118,8 @@ class _Connection(trio.abc.Stream):
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         if not self._unread and (request := _take_request(self._sent)):
-            self._unread = await _respond(self._exchange(request))
+            latency_s = LATENCY_S if clock.CLOCKS.virtual else 0  # a story's set-up need not wait
+            self._unread = await _respond(self._exchange(request), latency_s)
         size = max_bytes or len(self._unread)
         data, self._unread = self._unread[:size], self._unread[size:]
         return data
