@@ -146,9 +146,12 @@ class ExchangeVenue(base.MarginVenue):
             )
         return problems
 
-    def _key_obstacle(self, *actions: str) -> str:
+    def _key_problem(self, *actions: str) -> KeyCheck | None:
         problems = self._key_problems()
-        check = next((problems[kind] for kind in ("all", *actions) if kind in problems), None)
+        return next((problems[kind] for kind in ("all", *actions) if kind in problems), None)
+
+    def _key_obstacle(self, *actions: str) -> str:
+        check = self._key_problem(*actions)
         return f"{check.text}; {check.remedy}" if check else ""
 
     async def account_names(self, owner: bytes) -> list[str]:
@@ -252,7 +255,7 @@ class ExchangeVenue(base.MarginVenue):
         margin = self._account(name)
         key_advice = self._key_obstacle("trade", "transfer", "withdraw", "expiry")
         advice = margin.unsupported or key_advice or margin.mismatch or margin.caveat
-        state = self.observe(margin, advice, owned)
+        state = self.observe(margin, advice, owned, self._key_problem("trade"))
         currency = settlement_currency(margin)
         if margin.isolated:
             cross = self._free_margin(margin)

@@ -324,10 +324,10 @@ class HyperliquidVenue(base.MarginVenue):
         )
         dex, mode = dex_of(name), user.state.mode
         agent_problem = f"{approval.text}; run `{approval.remedy}`" if approval.remedy else ""
-        blocked = agent_problem if approval.fatal else ""
+        blocked, bad_key = (agent_problem, approval) if approval.fatal else ("", None)
         owned = [*user.accounts.values(), *self._unguarded.of(_user(account))]
         if name == SPOT:
-            state = self.observe(user.accounts[SPOT], agent_problem, owned)
+            state = self.observe(user.accounts[SPOT], agent_problem, owned, bad_key)
             return AccountReading(state, (), state.sales(blocked))
         if dex not in markets.collateral or not (name in markets.by_coin or name.endswith("cross")):
             return f"{name} is not a market or a dex of {self.name}"
@@ -335,7 +335,7 @@ class HyperliquidVenue(base.MarginVenue):
         margin = user.accounts.get(name, MarginAccount(self.name, name, (), ZERO, isolated=True))
         margin = cross_account if name.endswith("cross") else margin
         advice = margin.unsupported or margin.mismatch or agent_problem
-        state = self.observe(margin, advice, owned)
+        state = self.observe(margin, advice, owned, bad_key)
         unusable = margin.unsupported or (blocked if margin.isolated else "")
         if markets.collateral[dex] != USDC:
             unusable = f"the margin of the dex {dex} is not USDC"

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from decimal import Decimal
 from functools import cached_property
 
+from keeper.common.condition import Remedy
 from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.loans.trigger import TriggerRule
@@ -39,7 +40,7 @@ class MarginState:
     reduction then leaves its distance as it is. `outdated` is set if the reading lacks one of the
     guard's own actions, so its distance justifies no reduction. `siblings` are the owner's other
     accounts at the venue, as far as they were read. `read_only` is set if the guard can only raise
-    alerts at its venue.
+    alerts at its venue. `key_step` restores a key with which the guard cannot trade.
     """
 
     account: MarginAccount
@@ -49,6 +50,7 @@ class MarginState:
     siblings: tuple[MarginAccount, ...] = ()
     outdated: bool = False
     read_only: bool = False
+    key_step: Remedy | None = None
 
     @cached_property
     def health_ppm(self) -> int:

@@ -28,6 +28,7 @@ import trio
 
 from keeper.chain.concurrent import gather
 from keeper.common.clock import CLOCK, NEVER, Instant
+from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
 from keeper.common.hex_input import read_address
 from keeper.common.units import PPM
@@ -116,6 +117,12 @@ class KeyCheck:
     text: str
     remedy: str = ""
     fatal: bool = False
+
+    def step(self, venue: str) -> Remedy:
+        """Return the remedy as a step of an alert."""
+        if self.remedy.startswith("keeper "):
+            return Remedy(f"The guard cannot trade at {venue}. Run:", self.remedy)
+        return Remedy(f"At {venue}, {self.text}; {self.remedy}.")
 
 
 @dataclass(slots=True)
@@ -347,8 +354,12 @@ class MarginVenue(ABC):
         account: MarginAccount,
         advice: str = "",
         owned: Iterable[MarginAccount] = (),
+        bad_key: KeyCheck | None = None,
     ) -> MarginState:
-        """Return the state of an account that was just read, with its markets' weighted swing."""
+        """Return the state of an account that was just read, with its markets' weighted swing.
+
+        `bad_key` is why the guard's key cannot trade for it.
+        """
         weighted = sum(
             self._swing(holding) * float(abs(holding.value))
             for holding in account.holdings
@@ -356,7 +367,8 @@ class MarginVenue(ABC):
         )
         siblings = tuple(other for other in owned if other.name != account.name)
         swing = weighted / float(account.exposure or 1)
-        return MarginState(account, advice, swing, siblings=siblings)
+        key_step = bad_key.step(self.name) if bad_key else None
+        return MarginState(account, advice, swing, siblings=siblings, key_step=key_step)
 
     def _swing(self, holding: MarginHolding) -> float:
         """Record a holding's price, and return the swing of its market.

@@ -72,7 +72,12 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
                 command = f"keeper guard explain {owner} --venue {account.venue}"
                 return Remedy(f"Increase {source.name} at the exchange, and check:", command)
         return Remedy(f"Send {_needed_tokens(status)} to", funding_address)
-    return Remedy("See all funding sources:", f"keeper guard explain {owner}")
+    return _key_step(status) or Remedy("See all funding sources:", f"keeper guard explain {owner}")
+
+
+def _key_step(status: AccountStatus) -> Remedy | None:
+    state = status.planned.state if status.planned else None
+    return state.key_step if isinstance(state, MarginState) else None
 
 
 def gas_remedy(need: GasNeed, funding_address: str) -> Remedy:
@@ -194,7 +199,10 @@ def _current(status: AccountStatus, venue: str, funding_address: str, *, live: b
     if kind == "degraded" and protection.shortage is Shortage.GAS and not protection.is_failing:
         kind = "guard_gas"  # the alert about the gas names the cause
     is_silent = kind in ("rescuing", "guard_gas")
-    steps = () if is_silent else (remedy_of(status, funding_address, live=live),)
+    advised = (
+        () if is_silent else (remedy_of(status, funding_address, live=live), _key_step(status))
+    )
+    steps = tuple(dict.fromkeys(filter(None, advised)))
     name = venue and status.venue_name
     reason = f"for {subject}{name and f' at {name}'}, {protection.reason}"
     return Condition(
