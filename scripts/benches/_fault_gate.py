@@ -19,6 +19,8 @@ from scripts.benches._figure import at_most, figure
 GOAL_MINUTES = 30
 COSTLY = ("member", "full-block", "duty", "duty-settlement", "withheld-reveals", "policy")
 """A case of these stories takes several times longer, so they come last."""
+LIVES = 6
+"""The lives of a borrower, and of a hedger, in which an owner changes and moves positions."""
 PROCESSES = (os.cpu_count() or 1) + 1
 """One more than there are cores, because a story waits for blocks while it is built."""
 _GROUPS = b'{"groups": '
@@ -39,7 +41,7 @@ class Gate:
         self._seed, self._options = seed, options
         self._taken, self._failed = set[str](), list[str]()
 
-    async def run(self, stories: Sequence[str]) -> bool:
+    async def run(self, stories: Sequence[str], *, with_lives: bool) -> bool:
         """Print the figures, and return whether every story passed in time."""
         began, slots = time.monotonic(), trio.Semaphore(PROCESSES)
         order = random.Random(self._seed).sample(sorted(stories), len(stories))
@@ -49,6 +51,10 @@ class Gate:
             for story in sorted(order, key=COSTLY.__contains__):
                 await slots.acquire()
                 nursery.start_soon(self._run_story, story, turn, turn := trio.Event(), slots)
+            first = self._seed * LIVES
+            for bench in ("lives", "hedge_orders") if with_lives else ():
+                await slots.acquire()
+                nursery.start_soon(self._run_lives, bench, f"{first}:{first + LIVES}", slots)
         figure("faults_gate_seed", self._seed, "")
         figure("faults_gate_groups", len(self._taken), "cases")
         if self._failed:
@@ -56,6 +62,12 @@ class Gate:
         passed = at_most("faults_gate_failed_stories", len(self._failed), "", 0)
         minutes = (time.monotonic() - began) / 60
         return at_most("faults_gate_time", minutes, "minutes", GOAL_MINUTES) and passed
+
+    async def _run_lives(self, bench: str, seeds: str, slots: trio.Semaphore) -> None:
+        command = [sys.executable, "-m", f"scripts.benches.{bench}", f"--seeds={seeds}"]
+        if (await trio.run_process(command, check=False)).returncode:
+            self._failed.append(bench)
+        slots.release()
 
     async def _run_story(
         self, story: str, turn: trio.Event, next_turn: trio.Event, slots: trio.Semaphore

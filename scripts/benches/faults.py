@@ -209,7 +209,7 @@ async def main() -> bool:
     if options.replay is not None:
         return await session.replay(names[0])
     if not (options.only or options.in_gate):
-        return await Gate(options.seed, sys.argv[1:]).run(names)
+        return await Gate(options.seed, sys.argv[1:]).run(names, with_lives=not options.story)
     for name in names:
         seeds = range(list(STORIES).index(name), STORMS, len(STORIES))
         if options.in_gate:

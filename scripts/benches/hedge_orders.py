@@ -1,12 +1,13 @@
 """The guard's orders in the lives of an owner who moves, adds and rebuilds legs.
 
 `tests/support/owner_lives.py` describes a life and its judge. The baseline is a guard without a
-grace period, on the first tenth of the lives. `--lives N` changes their number.
+grace period, on the first tenth of the lives.
 
 A closing has $100,000 in each leg and the default cost limit. Each venue's slippage changes at
 random times, also between a reading and an order. Its cost is read from the venues' ledgers.
 """
 
+import argparse
 import logging
 import random
 import sys
@@ -75,9 +76,13 @@ def main() -> int:
     """Print the figures; return 1 if a goal is missed."""
     sys.path.append(str(installed("ccxt", "--no-deps", CCXT)))
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
-    count = int(sys.argv[sys.argv.index("--lives") + 1]) if "--lives" in sys.argv else LIVES
-    verdicts = lives(range(count))
-    for seed, verdict in enumerate(verdicts):
+    parser = argparse.ArgumentParser(description="Run seeded lives of a hedger.")
+    parser.add_argument("--lives", type=int, default=LIVES, help="their number")
+    parser.add_argument("--seeds", help="FIRST:END, in place of --lives")
+    options = parser.parse_args()
+    seeds = range(*map(int, options.seeds.split(":"))) if options.seeds else range(options.lives)
+    count, verdicts = len(seeds), lives(seeds)
+    for seed, verdict in zip(seeds, verdicts, strict=True):
         for text in verdict.uncalled[:1]:
             print(f"life {seed}: not called for: {text}", file=sys.stderr)
         for text in verdict.missed[:1]:

@@ -166,6 +166,11 @@ def test_a_restart_after_a_full_disk_repeats_no_withdrawal():
     assert outcome["struck"] == 1
 
 
+def test_the_dashboards_steps_restore_a_revoked_key():
+    rows = harness("--story=binance-pair", "--only=sweep", "--fault=*-revoked@*")
+    assert {row["name"]: row["value"] for row in rows}["faults_binance_pair_sweep_run"] == 2
+
+
 def test_a_restart_after_a_full_disk_remembers_a_reduction():
     faults = "http-503@hyperliquid@*@20.5+58", "full-disk@binance-fapi@GET/fapi/v3/account@19.9+0"
     (outcome,) = harness("--story=binance-pair", "--replay", *faults)

@@ -57,6 +57,7 @@ def sweep(runner: Runner) -> list[Fault]:
                 faults += [Fault(event, name, kind, after_s) for event in catalog.WEBSOCKET_EVENTS]
     instant = catalog.INSTANT | runner.story.instant_events
     faults += [replace(f, lasts_s=LONG_S) for f in faults if not (f.lasts_s or f.name in instant)]
+    faults += [Fault(name, ANY, ANY, 0) for name in runner.lasting_events()]
     faults = [fault for fault in faults if fnmatch(str(fault), runner.story.swept)]
     return sorted(faults, key=lambda fault: random.Random(str(fault)).random())
 
@@ -121,7 +122,8 @@ def _by_name(runner: Runner) -> dict[str, list[Fault]]:
     by_name = defaultdict(list)
     for fault in sorted(sweep(runner), key=str):
         by_name[fault.name].append(fault)
-    del by_name["crash-fees"]
+    for name in ("crash-fees", *runner.lasting_events()):  # advice is judged without other faults
+        by_name.pop(name, None)
     return by_name
 
 

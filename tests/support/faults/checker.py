@@ -1,12 +1,13 @@
-"""Judge a running case by four properties: truth, safety, recovery and cost."""
+"""Judge a running case by five properties: truth, safety, recovery, cost and advice."""
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import trio
 
+from tests.support.faults.lasting import ADVICE_S, is_same_alert, read_verdict
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
 
@@ -70,6 +71,8 @@ class Checker:
             world.start_timed_events()
             await trio.sleep(1 - world.elapsed() % 1 if world.elapsed() % 1 < 0.99 else 1)
             now, truth, tick = world.elapsed(), story.truth(world), tick + 1
+            if world.obstacle:
+                truth = replace(truth, danger=truth.danger or world.obstacle)
             if truth.unsafe:
                 self._fail("safety", truth.unsafe)
             if truth.done and now > story.incident_at_s + 1:
@@ -81,7 +84,8 @@ class Checker:
             calm_at = self._calm_at()
             last_start = max((each.fault.after_s for each in world.injections), default=0)
             settled = now >= max(self._done_at + SETTLE_S, calm_at + SETTLE_S / 2)
-            if settled or now >= calm_at + story.outside_s + GIVE_UP_S:
+            is_advice_judged = await self._check_advice(now - calm_at)
+            if (settled and is_advice_judged) or now >= calm_at + story.outside_s + GIVE_UP_S:
                 self.outcome.over_s = self.outcome.over_s or now
                 if now >= max(at_least_s, last_start + PROBE_EVERY):
                     break
@@ -145,6 +149,20 @@ class Checker:
             and (message["type"] == "success" or "nothing to do" in message["message"]),
         }
         return [name for name, is_green in green.items() if is_green]
+
+    async def _check_advice(self, since_s: float) -> bool:
+        """Return False while an alert whose advice was followed still has time to end."""
+        world = self._world
+        if (advised := world.advised) is None:
+            return True
+        if world.obstacle:
+            self._fail("advice", f"no step ends the fault: {advised}")
+        elif is_same_alert(advised, await read_verdict(world)):
+            if since_s < ADVICE_S:
+                return False
+            self._fail("advice", f"the alert stays: {advised}")
+        world.advised = None
+        return True
 
     def _check_recovery(self, now: float, calm_at: float) -> None:
         late_s = max(0.0, min(self._done_at, now) - calm_at - self._story.outside_s)

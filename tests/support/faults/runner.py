@@ -30,11 +30,12 @@ import trio
 from keeper.node.monitoring.notifier import receivers_of
 from keeper.web.client import request
 from tests.support.faults import clock
-from tests.support.faults.catalog import LAG_S, Fault
+from tests.support.faults.catalog import LAG_S, Event, Fault
 from tests.support.faults.chain import ANSWERS, unpruned_anvils
 from tests.support.faults.checker import Baseline, Checker, Outcome
 from tests.support.faults.forks import MAX_CPU_S, PROCESS
 from tests.support.faults.inline_policy import instant_policies
+from tests.support.faults.lasting import events_of
 from tests.support.faults.story import Story
 from tests.support.faults.world import Sent, World
 
@@ -86,6 +87,10 @@ class Runner:
         world.machine.restore()
         gc.collect()
         gc.freeze()
+
+    def lasting_events(self) -> dict[str, Event]:
+        """Return the story's lasting faults, which begin just before its incident."""
+        return events_of(self.story.lasting_faults(self.world), self.story.incident_at_s - 2)
 
     def run_calm(self) -> Outcome:
         """Run the story without faults, and record its requests."""
@@ -173,7 +178,7 @@ class Runner:
 
     def _start_node(self, nursery: trio.Nursery, faults: Sequence[Fault]) -> None:
         story, world = self.story, self.world
-        world.begin(nursery, faults, story.events())
+        world.begin(nursery, faults, {**story.events(), **self.lasting_events()})
         if self.verbose:
             show = partial(print, file=sys.stderr)  # a story may capture a command's stderr
             world.log = lambda text: show(f"{world.elapsed():7.2f} {text}")

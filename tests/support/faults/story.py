@@ -12,6 +12,7 @@ import trio
 from keeper.devnet.chains import ensure_anvil
 from tests.support.anvil import CACHE
 from tests.support.faults.catalog import Event
+from tests.support.faults.lasting import LastingFault
 from tests.support.faults.world import World
 
 
@@ -74,6 +75,10 @@ class Story(ABC):
 
     def events(self) -> Mapping[str, Event]:
         """Return the faults of this story's own world by name, such as a paused token."""
+        return {}
+
+    def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
+        """Return the changes that keep this story's keeper from acting until its owner helps."""
         return {}
 
     def audit(self, world: World, status: Mapping[str, Any]) -> str:

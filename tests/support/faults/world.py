@@ -130,6 +130,10 @@ class World:
         self.sent: list[Sent] = []
         self.messages: list[tuple[float, dict[str, str]]] = []
         self.heartbeats: list[float] = []
+        self.obstacle = ""
+        """The lasting fault that keeps the keeper from acting."""
+        self.advised: dict[str, Any] | None = None
+        """The dashboard's verdict that the owner has followed, until its alert ends."""
         self.ignored_pauses: list[str] = []
         self._pauses: dict[tuple[str, int], float] = {}
         """(service, start of the node) → when the last Retry-After reached that node."""

@@ -15,6 +15,7 @@ import trio
 
 from keeper.cli.guard.owner_wallet import DEFAULT_PORT
 from tests.support.faults.checker import FALSE_GREEN_S, RECOVERY_S
+from tests.support.faults.lasting import ADVICE_S, is_same_alert
 from tests.support.faults.lives.checker import (
     SALE_TRIGGER,
     LifeChecker,
@@ -45,8 +46,6 @@ UNGUARDED = "not guarded"
 MOVED_NOTICE_S, NEW_NOTICE_S = 60, 3_600
 REMOTE_FUNDS_S = 150
 """The documented interval at which the guard reads a chain that has only funds."""
-ADVICE_S = 90
-"""An alert must have ended this long after its advice was followed."""
 MAX_ADVICE = 5
 """No state needs more steps than two loans, the funds and two chains' gas."""
 
@@ -149,8 +148,7 @@ class Life:
             wait_s = await self._take(**verdict["todo"][0])
 
             async def has_ended(old: Any = verdict) -> bool:
-                new = await self._checker.verdict()
-                return (new["title"], new["todo"][0]) != (old["title"], old["todo"][0])
+                return not is_same_alert(old, await self._checker.verdict())
 
             is_over = await self._until(has_ended, wait_s)
             require(is_over, "advice", f"the alert stays: {await self._checker.verdict()}")

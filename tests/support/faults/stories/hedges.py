@@ -1,16 +1,20 @@
 """Longs on exchanges hedge a short on Hyperliquid, and one side is endangered."""
 
+import io
 import json
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from decimal import Decimal
+from functools import partial
 
 import trio
+import typer
 from eth_account import Account
 from eth_account.messages import encode_typed_data
 
+from keeper.cli.main import app
 from keeper.devnet.chains import free_port
 from keeper.devnet.exchanges.ledger import KEY_FILE, CoinListing, StandInAccount
 from keeper.devnet.exchanges.okx import StandInOkx
@@ -21,7 +25,9 @@ from keeper.transactions.request import SenderRole
 from tests.support.cached_packages import CCXT, installed
 from tests.support.faults import clock
 from tests.support.faults.catalog import Event, Fault
+from tests.support.faults.lasting import LastingFault
 from tests.support.faults.services import Service
+from tests.support.faults.stories.owner_commands import invoke
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
@@ -114,10 +120,19 @@ async def add_hyperliquid(world: World, venue: StandInExchange) -> None:
     keeper, url = world.machine, serve_hyperliquid(world, venue, "hyperliquid")
     keeper.configure(f'[exchanges.hyperliquid]\nurl = "{url}"\ntestnet = true')
     await keeper.command("guard", "add", OWNER, "--venue=hyperliquid")
-    key = json.loads(await keeper.command("guard", "key", "hyperliquid", "--json"))
+    await _approve_agent(partial(keeper.command, "guard", "key", "hyperliquid"))
+
+
+async def _approve_agent(run: Callable[..., Awaitable[str]]) -> None:
+    """Sign the approval that a command prints, and pass the signature to the same command."""
+    key = json.loads(await run("--json"))
     signature = TRADER.sign_message(encode_typed_data(full_message=key["approval"])).signature
-    approval = f"--nonce={key['nonce']}", f"--signature={signature.hex()}"
-    await keeper.command("guard", "key", "hyperliquid", *approval)
+    await run(f"--nonce={key['nonce']}", f"--signature={signature.hex()}")
+
+
+async def _run_beside_node(world: World, *words: str) -> str:
+    await invoke(world, typer.main.get_command(app), words, output := io.StringIO())
+    return output.getvalue()
 
 
 class HyperliquidPair(Story):
@@ -171,6 +186,25 @@ class HyperliquidPair(Story):
             "new-listing": self._new_listing,
             "price-moves": self._price_moves,
             "deleveraged": self._deleveraged,
+        }
+
+    def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
+        """Return the loss of the right to trade on each side."""
+        rights = set(self.long.rights)
+
+        async def permit(text: str, command: str) -> bool:
+            if is_advised := "API key" in text and self.long.kind in text.lower():
+                self.long.rights |= rights
+            return is_advised
+
+        async def approve(text: str, command: str) -> bool:
+            if is_advised := command.startswith("keeper guard key hyperliquid"):
+                await _approve_agent(partial(_run_beside_node, world, *command.split()[1:]))
+            return is_advised
+
+        return {
+            "key-revoked": LastingFault(self.long.rights.clear, permit),
+            "agent-revoked": LastingFault(self.short.agents.clear, approve),
         }
 
     async def _new_listing(self, world: World, fault: Fault) -> None:

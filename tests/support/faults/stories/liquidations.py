@@ -22,6 +22,7 @@ from tests.support.base_arbitrum_chains import BASE
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.chain import BASE_RULES
 from tests.support.faults.inline_policy import inline_policies
+from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.stories.loans import raw
 from tests.support.faults.story import Story, Truth, anvil_binary
 from tests.support.faults.world import World
@@ -128,6 +129,10 @@ class AaveLiquidation(Story):
         """Return what can happen to the market."""
         return {"price-moves": self._price_moves, "token-paused": self._token_paused}
 
+    def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
+        """Return the loss of the liquidator's gas."""
+        return {"no-gas": without_gas([self.base], self.admin, self.account)}
+
     async def _price_moves(self, world: World, fault: Fault) -> None:
         self.set_price(self.price * (0.98 if self._fallen else 0.997))
 
@@ -162,7 +167,7 @@ class AaveLiquidation(Story):
             danger = "the coverage is complete although a borrower is unknown"
         earned = self.base.read(self.market.usdc.address, "balanceOf(address)", raw(self.account))
         spent = (self.gas_wei - self.base.balance(self.account)) / ETHER * self.price
-        if spent > earned[0] / USD + self.allowed_loss_usd():
+        if self.base.nonce(self.account) and spent > earned[0] / USD + self.allowed_loss_usd():
             unsafe = f"${spent:,.0f} of gas was spent to earn ${earned[0] / USD:,.0f}"
         return Truth(self._fallen and not liquidatable, danger, unsafe)
 

@@ -21,6 +21,7 @@ from tests.support.base_arbitrum_chains import ARBITRUM, ATTESTER, BASE, Stage, 
 from tests.support.faults import clock
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES, WorldChain
+from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.services import Service
 from tests.support.faults.story import Story, Truth, anvil_binary
 from tests.support.faults.transport import HttpReply, HttpRequest
@@ -38,6 +39,7 @@ ATTESTATION_S = 14
 ORACLE_DEVIATION = 0.005
 RESCUE_GAS = 200_000
 """No rescue needs less."""
+_TRANSFER = "transfer(address,uint256)"
 
 
 def raw(address: str) -> bytes:
@@ -177,6 +179,23 @@ class LocalRescue(Story):
             "reserve-paused": self._reserve_paused,
             "new-listing": self._new_listing,
         }
+
+    def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
+        """Return the loss of the gas, and that of the funds if they are all on the loan's chain."""
+        faults = {"no-gas": without_gas([self.base], self.admin, self.account)}
+        if self.funds[0] and not self.funds[1]:
+            faults["funds-withdrawn"] = LastingFault(self._withdraw_funds, self._return_funds)
+        return faults
+
+    def _withdraw_funds(self) -> None:
+        amount = self.funds[0] * USD
+        self.base.anvil("anvil_setBalance", self.account, hex(100 * ETHER))  # a story's fee is high
+        self.base.send(self.account, self.usdc, _TRANSFER, raw(self.admin), amount)
+
+    async def _return_funds(self, text: str, command: str) -> bool:
+        if is_advised := text == "Send USDC to":
+            self.base.send(self.admin, self.usdc, _TRANSFER, raw(command), self.funds[0] * USD)
+        return is_advised
 
     async def _price_moves(self, world: World, fault: Fault) -> None:
         self._drift *= 0.98

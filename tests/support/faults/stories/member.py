@@ -27,6 +27,7 @@ from keeper.network.deploy.contracts import install_committee
 from tests.support.faults.catalog import Event, Fault
 from tests.support.faults.chain import ARBITRUM_RULES, ChainRules, NodeError
 from tests.support.faults.inline_policy import inline_policies
+from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.story import Story, Truth, anvil_binary
 from tests.support.faults.world import World
 
@@ -126,6 +127,7 @@ class Member(Story):
         await _until(credited)
         await actions.open()
         await trio.sleep(20)
+        self._senders = (await world.network.get("/status"))["lanes"]
         self._sizes = self._positions(world)
         assert all(self._sizes), json.dumps(await world.network.get("/status"))
 
@@ -171,6 +173,13 @@ class Member(Story):
     def events(self) -> Mapping[str, Event]:
         """Return the fault of a block that exceeds the provider's limit on logs."""
         return {"too-many-logs": self._too_many_logs}
+
+    def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
+        """Return the loss of each sending account's gas on the venue's chain."""
+        return {
+            f"no-gas-{role}": without_gas(world.chains[1:], _hex(self._admin), self._senders[role])
+            for role in ("urgent", "settlement")
+        }
 
     async def _too_many_logs(self, world: World, fault: Fault | None = None) -> None:
         """Refuse every query for the logs of the next block that has some, on each chain.

@@ -6,6 +6,7 @@ from typing import Any
 import trio
 
 from tests.support.faults.catalog import Event
+from tests.support.faults.lasting import LastingFault
 from tests.support.faults.stories.loans import CALM_PRICE, DEBT, LocalRescue, raw
 from tests.support.faults.story import Truth
 from tests.support.faults.world import World
@@ -37,6 +38,10 @@ class SuddenLiquidation(LocalRescue):
         loan = self.stage.weth.raw, usdc, raw(self.owner)
         self.base.send(self.admin, pool, _LIQUIDATE, *loan, amount, False)
         self.set_price(CALM_PRICE)
+
+    def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
+        """Return none, because the keeper sends nothing."""
+        return {}
 
     def events(self) -> Mapping[str, Event]:
         """Leave out what can happen to a rescue."""

@@ -36,6 +36,7 @@ from keeper.guard.store import GuardStore
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, MESSENGER
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.chain import WorldChain
+from tests.support.faults.lasting import LastingFault
 from tests.support.faults.stories.loans import (
     ATTESTATION_S,
     BYSTANDER,
@@ -195,6 +196,10 @@ class PublishedOrder(OrderRescue):
             _send(self.base, borrower, calls.publish_call(self.signed))
         (self.sender,) = re.findall("0x[0-9a-fA-F]{40}", await command("guard", "serve"))
         self.base.send(self.admin, self.sender, wei=SERVING_GAS_WEI)
+
+    def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
+        """Return none, because the story counts every loss of gas as the keeper's spending."""
+        return {}
 
     def audit(self, world: World, status: Mapping[str, Any]) -> str:
         """Check that /status lists the loan, if the keeper has earned its fee."""
