@@ -203,6 +203,11 @@ class Book:
         at = self._margins.index(account)
         return None if at is None else self.columns.amounts(at)[col.MMR]
 
+    def health_ppm(self, account: bytes) -> int | None:
+        """Return an account's health factor, or None if it has no margin."""
+        at = self._margins.index(account)
+        return None if at is None else int(self.columns.values[col.HEALTH, at])
+
     def is_unhealthy(self, account: bytes) -> bool:
         """Return whether an account has a margin that allows its liquidation."""
         at, columns = self._margins.index(account), self.columns

@@ -105,8 +105,9 @@ def _by_threshold(buffer: Ints, loss: Ints, eligible: Bools | bool) -> tuple[Int
     """Return the accounts that a move below 100 % reaches, and those moves, in ascending order."""
     reached = ((buffer < np.maximum(loss, 0)) & eligible).nonzero()[0]
     moves = ratio_ppm(np.maximum(buffer[reached], 0), np.maximum(loss[reached], 1))
-    order = moves.argsort()
-    return reached[order], moves[order]
+    # A move has 20 bits. Sorting it together with its account is faster than `argsort`.
+    pairs = np.sort(moves << 32 | reached)
+    return pairs & 0xFFFF_FFFF, pairs >> 32
 
 
 def _sums(values: Ints) -> Ints:

@@ -12,12 +12,8 @@ one reveal. Bytes from a peer are accepted only in their canonical encoding.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import lru_cache
 from itertools import pairwise
-
-from eth_abi.abi import decode as abi_decode
-from eth_abi.abi import encode as abi_encode
-from eth_abi.exceptions import DecodingError
+from struct import Struct
 
 from keeper.common.codec import Codec
 from keeper.common.hashing import keccak, type_hash
@@ -33,7 +29,10 @@ PAYEE_PREFIX = b"order payee:"
 """A vector with bids for orders has one more row, whose subject is these 12 bytes and the address
 that receives the input of the orders it fills (the payee). No task has such a subject."""
 
-_TYPES = ("uint64", "address", "(bytes32,uint256)[]", "bytes32")
+_HEAD, _ROW = Struct(">24xQ12x20s24xQ32s24xQ"), Struct(">32s32s")
+"""A body's view, bidder, offset of the bids, salt and number of bids; and one bid. A general ABI
+encoder takes a millisecond for a full vector, and a view reads each vector several times."""
+_BIDS_OFFSET = 128
 _COMMITMENT = type_hash(
     "Commitment(uint32 epoch,bytes32 config,uint64 view,address bidder,bytes32 hash)"
 )
@@ -58,9 +57,9 @@ class BidVector:
 
     def encode(self) -> bytes:
         """Return the body that is revealed."""
-        rows = [(bid.subject, bid.price) for bid in self.bids]
-        bidder = "0x" + self.bidder.hex()
-        return abi_encode(_TYPES, (self.view, bidder, rows, self.salt))
+        rows = [_ROW.pack(bid.subject, bid.price.to_bytes(32)) for bid in self.bids]
+        head = _HEAD.pack(self.view, self.bidder, _BIDS_OFFSET, self.salt, len(rows))
+        return b"".join((head, *rows))
 
     @property
     def commitment(self) -> bytes:
@@ -85,19 +84,13 @@ class BidVector:
 
 def decode_reveal(raw: bytes) -> BidVector | None:
     """Return the vector of a revealed body, or None when it differs from the output of `encode`."""
-    return _decoded(raw) if len(raw) <= MAX_REVEAL_BYTES else None
-
-
-@lru_cache(maxsize=64)  # a body is decoded on arrival, and again to derive each snapshot
-def _decoded(raw: bytes) -> BidVector | None:
-    try:
-        view, bidder, rows, salt = abi_decode(_TYPES, raw)
-        bids = tuple(Bid(subject, price) for subject, price in rows)
-        vector = BidVector(view, bytes.fromhex(bidder[2:]), bids, salt)
-        exact = vector.encode() == raw
-    except (DecodingError, ValueError, OverflowError):
+    if len(raw) not in range(_HEAD.size, MAX_REVEAL_BYTES + 1, _ROW.size):
         return None
-    return vector if exact and well_formed(vector) else None
+    view, bidder, _, salt, _ = _HEAD.unpack_from(raw)
+    rows = _ROW.iter_unpack(raw[_HEAD.size :])
+    bids = tuple(Bid(subject, int.from_bytes(price)) for subject, price in rows)
+    vector = BidVector(view, bidder, bids, salt)
+    return vector if vector.encode() == raw and well_formed(vector) else None
 
 
 def well_formed(vector: BidVector) -> bool:

@@ -50,6 +50,12 @@ def notional_of(engine: Engine, leg: Leg, size: int | None = None) -> int:
     return ceil_div((abs(leg.size) if size is None else size) * rate.price, rate.divisor)
 
 
+def size_within(engine: Engine, leg: Leg, value: int | None) -> int:
+    """Return the largest size of a position that is worth at most `value`."""
+    rate, size = engine.marks.rate(leg), abs(leg.size)
+    return size if value is None else min(size, value * rate.divisor // rate.price)
+
+
 def after_close(engine: Engine, leg: Leg, size: int, bonus: int = 0) -> Leg:
     """Return the leg after closing `size` at the agreed price for a `bonus` in ppm.
 
@@ -132,7 +138,7 @@ class ClosePlan:
             max_legs: the maximum number of tasks.
         """
         self._allowed = {
-            index: self._size_within(self._legs[index], limit)
+            index: size_within(self._engine, self._legs[index], limit)
             for index, limit in limits.items()
             if index in self._underlyings
         }
@@ -216,7 +222,7 @@ class ClosePlan:
             for other, underlying in self._underlyings.items()
             if underlying == self._underlyings[index]
         )
-        return self._size_within(leg, max(0, net))
+        return size_within(self._engine, leg, max(0, net))
 
     def _size_to_target(self, index: int, part: int, freed: int) -> int:
         """Return how much to close of a position's `part`, which as a whole frees `freed`."""
@@ -339,8 +345,3 @@ class ClosePlan:
         """Return the size that is worth `value`, rounded up, as far as it may be closed."""
         rate = self._engine.marks.rate(self._legs[index])
         return min(self._allowed[index], ceil_div(value * rate.divisor, rate.price))
-
-    def _size_within(self, leg: Leg, value: int | None) -> int:
-        """Return the largest size of a position that is worth at most `value`."""
-        rate, size = self._engine.marks.rate(leg), abs(leg.size)
-        return size if value is None else min(size, value * rate.divisor // rate.price)

@@ -225,6 +225,8 @@ class OrderStep:
         return book.get(order_id, OrderStage.FILLED) is not None
 
     def _pay_rebates(self) -> None:
+        if not self.state.rebates:
+            return
         paid = {decision.leaf for decision in self.context.executed}
         in_flight = {decision.leaf for decision in self.context.outstanding}
         # `send` pays a rebate or postpones it, and returns None if the keeper has defaulted.

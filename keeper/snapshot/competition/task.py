@@ -39,6 +39,7 @@ from keeper.snapshot.competition.close_plan import (
     after_close,
     notional_of,
     shortfall_basis,
+    size_within,
 )
 from keeper.snapshot.decisions import Context
 
@@ -57,7 +58,7 @@ AwardedRates = Mapping[Inline[tuple[bytes, bytes]], int]
 
 _TASK = type_hash("Task(bytes32 network,uint32 epoch,uint64 view,bytes32 subject,uint8 kind)")
 _SUBJECT = type_hash("Subject(uint64 chain,bytes32 account,address venue,bytes32 market)")
-
+_PERP = LegKind.PERP  # an enum lookup is slow
 
 _Amount = Annotated[BigInt, Grouped("amounts")]
 
@@ -145,6 +146,7 @@ class LiquidationTask:
 AwardedTasks = Mapping[Position, LiquidationTask]
 
 
+@lru_cache(maxsize=4 * MAX_TASKS)
 def task_id(network: bytes, epoch: int, view: int, subject: bytes, kind: int = LIQUIDATE) -> bytes:
     """Return the id of a task."""
     types = ("bytes32", "bytes32", "uint32", "uint64", "bytes32", "uint8")
@@ -222,8 +224,11 @@ def required_closes(
         positions = book.open_positions(liquidatable, lambda key: key[1:] in places)
         for account in book.largest(book.owners(positions)):
             for leg in context.legs[account]:
-                is_awarded = (leg.chain, account, leg.venue, leg.market) in awarded
-                if leg.kind is LegKind.PERP and not is_awarded and _is_closable(leg, places):
+                if (
+                    leg.kind is _PERP
+                    and (leg.chain, account, leg.venue, leg.market) not in awarded
+                    and _is_closable(leg, places)
+                ):
                     if needs_task(account):
                         yield account
                     break
@@ -239,7 +244,7 @@ def required_closes(
         counts = (sum(_is_closable(leg, markets) for leg in context.legs[at]) for at in largest)
         totals = list(accumulate(min(count, MAX_LEGS) for count in counts))
         del largest[bisect_right(totals, MAX_TASKS) :]
-    largest.sort(key=lambda account: (context.margins[account].health_ppm, account))
+    largest.sort(key=lambda account: (book.health_ppm(account), account))
     capacity_left = dict(windows)
     closes: list[RequiredClose] = []
     for account in largest:
@@ -270,13 +275,13 @@ def liquidatable_markets(context: Context, briefly_stale: AbstractSet[bytes]) ->
 
 
 def _is_closable(leg: Leg, markets: AbstractSet[Market]) -> bool:
-    is_position = leg.kind is LegKind.PERP and leg.size != 0
+    is_position = leg.kind is _PERP and leg.size != 0
     return is_position and (leg.chain, leg.venue, leg.market) in markets
 
 
 def _is_blocked_hedge(legs: Sequence[Leg], markets: AbstractSet[Market]) -> bool:
     """Return whether an account is both long and short, and cannot close one of its positions."""
-    positions = [leg for leg in legs if leg.kind is LegKind.PERP and leg.size]
+    positions = [leg for leg in legs if leg.kind is _PERP and leg.size]
     has_both_sides = len({leg.size > 0 for leg in positions}) > 1
     return has_both_sides and not all(_is_closable(leg, markets) for leg in positions)
 
@@ -297,13 +302,20 @@ def _account_closes(
     rates: AwardedRates,
 ) -> Iterator[RequiredClose]:
     """Yield the closes that make one account healthy, and deduct them from `capacity_left`."""
-    legs, margin = context.legs[account], context.margins[account]
-    targets = {at: _target(account, leg) for at, leg in enumerate(legs) if leg.kind is LegKind.PERP}
+    legs = context.legs[account]
+    targets = {at: _target(account, leg) for at, leg in enumerate(legs) if leg.kind is _PERP}
     pending = {
         at: PositionClose(task.size, task.bonus_ppm)
         for at, target in targets.items()
         if (task := awarded.get(target.position))
     }
+    limits = {
+        at: capacity_of(target, capacity_left, max_value)
+        for at, target in targets.items()
+        if at not in pending and _is_closable(legs[at], markets)
+    }
+    if not any(size_within(engine, legs[at], limit) for at, limit in limits.items()):
+        return  # in a fall, the first accounts use up the capacity, and the others need no plan
     markets_by_symbol = context.parameters.margin.market_of
     awarded_rates = {
         engine.marks.rate(legs[at]).underlying: rates[key]
@@ -315,18 +327,13 @@ def _account_closes(
         engine,
         context.parameters.liquidation,
         legs,
-        margin,
+        context.margins[account],
         pending,
         caps_bonus=context.network.contracts.award_names_bonus,
         within_equity=context.rules.caps_bonus_at_equity,
         gas_doublings=gas_doublings,
         awarded_rates=awarded_rates,
     )
-    limits = {
-        at: capacity_of(target, capacity_left, max_value)
-        for at, target in targets.items()
-        if at not in pending and _is_closable(legs[at], markets)
-    }
     for index, (size, bonus) in plan.closes(limits, MAX_LEGS).items():
         leg = legs[index]
         value = notional_of(engine, leg, size)

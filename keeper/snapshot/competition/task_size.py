@@ -3,8 +3,6 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-import numpy as np
-
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId
 from keeper.margin.breaker import RestrictedAction
@@ -112,33 +110,28 @@ class TaskSizer:
         if not context.rules.plans_closes or not context.network.contracts.award_names_bonus:
             return {}
         rates, book = dict(self.before.rates), context.book
-        with_several = self._with_several_positions() if awards else set[bytes]()
-        for award in awards:
+        hedged = self._with_both_sides() if awards else set[bytes]()
+        for award in awards if hedged else ():
             target = award.task.target
-            if award.task.pool:
-                continue
-            if target.account in with_several and len(self._sides(target.account)) > 1:
+            if target.account in hedged and not award.task.pool:
                 key = target.account, context.parameters.margin.market_of[target.market].underlying
                 rates[key] = min(rates.get(key, PPM), award.task.bonus_ppm)
-        awarded = {award.task.target.account for award in awards}
+        awarded = {award.task.target.account for award in awards} if rates else ()
         kept = sorted(
             (-mmr, (account, underlying))
             for account, underlying in rates
             if (mmr := book.mmr(account)) is not None
             and (account in awarded or book.is_unhealthy(account))
-            and self._sides(account)
+            and any(leg.size for leg in context.legs[account] if leg.kind is LegKind.PERP)
         )
         return {key: rates[key] for _, key in kept[:MAX_RATES]}
 
-    def _with_several_positions(self) -> set[bytes]:
+    def _with_both_sides(self) -> set[bytes]:
+        """Return the accounts that have a long and a short position."""
         book = self.context.book
-        owners = book.positions.owner[book.legs_where(lambda key: key[0] == LegKind.PERP)]
-        return set(book.select(np.bincount(owners, minlength=len(book.accounts)) > 1))
-
-    def _sides(self, account: bytes) -> set[bool]:
-        """Return True for an account's long positions and False for its short ones."""
-        legs = self.context.legs.get(account, ())
-        return {leg.size > 0 for leg in legs if leg.kind is LegKind.PERP and leg.size}
+        legs = book.legs_where(lambda key: key[0] == LegKind.PERP)
+        sizes = book.positions.rows[1][legs]
+        return set(book.select(book.owners(legs[sizes > 0]) & book.owners(legs[sizes < 0])))
 
     def _is_saturated(self, held: HeldAwards) -> bool:
         """Return whether tasks wait for open awards to end, so that shrinking them would not help.

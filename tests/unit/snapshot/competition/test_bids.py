@@ -1,6 +1,7 @@
 """The encoding of commitments and reveals, and the bidder's reservations."""
 
 import pytest
+from eth_abi.abi import encode
 
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
@@ -178,3 +179,14 @@ def test_a_commitment_that_misses_its_round_is_reported_once_with_the_cause() ->
     fates = {fate.vector.view: fate.refused for fate in book.certifications(state)}
     assert fates == {3: ROUND_EXPIRED, 4: "", 5: COMMITMENT_LATE}
     assert book.certifications(state) == []
+
+
+def test_a_reveal_is_abi_encoded_and_no_other_bytes_give_its_vector() -> None:
+    bids = vector(2)
+    rows = [(bid.subject, bid.price) for bid in bids.bids]
+    types = ("uint64", "address", "(bytes32,uint256)[]", "bytes32")
+    raw = encode(types, (bids.view, bids.bidder, rows, bids.salt))
+    assert bids.encode() == raw
+    for at in range(len(raw)):
+        assert decode_reveal(raw[:at]) is None
+        assert decode_reveal(raw[:at] + bytes([raw[at] ^ 128]) + raw[at + 1 :]) != bids
