@@ -123,22 +123,26 @@ def in_service_order(
     requests: Iterable[Request],
     name: Callable[[Request], bytes],
     value: Callable[[Request], int],
-) -> list[Request]:
-    """Return requests in the order in which this view serves them.
+) -> Iterator[Request]:
+    """Yield requests in the order in which this view serves them.
 
     The largest alternate with a rotation over all of them. A flood of small requests therefore
     delays no large one, and large ones that are always refused delay no small one for ever.
     """
     if not context.rules.serves_largest_first:
-        return shuffled(context, requests, name)
+        yield from shuffled(context, requests, name)
+        return
     by_name = sorted(requests, key=name)
     values = list(map(value, by_name))
     largest = sorted(range(len(values)), key=values.__getitem__, reverse=True)
     first = context.view * _ROTATION_STEP % max(1, len(values))
-    rotation = [*range(first, len(values)), *range(first)]
+    rotation = concatenate(range(first, len(values)), range(first))
     sources = (rotation, largest) if context.view % 2 else (largest, rotation)
-    alternating = concatenate.from_iterable(zip(*sources, strict=True))
-    return [by_name[at] for at in dict.fromkeys(alternating)]
+    served = set[int]()
+    for at in concatenate.from_iterable(zip(*sources, strict=True)):
+        if at not in served:
+            served.add(at)
+            yield by_name[at]
 
 
 def shuffled(

@@ -331,6 +331,16 @@ def _in_flight_after(
     )
 
 
+def _checked(
+    setting: EpochSetting, parent: Snapshot, cut: Mapping[ChainId, CutBlock]
+) -> dict[ChainId, int]:
+    """Return for each chain whose cut stays how many decisions in flight precede the parent's."""
+    if parent.header.epoch != setting.epoch:
+        return {}
+    older = len(parent.state.outstanding) - len(parent.decisions)
+    return {block.chain: older for block in parent.header.cut if cut.get(block.chain) == block}
+
+
 def _prepare(
     setting: EpochSetting,
     tables: Tables,
@@ -451,7 +461,7 @@ def _prepare(
         optional[dust.STATE_KEY] = dust.next_state(sources.dust, small_accounts)
     states = {governance.STATE_KEY: state, block_rate.STATE_KEY: context.block_rates}
     states |= {name: encoded for name, encoded in optional.items() if encoded}
-    outstanding = still_outstanding(in_flight, at_cut, clocks)
+    outstanding = still_outstanding(in_flight, at_cut, clocks, _checked(setting, parent, cut))
     ended = in_flight if len(outstanding) < len(in_flight) else ()
     still_open = {decision.leaf for decision in outstanding} if ended else set[bytes]()
     executed = tuple(d for d in ended if d.leaf not in still_open and is_used(d, at_cut))

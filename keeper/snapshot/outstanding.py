@@ -38,6 +38,8 @@ KINDS_NEEDING_VOTES = {
 which contains them. A revocation invalidates a stolen threshold key."""
 REPEAT_VIEWS = 16
 """Views between repeats of those. It is short, because a revocation stops a thief."""
+_NUMEROUS_KINDS = frozenset({"Award", "Credit", "Release", "Transfer"})
+"""The kinds that come in thousands. Only a new block of its chain ends such a decision."""
 
 
 def is_used(decision: Decision, tables: Mapping[ChainId, Table]) -> bool:
@@ -74,18 +76,23 @@ def still_outstanding(
     decisions: Sequence[Decision],
     tables: Mapping[ChainId, Table],
     clocks: Mapping[ChainId, int],
+    checked: Mapping[ChainId, int],
 ) -> tuple[Decision, ...]:
     """Return the decisions that are neither used nor expired, in their order.
 
     A chain's newest heartbeat replaces its older ones, which a stalled cut never shows as used.
+    `checked` says how many of the first decisions were outstanding at the same block of a chain.
     """
     newest = {d.chain: d for d in decisions if d.kind == HEARTBEAT_LEAF.name}
     return tuple(
         decision
-        for decision in decisions
-        if not is_used(decision, tables)
-        and not is_expired(decision, clocks)
-        and (decision.kind != HEARTBEAT_LEAF.name or decision is newest[decision.chain])
+        for at, decision in enumerate(decisions)
+        if (at < checked.get(decision.chain, 0) and decision.kind in _NUMEROUS_KINDS)
+        or (
+            not is_used(decision, tables)
+            and not is_expired(decision, clocks)
+            and (decision.kind != HEARTBEAT_LEAF.name or decision is newest[decision.chain])
+        )
     )
 
 

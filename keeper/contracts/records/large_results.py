@@ -5,15 +5,17 @@ realised totals and settled amounts that differ from those of the previous call.
 only on the arguments, whichever block or branch the previous call was for.
 """
 
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import lru_cache
-from itertools import chain, takewhile
 
 from keeper.common.rows import Rows, Topics
 from keeper.common.units import ChainId
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
-from keeper.contracts.records.events import signed
+from keeper.contracts.records.events import Piece, signed
+from keeper.contracts.records.request_index import per_piece
 from keeper.contracts.records.settled import SettledAmounts
 from keeper.settings.network import ChainSpec
 
@@ -31,13 +33,28 @@ def large_results(
     totals = Rows(tuple(map(tuple, records.pieces(venue, perps.REALISED_TOPIC))))
     latest = _latest(spec.id, venue)
     index = latest[0] = latest[0].updated(totals, settled)
-    descending = chain.from_iterable(map(reversed, reversed(index.by_amount.pieces)))
-    low, high = _sortable(-loss), _sortable(gain)
-    losses = takewhile(lambda row: row[0][0] <= low, index.by_amount)
-    gains = takewhile(lambda row: row[0][0] >= high, descending)
-    return {
-        account: int.from_bytes(amount) - _ZERO for (amount, account), _ in chain(losses, gains)
-    }
+    pieces = index.by_amount.pieces
+    # Only the innermost piece of each end can hold smaller results too.
+    losing = bisect_right(pieces, _sortable(-loss), key=lambda piece: piece[0][0][0])
+    gaining = bisect_left(pieces, _sortable(gain), key=lambda piece: piece[-1][0][0])
+    parts = _decoded_at(spec.id, venue)((*pieces[:losing], *pieces[gaining:]))
+    large: dict[bytes, int] = {}
+    for at, part in enumerate(parts):
+        if at in (losing - 1, losing):
+            large |= {key: amount for key, amount in part.items() if not -loss < amount < gain}
+        else:
+            large |= part
+    return large
+
+
+@lru_cache(maxsize=perps.CACHED_VENUES)
+def _decoded_at(
+    chain_id: ChainId, venue: bytes
+) -> Callable[[Iterable[Piece]], list[dict[bytes, int]]]:
+    """Return a function that gives account → result for each piece of a venue's index."""
+    return per_piece(
+        lambda piece: {account: int.from_bytes(amount) - _ZERO for (amount, account), _ in piece}
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -99,6 +99,19 @@ class LossLedger:
             tables: the latest contract events of each chain at the cut.
             clocks: each chain's time at the cut, in seconds (block numbers for contract version 1).
         """
+        if not (self.pending or self.queued):
+            return self
+        key = tuple((chain, id(records)) for chain, records in tables.items())
+        after = next((e[3] for e in tuple(_advanced) if e[0] is self and e[1] == key), None)
+        if after is None:
+            after = self._with_executions(tables)
+            _advanced.appendleft((self, key, dict(tables), after))
+        if not clocks:
+            return after
+        unexpired = [it for it in after.pending if clocks.get(it.chain, 0) <= it.expiry]
+        return replace(after, pending=tuple(unexpired))
+
+    def _with_executions(self, tables: Tables) -> "LossLedger":
         entries: list[tuple[Key, int]] = []
         still_pending, queued = [], []
         # A crash can queue thousands of transfers, so each vault's queue is read only once.
@@ -117,7 +130,7 @@ class LossLedger:
                     entries += transfer.entries
                 if state == _WAITING:
                     queued.append(transfer)
-            elif clocks.get(transfer.chain, 0) <= transfer.expiry:
+            else:
                 still_pending.append(transfer)
         settled = self.amounts.plus(entries)
         return replace(self, settled=settled, pending=tuple(still_pending), queued=tuple(queued))
@@ -173,6 +186,9 @@ def _add(totals: dict[Key, int], entries: tuple[tuple[Key, int], ...]) -> None:
 _CODEC = Codec[LossLedger](LossLedger)
 _recent = deque[tuple[bytes, LossLedger]](maxlen=8)
 """The ledgers that were last encoded or decoded: those of open views and competing proposals."""
+_advanced = deque[tuple[LossLedger, object, Tables, LossLedger]](maxlen=4)
+"""Recent ledgers, the ids of some tables, those tables, and the ledger after their executions.
+A view and its child need the same one four times, and thousands of transfers can be pending."""
 
 
 def _encode_rest(ledger: LossLedger) -> bytes:

@@ -94,7 +94,7 @@ def accounts(
         only: those accounts. The legs of the others are then incomplete.
     """
     # `advance` settles the transfers executed by the cut. Without clocks, none of them expires.
-    ledger = decode((rules or {}).get(LEDGER_STATE, b"")).advance(tables, clocks={})
+    ledger = decode((rules or {}).get(LEDGER_STATE, b"")).advance(all_tables or tables, clocks={})
     by_account: dict[bytes, list[Leg]] = {}
     for spec in network.chains:
         records = tables.get(spec.id)

@@ -19,6 +19,7 @@ and `outstanding` are the decisions in flight. `credit_blocks` is a credit's lif
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from functools import cache, partial
+from itertools import islice
 from operator import attrgetter
 
 from keeper.common.codec import Codec, Inline
@@ -91,7 +92,7 @@ class CreditRule(DecisionRule):
         limits = ActiveLimits(context, context.outstanding if requests else ())
         paying = payments_of(context.outstanding if requests else ())
         in_order = in_service_order(context, requests, attrgetter("account"), attrgetter("limit"))
-        for request in in_order[:MAX_EVALUATED]:
+        for request in islice(in_order, MAX_EVALUATED):
             if not queues.has_room(request.chain):
                 continue
             place = (request.chain, request.venue)
@@ -175,11 +176,11 @@ def _forged_credits(context: Context, state: bytes) -> Forged:
 
 def _revocations(context: Context, forged: Forged) -> list[Decision]:
     """Return credits of 0 that replace forged credits and those of insolvent accounts."""
-    in_flight = {
-        (decision.chain, decision.fields[0])
-        for decision in context.outstanding
-        if decision.kind == CREDIT_LEAF.name
-    }
+
+    @cache
+    def in_flight() -> set[tuple[ChainId, object]]:
+        return {(d.chain, d.fields[0]) for d in context.outstanding if d.kind == "Credit"}
+
     decisions, system, book = [], system_accounts(context.network), context.book
     most = -context.parameters.clearing.transfer_minimum
     indebted = book.cached(
@@ -199,7 +200,7 @@ def _revocations(context: Context, forged: Forged) -> list[Decision]:
         for account in sorted(indexed_accounts(granted, suspects) if suspects else ()):
             credit = granted[account]
             place = (spec.id, account)
-            if account in system or place in in_flight:
+            if account in system or place in in_flight():
                 continue
             if place not in forged and credit.expiry <= latest and not _insolvent(context, account):
                 continue

@@ -25,6 +25,7 @@ cut, and its `clocks` the contracts' time there. `engine.rows` pairs legs with t
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import cache, partial
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ceil_div
@@ -78,6 +79,7 @@ def reserved_fee(context: Context, chain: ChainId) -> int:
 def reserved_tokens(context: Context, decisions: Iterable[Decision]) -> dict[Holding, int]:
     """Return the amounts that releases and transfers in flight take from each holding."""
     reserved: dict[Holding, int] = {}
+    fee_on = cache(partial(reserved_fee, context))
     for decision in decisions:
         if decision.kind == "Release":
             token, amount = field_bytes(decision, 1), field_int(decision, 2)
@@ -86,7 +88,7 @@ def reserved_tokens(context: Context, decisions: Iterable[Decision]) -> dict[Hol
         else:
             continue
         key = (decision.chain, decision.contract, field_bytes(decision, 0), token)
-        reserved[key] = reserved.get(key, 0) + amount + reserved_fee(context, decision.chain)
+        reserved[key] = reserved.get(key, 0) + amount + fee_on(decision.chain)
     return reserved
 
 

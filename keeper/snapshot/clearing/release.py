@@ -232,7 +232,7 @@ def _due(
         _, request = entry
         return value_uusd(tokens[request.chain, request.token], request.amount, context.prices)
 
-    due = in_service_order(context, due, itemgetter(0), value)
+    due = list(in_service_order(context, due, itemgetter(0), value))
     if context.rules.ignores_unfunded_requests:  # else failing requests would starve all retries
         due = due[:MAX_EVALUATED]
     return sorted(due, key=lambda entry: backoffs.get(entry[0], (0, 0))[0])[:MAX_EVALUATED]

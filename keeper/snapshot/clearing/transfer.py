@@ -181,9 +181,10 @@ class VenueClearing:
         due = {
             account: amount
             for account, amount in large.items()
-            if account not in not_traders
-            and not -(loss if account in last else carried) < amount < gain
+            if amount <= -carried or amount >= gain or (amount <= -loss and account in last)
         }
+        for account in not_traders:
+            due.pop(account, None)
         decisions, shares = list[Decision](), self._payouts(venue, due)
         for account in self._in_order(due):
             if due[account] < 0:
