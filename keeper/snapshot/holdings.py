@@ -89,10 +89,9 @@ def legs_at(
         current: the inputs of this view.
         before: the parent's inputs and legs, or None if they are not known.
     """
-    rules, tables = {LEDGER_STATE: current.ledger}, current.tables
-    changed = None if before is None else _changed_accounts(network, current, before[0])
+    changed = None if before is None else changed_accounts(network, current, before[0])
     if before is None or changed is None:
-        from_records = accounts(network, tables, rules)
+        from_records = recorded_legs(network, current, None)
         all_accounts = sorted(from_records.keys() | current.corrections.keys())
         return {
             owner: account_legs
@@ -102,8 +101,7 @@ def legs_at(
     old_legs = before[1]
     if not changed:
         return old_legs, ()
-    filtered = {chain: FilteredRecords(table, changed) for chain, table in tables.items()}
-    from_records = accounts(network, filtered, rules, tables, only=changed)
+    from_records = recorded_legs(network, current, changed)
     differing = {
         account: account_legs
         for account in changed
@@ -119,6 +117,17 @@ def legs_at(
         else:
             del legs[account]
     return legs, differing.keys()
+
+
+def recorded_legs(
+    network: NetworkSpec, sources: LegSources, only: Collection[bytes] | None
+) -> Legs:
+    """Return the legs before any adjustment. With `only`, those of others are incomplete."""
+    rules, tables = {LEDGER_STATE: sources.ledger}, sources.tables
+    if only is None:
+        return accounts(network, tables, rules)
+    filtered = {chain: FilteredRecords(table, only) for chain, table in tables.items()}
+    return accounts(network, filtered, rules, tables, only=only)
 
 
 def _adjusted(
@@ -145,7 +154,7 @@ def _clamp(number: int) -> int:
     return max(-MAX_LEG - 1, min(MAX_LEG, number))
 
 
-def _changed_accounts(
+def changed_accounts(
     network: NetworkSpec, current: LegSources, before: LegSources
 ) -> set[bytes] | None:
     """Return the accounts whose legs may have changed, or None if all must be read again."""

@@ -1,7 +1,8 @@
 """The node's runtime conservation check passes normally and detects each kind of imbalance."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from random import Random
 
 import pytest
 
@@ -10,7 +11,9 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
+from keeper.contracts.records import positions, vault
 from keeper.network.status.invariants import ConservationMonitor
+from keeper.snapshot.clearing.conservation import LegSums, clearing_sums
 from tests.support.clearing_model import ETH, HOUSE, INSURANCE, UNIT, USD, A, B, ClearingEnv, trader
 
 ALICE = trader(1)
@@ -119,3 +122,41 @@ async def test_balances_are_read_again_only_at_a_new_cut():
     tokens.stolen = 1
     assert await work.check(net.view(mine=False), tables) == ()
     assert await work.check(net.view(), tables) != ()
+
+
+def tables_of(net: ClearingEnv):
+    return {chain: model.table for chain, model in net.chains.items()}
+
+
+@pytest.mark.parametrize("views_between", [1, 3])
+def test_updated_sums_equal_those_of_all_accounts(views_between):
+    net, legs, random = env(), LegSums(), Random(views_between)
+    for _ in range(12):
+        for _ in range(views_between):
+            net.deposit(trader(random.randrange(1, 6)), random.choice((A, B)), 20 * USD)
+            net.chains[B].add_realised(trader(random.randrange(1, 6)), random.randint(-9, 9) * USD)
+            for decision in net.view().decisions:
+                net.bring(decision)
+        inputs = net.setting.network, tables_of(net), net.snapshot.state.rules
+        assert clearing_sums(*inputs, legs) == clearing_sums(*inputs)
+
+
+async def test_a_later_check_reads_only_changed_accounts_and_keeps_reporting_a_wrong_leg(
+    monkeypatch,
+):
+    net, read = env(), set()
+    work = ConservationMonitor(net.setting.network, dict.fromkeys((A, B), Tokens(net)), Metrics())
+    assert await work.check(net.snapshot, tables_of(net)) == ()
+
+    def wrong_legs(spec, records):
+        legs = vault.legs(spec, records)
+        read.update(legs)
+        return {account: [replace(leg, size=leg.size + 1)] for account, (leg,) in legs.items()}
+
+    net.deposit(trader(2), A, USD)
+    net.view()
+    monkeypatch.setattr(positions, "READERS", (wrong_legs,))
+    for _ in range(2):
+        (fault,) = await work.check(net.snapshot, tables_of(net))
+        assert "accounts hold" in fault
+    assert read == {trader(2)}

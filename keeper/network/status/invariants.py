@@ -23,7 +23,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.records.vault import vaults
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.clearing.conservation import clearing_sums, violations
+from keeper.snapshot.clearing.conservation import LegSums, clearing_sums, violations
 from keeper.snapshot.derive import Snapshot
 
 log = structlog.get_logger(__name__)
@@ -46,7 +46,7 @@ class ConservationMonitor:
     def __init__(
         self, network: NetworkSpec, chains: Mapping[ChainId, CallableChain], metrics: Metrics
     ) -> None:
-        self._network, self._chains = network, chains
+        self._network, self._chains, self._legs = network, chains, LegSums()
         self._read: dict[tuple[ChainId, bytes], tuple[BlockRef, int]] = {}
         """The last balance read of each token, with its block. A cut may stay for many minutes."""
         self._faults = metrics.gauge(
@@ -66,8 +66,8 @@ class ConservationMonitor:
             snapshot: a finalized snapshot.
             tables: the records of each chain at its cut.
         """
-        rules = snapshot.state.rules
-        sums = await trio.to_thread.run_sync(clearing_sums, self._network, tables, rules)
+        inputs = self._network, tables, snapshot.state.rules, self._legs
+        sums = await trio.to_thread.run_sync(clearing_sums, *inputs)
         # `held` is the amount that the vaults must hold by the records. `min` ignores a surplus.
         token_balances = {
             chain_token: min(amount, sums.held.get(chain_token, 0))

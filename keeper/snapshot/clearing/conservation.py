@@ -15,16 +15,20 @@ and insurance, equals the value of the tokens held: one side's unrealised gain i
 All sums are integers, so the equalities are exact.
 """
 
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from keeper.chain.index.table import Table
 from keeper.common.legs import LegKind
 from keeper.common.units import ChainId, symbol_text
-from keeper.contracts.port import Tables
 from keeper.contracts.records import perps, vault
 from keeper.contracts.records.ledger import decode
-from keeper.contracts.records.positions import LEDGER_STATE, accounts, unsettled_market
+from keeper.contracts.records.positions import LEDGER_STATE, unsettled_market
 from keeper.settings.network import NetworkSpec
+from keeper.snapshot.holdings import LegSources, changed_accounts, recorded_legs
+
+Tables = Mapping[ChainId, Table]
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +52,45 @@ class ClearingSums:
     unsettled: int
 
 
-def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, bytes]) -> ClearingSums:
+class LegSums:
+    """The sums of all accounts' legs. An update reads only the accounts whose records changed.
+
+    The other side of each equation is read whole, so a change that is missed here is a violation.
+    """
+
+    def __init__(self) -> None:
+        self._sources: LegSources | None = None
+        self._amounts: dict[bytes, tuple[tuple[bytes | None, int], ...]] = {}
+        """Account → (asset, amount) of each collateral leg, and (None, µUSD) if unsettled."""
+        self._sums = Counter[bytes | None]()
+
+    def update(self, network: NetworkSpec, sources: LegSources) -> tuple[dict[bytes, int], int]:
+        """Return asset → Σ collateral legs, and Σ unsettled legs."""
+        before, self._sources = self._sources, None  # after an error, all accounts are read
+        changed = None if before is None else changed_accounts(network, sources, before)
+        if changed is None:
+            self._amounts, self._sums = {}, Counter()
+        legs, sums = recorded_legs(network, sources, changed), self._sums
+        vaults = {spec.id: spec.contract("Vault") for spec in network.chains}
+        for account in legs if changed is None else changed:
+            for asset, amount in self._amounts.pop(account, ()):
+                sums[asset] -= amount
+            if amounts := tuple(
+                (leg.market, leg.size) if leg.kind is LegKind.COLLATERAL else (None, leg.quote)
+                for leg in legs.get(account, ())
+                # An unsettled leg names the vault as its venue.
+                if leg.kind is LegKind.COLLATERAL or vaults[leg.chain] == leg.venue
+            ):
+                self._amounts[account] = amounts
+            for asset, amount in amounts:
+                sums[asset] += amount
+        self._sources = sources
+        return {at: total for at, total in sums.items() if at is not None and total}, sums[None]
+
+
+def clearing_sums(
+    network: NetworkSpec, tables: Tables, rules: Mapping[str, bytes], legs: LegSums | None = None
+) -> ClearingSums:
     """Return the sums at a cut.
 
     Args:
@@ -56,14 +98,15 @@ def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, byte
         tables: each chain's contract events at the cut.
         rules: the previous snapshot's rule states: the bytes that each decision rule passes on to
             the next snapshot. They include the ledger of settled results.
+        legs: the sums of an earlier call, which this one updates.
     """
+    sources = LegSources(dict(tables), rules.get(LEDGER_STATE, b""))
     # Book the transfers executed by the cut. Without the chains' times (`{}`), none expires.
-    ledger = decode(rules.get(LEDGER_STATE, b"")).advance(tables, {})
+    ledger = decode(sources.ledger).advance(tables, {})
     vault_totals: dict[tuple[ChainId, bytes], int] = {}
     queued: dict[bytes, int] = {}
     realised: dict[ChainId, int] = {}
     settled: dict[ChainId, int] = {}
-    vaults: dict[ChainId, bytes] = {}
     for spec in network.chains:
         records, vault_address = tables.get(spec.id), spec.contract("Vault")
         if records is None:
@@ -73,7 +116,6 @@ def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, byte
         realised[spec.id] = sum(perps.realised(spec, records).values())
         settled[spec.id] = 0
         if vault_address is not None:
-            vaults[spec.id] = vault_address
             asset_by_token = {token.address: token.asset for token in spec.tokens}
             for vault_spec in vault.vaults(spec, records):
                 waiting = vault.queued_leaves(records, vault_spec.vault)
@@ -84,18 +126,12 @@ def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, byte
                         )
     for (chain, _, _), amount in ledger.settled.items():
         settled[chain] = settled.get(chain, 0) + amount
-    assets: dict[bytes, int] = {}
-    unsettled = -sum(
+    assets, unsettled = (legs or LegSums()).update(network, sources)
+    unsettled -= sum(
         amount
         for (chain, _, _), amount in ledger.in_transit().items()
         if chain in tables and unsettled_market(network.chain(chain), tables[chain], ledger)
     )
-    for legs in accounts(network, tables, rules).values():
-        for leg in legs:
-            if leg.kind is LegKind.COLLATERAL:
-                assets[leg.market] = assets.get(leg.market, 0) + leg.size
-            elif vaults.get(leg.chain) == leg.venue:  # an unsettled leg names the vault as venue
-                unsettled += leg.quote
     return ClearingSums(vault_totals, assets, queued, realised, settled, unsettled)
 
 
