@@ -10,6 +10,7 @@ views that this node has seen.
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import cache
 
 import msgspec
 
@@ -17,7 +18,7 @@ from keeper.chain.index.table import Table
 from keeper.common.store import Store
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.records import bonds, ledger
-from keeper.contracts.records.awards import VOIDED_TOPIC, executions
+from keeper.contracts.records.awards import VOIDED_TOPIC, Execution, executions
 from keeper.contracts.records.events import address, leaf_used, rows, unsigned
 from keeper.contracts.records.intents import find_order
 from keeper.contracts.records.positions import LEDGER_STATE, system_account, unsettled
@@ -140,8 +141,10 @@ class LiveScoreboard:
         if state.since_view is None:
             state.since_view, self.revision = view, revision + 1
         state.view = view
+        known = {auction.id for auction in state.auctions}
         for auction in recorded:
-            if all(known.id != auction.id for known in state.auctions):
+            if auction.id not in known:
+                known.add(auction.id)
                 self._add(auction, tables)
         self._follow_liquidations(snapshot, awards, tables)
         self._follow_orders(awards.orders, tables)
@@ -206,28 +209,38 @@ class LiveScoreboard:
     def _follow_liquidations(self, snapshot: Snapshot, awards: AwardState, tables: Tables) -> None:
         still_open = {award.task.id for award in awards.awards}
         blocks: dict[int, int] = {block.chain: block.number for block in snapshot.header.cut}
+
+        @cache
+        def executions_on(chain: ChainId) -> dict[bytes, Execution]:
+            found = executions(self._network.chain(chain), tables[chain]) if chain in tables else ()
+            return {execution.task: execution for execution in found}
+
         for auction in self._at(AuctionSubject.LIQUIDATION, AuctionStage.AWARDED):
             if auction.id in still_open:
                 auction.seen_block = blocks.get(auction.chain, 0)
             else:
-                self._advance(auction, self._end_award(auction, tables))
+                execution = executions_on(ChainId(auction.chain)).get(auction.id)
+                self._advance(auction, self._end_award(auction, execution, tables))
         if executed := self._at(AuctionSubject.LIQUIDATION, AuctionStage.EXECUTED):
             losses = ledger.decode(snapshot.state.rules.get(LEDGER_STATE, b""))
             decided = {decision.leaf for decision in snapshot.decisions}
+            followed = decided.union(leaf for one in executed for _, _, leaf in one.transfers)
+            paying = _by_debtor(one for one in losses.pending if one.leaf in followed)
             for auction in executed:
-                self._follow_loss(auction, losses, decided, tables)
+                self._follow_loss(auction, losses, paying, decided, tables)
 
-    def _end_award(self, auction: FollowedAuction, tables: Tables) -> AuctionStage:
+    def _end_award(
+        self, auction: FollowedAuction, execution: Execution | None, tables: Tables
+    ) -> AuctionStage:
         """Return the stage of an award that is no longer open, and credit its executor."""
         if auction.chain not in tables:
             return AuctionStage.UNKNOWN
         spec, table = self._network.chain(ChainId(auction.chain)), tables[ChainId(auction.chain)]
-        for execution in executions(spec, table):
-            if execution.task == auction.id:
-                auction.executor = execution.keeper
-                price = min(auction.price, execution.bonus) if execution.rank == 0 else 0
-                self._results(execution.keeper).earned += execution.bonus - price
-                return AuctionStage.EXECUTED
+        if execution is not None:
+            auction.executor = execution.keeper
+            price = min(auction.price, execution.bonus) if execution.rank == 0 else 0
+            self._results(execution.keeper).earned += execution.bonus - price
+            return AuctionStage.EXECUTED
         if table.get(spec.contract("Awards") or b"", VOIDED_TOPIC, auction.id) is not None:
             return AuctionStage.VOIDED
         # After a gap in this node's views, the table may have dropped the execution already.
@@ -238,6 +251,7 @@ class LiveScoreboard:
         self,
         auction: FollowedAuction,
         losses: ledger.LossLedger,
+        paying: Mapping[ledger.Key, list[ledger.PendingTransfer]],
         decided: set[bytes],
         tables: Tables,
     ) -> None:
@@ -248,13 +262,12 @@ class LiveScoreboard:
                 self._advance(auction, AuctionStage.PAID)
                 return
         spec = self._network.chain(ChainId(auction.chain))
-        debtor = (spec.id, spec.contract("Perps"), auction.account)
-        known = {leaf for _, _, leaf in auction.transfers} | decided
+        debtor = (spec.id, spec.contract("Perps") or b"", auction.account)
+        known = {leaf for _, _, leaf in auction.transfers}
         transfers = tuple(
             (int(transfer.chain), transfer.contract, transfer.leaf)
-            for transfer in losses.pending
-            if transfer.leaf in known
-            and any(key == debtor and amount < 0 for key, amount in transfer.entries)
+            for transfer in paying.get(debtor, ())
+            if transfer.leaf in known or transfer.leaf in decided
         )
         if transfers and transfers != auction.transfers:
             auction.payment_chain, self.revision = transfers[0][0], self.revision + 1
@@ -340,6 +353,17 @@ class LiveScoreboard:
             before = self.state.results.get(keeper, KeeperResults()).slashed
             if (total := before + amount if hub.folds else amount) != before:
                 self._results(keeper).slashed = total
+
+
+def _by_debtor(
+    transfers: Iterable[ledger.PendingTransfer],
+) -> dict[ledger.Key, list[ledger.PendingTransfer]]:
+    """Return the transfers that settle a loss of each account at a venue."""
+    paying: dict[ledger.Key, list[ledger.PendingTransfer]] = {}
+    for transfer in transfers:
+        for debtor in {key for key, amount in transfer.entries if amount < 0}:
+            paying.setdefault(debtor, []).append(transfer)
+    return paying
 
 
 def _origin_of(network: NetworkSpec, tables: Tables, order: bytes) -> ChainId | None:

@@ -184,3 +184,13 @@ def test_an_auction_that_ends_behind_many_newer_awards_is_still_shown(env):
     env.chains[A].log("Intents", closed, [order], ["address", "uint256"], OUTSIDER, 1_000 * USD)
     env.view()
     assert (env.rows()[-1]["kind"], env.rows()[-1]["stage"]) == ("order", "paid")
+
+
+def test_a_transfer_pays_only_the_liquidation_of_its_own_account(env):
+    env.auction({FIRST: dict.fromkeys(env.fall(3), 20 * USD)})
+    env.execute_awards()
+    env.view()
+    env.bring(next(one for one in env.made("Transfer") if one.fields[0] == trader(2)))
+    env.view()
+    stages = {auction.account: auction.stage for auction in env.board.state.auctions}
+    assert stages == {trader(1): "executed", trader(2): "paid", trader(3): "executed"}
