@@ -57,7 +57,7 @@ from keeper.snapshot.competition.payout import PayoutRule
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.competition.state import decode as decode_state
 from keeper.snapshot.decisions import DecisionRule
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.derive import NO_BOOK, Snapshot
 from keeper.snapshot.rotation import CommitteeRule
 from keeper.snapshot.settlement.attest import AttestationRule
 from keeper.snapshot.settlement.flow import FlowRule
@@ -133,6 +133,8 @@ class MemberWork:
             self.payer = payer_of(parts, ((committee, share), *earlier))
         self._system_accounts = system_accounts(parts.network)
         self._view_status = memoize_by_identity(self._describe, 1)
+        self._book = NO_BOOK
+        """That of the last final view that was derived here. A fetched state has none."""
         self.session = ConsensusSession(
             parts,
             committee,
@@ -272,6 +274,8 @@ class MemberWork:
             await self.hedger.run()
 
     def _on_final(self, snapshot: Snapshot) -> None:
+        if snapshot.book is not NO_BOOK:
+            self._book = snapshot.book
         self.parts.announce_cut(snapshot)
         self._keygen.on_final(snapshot)
         self.snapshots.on_final(snapshot)
@@ -304,19 +308,19 @@ class MemberWork:
         """Count the closed positions whose unsettled PnL is large enough to be transferred."""
         minimum = snapshot.parameters(self.session.setting).clearing.transfer_minimum
         # The `quote` of a closed position is its unsettled PnL in µUSD.
-        book = snapshot.book
+        book = self._book
         perps = book.legs_where(lambda key: key[0] == LegKind.PERP, traders)
         _, size, quote, _ = book.positions.rows.take(perps, axis=1)
         return int(((size == 0) & (abs(quote) >= minimum)).sum())
 
     def _describe(self, snapshot: Snapshot) -> Json[FinalViewStatus]:
         """Return the figures of a final view."""
-        traders = snapshot.book.without(self._system_accounts)
+        traders = self._book.without(self._system_accounts)
         state = decode_state(snapshot.state.rules["award"])
         return FinalViewStatus(
             accounts=snapshot.header.totals.accounts,
             equity_uusd=snapshot.header.totals.equity,
-            unhealthy=int((snapshot.book.columns.unhealthy & traders).sum()),
+            unhealthy=int((self._book.columns.unhealthy & traders).sum()),
             outstanding=len(snapshot.state.outstanding),
             rule_failures=list(snapshot.failures),
             unsettled=self._unsettled(snapshot, traders),

@@ -77,6 +77,8 @@ class BacklogConditions:
         A voided award has closed nothing, and a winner may close only half of its award.
         """
         self._checks = Schedule(clock=clock)
+        self._explained: tuple[object, tuple[str, Remedy]] | None = None
+        """The last cause with its inputs. Finding it reads every open award."""
 
     async def run(self) -> None:
         """Follow the executions of open awards until cancelled."""
@@ -125,7 +127,10 @@ class BacklogConditions:
         if now - since < MAX_WAIT_S:
             yield ok("backlog", "liquidations")
         else:
-            cause, remedy = _cause(setting, snapshot, oldest, self._done)
+            inputs = snapshot.header, oldest, len(self._done)
+            if self._explained is None or self._explained[0] != inputs:
+                self._explained = inputs, _cause(setting, snapshot, oldest, self._done)
+            cause, remedy = self._explained[1]
             accounts = count(len(self._waiting), "unhealthy account")
             text = f"{accounts} not liquidated, the oldest for {now - since:.0f} s: {cause}"
             yield bad("backlog", "liquidations", text, remedy)
