@@ -11,7 +11,7 @@ from trio.testing import MockClock
 
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
-from keeper.network.epoch.final_state import MAX_PENDING, FinalState
+from keeper.network.epoch.final_state import ACCOUNTS_PER_POLL, MAX_PENDING, POLL_S, FinalState
 from keeper.snapshot.application import STATES_KEPT, SnapshotApplication
 from keeper.snapshot.archive import Archive
 from p2p.consensus.application import Candidate
@@ -22,6 +22,7 @@ from tests.support.snapshots import (
     CONFIG,
     EchoRule,
     MemoryTables,
+    balance_log,
     body,
     run_views,
     setting,
@@ -185,3 +186,25 @@ def test_a_block_that_is_not_final_is_adopted_once_its_chain_block_is_indexed() 
     member.tables.add(2, [])
     member.state.retry()
     assert (member.application.missing, digest(1) in member.application.states) == ({}, True)
+
+
+@pytest.mark.parametrize(("accounts", "polls"), [(1, 2), (ACCOUNTS_PER_POLL, 3)])
+async def test_a_keeper_with_many_accounts_waits_longer_before_it_fetches(
+    autojump_clock, accounts, polls
+):
+    async def request(*_):
+        waiting.cancel()
+        await trio.sleep_forever()
+
+    giver, network = isolated_machine(), SimulatedNetwork(SimulatedWire(1), SEEDS[1])
+    network.request = request
+    taker = Machine(network, lambda: [peer_id_of(SEEDS[0])])
+    for machine in (giver, taker):
+        machine.tables.add(1, [balance_log(digest(at), 10**9) for at in range(accounts)])
+        machine.agree(views=1, final=0)
+    giver.tables.add(2, [])
+    late = proposed(giver.application, after(digest(1), 2, giver.tables, 2))
+    taker.application.adopt(digest(2), late)
+    with trio.move_on_after(60) as waiting:
+        await taker.state.run()
+    assert round(trio.current_time() / POLL_S) == polls

@@ -36,6 +36,9 @@ log = structlog.get_logger(__name__)
 
 POLL_S = 1.0
 """A state is fetched once it has been missing at two successive polls."""
+ACCOUNTS_PER_POLL, MAX_POLLS = 2_500, 10
+"""A keeper that derives waits one more poll for each of this many accounts, up to the maximum.
+After a fetch it must read all accounts again, which takes longer than a late block."""
 MAX_BACKOFF_FACTOR = 8
 """Largest factor on the timeouts of a fetch. It doubles after every round without a state: with a
 fixed timeout a busy peer would send answer after answer, and each would arrive too late."""
@@ -223,7 +226,7 @@ class FinalState:
         A running derivation is awaited. The child of a fetched state must be derived from scratch,
         so a keeper that fetched whenever a derivation is slow would never catch up.
         """
-        waited: frozenset[bytes] = frozenset()
+        waited: dict[bytes, int] = {}
         while True:
             await aligned_sleep(POLL_S)
             if self.application.is_deriving and len(self._pending) < MAX_DERIVING_BEHIND:
@@ -231,7 +234,10 @@ class FinalState:
                 continue
             self.retry()
             missing = self.application.missing
-            blocks = [(digest, missing[digest]) for digest in waited & missing.keys()]
+            accounts = max((len(one.legs) for one in self.application.states.values()), default=0)
+            polls = min(1 + accounts // ACCOUNTS_PER_POLL, MAX_POLLS)
+            is_due = any(waited.get(digest, 0) >= polls for digest in missing)
+            blocks = [(at, missing[at]) for at in waited.keys() & missing.keys() if is_due]
             blocks.sort(key=lambda entry: -entry[1].header.view)
             reasons: dict[int, str] = {}
             for digest, block in blocks[:MAX_FETCHES]:
@@ -241,7 +247,7 @@ class FinalState:
                 reasons[block.header.view] = answers
             self.missing = reasons
             self._backoff = min(2 * self._backoff, MAX_BACKOFF_FACTOR) if reasons else 1
-            waited = frozenset(self.application.missing)
+            waited = {digest: waited.get(digest, 0) + 1 for digest in self.application.missing}
 
     @property
     def last_error(self) -> str:
