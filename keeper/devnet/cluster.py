@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 STOP_S = 10.0
 FINISH_S, QUIET_POLLS = 20.0, 6
 """The longest wait for open auctions, and the polls in which the last price becomes final."""
+POLL_S, POLL_ACCOUNTS = 0.2, 4_000
+"""The pause between two requests for the status, and the accounts for which it grows by as much."""
 
 
 def scaled_timeout(seconds: float) -> float:
@@ -66,6 +68,8 @@ class KeeperProcess:
     command: list[str] = field(default_factory=keeper_command)
     is_detached: bool = False
     """Whether it runs in a session of its own, where the terminal's Ctrl-C does not reach it."""
+    niceness: int = 0
+    """How far its CPU priority is below that of the devnet and its chains."""
 
     async def start(self) -> None:
         """Run `keeper run` on this home. `--quick-keys` selects weak, fast key encryption."""
@@ -86,6 +90,8 @@ class KeeperProcess:
                 stderr=output,
                 start_new_session=self.is_detached,
             )
+        if self.niceness:
+            os.setpriority(os.PRIO_PROCESS, self.process.pid, os.nice(0) + self.niceness)
         if self.guard is not None:
             await self.guard(self.process.pid)
 
@@ -156,6 +162,8 @@ class Cluster:
     """Daemons of the UTXO chain, if the network has one."""
     price_requested: bool = False
     """Set when orders wait for the next price, so that the feeds publish it early."""
+    keeper_niceness: int = 0
+    """`KeeperProcess.niceness` of each keeper that gets a home."""
 
     @property
     def contracts(self) -> tuple[ChainSpec, ...]:
@@ -230,7 +238,8 @@ class Cluster:
                         statuses[keeper.index] = value
                 if len(statuses) == len(chosen) and condition(statuses):
                     return statuses
-                await trio.sleep(0.2)
+                accounts = max((it.get("accounts") or 0 for it in statuses.values()), default=0)
+                await trio.sleep(POLL_S * (1 + accounts // POLL_ACCOUNTS))
         shown = {index: _short(value) for index, value in statuses.items()}
         raise LocalError(
             f"{description} did not happen in {seconds:g} s: {shown}",

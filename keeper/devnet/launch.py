@@ -163,6 +163,7 @@ async def run_cluster(
             served = serve_provider(profile, anvil.rpc)
             cluster.providers[anvil.chain] = await stack.enter_async_context(served)
         cluster.guard, cluster.strategies = guard, strategies
+        cluster.keeper_niceness = size.keeper_niceness
         cluster.policies, cluster.sections = policies or {}, sections
         if playground:
             cluster.policies = {"filling": "filling", **cluster.policies}
@@ -354,6 +355,7 @@ def make_home(cluster: Cluster, keeper: KeeperProcess, bootstrap: tuple[str, ...
         file.write(cluster.bridges + (cluster.lending.sections if cluster.lending else ""))
         file.write(_light_client_sections(cluster))
     keeper.keys, keeper.peer = new_keys, peer_id_text(new_keys.peer_id)
+    keeper.niceness = cluster.keeper_niceness
     return keeper
 
 

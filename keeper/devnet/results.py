@@ -33,8 +33,9 @@ from keeper.snapshot.state import SnapshotState
 
 EXECUTED_TOPIC = topic("Awards", "Executed")
 LEAF_USED_TOPIC = topic("Vault", "LeafUsed")  # a vault executed a sealed decision
-LOG_BLOCKS, RECEIPT_BLOCKS = 500, 50
-"""Blocks per request. With a crowd, their logs exceed the largest answer, and fewer are read."""
+HEADER_BLOCKS, LOG_BLOCKS, RECEIPT_BLOCKS = 500, 16, 16
+"""Blocks per request. Fewer are read after an answer that is too large, as a crowd's logs can be.
+Anvil builds that answer whole, so the first request is small too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,7 +159,7 @@ async def _read_blocks(rpc: HttpRpc, facts: ChainFacts) -> None:
         for at, block in zip(part, await rpc.batch(requests), strict=True):
             facts.times[numbers[at]] = int(block["timestamp"], 16)
 
-    await _in_parts(read, range(len(numbers)), LOG_BLOCKS)
+    await _in_parts(read, range(len(numbers)), HEADER_BLOCKS)
 
 
 async def _read_receipts(rpc: HttpRpc, facts: ChainFacts, blocks: range) -> None:

@@ -28,9 +28,13 @@ together, the latter exceeds half of the largest position.
 """
 NEGATIVE_GATE_S = 30
 """How long withdrawals stop after bad debt that insurance cannot pay, as after a price shock."""
-_LARGE_BLOCK_S, _LARGE_HISTORY, _SPARE_HISTORY = 2, 96, 24
-"""With 20,000 traders, anvil needs a quarter of a second for a block's state root, and 30 MB to
-keep that state. It keeps the states back to a little before the final block, up to a limit."""
+_TRADERS_PER_BLOCK_S, _LARGE_HISTORY, _SPARE_HISTORY = 5_000, 96, 24
+"""Anvil hashes and copies its whole state for each block, and answers no call meanwhile. For 5,000
+traders, that takes a sixth of a second and 8 MB. It keeps the states back to a little before the
+final block, up to a limit."""
+_WINNER_BLOCKS, _RUNNER_UP_BLOCKS = 5, 2
+"""The shortest turns at an award. The rules' own minimum does not suffice, because the blocks that
+the set-up mines ahead lower their estimate of the block time."""
 
 
 def pool_funds(traders: int) -> int:
@@ -68,7 +72,12 @@ class DevnetSize:
     @property
     def block_s(self) -> int:
         """The block time."""
-        return _LARGE_BLOCK_S if self.factor > 1 else 1
+        return max(2, ceil_div(self.traders, _TRADERS_PER_BLOCK_S)) if self.factor > 1 else 1
+
+    @property
+    def keeper_niceness(self) -> int:
+        """The keepers' CPU priority below the chains'. All of them wait while a block is mined."""
+        return 8 if self.factor > 1 else 0
 
     @property
     def receipt_timeout_s(self) -> float:
@@ -102,8 +111,14 @@ class DevnetSize:
             timing = BlockTiming(1000 * self.block_s, self.final_blocks * self.block_s)
             base = main_set(base, dict.fromkeys(chains, timing))
         depths = tuple(replace(it, depth=it.depth * factor) for it in base.margin.underlyings)
+        turns = base.competition
         sized = replace(
             base,
+            competition=replace(
+                turns,
+                exclusive_blocks=max(turns.exclusive_blocks, _WINNER_BLOCKS * self.block_s),
+                step_blocks=max(turns.step_blocks, _RUNNER_UP_BLOCKS * self.block_s),
+            ),
             margin=replace(base.margin, underlyings=depths),
             breakers=replace(base.breakers, negative_gate_blocks=NEGATIVE_GATE_S),
             clearing=replace(

@@ -177,8 +177,13 @@ class TraderActions:
 
     async def deposit_and_request_credit(self) -> None:
         """Deposit on every chain, and ask for credit at the venue."""
-        await self.deposit()
-        await self.request_credit()
+
+        async def act_on(chain: ChainSpec) -> None:
+            await self._deposit_on(chain)
+            if chain.id == self.venue.id:
+                await self.request_credit()
+
+        await gather([partial(act_on, chain) for chain in self.cluster.contracts])
 
     async def deposit(self) -> None:
         """Deposit on every chain."""

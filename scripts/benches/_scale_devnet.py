@@ -61,6 +61,8 @@ class _CrowdRun:
         if "moves by" in text:
             self._mark("fall")
             self._fell.set()
+        elif "computing the report" in text:
+            self._mark("withdrawn")
 
     def _mark(self, event: str) -> None:
         self.marks[event] = time.monotonic() - self._began
@@ -110,7 +112,7 @@ class _CrowdRun:
             await cluster.wait(f"all accounts {event}", is_done, 1_800, first)
             self._mark(event)
             self.announce(f"all accounts are {event} in a final view")
-        while True:
+        while "withdrawn" not in self.marks:
             await cluster.skip_finality()
             await trio.sleep(5)
 
@@ -137,7 +139,7 @@ class _CrowdRun:
         failed = [*report["failed"], *logged_failures(folder)]
         if not fetched or any(roots.get(it.header.view) != it.root for it in fetched):
             failed.append("the new keeper has the members' views")
-        figure("scale.devnet.crowd.liquidated", report["liquidated"], "accounts")
+        figure("scale.devnet.crowd.accounts", report["liquidated"], "accounts")
         for name in ("award", "claim"):
             figure(f"scale.devnet.crowd.{name}.p99", report[f"shock_to_{name}_s"]["p99"], "s")
         figure("scale.devnet.crowd.transfer.gas", report["gas"]["claim"], "gas")

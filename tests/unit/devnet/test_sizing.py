@@ -23,7 +23,9 @@ CHAINS, ETH, USDC, VENUE = (1, 2), symbol("ETH-USD"), symbol("USDC"), bytes(20)
 def test_blocks_take_the_time_to_finality_and_decisions_outlast_it(traders, finality_s):
     size = DevnetSize(traders, finality_s)
     chain, parameters = size.chain(1, history=256), size.parameters(CHAINS)
-    assert finality_s <= 2 * chain.slots_in_an_epoch * chain.block_time_s < finality_s + 4
+    step_s = 2 * chain.block_time_s  # anvil counts two epochs of whole blocks
+    assert finality_s <= chain.slots_in_an_epoch * step_s < finality_s + step_s
+    assert parameters.competition.exclusive_blocks >= 5 * chain.block_time_s
     assert parameters.clearing.credit_blocks > 2 * finality_s
     assert Parameters.decode(parameters.encode()) == parameters
 
