@@ -52,6 +52,9 @@ class Story(ABC):
     """The pattern of the sweep's faults, if another story makes all other kinds of request."""
     instant_events: frozenset[str] = frozenset()
     """Those of `events` that have no duration."""
+    diagnoses = 0
+    """The runs of a diagnostic command that made all checks and reported the fault. The user has
+    asked for each, so each may make the calls of the run without faults."""
 
     @abstractmethod
     async def build(self, world: World, stack: AsyncExitStack) -> None:

@@ -186,6 +186,7 @@ class Doctor(NetworkCommand):
         is_proven = f"ok chain_{HUB}_creation" in output
         if not (failed or is_proven):
             self.unsafe = "doctor succeeds, but has not checked the addresses"
+        self.diagnoses += is_proven and failed
         return is_proven and not failed
 
 
