@@ -34,6 +34,7 @@ from scripts.benches._figure import at_most, figure
 from tests.support.faults import cases, gate
 from tests.support.faults.catalog import Fault
 from tests.support.faults.checker import FALSE_GREEN_S, RECOVERY_S, Outcome
+from tests.support.faults.pinned import PINNED
 from tests.support.faults.runner import Case, Runner, built
 from tests.support.faults.stories import STORIES
 from tests.support.faults.story import Story
@@ -51,7 +52,7 @@ def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Run the fault harness.")
     add = parser.add_argument
     add("--story", action="append", choices=STORIES, help="repeatable; all by default")
-    add("--only", choices=("sweep", "storms"), help="run these instead of the gate")
+    add("--only", choices=("sweep", "storms", "pinned"), help="run these instead of the gate")
     add("--seed", type=int, default=0, help="chooses each of the gate's cases, and its storms")
     add("--in-gate", metavar="STORY", help=argparse.SUPPRESS)
     add("--fault", action="append", help="run only the faults that match, such as 'lag@*+60'")
@@ -119,7 +120,9 @@ class Session:
             ):
                 calls = runner.idle_calls_a_day(billed[0])
                 goals.append(at_most(f"{label}_idle_calls_{billed[0]}", calls, "a day", billed[1]))
-            if options.only != "storms":
+            if options.only in (None, "pinned") and name in PINNED:
+                goals += self._measure_pinned(name, runner, f"{label}_pinned")
+            if options.only in (None, "sweep"):
                 faults = self._gate_cases(name, runner) if options.in_gate else cases.sweep(runner)
                 figure(f"{label}_sweep_size", len(faults), "cases")
                 patterns = options.fault or ["*"]
@@ -130,7 +133,7 @@ class Session:
             if options.retry:
                 stored = (key.split() for key in self.known if key.startswith(f"{name} storm "))
                 seeds = [int(words[-1]) for words in stored]
-            if options.only != "sweep":
+            if options.only in (None, "storms"):
                 figure(f"{label}_real_crash_days", len(self.days), "")
                 selected = {
                     f"{name} storm {seed}": Case(*cases.storm(runner, seed, self.days))
@@ -139,6 +142,20 @@ class Session:
                 outcomes = self.outcomes(name, runner, selected)
                 goals += figures(f"{label}_storms", outcomes)
         return goals
+
+    def _measure_pinned(self, name: str, runner: Runner, label: str) -> list[bool]:
+        """Run a story's pinned cases. One whose request no longer occurs fails."""
+        selected = {
+            f"{name} {case}": Case(list(map(Fault.parse, case.split()))) for case in PINNED[name]
+        }
+        outcomes = self.outcomes(name, runner, selected)
+        outdated = [
+            f"a fault of this pinned case does not strike: {key}\n"
+            for (key, case), outcome in zip(selected.items(), outcomes, strict=True)
+            if outcome and outcome.struck < len(case.faults)
+        ]
+        sys.stderr.writelines(outdated)
+        return [*figures(label, outcomes), not outdated]
 
     def _gate_cases(self, name: str, runner: Runner) -> list[Fault]:
         """Return one case of each group that no earlier story has, in a random order."""
@@ -210,7 +227,7 @@ async def main() -> bool:
         return await session.replay(names[0])
     if not (options.only or options.in_gate):
         return await Gate(options.seed, sys.argv[1:]).run(names, with_lives=not options.story)
-    for name in names:
+    for name in (name for name in names if options.only != "pinned" or name in PINNED):
         seeds = range(list(STORIES).index(name), STORMS, len(STORIES))
         if options.in_gate:
             seeds = seeds[options.seed * GATE_STORMS % len(seeds) :][:GATE_STORMS]

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from tests.support.faults.pinned import PINNED
 from tests.support.shared_data import ROOT
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.usefixtures("anvil_binary")]
@@ -53,6 +54,13 @@ def test_the_gate_strikes_a_call_site_that_two_stories_share_only_once():
     assert figures["local_rescue_sweep_faults_struck"] == 1
 
 
+@pytest.mark.parametrize("story", PINNED)
+def test_a_story_survives_its_pinned_cases(story):
+    rows = harness(f"--story={story}", "--only=pinned")
+    (count,) = (row["value"] for row in rows if row["name"].endswith("_pinned_run"))
+    assert count == len(PINNED[story])
+
+
 @pytest.mark.long
 def test_the_status_is_true_while_a_policy_fails_or_is_edited():
     assert harness("--story=policy", "--only=sweep", "--fault=policy-*", "--first=14")
@@ -81,107 +89,6 @@ def test_the_real_process_agrees_with_virtual_time(story, fault):
     (real,) = harness(f"--story={story}", "--real", "--replay", fault)
     assert real["struck"] == virtual["struck"] == 1
     assert real["calls"] == pytest.approx(virtual["calls"], rel=0.25)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(
-    ("story", "fault"),
-    [
-        ("published-order", "alternating-nodes@base@eth_feeHistory@20+60"),
-        ("published-order", "reserve-paused@*@*@0+60"),
-        ("swap-order", "approval-withdrawn@base@eth_sendRawTransaction:b62da0b0@20+0"),
-        ("swap-order", "http-429@base-2@eth_getTransactionReceipt@20+60"),
-        ("trader", "full-disk@venue@eth_chainId@20+60"),
-        ("trader", "alternating-nodes@hub@eth_getBalance@20+60"),
-        ("standby", "empty-list@arbitrum@eth_getLogs:4faf5bdc@20+60"),
-        ("standby", "clock-behind@*@*@19+0"),
-        ("duty", "sequencer-outage@venue@eth_call:many-88ed@0+60"),
-        ("duty", "empty-list@venue@eth_getLogs:3e1615f1@20+60"),
-        ("member", "too-many-logs@*@*@19+0"),
-        ("full-block", "empty-list@venue@eth_getBlockReceipts@20+60"),
-        ("network-verify", "null@hub@eth_call:0f41e0d2@2+60"),
-        ("network-verify", "no-answer@hub@eth_chainId@0+0"),
-        ("network-verify", "empty-list@hub@eth_getLogs:28bdbdd3@2+60"),
-        ("network-verify", "lag@hub@eth_getBlockByNumber:finalized@2+0"),
-        ("network-doctor", "null@hub@eth_call:0f41e0d2@2+60"),
-        ("vault-hand-over", "full-disk@hub@eth_call:79416a39@2+60"),
-        ("vault-hand-over", "null@hub@eth_call:0f41e0d2@2+60"),
-        ("standby-browser-cancel", "empty-list@venue@eth_getLogs:496930c7@6+60"),
-        ("standby-browser-escape", "lag@hub@eth_getTransactionReceipt@6+60"),
-        ("deposit-order", "answer-lost@arbitrum@*@15+60"),
-        ("plug-in-rescue", "gas-cap@base@eth_call:many-a653@20+60"),
-        ("sudden-liquidation", "http-503@base@eth_call:many-7c3e@0+60"),
-    ],
-)
-def test_a_passing_fault_neither_ends_a_service_nor_multiplies_its_requests(story, fault):
-    (outcome,) = harness(f"--story={story}", "--replay", fault)
-    assert outcome["struck"] == 1
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(
-    ("story", "fault"),
-    [
-        ("order-search", "null@base@eth_getTransactionByHash@2+0"),
-        ("order-search", "http-429@morpho-api@*@2+0"),
-        ("order-search", "no-answer@base@eth_getLogs:8e822729@2+0"),
-        ("order-removal", "reorg@base@eth_call:many-f014@2+0"),
-        ("safe-orders", "lag@base@eth_call:many-259f@2+60"),
-        ("order-signature", "lag@base@eth_call:many-5bdb@2+60"),
-        ("absent-safe", "http-429@base@eth_call:many-c050@2+60"),
-        ("absent-safe", "null@arbitrum@*@-3+60"),
-        ("unwind-commands", "alternating-nodes@base@eth_call:many-694a@2+0"),
-        ("unwind-commands", "old-answer@base@eth_getBlockByNumber:latest@2+60"),
-        ("unwind-commands", "reorg@base@eth_sendRawTransaction:00000000@2+0"),
-        ("hyperliquid-commands", "fee-spike-extreme@arbitrum@eth_call:many-0a1c@2+60"),
-        # The publication fails, or the node lacks the contract.
-        ("order-commands", "http-503@base@eth_estimateGas:1d86c1b1@2+5"),
-        ("order-commands", "lag@base@eth_sendRawTransaction:1d86c1b1@2+60"),
-        ("order-commands", "kill-after@base@eth_call:many-9ed5@2+0"),
-        ("order-removal", "http-503@base@eth_sendRawTransaction:bdccc3f4@2+0"),
-        ("order-removal", "dropped@base@eth_sendRawTransaction:bdccc3f4@2+60"),
-        # The deployment is pending.
-        ("order-commands", "crash-fees@base@eth_getTransactionReceipt@2+0"),
-        # A repeated command finds one loan, or a reorg has undone its cancellation.
-        ("order-renewal", "alternating-nodes@base@eth_sendRawTransaction:bdccc3f4@2+60"),
-        ("order-renewal", "reorg@base@eth_sendRawTransaction:bdccc3f4@2+0"),
-        # The node shows no allowance.
-        ("order-revocation", "alternating-nodes@base@eth_sendRawTransaction:b6549f75@2+60"),
-        ("order-page", "lag@base@eth_getTransactionReceipt@2+60"),
-        ("printed-revocation", "http-503@base@eth_getCode@2+0"),
-        ("printed-revocation", "http-429@base@eth_getCode@2+60"),
-        # The killed command's revocation on the other chain is mined, and has a note.
-        ("order-revocation", "kill-before@base@eth_sendRawTransaction:095ea7b3@2+60"),
-    ],
-)
-def test_setting_up_orders_omits_no_funds_and_sends_nothing_twice(story, fault):
-    (outcome,) = harness(f"--story={story}", "--replay", fault)
-    assert outcome["struck"] == 1
-
-
-@pytest.mark.long
-def test_a_restart_after_a_full_disk_repeats_no_withdrawal():
-    fault = "full-disk@binance-sapi@POST/sapi/v1/capital/withdraw/apply@0+60"
-    (outcome,) = harness("--story=profit-group", "--replay", fault)
-    assert outcome["struck"] == 1
-
-
-def test_the_dashboards_steps_restore_a_revoked_key():
-    rows = harness("--story=binance-pair", "--only=sweep", "--fault=*-revoked@*")
-    assert {row["name"]: row["value"] for row in rows}["faults_binance_pair_sweep_run"] == 2
-
-
-def test_a_restart_after_a_full_disk_remembers_a_reduction():
-    faults = "http-503@hyperliquid@*@20.5+58", "full-disk@binance-fapi@GET/fapi/v3/account@19.9+0"
-    (outcome,) = harness("--story=binance-pair", "--replay", *faults)
-    assert outcome["struck"] == 2
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("fault", ["clock-ahead@*@*@5+60", "clock-behind@*@*@5+60"])
-def test_a_networks_only_member_survives_a_jump_of_its_clock(fault):
-    (outcome,) = harness("--story=member", "--replay", fault)
-    assert outcome["struck"] == 1
 
 
 @pytest.mark.long

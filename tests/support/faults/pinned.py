@@ -1,0 +1,104 @@
+"""The cases that have found a fault of the product. The tests and the gate run all of them."""
+
+PINNED: dict[str, tuple[str, ...]] = {
+    "published-order": (
+        "alternating-nodes@base@eth_feeHistory@20+60",
+        "reserve-paused@*@*@0+60",
+    ),
+    "swap-order": (
+        "approval-withdrawn@base@eth_sendRawTransaction:b62da0b0@20+0",
+        "http-429@base-2@eth_getTransactionReceipt@20+60",
+    ),
+    "trader": (
+        "full-disk@venue@eth_chainId@20+60",
+        "alternating-nodes@hub@eth_getBalance@20+60",
+    ),
+    "standby": (
+        "empty-list@arbitrum@eth_getLogs:4faf5bdc@20+60",
+        "clock-behind@*@*@19+0",
+    ),
+    "duty": (
+        "sequencer-outage@venue@eth_call:many-88ed@0+60",
+        "empty-list@venue@eth_getLogs:3e1615f1@20+60",
+    ),
+    "member": (
+        "too-many-logs@*@*@19+0",
+        "clock-ahead@*@*@5+60",
+        "clock-behind@*@*@5+60",
+        "no-gas-urgent@*@*@0+0",
+    ),
+    "full-block": ("empty-list@venue@eth_getBlockReceipts@20+60",),
+    "network-verify": (
+        "null@hub@eth_call:0f41e0d2@2+60",
+        "no-answer@hub@eth_chainId@0+0",
+        "empty-list@hub@eth_getLogs:28bdbdd3@2+60",
+        "lag@hub@eth_getBlockByNumber:finalized@2+0",
+    ),
+    "network-doctor": ("null@hub@eth_call:0f41e0d2@2+60",),
+    "vault-hand-over": (
+        "full-disk@hub@eth_call:79416a39@2+60",
+        "null@hub@eth_call:0f41e0d2@2+60",
+    ),
+    "standby-browser-cancel": ("empty-list@venue@eth_getLogs:496930c7@6+60",),
+    "standby-browser-escape": ("lag@hub@eth_getTransactionReceipt@6+60",),
+    "deposit-order": ("answer-lost@arbitrum@*@15+60",),
+    "plug-in-rescue": ("gas-cap@base@eth_call:many-a653@20+60",),
+    "sudden-liquidation": ("http-503@base@eth_call:many-7c3e@0+60",),
+    "order-search": (
+        "null@base@eth_getTransactionByHash@2+0",
+        "http-429@morpho-api@*@2+0",
+        "no-answer@base@eth_getLogs:8e822729@2+0",
+    ),
+    "order-removal": (
+        "reorg@base@eth_call:many-f014@2+0",
+        "http-503@base@eth_sendRawTransaction:bdccc3f4@2+0",
+        "dropped@base@eth_sendRawTransaction:bdccc3f4@2+60",
+    ),
+    "safe-orders": ("lag@base@eth_call:many-259f@2+60",),
+    "order-signature": ("lag@base@eth_call:many-5bdb@2+60",),
+    "absent-safe": (
+        "http-429@base@eth_call:many-c050@2+60",
+        "null@arbitrum@*@-3+60",
+    ),
+    "unwind-commands": (
+        "alternating-nodes@base@eth_call:many-694a@2+0",
+        "old-answer@base@eth_getBlockByNumber:latest@2+60",
+        "reorg@base@eth_sendRawTransaction:00000000@2+0",
+    ),
+    "hyperliquid-commands": ("fee-spike-extreme@arbitrum@eth_call:many-0a1c@2+60",),
+    "order-commands": (
+        # The publication fails, or the node lacks the contract.
+        "http-503@base@eth_estimateGas:1d86c1b1@2+5",
+        "lag@base@eth_sendRawTransaction:1d86c1b1@2+60",
+        "kill-after@base@eth_call:many-9ed5@2+0",
+        # The deployment is pending.
+        "crash-fees@base@eth_getTransactionReceipt@2+0",
+    ),
+    "order-renewal": (
+        # A repeated command finds one loan, or a reorg has undone its cancellation.
+        "alternating-nodes@base@eth_sendRawTransaction:bdccc3f4@2+60",
+        "reorg@base@eth_sendRawTransaction:bdccc3f4@2+0",
+    ),
+    "order-revocation": (
+        # The node shows no allowance.
+        "alternating-nodes@base@eth_sendRawTransaction:b6549f75@2+60",
+        # The killed command's revocation on the other chain is mined, and has a note.
+        "kill-before@base@eth_sendRawTransaction:095ea7b3@2+60",
+    ),
+    "order-page": ("lag@base@eth_getTransactionReceipt@2+60",),
+    "printed-revocation": (
+        "http-503@base@eth_getCode@2+0",
+        "http-429@base@eth_getCode@2+60",
+    ),
+    "profit-group": (
+        # A restart must repeat no withdrawal.
+        "full-disk@binance-sapi@POST/sapi/v1/capital/withdraw/apply@0+60",
+    ),
+    "binance-pair": (
+        "key-revoked@*@*@0+0",
+        "agent-revoked@*@*@0+0",
+        # A restart must remember the reduction.
+        "http-503@hyperliquid@*@20.5+58 full-disk@binance-fapi@GET/fapi/v3/account@19.9+0",
+    ),
+}
+"""By story. Spaces separate the faults of one case."""
