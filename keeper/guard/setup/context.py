@@ -31,7 +31,6 @@ from keeper.guard.status import AccountStatus
 from keeper.guard.store import GuardStore
 from keeper.guard.wiring import Markets, open_store
 from keeper.settings import config
-from keeper.settings.editing import change_settings, one_section
 from keeper.transactions.addresses import account_addresses
 from keeper.transactions.request import SenderRole
 from keeper.transactions.session import Session
@@ -219,6 +218,8 @@ class GuardContext:
 
     def write_venues(self, report: Callable[[str], None]) -> None:
         """Append the sections that `propose_venue` added to `keeper.toml`."""
+        from keeper.settings.editing import change_settings, one_section  # only commands need it
+
         while self._proposed_sections:
             section = self._proposed_sections.pop(0)
             row = one_section(self.settings.venues[section])

@@ -8,7 +8,6 @@ from keeper.common.hex_input import read_address
 from keeper.common.sections import section_of
 from keeper.common.units import ChainId, symbol
 from keeper.guard.adapters import hyperliquid_deposits as deposits
-from keeper.guard.adapters.hyperliquid import HyperliquidSection
 from keeper.guard.margin import settings as margin_settings
 from keeper.guard.margin.directory import exchange_section
 from keeper.guard.margin.venue import account_name
@@ -89,6 +88,8 @@ def routes_to_exchange(settings: Config, account: GuardedAccount) -> list[OrderR
     row = exchange_section(settings, account.venue)
     if row is None or row["kind"] != "hyperliquid":
         return []
+    from keeper.guard.adapters.hyperliquid import HyperliquidSection  # a loan does not need it
+
     section = margin_settings.section_of(HyperliquidSection, account.venue, row)
     built_in = {} if section.testnet else deposits.built_in_origins()
     origins = built_in if section.deposits is None else section.deposits

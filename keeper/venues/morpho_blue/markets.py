@@ -20,12 +20,13 @@ from keeper.common.units import PPM
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.morpho_blue import calls, pre_liquidation
 from keeper.venues.morpho_blue.calls import PRICE_SCALE, WAD, MorphoMarketParams, MorphoMarketState
+from keeper.venues.morpho_blue.contracts import MorphoContracts
 from keeper.venues.morpho_blue.pre_liquidation import PreLiquidationTerms
 from keeper.venues.morpho_blue.vaults import read_vault_markets
 from keeper.venues.position_book import TotalDebt, UnitValue
 from keeper.venues.pricing import MAX_PRICE, bounded_price, usd_prices
 from keeper.venues.tokens import TokenMetadata, price_read
-from keeper.venues.uniswap_v3 import Asset, Dex
+from keeper.venues.uniswap_v3 import Asset
 
 MAX_RATE = 100 * WAD // (365 * 86_400)
 """Interest per second: 10,000 % a year."""
@@ -35,30 +36,6 @@ DORMANT_USD = 10
 """The oracle of a market with less debt is read only at the slow refresh."""
 QUOTE_TTL_S, MAX_QUOTED_TOKENS = 1800, 8
 """How long a price from Uniswap is kept, and how many tokens are priced in one refresh."""
-
-
-@dataclass(frozen=True, slots=True)
-class MorphoContracts:
-    """The contracts and the allowlist from the venue's section in keeper.toml.
-
-    Args:
-        blue: Morpho Blue.
-        oracle: an AaveOracle for dollar prices.
-        coin: the wrapped native token.
-        dollar: a stablecoin that serves as an intermediate token of Uniswap paths, or empty.
-        dex: where collateral is sold.
-        markets, vaults: the allowlist; if both are empty, every market is served.
-        factory: the PreLiquidationFactory, or empty.
-    """
-
-    blue: bytes
-    oracle: bytes
-    coin: bytes
-    dollar: bytes
-    dex: Dex
-    markets: frozenset[bytes] = frozenset()
-    vaults: tuple[bytes, ...] = ()
-    factory: bytes = b""
 
 
 @dataclass(slots=True)

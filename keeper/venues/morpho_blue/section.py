@@ -1,7 +1,7 @@
 """Parse and open a venue of `kind = "morpho_blue"` in keeper.toml: its markets on one chain."""
 
 from dataclasses import dataclass, field, replace
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 
@@ -13,11 +13,13 @@ from keeper.common.units import ChainId
 from keeper.venues import uniswap_v3
 from keeper.venues.collateral_sales import Sales, with_router_version
 from keeper.venues.kind import Kind, Row, SaleRoutes, address_of
-from keeper.venues.morpho_blue.markets import MorphoContracts
-from keeper.venues.morpho_blue.venue import MorphoVenue
+from keeper.venues.morpho_blue.contracts import MorphoContracts
 from keeper.venues.port import outputs
 from keeper.venues.routes.sources import sources_of
 from keeper.venues.tokens import price_read
+
+if TYPE_CHECKING:
+    from keeper.venues.morpho_blue.venue import MorphoVenue
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,13 +87,15 @@ def _market_id(text: Any) -> bytes:
     return bytes.fromhex(digits)
 
 
-async def open_morpho(spec: MorphoSpec, chain: Chain, keeper: bytes) -> MorphoVenue:
+async def open_morpho(spec: MorphoSpec, chain: Chain, keeper: bytes) -> "MorphoVenue":
     """Return the venue.
 
     Raises:
         RemoteFault: the chain cannot be read.
         ValueError: a contract is something else, or the oracle does not price the native token.
     """
+    from keeper.venues.morpho_blue.venue import MorphoVenue  # the guard alone does not need it
+
     reads = [
         Read(spec.blue, calldata("isIrmEnabled(address)", bytes(20))),
         price_read(spec.oracle, spec.coin),

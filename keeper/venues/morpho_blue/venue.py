@@ -32,10 +32,10 @@ from keeper.venues.indexed import IndexedVenue
 from keeper.venues.lending_tasks import loan_row
 from keeper.venues.morpho_blue import calls, events, pre_liquidation
 from keeper.venues.morpho_blue.calls import PRICE_SCALE, WAD, MorphoMarketState, MorphoPosition
+from keeper.venues.morpho_blue.contracts import MorphoContracts
 from keeper.venues.morpho_blue.markets import (
     MAX_AMOUNT,
     MarketTable,
-    MorphoContracts,
     TrackedMarket,
 )
 from keeper.venues.observed_liquidations import ObservedLiquidation

@@ -19,7 +19,7 @@ from keeper.liquidator.indexer import BorrowerIndexer
 from keeper.liquidator.position_store import PositionStore
 from keeper.venues.collateral_sales import Sales
 from keeper.venues.morpho_blue.calls import BORROW_TOPIC
-from keeper.venues.morpho_blue.markets import MorphoContracts
+from keeper.venues.morpho_blue.contracts import MorphoContracts
 from keeper.venues.morpho_blue.venue import MorphoVenue
 from tests.support import stub_lenders as stubs
 

@@ -54,6 +54,13 @@ def test_a_keeper_loads_only_its_configured_parts(tmp_path):
     assert liquidator & (UNUSED | GUARD | LIQUIDATOR) == GUARD | LIQUIDATOR
 
 
+def test_the_search_for_loans_and_a_morpho_loan_load_no_liquidator():
+    modules = "keeper.guard.setup.watch, keeper.guard.adapters.morpho_blue"
+    code = f"import sys, {modules}; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert {*LIQUIDATOR, "keeper.guard.adapters.hyperliquid", "tomlkit"} & {*loaded} == set()
+
+
 def test_everyday_commands_start_without_the_slowest_libraries():
     commands = "keeper.cli.init, keeper.cli.guard.app, keeper.cli.trade.account.app"
     code = f"import sys, {commands}; print(*sys.modules)"

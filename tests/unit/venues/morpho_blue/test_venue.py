@@ -9,7 +9,7 @@ from keeper.transactions.profit import NATIVE, Price
 from keeper.venues import close_contract
 from keeper.venues.collateral_sales import Sales
 from keeper.venues.morpho_blue import calls, events
-from keeper.venues.morpho_blue.markets import MorphoContracts
+from keeper.venues.morpho_blue.contracts import MorphoContracts
 from keeper.venues.morpho_blue.venue import MorphoVenue
 from keeper.venues.port import Near
 from policies.api import legs_of
