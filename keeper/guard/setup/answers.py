@@ -13,7 +13,6 @@ from keeper.chain.port import Receipt
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.guard.setup.page_server import (
-    PENDING_POLL_S,
     poll_interval_s,
 )
 from keeper.guard.setup.wallet import WalletRequest
@@ -72,11 +71,13 @@ async def still_open(
     session: Session, requests: Sequence[WalletRequest], signatures: Sequence[bytes]
 ) -> list[WalletRequest]:
     """Return the requests that are neither done nor answered by one of the signatures."""
-    if signatures:  # a node that lags would have the sent transactions printed again
-        calls = [one.content for one in requests if isinstance(one.content, BridgeCall)]
-        for chain in dict.fromkeys(call.chain for call in calls):
-            await _wait_while_it_lags(session, session.chain(chain))
     left = await open_requests(session, requests)
+    unsent = (one.content.chain for one in left if isinstance(one.content, BridgeCall))
+    stale = [chain for chain in session.chains(unsent).values() if chain.head_age.stale]
+    if signatures and stale:  # the owner has probably sent these transactions
+        for chain in stale:
+            await _wait_for_a_current_block(session, chain)
+        left = await open_requests(session, left)
     for signature in signatures:
         await _take_signature(session, signature, requests, left)
     return left
@@ -91,19 +92,18 @@ async def open_requests(
     ]
 
 
-async def _wait_while_it_lags(session: Session, chain: EvmChain) -> None:
-    """Treat it as an outage if a chain's blocks are old although they advance."""
-    number = chain.latest.number
+async def _wait_for_a_current_block(session: Session, chain: EvmChain) -> None:
+    """Treat an old newest block as an outage, and warn if it outlasts the command's waits."""
 
     async def check() -> None:
         await chain.head()
-        if chain.head_age.stale and chain.latest.number != number:
+        if chain.head_age.stale:
             raise RemoteFault("endpoints", Reason.MISSING_BLOCK, chain.head_age.stale)
 
-    if chain.head_age.stale:
-        await trio.sleep(PENDING_POLL_S)
-        with suppress(RemoteFault):
-            await session.step(check, chain=chain.id)
+    try:
+        await session.step(check, chain=chain.id)
+    except RemoteFault as fault:
+        session.report(f"warning: {fault.detail}. Send no transaction that you have sent already.")
 
 
 async def _send_again(sender: SessionSender, transaction: bytes, request: WalletRequest) -> None:
