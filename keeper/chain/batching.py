@@ -51,7 +51,7 @@ class AdaptiveBatcher:
     def __init__(self, rpc: Rpc) -> None:
         self.inner, self.name, self.max_batch = rpc, rpc.name, MAX_BATCH
         self.transport = rpc
-        """The connection itself. Requests go through `inner`, which a session wraps."""
+        """The connection itself. Requests go through `inner`, which adds checks to it."""
         self.pause: Pause = getattr(rpc, "pause", None) or Pause(object(), LONGEST_PAUSE_S)
         """The transport's pause, which all clients of its URL share."""
         self.is_last_resort: Callable[[], bool] = lambda: False

@@ -29,12 +29,14 @@ import structlog
 import trio
 
 from keeper.chain.batching import AdaptiveBatcher, request_timeout_s
+from keeper.chain.identity import IdentifiedEndpoint
 from keeper.chain.provider_limits import NEEDS_COOLDOWN, EndpointRefusal
 from keeper.chain.rate_limit import Priority, current_priority
 from keeper.chain.rpc import LONGEST_PAUSE_S, Request, Rpc, RpcError, malformed
 from keeper.common.errors import ConfigError, Failure, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.schedule import URGENT, Backoff
+from keeper.common.units import ChainId
 
 log = structlog.get_logger(__name__)
 
@@ -193,6 +195,11 @@ class Endpoints:
             elif endpoint.latency_s >= _SLOW_RESPONSE_S:
                 causes.append(f"{name} takes {endpoint.latency_s:.1f} s to answer")
         return causes
+
+    def require_chain(self, chain: ChainId) -> None:
+        """Let no endpoint get a request before it has said that it serves this chain."""
+        for endpoint in self.health:
+            endpoint.rpc.inner = IdentifiedEndpoint(endpoint.rpc.inner, chain)
 
     def wait_for_rate_limits(self) -> None:
         """Let the last usable endpoint wait out its rate limit, for callers that do not retry."""

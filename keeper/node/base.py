@@ -150,7 +150,7 @@ class BaseNode(ABC):
     def _evm_chain(self, chain: ChainId, *, failover: bool = False) -> EvmChain:
         """Return a chain's client. With a light client, it accepts only proven blocks and logs."""
         light_client = self.light_clients.get(chain)
-        return EvmChain(
+        client = EvmChain(
             chain,
             self.config.endpoints[chain],
             light_client.finality if light_client else None,
@@ -159,6 +159,8 @@ class BaseNode(ABC):
             failover=failover,
             trust_headers=failover and light_client is None,
         )
+        client.endpoints.require_chain(chain)
+        return client
 
     def _record_header(self, network: bytes) -> dict[str, str]:
         return {"network": network.hex(), "keeper": self.keys.address.hex()}

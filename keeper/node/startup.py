@@ -5,7 +5,8 @@
                                    └▶ another chain: fail, because the operator must fix it
 
 After a reboot, keepers and chains start in any order. The check therefore never gives up, and a
-chain that is down does not delay the others.
+chain that is down does not delay the others. An endpoint that names another chain only after the
+start counts as failing, because the keeper must go on with its other work.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -15,7 +16,7 @@ import trio
 
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm.client import connect
-from keeper.chain.identity import served_chain
+from keeper.chain.identity import WrongChain, served_chain
 from keeper.chain.rpc import Rpc
 from keeper.common.errors import ConfigError
 from keeper.common.schedule import Backoff, Schedule
@@ -41,7 +42,7 @@ async def wait_for_endpoints(
     Only the chains in `report_wait` are checked. See `until_reached` for the arguments.
 
     Raises:
-        ConfigError: an endpoint serves another chain. It may be raised later, in the nursery.
+        ConfigError: an endpoint serves another chain.
     """
     waiting, done = set(report_wait), trio.Event()
 
@@ -73,11 +74,14 @@ async def until_reached(
         failover: one endpoint is enough.
 
     Raises:
-        ConfigError: an endpoint serves another chain.
+        ConfigError: an endpoint names another chain in the first check.
     """
+    has_checked = False
 
     async def identify(rpc: Rpc) -> None:
         if (served := await served_chain(rpc)) != chain:
+            if has_checked:
+                raise WrongChain(rpc.name, served, chain)
             raise ConfigError(
                 f"the endpoint serves chain {served}, not {chain}",
                 where=rpc.name,
@@ -94,7 +98,7 @@ async def until_reached(
                 # Only the first check waits for all, because a silent endpoint's timeout grows.
                 enough = needed if last_error else None
                 answers = await endpoints.poll(identify, enough, skip_open=False)
-                answered = [endpoint for endpoint, _ in answers]
+                answered, has_checked = [endpoint for endpoint, _ in answers], True
                 errors = [
                     endpoint.last_error for endpoint in endpoints.health if endpoint not in answered
                 ]

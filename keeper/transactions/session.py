@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 import trio
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.identity import IdentifiedEndpoint, WrongChain, served_chain
+from keeper.chain.identity import WrongChain, served_chain
 from keeper.chain.port import Receipt
 from keeper.chain.rpc import Request, Rpc
 from keeper.common.background import background_tasks
@@ -64,9 +64,9 @@ class Session:
             client = self._chains[chain] = EvmChain(
                 chain, urls, attempt_s=_REQUEST_TIMEOUT_S, failover=True, trust_headers=True
             )
+            client.endpoints.require_chain(chain)
             for endpoint in client.endpoints.health:
-                identified = IdentifiedEndpoint(endpoint.rpc.inner, chain)
-                endpoint.rpc.inner = WatchedEndpoint(identified, chain, self.steps.answered)
+                endpoint.rpc.inner = WatchedEndpoint(endpoint.rpc.inner, chain, self.steps.answered)
             client.endpoints.wait_for_rate_limits()
             self._nursery.start_soon(_keep_connected, client)
         return self._chains[chain]

@@ -125,8 +125,8 @@ def test_an_owner_command_fails_over_to_the_next_endpoint(providers: list[Provid
     providers.append(Provider("0x64"))
     dead = f"http://127.0.0.1:{free_port()}", f"ws://127.0.0.1:{free_port()}"
     section = ChainSection((*dead, providers[0].url))
-    settings: Any = SimpleNamespace(endpoints={ChainId(1): section.rpc}, home=Path())
-    assert run_async(token_balance, settings, ChainId(1), bytes(20), bytes(20)) == 100
+    settings: Any = SimpleNamespace(endpoints={ChainId(100): section.rpc}, home=Path())
+    assert run_async(token_balance, settings, ChainId(100), bytes(20), bytes(20)) == 100
 
 
 class MinimumTipChain:

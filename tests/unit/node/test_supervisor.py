@@ -200,11 +200,11 @@ class Endpoint:
     async def aclose(self) -> None: ...
 
     async def call(self, method: str, params: object = ()) -> str:
-        if self.answer == "late" and trio.current_time() < 30:
+        if "late" in self.answer and trio.current_time() < 30:
             raise endpoint_down(self.name, "connection refused")
         if self.answer == "dead":
             await trio.sleep_forever()
-        return "0x7" if self.answer == "other" else "0x5"
+        return "0x7" if "other" in self.answer else "0x5"
 
 
 @pytest.fixture
@@ -247,3 +247,11 @@ async def test_an_endpoint_of_another_chain_is_refused(autojump_clock: object) -
     with pytest.raises(ExceptionGroup) as refused:
         await reached("good", "good", "other")
     assert refused.group_contains(ConfigError, match="serves chain 7, not 5")
+
+
+@pytest.mark.usefixtures("endpoints")
+async def test_a_late_endpoint_of_another_chain_does_not_end_the_keeper(autojump_clock) -> None:
+    lines: list[str] = []
+    with trio.move_on_after(60):
+        await startup.until_reached(ChainId(5), ["http://late-other"], lines.append)
+    assert lines[-1].endswith("it serves chain 7, not 5")
