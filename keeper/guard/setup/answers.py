@@ -74,7 +74,8 @@ async def still_open(
     left = await open_requests(session, requests)
     unsent = (one.content.chain for one in left if isinstance(one.content, BridgeCall))
     stale = [chain for chain in session.chains(unsent).values() if chain.head_age.stale]
-    if signatures and stale:  # the owner has probably sent these transactions
+    is_signed = any(not isinstance(one.content, BridgeCall) and one not in left for one in requests)
+    if stale and (signatures or is_signed):  # the owner has probably sent these transactions
         for chain in stale:
             await _wait_for_a_current_block(session, chain)
         left = await open_requests(session, left)
