@@ -239,12 +239,13 @@ async def _with_calls(loan: LoanOrder, draft: Rescue, now_s: int, deadline: int)
     # did not call for, such as a stop loss, has no such bound.
     below = position.rule.unwind_below_ppm if loan.is_sale else draft.below_ppm
     below = below if position.health_ppm < below < NO_DEBT and not order.stop_price else ANY_HEALTH
-    urgency, watched.attempts = urgency_of(position, watched.attempts), watched.attempts + 1
+    urgency = urgency_of(position, watched.attempts)
     deadline = min(deadline, now_s + lifetime_s(urgency)) if order.swaps else deadline
     quote = watched.rehearsal.quote if watched.rehearsal else None
     amount, sends = await _calls(
         loan, watched.signed, amount, quote, watched.keeper, deadline, below, urgency
     )
+    watched.attempts += 1  # a failed quote does not show that the swap's bounds were too narrow
     fee = 0 if watched.is_own else token.value_of(order.terms.limits.max_fee(amount))
     value = token.value_of(amount)
     return draft.changed(

@@ -158,6 +158,8 @@ class SignedOrders(LoanSource, Generic[Current]):
             if self.is_idle(key):
                 # An order's chain may have been read since its loan was.
                 current = replace(seen, view=self.book.view(seen.watched))
+                if current.view.is_unread:
+                    continue
                 if current.view.unusable or current.unusable:
                     current.watched.rehearsed_view = _UNREHEARSED
                 elif current.watched.rehearsals.idle_s >= self._interval_s(current):

@@ -64,6 +64,7 @@ class OrderView:
         reported: `withdrawable` as its vault reports it, whatever a rehearsal has shown.
         liquidity_loss: a clause if a pool or some cash no longer allows what was rehearsed.
         has_more_liquidity: they may allow more than what was rehearsed.
+        is_unread: the last reading of its chain failed, so nothing shows that it has changed.
     """
 
     name: str
@@ -83,6 +84,7 @@ class OrderView:
     reported: int = 0
     liquidity_loss: str = ""
     has_more_liquidity: bool = False
+    is_unread: bool = False
 
     @property
     def funds(self) -> int:
@@ -221,7 +223,7 @@ class WatchedOrder(Generic[OrderT]):
             return replace(view, unusable=f"keeper.toml has no endpoint of {chain}")
         if funds.error or None in results:
             cause = funds.error or NOT_READ
-            return replace(view, unusable=f"{chain} cannot be read: {cause}")
+            return replace(view, unusable=f"{chain} cannot be read: {cause}", is_unread=True)
         is_blocked = self._blocklist is not None and any(outputs.pop())
         standing = reads.standing(self.signed, outputs[0], funds.timestamp)
         available = reads.available(order, outputs[3:])
