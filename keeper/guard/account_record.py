@@ -89,10 +89,10 @@ class AccountRecord:
         self, progress: Mapping[bytes, RescueProgress], clock: Clock, *, live: bool
     ) -> AccountStatus:
         """Return the account's present status, as far as it does not depend on other accounts."""
-        problem = self.feed.problem(self.account.key)
+        problem, failure = self.feed.problem(self.account.key), self.feed.failure
+        fault = failure if isinstance(failure, RemoteFault) else None
         if self.reading is None or self.planned is None or self.decision is None:
-            reason, failure = problem or "the account has not been read yet", self.feed.failure
-            fault = failure if isinstance(failure, RemoteFault) else None
+            reason = problem or "the account has not been read yet"
             return AccountStatus(self.account, unknown(reason), None, None, problem, fault)
         age_s, gas, orders = clock.age_s(self.read_at), self.reading.gas, self.reading.orders
         protection = assess(
@@ -101,5 +101,5 @@ class AccountRecord:
         )  # fmt: skip
         error = protection.reason if age_s > STALE_S else ""
         return AccountStatus(
-            self.account, protection, self.planned, self.decision, error, None, gas, orders
+            self.account, protection, self.planned, self.decision, error, fault, gas, orders
         )

@@ -12,6 +12,7 @@ from decimal import Decimal
 from enum import StrEnum
 from typing import Protocol
 
+from keeper.common.errors import RemoteFault
 from keeper.common.units import PPM, ppm_ceil
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.loans.gas_reserve import GasNeed
@@ -27,6 +28,14 @@ DebtChange = tuple[bytes, int]
 """A token, and the units by which one event changed a debt in it. A repayment is negative."""
 DebtHistory = Callable[[int, int], Awaitable[Sequence[DebtChange] | None]]
 """(first block, last block) → a loan's changes in order, or None if they cannot be read in time."""
+
+
+class KeyRefused(RemoteFault):
+    """A venue does not accept the guard's key. `remedy` is what the owner must do."""
+
+    def __init__(self, refusal: RemoteFault, remedy: str) -> None:
+        super().__init__(refusal.culprit, refusal.reason, refusal.detail, failure=refusal.failure)
+        self.remedy = remedy
 
 
 @dataclass(frozen=True, slots=True)

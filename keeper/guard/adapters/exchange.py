@@ -29,6 +29,7 @@ from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.venue import ActionResponse, KeyCheck, SignedAction, account_name
 from keeper.guard.port import (
     AccountReading,
+    KeyRefused,
     Phase,
     RescueProgress,
     Reserve,
@@ -118,10 +119,24 @@ class ExchangeVenue(base.MarginVenue):
 
     async def check_keys(self, accounts: Sequence[GuardedAccount]) -> list[KeyCheck]:
         """Check that the key can trade and transfer, and withdraws only for `move_profit`."""
-        rights = await self._rights.read()
+        try:
+            rights = await self._rights.read()
+        except RemoteFault as fault:
+            if refusal := self._key_refusal(fault):
+                return [KeyCheck(f"the API key is refused: {fault}", refusal.remedy, fatal=True)]
+            raise
         checks = list(self._key_problems().values())
         ability = "can" if rights.withdraw else "cannot"
         return checks or [KeyCheck(f"the API key can trade and transfer, and {ability} withdraw")]
+
+    def _key_refusal(self, fault: RemoteFault) -> KeyRefused | None:
+        if not (isinstance(fault, ExchangeRefusal) and fault.code in self._exchange.api.key_errors):
+            return None
+        return KeyRefused(
+            fault,
+            f"allow this machine's IP address for the API key at {self.name}, or write a new key"
+            f" to {self.section.api_key_file} and restart the keeper",
+        )
 
     def _key_problems(self) -> dict[str, KeyCheck]:
         """Return the key's faults, by the kind of action that each prevents."""
@@ -206,7 +221,7 @@ class ExchangeVenue(base.MarginVenue):
             except RemoteFault as raised:
                 fault = raised
         if fault is not None:
-            raise fault
+            raise self._key_refusal(fault) or fault
         if not answered:
             await read_coins()
         self._accounts, self._answers = {margin.name: margin for margin in margins + coins}, True
@@ -255,7 +270,7 @@ class ExchangeVenue(base.MarginVenue):
         margin = self._account(name)
         key_advice = self._key_obstacle("trade", "transfer", "withdraw", "expiry")
         advice = margin.unsupported or key_advice or margin.mismatch or margin.caveat
-        state = self.observe(margin, advice, owned, self._key_problem("trade"))
+        state = self.observe(margin, advice, owned, self._key_problem("trade", "transfer"))
         currency = settlement_currency(margin)
         if margin.isolated:
             cross = self._free_margin(margin)

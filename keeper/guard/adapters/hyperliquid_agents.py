@@ -47,6 +47,8 @@ async def check_approval(
             return KeyCheck("the approval has not been checked yet")
         with parsing():  # turns a malformed answer into a `RemoteFault`
             expiries_ms = [row["validUntil"] for row in listed if row["address"].lower() == agent]
+            if expiries_ms:
+                users.note_approval(agent)
             if None in expiries_ms:
                 return KeyCheck("the agent wallet is approved")
             until_ms = max((int(expiry_ms or 0) for expiry_ms in expiries_ms), default=0)
@@ -58,5 +60,5 @@ async def check_approval(
     if expiries_ms:
         text = f"the approval of the agent wallet {agent} has expired"
         return KeyCheck(text, f"{command} --renew", fatal=True)
-    text = f"the agent wallet {agent} is not approved (add --renew if it was approved before)"
-    return KeyCheck(text, command, fatal=True)
+    remedy = f"{command} --renew" if users.was_approved(agent) else command
+    return KeyCheck(f"the agent wallet {agent} is not approved", remedy, fatal=True)

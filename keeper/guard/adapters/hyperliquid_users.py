@@ -123,6 +123,15 @@ class HyperliquidUsers:
         self._store.cache_response(f"{self._scope} {kind} {user}", self._clock(), answer)
         return answer
 
+    def was_approved(self, agent: str) -> bool:
+        """Return whether the venue has ever listed an agent wallet. Its address is then used up."""
+        return self._store.cached_response(f"approved {agent}") is not None
+
+    def note_approval(self, agent: str) -> None:
+        """Remember that the venue lists an agent wallet."""
+        if not self.was_approved(agent):
+            self._store.cache_response(f"approved {agent}", self._clock(), None)
+
     def forget(self, kind: str, user: str) -> None:
         """Let the next reading of any process ask again."""
         self._answers.pop((kind, user), None)

@@ -40,7 +40,7 @@ class MarginState:
     reduction then leaves its distance as it is. `outdated` is set if the reading lacks one of the
     guard's own actions, so its distance justifies no reduction. `siblings` are the owner's other
     accounts at the venue, as far as they were read. `read_only` is set if the guard can only raise
-    alerts at its venue. `key_step` restores a key with which the guard cannot trade.
+    alerts at its venue. `key_step` restores a key with which the guard cannot act.
     """
 
     account: MarginAccount

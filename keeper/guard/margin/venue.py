@@ -358,7 +358,7 @@ class MarginVenue(ABC):
     ) -> MarginState:
         """Return the state of an account that was just read, with its markets' weighted swing.
 
-        `bad_key` is why the guard's key cannot trade for it.
+        `bad_key` is why the guard's key cannot act for it.
         """
         weighted = sum(
             self._swing(holding) * float(abs(holding.value))

@@ -9,11 +9,12 @@ from dataclasses import replace
 from functools import lru_cache
 
 from keeper.common.condition import Condition, Remedy, State
-from keeper.common.formatting import chain_name, gas, short
+from keeper.common.formatting import chain_name, gas, sentence, short
 from keeper.guard.formatting import USD, round_up
 from keeper.guard.loans.gas_reserve import GasNeed
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import Shortage, needed_limit
+from keeper.guard.port import KeyRefused
 from keeper.guard.position import Position
 from keeper.guard.protection import STALE_S, ProtectionState
 from keeper.guard.status import AccountStatus
@@ -42,6 +43,8 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
     protection, account = status.protection, status.account
     owner = "0x" + account.owner.hex()
     is_calm = protection.state is ProtectionState.DEGRADED and not protection.endangered
+    if isinstance(status.fault, KeyRefused):
+        return Remedy(sentence(status.fault.remedy))
     if protection.open_delta and (is_calm or not protection.is_uneven):
         return MATCH_THE_LEGS
     if protection.state is ProtectionState.UNKNOWN:

@@ -78,6 +78,7 @@ class Binance(base.Exchange):
         "binanceusdm", "fapiPublicGetTime", lambda answer: answer["serverTime"], _error_of,
         clock_errors={"-1021", "-5028"}, rate_errors={"-1003", "-1015"},
         uncertain_errors={"-1000", "-1001", "-1006", "-1007"},
+        key_errors={"-1022", "-2008", "-2014", "-2015"},
         separate_limits=("fapi", "papi", "sapi"),
     )  # fmt: skip
     deposit_wallet = "spot"

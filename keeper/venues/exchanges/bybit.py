@@ -87,6 +87,7 @@ class Bybit(base.Exchange):
     api = ExchangeApi(
         "bybit", "publicGetV5MarketTime", lambda answer: answer["time"], _error_of,
         clock_errors={"10002"}, rate_errors={"429", "10006", "10018", "10429", "170005", "170222"},
+        key_errors={"10003", "10004", "10010", "33004"},
         uncertain_errors={
             "10000", "10016", "131003", "131201", "170001", "170007", "170146", "3400214",
             "PENDING", "STATUS_UNKNOWN",

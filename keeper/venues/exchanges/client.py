@@ -43,6 +43,7 @@ class ExchangeApi:
         error_of: returns the code and the text of an answer's error, or None if it has none.
         clock_errors, rate_errors: the codes for a wrong timestamp or deadline, and a rate limit.
         uncertain_errors: the codes after which a request may have been carried out.
+        key_errors: the codes for a key that is unknown, expired or bound to another address.
         separate_limits: the prefixes of methods that count against rate limits of their own.
         deadline_header: carries an order's deadline, where the signature has no receive window.
     """
@@ -54,6 +55,7 @@ class ExchangeApi:
     clock_errors: Collection[str]
     rate_errors: Collection[str]
     uncertain_errors: Collection[str]
+    key_errors: Collection[str]
     separate_limits: tuple[str, ...] = ()
     deadline_header: str = ""
 

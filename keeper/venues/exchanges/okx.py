@@ -114,6 +114,7 @@ class Okx(base.Exchange):
         "okx", "publicGetPublicTime", lambda answer: answer["data"][0]["ts"], _error_of,
         clock_errors={"50036", "50037", "50102", "50112"}, rate_errors={"50011", "50040", "50061"},
         uncertain_errors={"50001", "50004", "50013", "50026", "51054", "51149"},
+        key_errors={"50100", "50101", "50105", "50110", "50111", "50113", "50119"},
         separate_limits=(_CANCEL, _PRECHECK, _OWN_MARKETS), deadline_header="expTime",
     )  # fmt: skip
     deposit_wallet = "funding"

@@ -14,6 +14,7 @@ from typing import Any
 import trio
 
 from keeper.common.formatting import chain_name
+from keeper.node.monitoring.kinds import ALERT_KINDS
 from tests.support.faults import clock
 from tests.support.faults.catalog import Event, Fault
 from tests.support.faults.chain import WorldChain
@@ -67,9 +68,11 @@ async def _last(
 
 
 async def read_verdict(world: World) -> dict[str, Any]:
-    """Return the dashboard's verdict, or an empty one while no node runs."""
+    """Return the dashboard's verdict. While the keeper starts, it is that of `world.advised`."""
     page = await world.network.get("/overview")
-    return dict(page["verdict"]) if page else {"title": "", "todo": []}
+    if page and page["verdict"]["title"] != ALERT_KINDS["starting"].title:
+        return dict(page["verdict"])
+    return world.advised or {"title": "", "todo": []}
 
 
 def is_same_alert(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:

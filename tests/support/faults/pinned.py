@@ -90,12 +90,18 @@ PINNED: dict[str, tuple[str, ...]] = {
         "http-503@base@eth_getCode@2+0",
         "http-429@base@eth_getCode@2+60",
     ),
+    "mixed-orders": (
+        # Failed readings must not repeat every rehearsal, nor failed quotes widen a swap's bounds.
+        "quota@base@eth_call:many-4875@0+60",
+        "http-503@base@eth_call:564a09ea@20+60",
+    ),
     "profit-group": (
         # A restart must repeat no withdrawal.
         "full-disk@binance-sapi@POST/sapi/v1/capital/withdraw/apply@0+60",
     ),
     "binance-pair": (
         "key-revoked@*@*@0+0",
+        "key-deleted@*@*@0+0",
         "agent-revoked@*@*@0+0",
         # A restart must remember the reduction.
         "http-503@hyperliquid@*@20.5+58 full-disk@binance-fapi@GET/fapi/v3/account@19.9+0",

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from decimal import Decimal
+from fnmatch import fnmatch
 from functools import partial
 
 import trio
@@ -16,7 +17,7 @@ from eth_account.messages import encode_typed_data
 
 from keeper.cli.main import app
 from keeper.devnet.chains import free_port
-from keeper.devnet.exchanges.ledger import KEY_FILE, CoinListing, StandInAccount
+from keeper.devnet.exchanges.ledger import API_KEY, KEY_FILE, CoinListing, StandInAccount
 from keeper.devnet.exchanges.okx import StandInOkx
 from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.settings import config, keys
@@ -26,6 +27,7 @@ from tests.support.cached_packages import CCXT, installed
 from tests.support.faults import clock
 from tests.support.faults.catalog import Event, Fault
 from tests.support.faults.lasting import LastingFault
+from tests.support.faults.machine import RESTART_S
 from tests.support.faults.services import Service
 from tests.support.faults.stories.owner_commands import invoke
 from tests.support.faults.story import Story, Truth
@@ -123,9 +125,9 @@ async def add_hyperliquid(world: World, venue: StandInExchange) -> None:
     await _approve_agent(partial(keeper.command, "guard", "key", "hyperliquid"))
 
 
-async def _approve_agent(run: Callable[..., Awaitable[str]]) -> None:
+async def _approve_agent(run: Callable[..., Awaitable[str]], *options: str) -> None:
     """Sign the approval that a command prints, and pass the signature to the same command."""
-    key = json.loads(await run("--json"))
+    key = json.loads((await run(*options, "--json")).splitlines()[-1])
     signature = TRADER.sign_message(encode_typed_data(full_message=key["approval"])).signature
     await run(f"--nonce={key['nonce']}", f"--signature={signature.hex()}")
 
@@ -189,7 +191,7 @@ class HyperliquidPair(Story):
         }
 
     def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
-        """Return the loss of the right to trade on each side."""
+        """Return the loss of a key, or of its right to trade."""
         rights = set(self.long.rights)
 
         async def permit(text: str, command: str) -> bool:
@@ -197,13 +199,26 @@ class HyperliquidPair(Story):
                 self.long.rights |= rights
             return is_advised
 
+        def delete() -> None:
+            API_KEY["secret"] = "another"  # a case runs in a process of its own
+
+        async def create(text: str, command: str) -> bool:
+            if is_advised := "write a new key to key.toml and restart" in text:
+                new_key = KEY_FILE.replace('"secret"', '"another"')
+                (world.machine.home / "key.toml").write_text(new_key)
+                world.machine.kill(RESTART_S)
+            return is_advised
+
         async def approve(text: str, command: str) -> bool:
-            if is_advised := command.startswith("keeper guard key hyperliquid"):
-                await _approve_agent(partial(_run_beside_node, world, *command.split()[1:]))
+            # Without --renew, the revoked wallet's old actions would become valid again.
+            if is_advised := fnmatch(command, "keeper guard key * --renew"):
+                _, *words, renew = command.split()
+                await _approve_agent(partial(_run_beside_node, world, *words), renew)
             return is_advised
 
         return {
             "key-revoked": LastingFault(self.long.rights.clear, permit),
+            "key-deleted": LastingFault(delete, create),
             "agent-revoked": LastingFault(self.short.agents.clear, approve),
         }
 

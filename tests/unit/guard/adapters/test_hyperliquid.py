@@ -46,25 +46,25 @@ def users(wire, store):
         (0, "has expired", "approve --renew", True),
     ],
 )
-async def test_an_approval_is_renewed_in_its_last_week(days, text, remedy, fatal):
+async def test_an_approval_is_renewed_in_its_last_week(users, days, text, remedy, fatal):
     async def cached(*_, **__):
         return [{"address": AGENT, "validUntil": EPOCH * 1000 + days * DAY_MS}]
 
-    users = SimpleNamespace(cached=cached, unapproved=set(), now_ms=lambda: EPOCH * 1000)
+    users.cached, users.now_ms = cached, lambda: EPOCH * 1000
     check = await check_approval(users, USER, AGENT, "approve", needed=True)
     assert check.text.endswith(text)
     assert (check.remedy, check.fatal) == (remedy, fatal)
 
 
 @pytest.mark.parametrize("others", [0, 2])
-async def test_missing_approvals_are_checked_less_often_the_more_there_are(others):
+async def test_missing_approvals_are_checked_less_often_the_more_there_are(users, others):
     ages = []
 
     async def cached(_kind, max_age_s, *_, **__):
         ages.append(max_age_s)
         return []
 
-    users = SimpleNamespace(cached=cached, unapproved={USER, *range(others)}, now_ms=lambda: 1)
+    users.cached, users.unapproved = cached, {USER, *range(others)}
     assert (await check_approval(users, USER, AGENT, "approve", needed=False)).fatal
     assert ages[-1] == MISSING_APPROVAL_S * (others + 1)
 
