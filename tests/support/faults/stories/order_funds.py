@@ -30,6 +30,7 @@ from tests.support.aave_borrowers import compiled
 from tests.support.across_contracts import deploy_across
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.faults.across import FILL_S
+from tests.support.faults.lasting import LastingFault
 from tests.support.faults.services import Service
 from tests.support.faults.stories.loans import CALM_PRICE, CRASH_PRICE, THRESHOLD, LocalRescue, raw
 from tests.support.faults.stories.morpho_orders import AcrossOrder
@@ -104,6 +105,7 @@ class SeveralLoans(OrderRescue, Unwind):
         truth = super().truth(world)
         endangered = self._endangered = [self.owner.lower()] if truth.danger else []
         untouched = COLLATERAL * self.lowest_price * THRESHOLD / DEBT
+        mined_price = self.base.read(self.stage.feed.address, "latestRoundData()")[1] / E8
         for name, borrower in self._borrowers.items():
             _, debt, health = self.loan(borrower)
             trigger, target, highest = self.trigger, self.target, self.target + 0.03
@@ -113,7 +115,7 @@ class SeveralLoans(OrderRescue, Unwind):
             is_done = health * max(1.0, CRASH_PRICE / self.price) >= target - 0.03
             if name == "stop":
                 is_due, is_done, highest = self.lowest_price <= STOP_PRICE, debt == 0, float("inf")
-            if health * self.lowest_price / self.price > (highest if is_due else untouched + 0.01):
+            if health * self.lowest_price / mined_price > (highest if is_due else untouched + 0.01):
                 truth = replace(truth, unsafe=f"the {name} loan was lifted to {health:.3f}")
             if health < trigger:
                 endangered.append(borrower.lower())
@@ -161,6 +163,10 @@ class MixedOrders(SeveralLoans):
     def order_for(self, borrower: str) -> ProtectionOrder:
         """Return the saver's order."""
         return self._order(borrower, self.saver, self._funds, _DOLLARS)
+
+    def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
+        """Return none, because the keeper's ether is both its gas and one loan's funds."""
+        return {}
 
     def _further_orders(self) -> Mapping[str, SignedProtectOrder[Order]]:
         vault, swap, ether, stop = self._borrowers.values()
