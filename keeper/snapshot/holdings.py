@@ -18,7 +18,7 @@ from keeper.common.legs import Leg
 from keeper.common.rows import Row, Rows
 from keeper.common.units import ChainId
 from keeper.contracts.records import perps, vault
-from keeper.contracts.records.ledger import decode
+from keeper.contracts.records.ledger import LossLedger, decode
 from keeper.contracts.records.positions import LEDGER_STATE, accounts
 from keeper.margin.positions import Legs
 from keeper.settings.network import NetworkSpec
@@ -74,6 +74,11 @@ class LegSources:
     corrections: Legs = field(default_factory=dict)
     dust: DustFilter | None = None
     releases: Mapping[bytes, list[Decision]] = field(default_factory=dict)
+    losses: LossLedger = field(init=False, compare=False, repr=False)
+    """The decoded ledger. Some views later, decoding it would read every account's entry."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "losses", decode(self.ledger))
 
 
 def legs_at(
@@ -160,7 +165,7 @@ def changed_accounts(
     """Return the accounts whose legs may have changed, or None if all must be read again."""
     if current.tables.keys() != before.tables.keys() or current.dust != before.dust:
         return None
-    if decode(current.ledger).default_market != decode(before.ledger).default_market:
+    if current.losses.default_market != before.losses.default_market:
         return None
     changed = _changed_in_ledger(current, before)
     changed |= current.corrections.keys() | before.corrections.keys()
@@ -191,7 +196,7 @@ def _changed_in_ledger(current: LegSources, before: LegSources) -> set[bytes]:
     An amount in transit has left its payer and waits in a vault's queue. `advance` settles the
     transfers that the tables show as executed.
     """
-    new, old = (decode(at.ledger).advance(at.tables, {}) for at in (current, before))
+    new, old = (at.losses.advance(at.tables, {}) for at in (current, before))
     rows = old.in_transit().items() ^ new.in_transit().items()
     keys = {key for key, _ in rows} | new.amounts.changed(old.amounts)
     return {account for _, _, account in keys}

@@ -23,7 +23,6 @@ from keeper.chain.index.table import Table
 from keeper.common.legs import LegKind
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts.records import perps, vault
-from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE, unsettled_market
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.holdings import LegSources, changed_accounts, recorded_legs
@@ -102,7 +101,7 @@ def clearing_sums(
     """
     sources = LegSources(dict(tables), rules.get(LEDGER_STATE, b""))
     # Book the transfers executed by the cut. Without the chains' times (`{}`), none expires.
-    ledger = decode(sources.ledger).advance(tables, {})
+    ledger = sources.losses.advance(tables, {})
     vault_totals: dict[tuple[ChainId, bytes], int] = {}
     queued: dict[bytes, int] = {}
     realised: dict[ChainId, int] = {}
