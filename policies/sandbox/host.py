@@ -32,8 +32,9 @@ BREAKER_FAULTS = 3
 WINDOW_S = 60.0
 BREAKER_OPEN_S = 20.0
 """Short, because the fallback never acts. A start costs at most a few seconds of CPU."""
-REPLAY_VIEWS = 50
-"""Views kept to compare an old child with a new one on a reload."""
+REPLAY_VIEWS, REPLAY_ACCOUNTS = 50, 50_000
+"""Views kept to compare an old child with a new one on a reload, and the accounts in all of them.
+In a fall, one view can take several megabytes."""
 DEFAULT_BUDGET_MS = 50
 USUAL_TASKS, USUAL_ACCOUNTS = 32, 1_000
 """The size of a view that a policy's own budget must cover."""
@@ -199,6 +200,8 @@ class PolicyHost:
                 # Views without work do not displace those with work.
                 if has_work(view) or not self._recent or not has_work(self._recent[-1][0]):
                     self._recent.append((view, self._state))
+                while sum(len(kept.accounts) for kept, _ in self._recent) > REPLAY_ACCOUNTS:
+                    self._recent.popleft()
                 failed_on_work = self._failed is not None and has_work(self._failed[0])
                 if started >= self.backoff_until and (has_work(view) or not failed_on_work):
                     self._recovered()

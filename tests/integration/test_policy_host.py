@@ -183,6 +183,14 @@ async def test_a_hot_reload_replays_both_and_swaps() -> None:
         assert (await host.outcome(market_view())).source == "Honest"
 
 
+async def test_a_reload_replays_fewer_views_if_they_have_many_accounts(monkeypatch) -> None:
+    monkeypatch.setattr("policies.sandbox.host.REPLAY_ACCOUNTS", 25)
+    async with running("Honest", budget_ms=2000) as host:
+        for number in range(1, 6):
+            await host.decide(market_view(number, accounts=10))
+        assert (await host.reload({"amount": 7})).compared == 2
+
+
 async def test_an_oversized_view_is_refused_before_it_blocks_the_loop() -> None:
     view = market_view(accounts=1)
     big = type(view)(view.view, view.now_ms, view.seed, view.accounts * 20_001)
