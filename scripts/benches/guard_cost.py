@@ -41,6 +41,7 @@ from keeper.guard.rescue import GuardedAccount
 from keeper.guard.store import GuardStore
 from keeper.transactions.request import Mode
 from scripts.benches._figure import at_least, at_most, figure
+from scripts.benches._resource_usage import resident_mb
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, MESSENGER, Stage, staged
 from tests.support.guard_memory_chains import SETTINGS, GuardEnv
 from tests.support.order_terms import USD, raw, repayment, terms_of
@@ -63,6 +64,7 @@ class Keeper:
     base: Provider
     arbitrum: Provider
     has_orders: bool
+    pid: int
 
 
 async def give_orders(stage: Stage, home: Path, borrower: str, executor: str) -> None:
@@ -125,7 +127,8 @@ async def keeper(
                         row["protection"]
                         for row in (await process.status() or {}).get("guards", ())
                     }
-            yield Keeper(name, owners[0], base, arbitrum, orders)
+            assert process.process is not None
+            yield Keeper(name, owners[0], base, arbitrum, orders, process.process.pid)
         finally:
             with trio.CancelScope(shield=True):
                 await process.stop()
@@ -198,6 +201,14 @@ async def rescue(stage: Stage, keepers: Sequence[Keeper], price: int = FALLEN) -
     return goals
 
 
+def memory(keepers: Sequence[Keeper]) -> list[bool]:
+    """Measure the resident memory after a rescue. The goal is for one loan without orders."""
+    first, *others = keepers
+    for instance in others:
+        figure(f"night_memory_{instance.name}", resident_mb(instance.pid), "MB")
+    return [at_most(f"night_memory_{first.name}", resident_mb(first.pid), "MB", 80)]
+
+
 async def processes(folder: Path) -> list[bool]:
     """Measure keepers with 1 and 100 accounts or with orders on free plans, then one with 1,000."""
     binary = await trio.to_thread.run_sync(ensure_anvil, Path.home() / ".cache" / "flowkeeper")
@@ -212,7 +223,7 @@ async def processes(folder: Path) -> list[bool]:
             ]
             with_orders = keeper(stage, folder, FREE_PLANS[0], [ordered], WITH_ORDERS)
             keepers.append(await stack.enter_async_context(with_orders))
-            goals = await idle(keepers) + await rescue(stage, keepers)
+            goals = await idle(keepers) + await rescue(stage, keepers) + memory(keepers)
         async with keeper(stage, folder, FREE_PLANS[0], [low], "_low") as crashed:
             goals += await rescue(stage, [crashed], CRASHED)
         async with keeper(stage, folder, "alchemy-paid", [last, *owners[: MANY - 1]]) as large:
