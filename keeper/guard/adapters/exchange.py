@@ -60,6 +60,8 @@ STORED_RIGHTS_S = 86_400
 """If a key cannot be checked after a start, its last check counts for this long."""
 EXPIRY_S = 9
 """An action without a confirmation ends after this time. Its order was valid for 6 s."""
+HISTORY_LAG_S = 30
+"""An order that the history lacks this long after it was sent has not filled."""
 WARN_S = 7 * 86_400
 """How long before a key expires its owner is asked to renew it."""
 MIN_ORDER = Decimal(6)
@@ -105,9 +107,13 @@ class ExchangeVenue(base.MarginVenue):
         return self._exchange.trading
 
     async def resolve(self, rescue: Rescue) -> Rescue | None:
-        """Look up a transfer in the exchange's history. A withdrawal begins with one."""
+        """Look up an order or a transfer in the history. A withdrawal begins with a transfer."""
         action = base.action_of(rescue)
         sent_ms = action.get("sent_ms", rescue.began_s * 1000)
+        if "client_id" in action:
+            result = "the exchange never confirmed it, and its history shows no fill"
+            is_absent = await self._is_absent(rescue, sent_ms)
+            return rescue.changed(missing=False, result=result) if is_absent else None
         outcome = await self._exchange.trading.transfer_outcome(action["calls"][0], sent_ms)
         if outcome is TransferOutcome.NOT_DONE:
             result = "the exchange never confirmed it, and its history shows that nothing moved"
@@ -116,6 +122,20 @@ class ExchangeVenue(base.MarginVenue):
             result = "its answer was lost, and the exchange's history shows it"
             return rescue.changed(missing=False, state=RescueState.DONE, result=result)
         return None
+
+    async def _is_absent(self, order: Rescue, sent_ms: int) -> bool:
+        """Return whether neither the exchange's orders nor its fills show an expired order."""
+        action = base.action_of(order)
+        if self.clock() - order.began_s < HISTORY_LAG_S:
+            return False
+        try:
+            holding = self.state_of(order.account).reduced_by(order.source)
+        except (LookupError, ValueError):  # the position is gone
+            return False
+        if await self._exchange.filled(action["market"], action["client_id"], spot=action["spot"]):
+            return False
+        fills = await self._exchange.trading.fills(holding, sent_ms - 1000 * HISTORY_LAG_S)
+        return not any(fill.client_id in ("", action["client_id"]) for fill in fills)
 
     async def check_keys(self, accounts: Sequence[GuardedAccount]) -> list[KeyCheck]:
         """Check that the key can trade and transfer, and withdraws only for `move_profit`."""

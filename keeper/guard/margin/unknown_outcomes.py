@@ -1,4 +1,4 @@
-"""Look up the transfers that an exchange never confirmed, so that limits count only what moved."""
+"""Look up the actions that an exchange never confirmed, so that limits count only what moved."""
 
 from contextlib import suppress
 
@@ -9,15 +9,15 @@ from keeper.common.schedule import Backoff, Schedule
 from keeper.guard.history import DAY_S
 from keeper.guard.journal import RescueJournal
 from keeper.guard.margin.venue import MarginVenue
-from keeper.guard.rescue import RescueMethod, RescueState
+from keeper.guard.rescue import RescueState
 
 CHECK_S = 5
 LOOK_UPS = Backoff(CHECK_S, 600, share=0.1)
-"""A transfer is looked up again after a tenth of the time for which it has been unknown."""
+"""An action is looked up again after a tenth of the time for which it has been unknown."""
 
 
 async def resolve_outcomes(venue: MarginVenue, journal: RescueJournal) -> None:
-    """Store the outcome of each such transfer of the last day once it is known, until cancelled."""
+    """Store the outcome of each such action of the last day once it is known, until cancelled."""
     look_ups: dict[bytes, Schedule] = {}
     while True:
         await trio.sleep(CHECK_S)
@@ -26,7 +26,6 @@ async def resolve_outcomes(venue: MarginVenue, journal: RescueJournal) -> None:
             for rescue in journal.rescues.values()
             if rescue.missing
             and (rescue.venue, rescue.state) == (venue.name, RescueState.FAILED)
-            and rescue.method is not RescueMethod.UNWIND
             and venue.clock() - rescue.began_s < DAY_S
         ]
         look_ups = {one.id: look_ups.get(one.id) or Schedule(LOOK_UPS) for one in unknown}

@@ -95,6 +95,8 @@ PINNED: dict[str, tuple[str, ...]] = {
         "quota@base@eth_call:many-4875@0+60",
         "http-503@base@eth_call:564a09ea@20+60",
     ),
+    # Orders that never reached the exchange must not use up the cost limit.
+    "group-closing": ("unknown-error@binance-api@POST/api/v3/order@0+60",),
     "profit-group": (
         # A restart must repeat no withdrawal.
         "full-disk@binance-sapi@POST/sapi/v1/capital/withdraw/apply@0+60",
