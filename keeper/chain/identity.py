@@ -55,11 +55,11 @@ class IdentifiedEndpoint:
         return await self._rpc.batch(requests)
 
     async def _identify(self) -> None:
-        if self._served is None:
+        if (served := self._served) is None:
             async with self._asking:
-                self._served = self._served or await self._ask()
-        if self._served != self._chain:
-            raise WrongChain(self.name, self._served, self._chain)
+                served = self._served = self._served or await self._ask()
+        if served != self._chain:
+            raise WrongChain(self.name, served, self._chain)
 
     async def _ask(self) -> ChainId:
         try:
