@@ -9,7 +9,7 @@ import typer
 
 from keeper.cli.common.output import Home, JsonFlag, print_value
 from keeper.common.errors import ConfigError
-from keeper.node.systemd import render
+from keeper.node.systemd import password_of, render
 from keeper.settings import config
 
 app = typer.Typer(no_args_is_help=True, help="Generate a hardened systemd service.")
@@ -47,6 +47,9 @@ def install(
     name = name.removesuffix(".service")
     text, path = _unit(home, password), units / f"{name}.service"
     try:
+        if password is None and (earlier := password_of(path)):
+            warning = f"the unit no longer passes the password; repeat with --password {earlier}"
+            typer.echo(f"warning: {warning}", err=True)
         path.write_text(text)
     except OSError as error:
         raise ConfigError(

@@ -93,3 +93,9 @@ def render(home: Path, user: str, password: Path | None = None) -> str:
         files=MAX_OPEN_FILES,
         credential="" if password is None else f"LoadCredential={SYSTEMD_CREDENTIAL}:{password}\n",
     )
+
+
+def password_of(unit: Path) -> str:
+    """Return the password file that an installed unit passes to its keeper, if any."""
+    text = unit.read_text(errors="replace") if unit.is_file() else ""
+    return text.partition(f"\nLoadCredential={SYSTEMD_CREDENTIAL}:")[2].partition("\n")[0]

@@ -41,3 +41,11 @@ def test_a_policy_that_exhausts_the_memory_does_not_stop_the_service() -> None:
 def test_a_path_that_systemd_would_misread_is_refused(name: str) -> None:
     with pytest.raises(ConfigError, match="cannot be used in a systemd unit"):
         render(Path("/srv") / name, "keeper")
+
+
+def test_a_unit_that_loses_its_password_names_the_option_that_restores_it(tmp_path: Path) -> None:
+    (tmp_path / "keeper.toml").write_text(FILE)
+    (tmp_path / "flowkeeper.service").write_text(render(tmp_path, "keeper", Path("/etc/word")))
+    install = ["service", "install", f"--home={tmp_path}", f"--units={tmp_path}"]
+    assert "repeat with --password /etc/word" in CliRunner().invoke(app, install).output
+    assert "warning" not in CliRunner().invoke(app, install).output
