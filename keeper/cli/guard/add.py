@@ -142,7 +142,7 @@ async def add(
         int,
         percent_option(
             "A sale's largest loss against the oracle. Default: 1%, or three quarters of the"
-            " liquidation penalty for a collateral that only your keepers may sell.",
+            " liquidation penalty (1% to 5%) for a collateral that only your keepers may sell.",
             minimum=500,
             maximum=10**5,
             show_default=False,
