@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
+from keeper.common.units import PPM
 from keeper.guard.formatting import USD, approx_dollars, ratio
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner.arrivals import (
@@ -151,8 +152,7 @@ def _grant(draft: PlanInProgress, source: FundingSource, amount: int) -> int:
     if draft.endangered or draft.finishing:
         if amount < OPTIONAL_COST_MULTIPLE * cost and _is_optional(draft, source):
             return 0
-        is_dust = amount * OPTIONAL_COST_MULTIPLE < draft.full_rescue
-        smallest = max(source.minimum, OPTIONAL_COST_MULTIPLE * cost * is_dust)
+        smallest = max(source.minimum, OPTIONAL_COST_MULTIPLE * cost * _is_dust(draft, amount))
         if text := refusal_of(draft.account.state, source, amount, smallest, cost):
             is_small = amount < max(USD, smallest, MIN_COST_MULTIPLE * cost)
             if is_small and _shortfall(draft, source, draft.target) > amount:
@@ -175,6 +175,13 @@ def _grant(draft: PlanInProgress, source: FundingSource, amount: int) -> int:
     draft.covered += as_repayment(draft, source, amount)
     draft.committed += amount + (cost if source.method is RescueMethod.TRANSFER else 0)
     return amount
+
+
+def _is_dust(draft: PlanInProgress, amount: int) -> bool:
+    """Return whether an amount is negligible. Near liquidation, a few dollars can save a loan."""
+    state = draft.account.state
+    is_near = 2 * state.health_ppm < PPM + state.rule.unwind_below_ppm
+    return amount * OPTIONAL_COST_MULTIPLE < draft.full_rescue and not is_near
 
 
 def _action(draft: PlanInProgress, source: FundingSource, amount: int) -> Action:

@@ -90,6 +90,12 @@ def test_the_last_dollars_are_not_bridged_at_half_their_value():
     assert "only $5.00 of bridged USDC" in decision.why
 
 
+def test_the_last_dollars_are_used_near_liquidation():
+    funds = RICH | {"here": 0, "far": 25 * USD}
+    assert not decide(1_060_000, SOURCES, None, SETTINGS, funds).actions
+    assert decide(1_040_000, SOURCES, None, SETTINGS, funds).actions
+
+
 def test_a_transfer_brings_only_what_the_receiving_order_can_still_use():
     sources = [replace(one, shared_limits=(("order", 2_000 * USD),)) for one in SOURCES]
     decision = decide(1_110_000, sources, None, SETTINGS, RICH | {"here": 500 * USD})
