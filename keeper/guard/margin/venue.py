@@ -17,6 +17,7 @@ An `outgoing` rescue withdraws the profit of one leg for another.
 import json
 import math
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from decimal import ROUND_CEILING, Decimal
@@ -71,6 +72,8 @@ PRICE_STORED_S, PRICE_KEPT_S = 30, 180
 The change from an older price can be a slow drift, which must not cause a reduction."""
 MAX_OUTAGE_S = 1_800
 """The same limit in a running guard. After a longer gap, the position may be a new one."""
+MAX_EARLIER_SIZES = 1_024
+"""More than the orders that a venue gets within `OUTDATED_S`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +162,8 @@ class MarginVenue(ABC):
         self._never_sent: set[bytes] = set()
         self._responses: dict[bytes, tuple[ActionResponse, Instant]] = {}
         self._orders: dict[bytes, _Reduction] = {}
+        self._earlier_sizes = deque[tuple[bytes, str, str, Decimal]](maxlen=MAX_EARLIER_SIZES)
+        """The account, source, market and size before recent orders. A cache can repeat any."""
         self._unseen: dict[tuple[bytes, str], _Reduction] = {}
         self._unreturned: dict[bytes, _Reduction] = {}
         """Open orders by rescue id; fills that no reading shows yet, by account key and source id;
@@ -261,6 +266,8 @@ class MarginVenue(ABC):
                 del self._orders[rescue_id]
             elif progress[rescue_id].phase is Phase.DONE and order.changed_at == NEVER:
                 order.changed_at, self._unseen[order.key, order.source] = CLOCK.now(), order
+                held = order.before.reduced_by(order.source)
+                self._earlier_sizes.append((order.key, order.source, held.symbol, held.size))
         ordered = {rescue.account for rescue in orders} | {key for key, _ in self._unseen}
         await self.market_watch.begin_reading()
         reading = await self._read_current(accounts, urgent=urgent or bool(rescues))
@@ -294,9 +301,9 @@ class MarginVenue(ABC):
         }
         for order in [order for order in self._unseen.values() if order.key in self.latest]:
             key = order.key
-            held = order.before.reduced_by(order.source)
             if CLOCK.age_s(order.changed_at) < OUTDATED_S and any(
-                (holding.symbol, holding.size) == (held.symbol, held.size)
+                (key, order.source, holding.symbol, holding.size) in self._earlier_sizes
+                and abs(holding.size) >= abs(order.before.reduced_by(order.source).size)
                 for holding in self.state_of(key).account.holdings
             ):
                 account, current = self.latest[key]
