@@ -196,6 +196,11 @@ class Endpoints:
                 causes.append(f"{name} takes {endpoint.latency_s:.1f} s to answer")
         return causes
 
+    @property
+    def are_unusably_slow(self) -> bool:
+        """Return whether a rate limit has left no endpoint with more than a few calls a second."""
+        return all(endpoint.rpc.limiter.is_unusably_slow for endpoint in self.health)
+
     def require_chain(self, chain: ChainId) -> None:
         """Let no endpoint get a request before it has said that it serves this chain."""
         for endpoint in self.health:

@@ -21,7 +21,7 @@ from enum import IntEnum
 
 import trio
 
-from keeper.common.schedule import Backoff
+from keeper.common.schedule import Backoff, Schedule
 from keeper.web.pause import Pause
 
 
@@ -48,6 +48,8 @@ _REPEAT_S = 5.0
 _LIMIT_TTL_S = 600.0
 """A limit without a refusal for this long is dropped, so that a plan upgrade takes effect."""
 _MIN_RATE = 1.0
+_USABLE_RATE = 4.0
+"""Below this rate, the calls of one liquidation take longer than a status may be wrong."""
 _DECREASE_FACTOR = 0.7
 _BURST_S = 2.0
 """The throughput over this period before a refusal shows whether a burst caused it."""
@@ -118,6 +120,13 @@ class RateLimiter:
         self._reserved_until = -math.inf
         """The time at which all calls sent so far would have been sent at exactly `rate`."""
         self._queues = {level: trio.Lock() for level in Priority}
+        self._low_rates = Schedule()
+
+    @property
+    def is_unusably_slow(self) -> bool:
+        """Return whether refusals have kept the rate very low for a while."""
+        is_recent = trio.current_time() - self._refused_at < _WINDOW_S
+        return is_recent and self._low_rates.failing_s >= _WINDOW_S
 
     @property
     def is_limiting(self) -> bool:
@@ -182,6 +191,10 @@ class RateLimiter:
             rate = self._throughput(_WINDOW_S) if self.rate == math.inf else self.rate
             lowered = _DECREASE_FACTOR * max(rate, self._throughput(_BURST_S))
             self.rate, self._lowered_at = max(_MIN_RATE, min(rate, lowered)), now
+        if self.rate >= _USABLE_RATE or now - self._refused_at > 2 * _WINDOW_S:
+            self._low_rates.succeed()
+        else:
+            self._low_rates.fail("the rate is low")
         self._refused_at = now
 
     def _throughput(self, seconds: float) -> float:

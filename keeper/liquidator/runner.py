@@ -22,6 +22,7 @@ import trio
 from msgspec import UNSET, structs
 
 from keeper.chain.concurrent import gather
+from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import BlockRef, Header, Log
 from keeper.chain.port import Call as Read
 from keeper.chain.reads import head_age, read
@@ -246,8 +247,13 @@ class VenueRunner:
         latest: dict[int, dict[Read, bytes]] = {}
 
         async def read_prices() -> None:
-            """Read the prices beside the head. They are used if both are of the same block."""
-            if indexed is not None and self._examined:
+            """Read the prices beside the head. They are used if both are of the same block.
+
+            That is rare while an endpoint's nodes are at different heights.
+            """
+            chain = self.venue.chain
+            is_uneven = isinstance(chain, EvmChain) and chain.endpoints.repeats
+            if indexed is not None and self._examined and not is_uneven:
                 reads = indexed.price_reads()
                 with suppress(RemoteFault):  # the view then reads them, and reports the fault
                     reading = await read(indexed.chain, reads, gas=VIEW_GAS)
@@ -400,7 +406,9 @@ class VenueRunner:
         idle_s = trio.current_time() - self._examined_at
         if idle_s > self._heads.interval_s + MAX_UNEXAMINED_S and "block" not in errors:
             problems.append(f"no block was examined for {idle_s:.0f} s")
-        problems.append(head_age(self.venue.chain).stale)
+        problems.append(head_age(chain := self.venue.chain).stale)
+        if isinstance(chain, EvmChain) and chain.endpoints.are_unusably_slow:
+            problems.append("every endpoint's rate limit allows too few calls for a liquidation")
         if self.oracle_bidder is not None:
             problems += [f"auction: {error}" for error in self.oracle_bidder.problems]
         return problems

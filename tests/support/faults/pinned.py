@@ -61,6 +61,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "null@arbitrum@*@-3+60",
     ),
     "unwind-commands": (
+        "crash-fees@base@eth_sendRawTransaction:00000000@2+0",
         "alternating-nodes@base@eth_call:many-694a@2+0",
         "old-answer@base@eth_getBlockByNumber:latest@2+60",
         "reorg@base@eth_sendRawTransaction:00000000@2+0",
@@ -96,7 +97,15 @@ PINNED: dict[str, tuple[str, ...]] = {
         "http-503@base@eth_call:564a09ea@20+60",
     ),
     # Orders that never reached the exchange must not use up the cost limit.
-    "group-closing": ("unknown-error@binance-api@POST/api/v3/order@0+60",),
+    "group-closing": (
+        "unknown-error@binance-api@POST/api/v3/order@0+60",
+        "old-answer@binance-papi@*@2+60",
+    ),
+    "pushed-liquidation": (
+        "http-429@base@eth_call:many-500f@0+60",
+        "http-429@base@eth_call:many-bdf0@0+60",
+        "alternating-nodes@base@handshake@0+60",
+    ),
     "profit-group": (
         # A restart must repeat no withdrawal.
         "full-disk@binance-sapi@POST/sapi/v1/capital/withdraw/apply@0+60",
