@@ -25,7 +25,7 @@ from keeper.devnet.chains import Anvil, AnvilSpec, free_port, run_anvil
 from keeper.devnet.launch import BOND_WEI, FIRST_CHAIN
 from keeper.network.deploy.contract_calls import creation, transaction
 from keeper.network.deploy.contracts import install_committee
-from keeper.network.verify.deployed import is_unfit
+from keeper.network.verify.deployed import STALE_ROW, is_unfit
 from keeper.settings import home, network
 from keeper.settings.parameters import Parameters
 from keeper.transactions.calls import BatchCall
@@ -167,9 +167,11 @@ class Verify(NetworkCommand):
 
     def is_whole(self, output: str, failed: bool) -> bool:
         """Return whether the network passes `--strict`, apart from its key without a ceremony."""
-        return not failed and not is_unfit(
-            json.JSONDecoder().raw_decode(output, output.index("{"))[0]
-        )
+        if failed:
+            return False
+        rows = json.JSONDecoder().raw_decode(output, output.index("{"))[0]
+        self.diagnoses += STALE_ROW in rows
+        return not is_unfit(rows)
 
 
 class Doctor(NetworkCommand):
