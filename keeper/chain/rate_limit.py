@@ -155,6 +155,8 @@ class RateLimiter:
         """Record calls that the endpoint has answered."""
         if not calls:
             return
+        if current_priority() is Priority.HISTORY:  # a scan gets only what other work leaves
+            self._low_rates.succeed()
         now = trio.current_time()
         self._accepted.append((now, calls))
         while self._accepted[0][0] < now - _WINDOW_S:
