@@ -3,7 +3,6 @@
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from keeper.common.units import PPM
 from keeper.guard.formatting import USD, approx_dollars, ratio
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner.arrivals import (
@@ -95,7 +94,8 @@ def _claim(draft: PlanInProgress, source: FundingSource, reserves: Mapping[str, 
     if source.method is RescueMethod.TRANSFER:
         # Without this, transfers would follow a falling price one after another.
         is_served = draft.finishing and _is_optional(draft, source)
-        if usage.incoming or (
+        is_awaited = usage.incoming and not (is_imminent(draft) and _is_dust(draft, usage.incoming))
+        if is_awaited or (
             is_served and not lacks_transfer(draft, source, _shortfall(draft, source, draft.target))
         ):
             return 0
@@ -152,7 +152,8 @@ def _grant(draft: PlanInProgress, source: FundingSource, amount: int) -> int:
     if draft.endangered or draft.finishing:
         if amount < OPTIONAL_COST_MULTIPLE * cost and _is_optional(draft, source):
             return 0
-        smallest = max(source.minimum, OPTIONAL_COST_MULTIPLE * cost * _is_dust(draft, amount))
+        is_negligible = _is_dust(draft, amount) and not _needs_every_dollar(draft)
+        smallest = max(source.minimum, OPTIONAL_COST_MULTIPLE * cost * is_negligible)
         if text := refusal_of(draft.account.state, source, amount, smallest, cost):
             is_small = amount < max(USD, smallest, MIN_COST_MULTIPLE * cost)
             if is_small and _shortfall(draft, source, draft.target) > amount:
@@ -178,10 +179,15 @@ def _grant(draft: PlanInProgress, source: FundingSource, amount: int) -> int:
 
 
 def _is_dust(draft: PlanInProgress, amount: int) -> bool:
-    """Return whether an amount is negligible. Near liquidation, a few dollars can save a loan."""
-    state = draft.account.state
-    is_near = 2 * state.health_ppm < PPM + state.rule.unwind_below_ppm
-    return amount * OPTIONAL_COST_MULTIPLE < draft.full_rescue and not is_near
+    return amount * OPTIONAL_COST_MULTIPLE < draft.full_rescue
+
+
+def _needs_every_dollar(draft: PlanInProgress) -> bool:
+    """Return whether a liquidation is imminent, and there is no sale that dust would delay."""
+    return is_imminent(draft) and not any(
+        source.method is RescueMethod.UNWIND and source.capacity > 0 and not source.unusable
+        for source in draft.account.sources
+    )
 
 
 def _action(draft: PlanInProgress, source: FundingSource, amount: int) -> Action:

@@ -8,7 +8,7 @@ from keeper.common.units import PPM
 from keeper.guard.formatting import USD
 from keeper.guard.history import Usage
 from keeper.guard.planner import PlannedAccount, plan
-from keeper.guard.rescue import GuardSettings
+from keeper.guard.rescue import GuardSettings, RescueMethod
 from tests.unit.guard.planner.test_plan import (
     FAR,
     HERE,
@@ -94,6 +94,16 @@ def test_the_last_dollars_are_used_near_liquidation():
     funds = RICH | {"here": 0, "far": 25 * USD}
     assert not decide(1_060_000, SOURCES, None, SETTINGS, funds).actions
     assert decide(1_040_000, SOURCES, None, SETTINGS, funds).actions
+
+
+def test_the_last_dollars_delay_neither_a_sale_nor_a_larger_transfer():
+    sale = replace(HERE, id="sale", method=RescueMethod.UNWIND, reserve="", threshold_ppm=830_000)
+    sources = replace(HERE, fixed_cost=USD), sale
+    decision = decide(1_040_000, sources, None, SETTINGS, RICH | {"here": 10 * USD})
+    assert [name for name, _ in actions(decision)] == ["sale"]
+    dust = Usage(incoming=6 * USD, pending=PENDING)
+    decision = decide(1_040_000, SOURCES, dust, SETTINGS, RICH | {"here": 0})
+    assert [name for name, _ in actions(decision)] == ["far"]
 
 
 def test_a_transfer_brings_only_what_the_receiving_order_can_still_use():
