@@ -165,7 +165,7 @@ def make_vector(view: int, bidder: bytes, bids: Sequence[Bid], salt: bytes) -> B
     """
     best = sorted(bids, key=lambda bid: (-bid.price, bid.subject))[:MAX_BIDS]
     vector = BidVector(view, bidder, tuple(sorted(best)), salt)
-    if len(salt) != 32 or not well_formed(vector):
+    if len(salt) != 32 or any(len(bid.subject) > 32 for bid in best) or not well_formed(vector):
         raise ValueError(
             f"a vector needs 1 to {MAX_BIDS} bids on distinct subjects and a 32-byte salt"
         )
