@@ -252,7 +252,7 @@ async def test_a_refused_order_reveals_a_revoked_approval_at_once(autojump_clock
         env.exchange.agents.clear()
         env.exchange.set_mark("ETH", 2_120)
         await trio.sleep(15)
-        assert f"run `keeper guard key hyperliquid --account {SHORT}`" in reasons(guard)
+        assert f"run `keeper guard key hyperliquid --account {SHORT} --renew`" in reasons(guard)
         assert "is not approved" in guard.hedging.statuses[0].cannot_reduce_reason
 
 

@@ -36,14 +36,14 @@ async def violations(done_at=25, fault_end=0, pages=(), unsafe="", in_transit=Fa
         return Truth(is_done, "in danger" * (elapsed() >= 20 and not is_done), unsafe, in_transit)
 
     story = SimpleNamespace(
-        incident_at_s=20, outside_s=0, truth=truth, is_green=bool, audit=lambda *_: ""
+        incident_at_s=20, outside_s=0, truth=truth, is_green=bool, audit=lambda *_: "", diagnoses=0
     )
     fields = {
         "elapsed": elapsed, "log": lambda _: None, "network": SimpleNamespace(get=get),
         "machine": SimpleNamespace(running=True, exits=changes.pop("exits", [])),
         "injections": [Injection(Fault("lag", "base", "*", 0), 0, fault_end)],
         "messages": WARNED, "heartbeats": [], "sent": [], "ignored_pauses": [], "chains": [],
-        "start_timed_events": lambda: None,
+        "start_timed_events": lambda: None, "obstacle": "", "advised": None,
     }  # fmt: skip
     baseline = Baseline([10], changes.pop("unhandled", None))
     checker = Checker(story, SimpleNamespace(**fields | changes), baseline)

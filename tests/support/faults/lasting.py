@@ -62,7 +62,7 @@ async def _last(
     await trio.sleep(AWAY_S)
     verdict = await read_verdict(world)
     world.log(f"the owner reads: {verdict}")
-    followed = [await lasting.follow(**step) for step in verdict["todo"]]
+    followed = [await lasting.follow(step["text"], step["command"]) for step in verdict["todo"]]
     world.advised = verdict
     world.obstacle = "" if any(followed) else world.obstacle
 

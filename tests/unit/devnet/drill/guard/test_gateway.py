@@ -25,6 +25,8 @@ class Node:
         self.errors, self.answers, self.methods = errors or {}, answers, list[str]()
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
+        if method == "eth_chainId":
+            return hex(CHAIN)
         self.methods.append(method)
         for key, message in self.errors.items():
             if key in (method, *params):
