@@ -46,9 +46,9 @@ def session_of(settings: config.Config) -> Session:
 
 
 def whole_session_of(settings: config.Config) -> Session:
-    """Return it for the guard's set-up, which needs every chain and cannot wait for lower fees."""
+    """Return it for a command that must otherwise be repeated if it misses one chain."""
     session = session_of(settings)
-    session.steps.needs_every_chain, session.waits_for_fees = True, False
+    session.steps.needs_every_chain = True
     return session
 
 
