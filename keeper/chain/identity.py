@@ -34,20 +34,22 @@ async def served_chain(rpc: Rpc) -> ChainId:
 class IdentifiedEndpoint:
     """An endpoint that is asked for its chain id before its first request.
 
-    Requests raise `WrongChain` if the id differs. A gateway that never serves the id is trusted.
+    Requests raise `WrongChain` while the id differs, and each asks again. A gateway that never
+    serves the id is trusted.
     """
 
     def __init__(self, rpc: Rpc, chain: ChainId) -> None:
         self.name, self.run, self.aclose = rpc.name, rpc.run, rpc.aclose
         self._rpc, self._chain, self._asking = rpc, chain, trio.Lock()
-        self._served: ChainId | None = None
+        self._is_identified = False
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
         """Return the result of one call. A call for the chain id serves as the check."""
         if method == _METHOD:
-            self._served = await served_chain(self._rpc)
+            await self._check()
+            return hex(self._chain)
         await self._identify()
-        return hex(self._chain) if method == _METHOD else await self._rpc.call(method, params)
+        return await self._rpc.call(method, params)
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         """Return results in order; a failed one is its `RpcError`."""
@@ -55,16 +57,21 @@ class IdentifiedEndpoint:
         return await self._rpc.batch(requests)
 
     async def _identify(self) -> None:
-        if (served := self._served) is None:
+        if not self._is_identified:
             async with self._asking:
-                served = self._served = self._served or await self._ask()
-        if served != self._chain:
-            raise WrongChain(self.name, served, self._chain)
+                await self._check_if_needed()
 
-    async def _ask(self) -> ChainId:
+    async def _check_if_needed(self) -> None:
         try:
-            return await served_chain(self._rpc)
+            if not self._is_identified:
+                await self._check()
         except RemoteFault as fault:
             if fault.failure is not Failure.UNSUPPORTED:
                 raise
-            return self._chain
+            self._is_identified = True
+
+    async def _check(self) -> None:
+        served = await served_chain(self._rpc)
+        self._is_identified = served == self._chain
+        if not self._is_identified:
+            raise WrongChain(self.name, served, self._chain)

@@ -18,7 +18,7 @@ class ScriptedNode:
     name = "node"
 
     def __init__(self, *answers: object, chain_id: object = "0x1") -> None:
-        self.answers, self.times, self._chain_id = list(answers), list[float](), chain_id
+        self.answers, self.times, self.chain_id = list(answers), list[float](), chain_id
         self.id_requests = 0
 
     async def run(self) -> None:
@@ -29,7 +29,7 @@ class ScriptedNode:
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         """Return the next answer, or raise it if it is a failure of the transport."""
         if requests[0][0] == "eth_chainId":
-            answer, self.id_requests = self._chain_id, self.id_requests + 1
+            answer, self.id_requests = self.chain_id, self.id_requests + 1
         else:
             self.times.append(trio.current_time())
             answer = self.answers.pop(0) if self.answers else "0x1"

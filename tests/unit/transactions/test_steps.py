@@ -208,3 +208,12 @@ async def test_only_a_gateway_without_the_method_need_not_name_its_chain(
     autojump_clock, answer, result
 ):
     assert await run(ScriptedNode(chain_id=answer), steps=1) == (result, [])
+
+
+async def test_an_endpoint_is_used_once_it_names_the_right_chain(autojump_clock):
+    node = ScriptedNode(chain_id="0x2")
+    async with open_session({1: [node]}) as session:
+        with pytest.raises(RemoteFault, match="it serves chain 2, not 1"):
+            await session.read(1, call)
+        node.chain_id = "0x1"
+        assert await session.read(1, call) == "0x1"
