@@ -53,8 +53,6 @@ class Session:
         self._nursery, self._endpoints, self._notes = nursery, endpoints, notes
         self.report, self.steps = report, Steps(report)
         self.step = self.steps.run
-        self.waits_for_fees = True
-        """As in `SessionSender`."""
         self._chains: dict[ChainId, EvmChain] = {}
         self._identified: set[ChainId] = set()
         self._senders: dict[tuple[ChainId, bytes], SessionSender] = {}
@@ -94,7 +92,6 @@ class Session:
         assert self._notes is not None, "this session only reads"
         signer = sender_of(key)
         sender = SessionSender(self.chain(chain), signer, self._notes, self.report, self.steps)
-        sender.waits_for_fees = self.waits_for_fees
         return self._senders.setdefault((chain, signer.address), sender)
 
     async def send(

@@ -337,7 +337,7 @@ async def deploy_helper(
         if not output
     ]
     payer = sender_for(own_keys, roles[balances[1] > balances[0]])
-    guard.session.waits_for_fees = False  # the helpers are needed most in a crash
+    guard.session.sender(chain, payer).waits_for_fees = False  # a crash needs the helpers most
     sent = await send(guard.settings, chain, payer, calls) if calls else []
     print_rows(
         "Unwind is deployed" if "pool" in row else "The repayment helper is deployed",
