@@ -149,8 +149,9 @@ class Remote:
         headers = {**dict(self.url.headers), **headers}
         request = HttpRequest("GET", self.url, self.url.target, headers, tls=self._tls)
         async with http.stream(request, idle_timeout_s) as opened:
-            if opened.status_code != 200:
-                self._obey(head := HttpResponse(opened.status_code, opened.headers, b"", self.name))
+            if opened.status != 200:
+                head = HttpResponse(opened.status, http.headers_of(opened), b"", self.name)
+                self._obey(head)
                 raise head.fault()
             yield partial(http.read_body, opened)
 

@@ -1,4 +1,4 @@
-"""Carry HTTP requests with httpx, on connections that stay open between them.
+"""Carry HTTP requests with httpcore, on connections that stay open between them.
 
     request ─▶ an idle connection to the host? ─▶ send, receive ─▶ idle again
                    └ none: connect                 └ any failure: the connection is closed
@@ -9,7 +9,7 @@ new connection. A write never is, because the server may have received it.
 Proxy settings of the environment are ignored, because a proxy cannot reach services on this machine
 and must not see credentials. Redirects are not followed. Responses are requested uncompressed and
 are never decompressed, so the size limit also bounds memory. Error messages name only the scheme,
-host and port. httpx is imported on first use, which keeps commands quick to start.
+host and port. httpcore is imported on first use, which keeps commands quick to start.
 """
 
 import json
@@ -20,6 +20,7 @@ from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
 
 import trio
 
@@ -30,7 +31,7 @@ from keeper.common.text import printable
 from keeper.web.pause import retry_after_s
 
 if TYPE_CHECKING:
-    import httpx
+    from httpcore import AsyncHTTPConnection, Request, Response
 
 READ_IDLE_S, WRITE_IDLE_S = 50.0, 4.0
 """A connection that was idle for longer is not used. Most servers keep one for 60 s or more, and
@@ -42,6 +43,8 @@ _CONNECT_SHARE = 0.8
 _SILENT_S = 1.5
 """If a kept connection is given up after this long, the host's idle ones are closed too. A NAT may
 have dropped them all, and each would cost a timeout."""
+_UNESCAPED = "!$%&'()*+,/:;=?@[\\]^`{|}"
+"""These stay in a target as they are, because an exchange's signature covers its exact query."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -105,28 +108,28 @@ Transport = Callable[[HttpRequest], Awaitable[HttpResponse]]
 @dataclass(frozen=True, slots=True)
 class _Idle:
     host: object
-    connection: "httpx.AsyncHTTPTransport"
+    connection: "AsyncHTTPConnection"
     since: float
 
 
 class _Pool:
     """The idle connections of one `trio.run`, oldest first.
 
-    Each is an httpx transport of its own, because httpx's pool neither tells whether it has reused
-    a connection, nor lets a request choose one.
+    httpcore's own pool neither tells whether it has reused a connection, nor lets a request choose.
     """
 
     def __init__(self) -> None:
         self._idle: list[_Idle] = []
 
-    def take(self, host: object, max_idle_s: float) -> "httpx.AsyncHTTPTransport | None":
+    def take(self, host: object, max_idle_s: float) -> "AsyncHTTPConnection | None":
         for idle in reversed(self._idle):
-            if idle.host == host and trio.current_time() - idle.since <= max_idle_s:
+            is_recent = idle.host == host and trio.current_time() - idle.since <= max_idle_s
+            if is_recent and not idle.connection.has_expired():  # the server may have closed it
                 self._idle.remove(idle)
                 return idle.connection
         return None
 
-    async def keep(self, host: object, connection: "httpx.AsyncHTTPTransport") -> None:
+    async def keep(self, host: object, connection: "AsyncHTTPConnection") -> None:
         self._idle.append(_Idle(host, connection, now := trio.current_time()))
         surplus = self._idle[:-MAX_IDLE]
         await self.close(lambda idle: now - idle.since > READ_IDLE_S or idle in surplus)
@@ -161,17 +164,19 @@ async def send(request: HttpRequest) -> HttpResponse:
     Raises:
         RemoteFault: ENDPOINT_DOWN without a complete response in time, OVERSIZE for a large one.
     """
-    _import_http_stack()
+    import httpcore  # noqa: F401  the import must not count toward the deadline
+
     pool, host = _current_pool(), (request.url.scheme, request.url.netloc, request.tls)
     kept = pool.take(host, READ_IDLE_S if request.repeatable else WRITE_IDLE_S)
 
-    async def exchange(connection: "httpx.AsyncHTTPTransport") -> HttpResponse:
+    async def exchange(connection: "AsyncHTTPConnection") -> HttpResponse:
         try:
             response = await _round_trip(connection, request)
         except BaseException:
             await _close(connection)
             raise
-        await pool.keep(host, connection)
+        if connection.is_available():
+            await pool.keep(host, connection)
         return response
 
     started = trio.current_time()
@@ -192,7 +197,7 @@ async def send(request: HttpRequest) -> HttpResponse:
     )
 
 
-async def _round_trip(connection: "httpx.AsyncHTTPTransport", request: HttpRequest) -> HttpResponse:
+async def _round_trip(connection: "AsyncHTTPConnection", request: HttpRequest) -> HttpResponse:
     body, name = bytearray(), request.url.name
 
     def take(chunk: bytes) -> None:
@@ -202,11 +207,11 @@ async def _round_trip(connection: "httpx.AsyncHTTPTransport", request: HttpReque
 
     async with _open(connection, request, request.timeout_s * _CONNECT_SHARE) as response:
         await read_body(response, take)
-    return HttpResponse(response.status_code, dict(response.headers), bytes(body), name)
+    return HttpResponse(response.status, headers_of(response), bytes(body), name)
 
 
 @asynccontextmanager
-async def stream(request: HttpRequest, idle_timeout_s: float) -> AsyncIterator["httpx.Response"]:
+async def stream(request: HttpRequest, idle_timeout_s: float) -> AsyncIterator["Response"]:
     """Open a response on a connection of its own. The caller reads its body with `read_body`.
 
     Raises:
@@ -222,41 +227,74 @@ async def stream(request: HttpRequest, idle_timeout_s: float) -> AsyncIterator["
 
 @asynccontextmanager
 async def _open(
-    connection: "httpx.AsyncHTTPTransport",
+    connection: "AsyncHTTPConnection",
     request: HttpRequest,
     connect_s: float,
     read_s: float = math.inf,
-) -> AsyncIterator["httpx.Response"]:
-    import httpx
+) -> AsyncIterator["Response"]:
+    import httpcore
 
     url = request.url
+    broken = httpcore.NetworkError, httpcore.ProtocolError, httpcore.TimeoutException, OSError
     try:
-        message = httpx.Request(
-            request.method,
-            f"{url.scheme}://{url.netloc}{request.target}",
-            headers={"Accept-Encoding": "identity", **request.headers},
-            content=request.body or None,
-            extensions={"timeout": {"connect": connect_s, "read": read_s}},
-        )
+        message = _message(request, {"connect": connect_s, "read": read_s})
         async with aclosing(await connection.handle_async_request(message)) as response:
             yield response
-    except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
+    except broken as error:
         detail = printable(url.redact(str(error))[:200]) or "the connection was closed"
-        if isinstance(error, httpx.ConnectTimeout):
+        if isinstance(error, httpcore.ConnectTimeout):
             detail = f"no connection in {connect_s:g} s"
-        elif isinstance(error, httpx.TimeoutException):
+        elif isinstance(error, httpcore.TimeoutException):
             detail = f"silent for {read_s:g} s"
-        is_unsent = isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.InvalidURL)
+        is_unsent = isinstance(error, httpcore.ConnectError | httpcore.ConnectTimeout)
         failure = Failure.UNREACHABLE if is_unsent else Failure.UNANSWERED
         raise RemoteFault(url.name, Reason.ENDPOINT_DOWN, detail, failure=failure) from None
 
 
-async def read_body(response: "httpx.Response", on_chunk: Callable[[bytes], None]) -> None:
+def _message(request: HttpRequest, timeouts: Mapping[str, float]) -> "Request":
+    import httpcore
+
+    url, host = request.url, _ascii_host(request.url)
+    authority = f"[{url.host}]" if ":" in url.host else host.decode()
+    if url.port != (443 if url.scheme == "https" else 80):
+        authority += f":{url.port}"
+    defaults = {"Host": authority, "Accept-Encoding": "identity"}
+    if request.body or request.method in ("POST", "PUT", "PATCH"):
+        defaults["Content-Length"] = str(len(request.body))
+    rows = {row[0].lower(): row for row in (*defaults.items(), *request.headers.items())}
+    target = quote(request.target, _UNESCAPED)
+    return httpcore.Request(
+        request.method,
+        httpcore.URL(scheme=url.scheme, host=host, port=url.port, target=target),
+        headers=[(name.encode(), text.encode()) for name, text in rows.values()],
+        content=request.body,
+        extensions={"timeout": timeouts},
+    )
+
+
+def _ascii_host(url: EndpointUrl) -> bytes:
+    if url.host.isascii():
+        return url.host.encode()
+    import idna  # Python's own codec has the rules of 2003, by which "ß" names another host
+
+    try:
+        return idna.encode(url.host)
+    except UnicodeError:
+        detail, failure = "the host name is invalid", Failure.UNREACHABLE
+        raise RemoteFault(url.name, Reason.ENDPOINT_DOWN, detail, failure=failure) from None
+
+
+def headers_of(response: "Response") -> dict[str, str]:
+    """Return a response's headers by their names in lower case. Of equal names, the last counts."""
+    return {name.decode().lower(): text.decode("latin-1") for name, text in response.headers}
+
+
+async def read_body(response: "Response", on_chunk: Callable[[bytes], None]) -> None:
     """Pass each body chunk to `on_chunk`, which may raise RemoteFault or ValueError to stop."""
     error: Exception | None = None
-    # Leaving the loop with `break` would abandon httpx's nested generators. Cancelling closes them.
+    # Leaving the loop with `break` would abandon nested generators. Cancelling closes them.
     with trio.CancelScope() as scope:
-        async for chunk in response.aiter_raw():
+        async for chunk in response.aiter_stream():
             try:
                 if error is None:
                     on_chunk(chunk)
@@ -267,31 +305,21 @@ async def read_body(response: "httpx.Response", on_chunk: Callable[[bytes], None
         raise error
 
 
-def _connection(request: HttpRequest) -> "httpx.AsyncHTTPTransport":
-    """Return a bare transport, which has no proxies, redirects or cookies, and logs no URL."""
-    import httpx
+def _connection(request: HttpRequest) -> "AsyncHTTPConnection":
+    import httpcore
 
-    trusted = request.tls or (_system_tls() if request.url.scheme == "https" else _NO_TLS)
-    limits = httpx.Limits(keepalive_expiry=None)
-    return httpx.AsyncHTTPTransport(verify=trusted, trust_env=False, limits=limits)
+    url = request.url
+    trusted = request.tls or (_system_tls() if url.scheme == "https" else None)
+    origin = httpcore.Origin(url.scheme.encode(), _ascii_host(url), url.port)
+    return httpcore.AsyncHTTPConnection(origin, trusted)
 
 
-async def _close(connection: "httpx.AsyncHTTPTransport") -> None:
+async def _close(connection: "AsyncHTTPConnection") -> None:
     with trio.CancelScope(shield=True):
         await connection.aclose()
-
-
-def _import_http_stack() -> None:
-    """Import the HTTP stack, so that the import time does not count toward a deadline."""
-    import httpcore  # noqa: F401
-    import httpx  # noqa: F401
 
 
 @cache
 def _system_tls() -> ssl.SSLContext:
     """Load the system's certificates once; that takes tens of milliseconds."""
     return ssl.create_default_context()
-
-
-_NO_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-"""For plain HTTP. It trusts no certificate, and keeps httpx from loading any."""

@@ -135,7 +135,9 @@ def test_only_the_web_package_reads_a_retry_after_and_carries_http() -> None:
         return {module for module in found if not module.startswith("keeper.devnet")}
 
     assert modules_with(r"(?i)[\"']retry-after[\"']") == {"keeper.web.pause"}
-    libraries = r"(?m)^ *(import|from) (httpx|requests|urllib3|urllib.request|http.client)\b"
+    libraries = (
+        r"(?m)^ *(import|from) (httpx|httpcore|requests|urllib3|urllib.request|http.client)\b"
+    )
     assert modules_with(libraries) == {"keeper.web.transport"}
     assert modules_with(r"\bHttpRequest\(") == {"keeper.web.remote"}
 
