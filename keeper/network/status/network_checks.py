@@ -25,8 +25,15 @@ from keeper.snapshot.rotation import rotation_of
 
 MISSED_BIDS_THRESHOLD = 5
 """Alert threshold for uncertified commitments among the last ten. A busy machine misses a few."""
+MAX_LATENCY_S = 2.0
+"""A liquidation waits for about 14 requests in a row. Slower ones delay it by half a minute."""
 COINS_CHECK_S = 60.0
 """The interval between checks of a Bitcoin vault, each of which reads all its coins."""
+
+
+def _latency_problem(chain: EvmChain) -> str:
+    latency_s = chain.endpoints.quorum_latency_s
+    return f"its endpoints take {latency_s:.1f} s to answer" if latency_s >= MAX_LATENCY_S else ""
 
 
 class NetworkConditions:
@@ -73,10 +80,14 @@ class NetworkConditions:
         for chain, watcher in self._parts.watchers.items():
             subject, name = str(chain), chain_name(chain)
             read = chain_condition(chain, self._status.last_error(chain))
-            if lag := watcher.behind:
-                yield bad("chain_behind", subject, f"{name}: {lag}", faster)
-            else:
-                yield (ok if read.state is State.OK else unknown)("chain_behind", subject)
+            lags = {"chain_behind": watcher.behind, "slow_endpoints": ""}
+            if read.state is State.OK and isinstance(watcher.chain, EvmChain):
+                lags["slow_endpoints"] = _latency_problem(watcher.chain)
+            for kind, lag in lags.items():
+                if lag:
+                    yield bad(kind, subject, f"{name}: {lag}", faster)
+                else:
+                    yield (ok if read.state is State.OK else unknown)(kind, subject)
             yield read
             yield unmined_condition(chain, stalls, read)
             if watcher.waiting:

@@ -344,6 +344,11 @@ _NETWORK = {
         "Use faster endpoints or a larger plan.",
         raise_after_s=0.0,
     ),
+    "slow_endpoints": AlertKind(
+        SOON, FAILS, "chain_behind", "RPC endpoints are slow.", "The endpoints are fast again",
+        "A chain's endpoints take 2 s or more to answer, so this keeper's liquidations are late.",
+        "Use faster endpoints or a larger plan.",
+    ),
     "uncertified": AlertKind(
         SOON, NOTE, "uncertified", "Your bids come too late.", "Bids are certified again",
         "This keeper's bid commitments reach consensus after their round.",

@@ -26,6 +26,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "clock-ahead@*@*@5+60",
         "clock-behind@*@*@5+60",
         "no-gas-urgent@*@*@0+0",
+        "slow@venue@*@15+60",
     ),
     "full-block": ("empty-list@venue@eth_getBlockReceipts@20+60",),
     "network-verify": (
