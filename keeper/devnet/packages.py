@@ -7,10 +7,10 @@ Some of these packages are licensed for tests and local networks only, so they a
 cache and never shipped. Compiled results are cached by the digest of their input.
 """
 
+import fcntl
 import hashlib
 import importlib.util
 import json
-import os
 import posixpath
 import re
 import shutil
@@ -150,9 +150,12 @@ def compiled(
     )
     if not cache_file.exists():
         cache_file.parent.mkdir(parents=True, exist_ok=True)
-        part = cache_file.with_suffix(f".{os.getpid()}")
-        part.write_text(json.dumps(_compile(package(solc, cache), text, roots)))
-        part.replace(cache_file)
+        with cache_file.with_suffix(".lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)  # processes that start together compile only once
+            if not cache_file.exists():
+                part = cache_file.with_suffix(".part")
+                part.write_text(json.dumps(_compile(package(solc, cache), text, roots)))
+                part.replace(cache_file)
     artifacts: dict[str, dict[str, Any]] = json.loads(cache_file.read_text())
     return artifacts
 

@@ -29,6 +29,8 @@ TICK_SPACINGS = {100: 1, 500: 10, 3_000: 60, 10_000: 200}
 """By fee in ppm. The factory's owner enables the first tier, as on live chains."""
 NO_DEADLINE = 2**40
 """A deadline, in unix seconds, that never passes."""
+_SWAPPED = 10**30
+"""More than any move of a pool's price needs."""
 _CREATE_POOL = "createAndInitializePoolIfNecessary(address,address,uint24,uint160)"
 _MINT = "mint((address,address,uint24,int24,int24,uint256,uint256,uint256,uint256,address,uint256))"
 
@@ -93,15 +95,18 @@ class Uniswap:
         if current == target:
             return
         token_in, token_out = (sold, bought) if (target < current) == is_token0 else (bought, sold)
-        await token_in.tx("mint", self.harness.deployer, 10**30)
-        await token_in.tx("approve", self.router.address, MAX_UINT)
+        trader = self.harness.deployer
+        if await token_in.call("balanceOf", trader) < _SWAPPED:  # a transaction takes a block
+            await token_in.tx("mint", trader, 2 * _SWAPPED)
+        if await token_in.call("allowance", trader, self.router.address) < _SWAPPED:
+            await token_in.tx("approve", self.router.address, MAX_UINT)
         order = (
             token_in.address,
             token_out.address,
             fee,
-            self.harness.deployer,
+            trader,
             NO_DEADLINE,
-            10**30,
+            _SWAPPED,
             0,
             target,  # the price limit, at which the oversized swap stops
         )

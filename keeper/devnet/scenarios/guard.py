@@ -45,6 +45,7 @@ from keeper.devnet.scenarios.lending_chains import (
     command,
     create_keeper,
     linked_stages,
+    liquidated_pair,
     wait_until_ready,
 )
 from keeper.guard.unwind.order import helper_of
@@ -55,7 +56,8 @@ from keeper.venues.aave_v3.calls import LIQUIDATION_CALL
 
 STEPS = (1900, 1800, 1700, 1600, 1500, 1400, 1300, 1200, 1130, 1070, 1020, 970, 930, 900, 875, 850)
 """Ether prices in dollars. The full fall costs more than the guard's funds can cover."""
-PAUSE_S = 3.0
+ANSWER_S, POLL_S = 15.0, 0.25
+"""The longest wait for the keeper's answer to a price, and the pause between two looks."""
 FUNDS = 5_000
 """Dollars available to the guard, enough for two rescues."""
 GAS_FUNDS_WEI = 100 * ETHER
@@ -238,18 +240,33 @@ async def _play(
         lowest_health = min(lowest_health, health)
         await announce_events()  # a rescue may have raised that health factor
         announce(f"ether at ${dollars:,}: the guarded health factor is {health / ETHER:.3f}")
-        # A replay's pause includes the time that the prices took.
-        await trio.sleep_until(
-            end if script.is_replay else trio.current_time() + scaled_timeout(PAUSE_S)
-        )
-        if dollars == min(script.steps):  # the last rescue and the liquidations need some blocks
-            await trio.sleep(scaled_timeout(2 * PAUSE_S))
+        if script.is_replay:  # its pause includes the time that the prices took
+            await trio.sleep_until(end)
+        if not script.is_replay or dollars == min(script.steps):
+            with trio.move_on_after(scaled_timeout(ANSWER_S)):  # the report shows what is missing
+                while not await _has_answered(loan_stage, keeper):  # noqa: ASYNC110  a poll
+                    await trio.sleep(POLL_S)
         await announce_events()
     status = await keeper.status() or {}
     # "desks" has one row for each venue on which the keeper liquidates.
     predicted = sum(row.get("predicted_uusd", 0) for row in status.get("desks", ()))
     announce("reading the chains")
     return await _report(stages, keys, predicted, script, lowest_health)
+
+
+async def _has_answered(stage: GuardStage, keeper: KeeperProcess) -> bool:
+    """Return whether the guard has read its account and ended its rescues.
+
+    The twin must not wait for its first liquidation either.
+    """
+    health, twin = [await stage.aave.health(stage.harness.accounts[at]) for at in (GUARDED, TWIN)]
+    if twin < ETHER and not (await liquidated_pair(stage))[1]:
+        return False
+    return any(
+        abs(float(row["health"] or 0) - health / ETHER) < 0.002
+        and not (row["open"] or row["protection"] == "rescuing")
+        for row in (await keeper.status() or {}).get("guards", ())
+    )
 
 
 async def _withdraw(
