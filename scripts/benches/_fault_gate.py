@@ -1,18 +1,21 @@
-"""Run the gate of the fault harness: each story in its own process, a few at a time.
+"""Run the stories of the fault harness: each in a copy of this process, a few at a time.
 
-The seed orders the stories. A story's process reports its groups of cases, and runs those that no
-earlier story has. The selection therefore depends only on the seed and the code.
+In the gate, the seed orders the stories. A story reports its groups of cases, and runs those that
+no earlier story has. The selection therefore depends only on the seed and the code.
 """
 
-import json
+import gc
 import os
 import random
 import subprocess
 import sys
 import time
-from collections.abc import Collection, Sequence
-
-import trio
+from collections import deque
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from functools import partial
+from multiprocessing.connection import Connection, Pipe, wait
+from multiprocessing.context import ForkProcess
 
 from scripts.benches._figure import at_most, figure
 
@@ -23,76 +26,61 @@ LIVES = 6
 """The lives of a borrower, and of a hedger, in which an owner changes and moves positions."""
 PROCESSES = (os.cpu_count() or 1) + 1
 """One more than there are cores, because a story waits for blocks while it is built."""
-_GROUPS = b'{"groups": '
+
+Claim = Callable[[Collection[str]], list[str]]
+"""Takes a story's groups, and returns those that no earlier story has."""
+Job = Callable[[Claim], bool]
+"""Runs in a process of its own, and returns whether it has passed."""
 
 
-def own_groups(names: Collection[str]) -> list[str]:
-    """In a story's process, return those of its groups that no earlier story has."""
-    sys.stdout.write(json.dumps({"groups": sorted(names)}) + "\n")
-    sys.stdout.flush()
-    granted: list[str] = json.loads(sys.stdin.readline())
-    return granted
+def run_gate(seed: int, stories: Mapping[str, Job], *, with_lives: bool) -> bool:
+    """Print the figures, and return whether every story passed in time."""
+    began, order = time.monotonic(), random.Random(seed).sample(sorted(stories), len(stories))
+    jobs = {name: stories[name] for name in sorted(order, key=COSTLY.__contains__)}
+    for bench in ("lives", "hedge_orders") if with_lives else ():
+        jobs[bench] = partial(_run_lives, bench, seed * LIVES)
+    failed, groups = run_jobs(jobs)
+    figure("faults_gate_seed", seed, "")
+    figure("faults_gate_groups", len(groups), "cases")
+    passed = at_most("faults_gate_failed_stories", len(failed), "", 0)
+    minutes = (time.monotonic() - began) / 60
+    return at_most("faults_gate_time", minutes, "minutes", GOAL_MINUTES) and passed
 
 
-class Gate:
-    """One run. `options` are passed on to each story's process."""
+def run_jobs(jobs: Mapping[str, Job]) -> tuple[list[str], set[str]]:
+    """Start jobs in their order. Return the names of the failed ones, and all claimed groups."""
+    waiting, unanswered = deque(jobs), deque[Connection]()
+    running, failed, taken = dict[int, ForkProcess](), list[str](), set[str]()
+    gc.freeze()
+    while waiting or running:
+        while waiting and len(running) < PROCESSES:
+            name, (here, there) = waiting.popleft(), Pipe()
+            process = ForkProcess(target=_run_job, name=name, args=(jobs[name], there))
+            process.start()
+            there.close()
+            running[process.sentinel] = process
+            unanswered.append(here)
+        for ready in wait([*running, *list(unanswered)[:1]]):
+            if isinstance(ready, int):
+                (process := running.pop(ready)).join()
+                failed += [process.name] if process.exitcode else []
+                continue
+            with unanswered.popleft() as pipe, suppress(EOFError, BrokenPipeError):
+                taken.update(new := sorted(pipe.recv() - taken))
+                pipe.send(new)
+    if failed:
+        sys.stderr.write(f"failed stories: {', '.join(failed)}\n")
+    return failed, taken
 
-    def __init__(self, seed: int, options: Sequence[str]) -> None:
-        self._seed, self._options = seed, options
-        self._taken, self._failed = set[str](), list[str]()
 
-    async def run(self, stories: Sequence[str], *, with_lives: bool) -> bool:
-        """Print the figures, and return whether every story passed in time."""
-        began, slots = time.monotonic(), trio.Semaphore(PROCESSES)
-        order = random.Random(self._seed).sample(sorted(stories), len(stories))
-        turn = trio.Event()
-        turn.set()
-        async with trio.open_nursery() as nursery:
-            for story in sorted(order, key=COSTLY.__contains__):
-                await slots.acquire()
-                nursery.start_soon(self._run_story, story, turn, turn := trio.Event(), slots)
-            first = self._seed * LIVES
-            for bench in ("lives", "hedge_orders") if with_lives else ():
-                await slots.acquire()
-                nursery.start_soon(self._run_lives, bench, f"{first}:{first + LIVES}", slots)
-        figure("faults_gate_seed", self._seed, "")
-        figure("faults_gate_groups", len(self._taken), "cases")
-        if self._failed:
-            sys.stderr.write(f"failed stories: {', '.join(self._failed)}\n")
-        passed = at_most("faults_gate_failed_stories", len(self._failed), "", 0)
-        minutes = (time.monotonic() - began) / 60
-        return at_most("faults_gate_time", minutes, "minutes", GOAL_MINUTES) and passed
+def _run_job(job: Job, parent: Connection) -> None:
+    def claim(groups: Collection[str]) -> list[str]:
+        parent.send(set(groups))
+        return list(parent.recv())
 
-    async def _run_lives(self, bench: str, seeds: str, slots: trio.Semaphore) -> None:
-        command = [sys.executable, "-m", f"scripts.benches.{bench}", f"--seeds={seeds}"]
-        if (await trio.run_process(command, check=False)).returncode:
-            self._failed.append(bench)
-        slots.release()
+    sys.exit(int(not job(claim)))
 
-    async def _run_story(
-        self, story: str, turn: trio.Event, next_turn: trio.Event, slots: trio.Semaphore
-    ) -> None:
-        command = [sys.executable, "-m", "scripts.benches.faults", *self._options]
-        process = await trio.lowlevel.open_process(
-            [*command, f"--in-gate={story}"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
-        )
-        assert process.stdin is not None
-        assert process.stdout is not None
-        unread = b""
-        async for data in process.stdout:
-            *lines, unread = (unread + data).split(b"\n")
-            for line in lines:
-                if not line.startswith(_GROUPS):
-                    sys.stdout.write(line.decode() + "\n")
-                    sys.stdout.flush()
-                    continue
-                await turn.wait()
-                new = sorted(set(json.loads(line)["groups"]) - self._taken)
-                self._taken.update(new)
-                next_turn.set()
-                await process.stdin.send_all(json.dumps(new).encode() + b"\n")
-        if await process.wait():
-            self._failed.append(story)
-        await turn.wait()
-        next_turn.set()
-        slots.release()
+
+def _run_lives(bench: str, first: int, _: Claim) -> bool:
+    module, seeds = f"scripts.benches.{bench}", f"--seeds={first}:{first + LIVES}"
+    return not subprocess.run([sys.executable, "-m", module, seeds], check=False).returncode

@@ -25,17 +25,18 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from fnmatch import fnmatch
+from functools import partial
 from pathlib import Path
 
 import trio
 
-from scripts.benches._fault_gate import Gate, own_groups
+from scripts.benches._fault_gate import Claim, run_gate, run_jobs
 from scripts.benches._figure import at_most, figure
 from tests.support.faults import cases, gate
 from tests.support.faults.catalog import Fault
 from tests.support.faults.checker import FALSE_GREEN_S, RECOVERY_S, Outcome
 from tests.support.faults.pinned import PINNED
-from tests.support.faults.runner import Case, Runner, built
+from tests.support.faults.runner import Case, Runner, built, import_shared_modules
 from tests.support.faults.stories import STORIES
 from tests.support.faults.story import Story
 
@@ -54,7 +55,6 @@ def parse() -> argparse.Namespace:
     add("--story", action="append", choices=STORIES, help="repeatable; all by default")
     add("--only", choices=("sweep", "storms", "pinned"), help="run these instead of the gate")
     add("--seed", type=int, default=0, help="chooses each of the gate's cases, and its storms")
-    add("--in-gate", metavar="STORY", help=argparse.SUPPRESS)
     add("--fault", action="append", help="run only the faults that match, such as 'lag@*+60'")
     add("--first", type=int, help="run only so many cases of a story, which are a fair sample")
     add("--seeds", help=f"FIRST:END of the storms; with --only, the stories share 0:{STORMS}")
@@ -108,12 +108,13 @@ class Session:
             )
         report(name, faults, outcome, f" --prices-of {key.split()[-1]}" if prices else "")
 
-    async def measure(self, name: str, seeds: Sequence[int]) -> list[bool]:
-        """Print the figures of one story."""
+    async def measure(self, name: str, story: Story, claim: Claim) -> bool:
+        """Print the figures of one story, and return whether all meet their goals."""
         options, label = self.options, "faults_" + name.replace("-", "_")
-        async with built(story_of(name)) as runner:
+        async with built(story) as runner:
             self._stop_at = time.monotonic() + 60 * options.minutes
-            calm = report(name, (), runner.run_calm())
+            calm = report(name, (), runner.run_calm(notes_sites=not options.only))
+            chosen = [] if options.only else self._gate_cases(name, runner, claim)
             goals = [at_most(f"{label}_calm_violations", len(calm.violations), "", 0)]
             if not (options.only or options.first or options.retry) and (
                 billed := runner.story.daily_calls
@@ -123,25 +124,32 @@ class Session:
             if options.only in (None, "pinned") and name in PINNED:
                 goals += self._measure_pinned(name, runner, f"{label}_pinned")
             if options.only in (None, "sweep"):
-                faults = self._gate_cases(name, runner) if options.in_gate else cases.sweep(runner)
+                faults = cases.sweep(runner) if options.only else chosen
                 figure(f"{label}_sweep_size", len(faults), "cases")
                 patterns = options.fault or ["*"]
                 faults = [f for f in faults if any(fnmatch(str(f), each) for each in patterns)]
                 selected = {f"{name} {fault}": Case([fault]) for fault in faults[: options.first]}
                 outcomes = self.outcomes(name, runner, selected)
                 goals += figures(f"{label}_sweep", outcomes)
-            if options.retry:
-                stored = (key.split() for key in self.known if key.startswith(f"{name} storm "))
-                seeds = [int(words[-1]) for words in stored]
             if options.only in (None, "storms"):
                 figure(f"{label}_real_crash_days", len(self.days), "")
                 selected = {
                     f"{name} storm {seed}": Case(*cases.storm(runner, seed, self.days))
-                    for seed in seeds
+                    for seed in self._storm_seeds(name)
                 }
                 outcomes = self.outcomes(name, runner, selected)
                 goals += figures(f"{label}_storms", outcomes)
-        return goals
+        return all(goals)
+
+    def _storm_seeds(self, name: str) -> Sequence[int]:
+        options = self.options
+        if options.retry:
+            return [int(key.split()[-1]) for key in self.known if key.startswith(f"{name} storm ")]
+        if options.seeds:
+            return range(*map(int, options.seeds.split(":")))
+        seeds = range(list(STORIES).index(name), STORMS, len(STORIES))
+        first = options.seed * GATE_STORMS % len(seeds)
+        return seeds if options.only else seeds[first : first + GATE_STORMS]
 
     def _measure_pinned(self, name: str, runner: Runner, label: str) -> list[bool]:
         """Run a story's pinned cases. One whose request no longer occurs fails."""
@@ -157,12 +165,12 @@ class Session:
         sys.stderr.writelines(outdated)
         return [*figures(label, outcomes), not outdated]
 
-    def _gate_cases(self, name: str, runner: Runner) -> list[Fault]:
+    def _gate_cases(self, name: str, runner: Runner, claim: Claim) -> list[Fault]:
         """Return one case of each group that no earlier story has, in a random order."""
         groups, seed = gate.groups(runner, name), self.options.seed
         chosen = [
             random.Random(f"{seed} {group}").choice(sorted(groups[group], key=str))
-            for group in own_groups(groups)
+            for group in claim(groups)
         ]
         return random.Random(f"{seed} {name}").sample(chosen, len(chosen))
 
@@ -218,24 +226,18 @@ def figures(label: str, outcomes: Sequence[Outcome | None]) -> list[bool]:
     ]
 
 
-async def main() -> bool:
+def main() -> bool:
     """Return whether all goals are met."""
-    session = Session(parse())
-    options, goals = session.options, []
-    names = [options.in_gate] if options.in_gate else options.story or list(STORIES)
+    session = Session(options := parse())
+    names = options.story or list(PINNED if options.only == "pinned" else STORIES)
     if options.replay is not None:
-        return await session.replay(names[0])
-    if not (options.only or options.in_gate):
-        return await Gate(options.seed, sys.argv[1:]).run(names, with_lives=not options.story)
-    for name in (name for name in names if options.only != "pinned" or name in PINNED):
-        seeds = range(list(STORIES).index(name), STORMS, len(STORIES))
-        if options.in_gate:
-            seeds = seeds[options.seed * GATE_STORMS % len(seeds) :][:GATE_STORMS]
-        if options.seeds:
-            seeds = range(*map(int, options.seeds.split(":")))
-        goals += await session.measure(name, seeds)
-    return all(goals)
+        return trio.run(session.replay, names[0])
+    jobs = {name: partial(trio.run, session.measure, name, story_of(name)) for name in names}
+    import_shared_modules()
+    if options.only:
+        return not run_jobs(jobs)[0]
+    return run_gate(options.seed, jobs, with_lives=not options.story)
 
 
 if __name__ == "__main__":
-    sys.exit(int(not trio.run(main)))
+    sys.exit(int(not main()))

@@ -35,6 +35,7 @@ def sweep(runner: Runner) -> list[Fault]:
         for kind in dict.fromkeys(sent.kinds):
             occurrences[sent.service, kind].append(index)
     events = [*catalog.EVENTS, *runner.story.events()]
+    events = [name for name in events if runner.world.chains or name not in catalog.FEE_EVENTS]
     faults = [Fault(name, ANY, ANY, incident_at - 1) for name in events]
     batches, moments = set[tuple[int, ...]](), set[int]()
     for (name, kind), indexes in occurrences.items():

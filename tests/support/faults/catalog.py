@@ -211,10 +211,14 @@ ENDPOINT_EVENTS: dict[str, Event] = {
     "sequencer-outage": _outage,
 }
 """These happen to the endpoint of the request, or to its chain."""
-EVENTS: dict[str, Event] = {
+FEE_EVENTS: dict[str, Event] = {
     "crash-fees": _crash_fees,
     "fee-spike": partial(_fee_spike, 5),
     "fee-spike-extreme": partial(_fee_spike, 40),
+}
+"""These change nothing in a world without chains."""
+EVENTS: dict[str, Event] = {
+    **FEE_EVENTS,
     "kill-before": partial(_kill, 0),
     "kill-after": partial(_kill, LATENCY_S * 3 / 4),  # the request is executed by then
     "clock-ahead": partial(_clock_jump, 8 * 3600),

@@ -20,6 +20,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
+from importlib import import_module
 from itertools import accumulate
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
@@ -28,7 +29,6 @@ import structlog
 import trio
 
 from keeper.node.monitoring.notifier import receivers_of
-from keeper.web.client import request
 from tests.support.faults import clock
 from tests.support.faults.catalog import LAG_S, Event, Fault
 from tests.support.faults.chain import ANSWERS, unpruned_anvils
@@ -44,6 +44,7 @@ _MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None
 _Trace = tuple[list[Sent], frozenset[int]]
 """A run's requests, and the seconds at which its incident was not handled."""
 _NO_TRACE: _Trace = [], frozenset()
+_IMPORTED_LATE = "httpcore", "keeper.chain.trio_web3", "keeper.cli.guard.app"
 
 
 class Case(NamedTuple):
@@ -77,7 +78,7 @@ class Runner:
         if self.story.warm_up_s:
             warm_up(world, self.story.warm_up_s, self.story.warm_up, self.story.background)
         self._start = 60 * math.ceil((clock.now() + LAG_S) / 60)
-        receivers_of(["json://127.0.0.1"])  # imports Apprise's plug-ins before the fork
+        import_shared_modules()
         clock.go_virtual(self._start)
         for chain in world.chains:
             chain.advance()
@@ -92,10 +93,10 @@ class Runner:
         """Return the story's lasting faults, which begin just before its incident."""
         return events_of(self.story.lasting_faults(self.world), self.story.incident_at_s - 2)
 
-    def run_calm(self) -> Outcome:
+    def run_calm(self, *, notes_sites: bool = False) -> Outcome:
         """Run the story without faults, and record its requests."""
         length_s = self.story.calm_run_s
-        self.world.notes_sites = True
+        self.world.notes_sites = notes_sites
         outcome, (self.calm_requests, _) = self._from_the_start(Case(), length_s)
         self.world.notes_sites = False
         self.calm_over_s = outcome.over_s
@@ -334,6 +335,13 @@ def _configure_logs(world: World | None) -> None:
     )
 
 
+def import_shared_modules() -> None:
+    """Import what the product imports on first use, so that no copy of this process has to."""
+    receivers_of(["json://127.0.0.1"])  # Apprise's plug-ins
+    for module in _IMPORTED_LATE:
+        import_module(module)
+
+
 def new_world(stack: AsyncExitStack) -> World:
     """Return an empty world in a temporary folder, in memory where the system offers that."""
     _configure_logs(None)
@@ -351,7 +359,7 @@ async def built(story: Story, *, virtual: bool = True) -> AsyncIterator[Runner]:
     async with AsyncExitStack() as stack:
         world = new_world(stack)
         await story.build(world, stack)
-        await request("GET", world.add_owner())  # the first request imports most of httpx
+        world.add_owner()
         runner = Runner(story, world)
         await runner.prepare(virtual=virtual)
         yield runner

@@ -107,14 +107,13 @@ class World:
 
     # For the runner
 
-    def add_owner(self) -> str:
-        """Set up the home's notifications and heartbeat, and return the heartbeat's URL."""
+    def add_owner(self) -> None:
+        """Set up the home's notifications and heartbeat."""
         owner = Service("owner", lambda _: json_reply({}), answers_matter=False)
         owner.on_attempt = self._hear
         url = self.add_service(owner)
         receiver = url.replace("http", "json")
         self.machine.configure(f'[notify]\nurls = ["{receiver}/message"]\nheartbeat = "{url}/beat"')
-        return f"{url}/beat"
 
     def begin(
         self, nursery: trio.Nursery | None, faults: Sequence[Fault], events: Mapping[str, Event]

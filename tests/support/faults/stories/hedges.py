@@ -195,6 +195,7 @@ class HyperliquidPair(Story):
         rights = set(self.long.rights)
 
         async def permit(text: str, command: str) -> bool:
+            self.follow_advice(text, command)
             if is_advised := "API key" in text and self.long.kind in text.lower():
                 self.long.rights |= rights
             return is_advised
@@ -221,6 +222,9 @@ class HyperliquidPair(Story):
             "key-deleted": LastingFault(delete, create),
             "agent-revoked": LastingFault(self.short.agents.clear, approve),
         }
+
+    def follow_advice(self, text: str, command: str) -> None:
+        """Follow a step of the dashboard that concerns no key."""
 
     async def _new_listing(self, world: World, fault: Fault) -> None:
         self.long.listings["NEW"] = CoinListing(Decimal(1), Decimal("0.0001"), Decimal(1))
@@ -345,3 +349,8 @@ class ProfitGroup(HyperliquidPair):
         await super().guard_legs(world)
         operator = keys.load_from_config(config.load(world.machine.home)).operator
         self.short.deposit("0x" + role_address(operator, SenderRole.SETTLEMENT).hex(), 300)
+
+    def follow_advice(self, text: str, command: str) -> None:
+        """Fund the keeper on Hyperliquid, whose reserve the incident has used up."""
+        if text == "Send USDC to":
+            self.short.deposit(command.lower(), self.short_margin)

@@ -54,11 +54,9 @@ def test_the_gate_strikes_a_call_site_that_two_stories_share_only_once():
     assert figures["local_rescue_sweep_faults_struck"] == 1
 
 
-@pytest.mark.parametrize("story", PINNED)
-def test_a_story_survives_its_pinned_cases(story):
-    rows = harness(f"--story={story}", "--only=pinned")
-    (count,) = (row["value"] for row in rows if row["name"].endswith("_pinned_run"))
-    assert count == len(PINNED[story])
+def test_every_pinned_case_passes():
+    counts = (row["value"] for row in harness("--only=pinned") if "_pinned_run" in row["name"])
+    assert sum(counts) == sum(map(len, PINNED.values()))
 
 
 @pytest.mark.long
