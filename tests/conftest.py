@@ -5,7 +5,9 @@ Hypothesis draws the same examples on every machine. A failed test is never trie
 
 import gc
 import os
+import re
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 
 import hypothesis
@@ -25,7 +27,13 @@ hypothesis.settings.load_profile("same")
 # takes 40 s in each worker, and makes a test's examples depend on which other tests were collected.
 providers.is_local_module_file = lambda path: False
 
-DEVNETS = ("test_devnet_", "test_founding", "test_routing_tutorial", "test_trader_tutorials")
+SCOPES = {
+    "devnets": r"test_(devnet_(?!crowd|markets|re)|founding|routing_tutorial|trader_tutorials)",
+    "faults": r"test_faults\.py",
+    "hostile peers": r"/hostile/",
+}
+"""The files of a row share a worker: devnets load the machine, and hostile peers share a test bed.
+These rows take longest, so they begin first."""
 
 _GOLDEN = Path(__file__).parent / "vectors" / "golden"
 
@@ -39,17 +47,26 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
-class _OneDevnetAtATime(LoadFileScheduling):
-    """Gives each file to one worker, and all files that start a devnet to the same worker."""
+class _ByScope(LoadFileScheduling):
+    """Gives each file, or each row of `SCOPES`, to one worker."""
 
     def _split_scope(self, nodeid: str) -> str:
-        file = super()._split_scope(nodeid)
-        return "devnet" if Path(file).name.startswith(DEVNETS) else file
+        return _scope_of(super()._split_scope(nodeid))
+
+    def _assign_work_unit(self, node) -> None:
+        for scope in sorted(SCOPES.keys() & self.workqueue.keys()):
+            self.workqueue.move_to_end(scope, last=False)
+        super()._assign_work_unit(node)
+
+
+@cache
+def _scope_of(file: str) -> str:
+    return next((name for name, files in SCOPES.items() if re.search(files, file)), file)
 
 
 def pytest_xdist_make_scheduler(config, log):
     """Extend `--dist loadfile`. The mark `xdist_group` has no effect with pytest 9.2."""
-    return _OneDevnetAtATime(config, log) if config.getvalue("dist") == "loadfile" else None
+    return _ByScope(config, log) if config.getvalue("dist") == "loadfile" else None
 
 
 def pytest_collection_finish() -> None:

@@ -165,8 +165,9 @@ class Honest:
             await nursery.start(self.network.run)
             nursery.start_soon(self.listen)
             with fail_after(60):
-                while not all(map(self.network.is_linked, self.trips)):  # noqa: ASYNC110
-                    await trio.sleep(0.02)
+                while not all(self.trips.values()):  # only an echo shows that both ends are linked
+                    with trio.move_on_after(1):
+                        await self.measure(PACE_S)
             write_line({"ready": True})
             async for line in lines():
                 write_line(await self.measure(line["measure"]))
