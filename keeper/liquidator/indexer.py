@@ -303,9 +303,11 @@ class BorrowerIndexer:
         invalid, totals = await gather(reads)
         self._borrowers.discard(invalid)
         self._audits.finish()
-        if debts := venue.total_debts(totals):
+        is_read = not (self.backlog or was_reading)
+        # The debt of an unread position would count as that of an unknown borrower.
+        if (debts := venue.total_debts(totals)) and (is_read or not self.is_settled):
             self.coverage.measure(debts, all_markets=venue.knows_all_markets)
-        if self.history_done and not self.backlog and not was_reading:
+        if self.history_done and is_read:
             self.is_settled, self._must_audit = True, False
         if not self.backlog and book.changed_at <= head.ref.number:
             self.coverage.check_events(debts, head.ref.number, trio.current_time())

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -15,8 +16,9 @@ from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.liquidator.borrowers import BorrowerSet
 from keeper.liquidator.coverage import Coverage
-from keeper.liquidator.indexer import BorrowerIndexer
+from keeper.liquidator.indexer import POSITIONS_PER_BATCH, BorrowerIndexer
 from keeper.liquidator.position_store import PositionStore
+from keeper.venues.block_reader import BlockReader
 from keeper.venues.collateral_sales import Sales
 from keeper.venues.morpho_blue.calls import BORROW_TOPIC
 from keeper.venues.morpho_blue.contracts import MorphoContracts
@@ -83,9 +85,9 @@ async def test_scanned_ranges_survive_refusals_and_restarts(refuses: int) -> Non
     assert len(chain.asked) <= 65 * refuses // (refuses - 1) + 1, "no range is read twice"
 
 
-async def test_a_morpho_scan_without_any_borrower_is_doubted_and_repeated(autojump_clock) -> None:
-    chain, store, logs, market = stubs.StubChain(), Store(":memory:"), [], b"m" * 32
-    stubs.StubMorpho(chain).add_market(market)
+async def morpho_indexer(chain, logs):
+    """Return an indexer that has scanned a chain whose every range of blocks has these logs."""
+    store = Store(":memory:")
 
     async def head(level=None):
         return chain.header
@@ -100,8 +102,36 @@ async def test_a_morpho_scan_without_any_borrower_is_doubted_and_repeated(autoju
     indexer.on_head(chain.header)
     for step in (indexer.start, indexer.scan_history, indexer.rescan):
         await step()
+    return indexer, borrowers, venue
+
+
+async def test_a_morpho_scan_without_any_borrower_is_doubted_and_repeated(autojump_clock) -> None:
+    chain, logs, market = stubs.StubChain(), [], b"m" * 32
+    stubs.StubMorpho(chain).add_market(market)
+    indexer, borrowers, _ = await morpho_indexer(chain, logs)
     assert indexer.found_nothing
     logs.append(stubs.event(stubs.BLUE, (BORROW_TOPIC, market, stubs.ALICE, stubs.ALICE)))
     await trio.sleep(5)
     await indexer.rescan()
     assert (list(borrowers), indexer.found_nothing) == ([market + stubs.ALICE], False)
+
+
+async def test_borrowers_that_wait_to_be_read_do_not_count_as_unknown(autojump_clock):
+    chain, logs, market = stubs.StubChain(), [], b"m" * 32
+    (morpho := stubs.StubMorpho(chain)).add_market(market)
+
+    async def next_block(*borrowers):
+        morpho.positions[market] |= dict.fromkeys(borrowers, (10**18, 1_000 * 10**6))
+        logs[:] = [stubs.event(stubs.BLUE, (BORROW_TOPIC, market, one, one)) for one in borrowers]
+        parent = chain.header.ref.hash
+        indexer.on_head(replace(chain.mine(), parent=parent))
+        await indexer.follow()
+
+    indexer, _, venue = await morpho_indexer(chain, logs)
+    await next_block(stubs.ALICE)
+    await venue.read_values(BlockReader(chain, chain.header))
+    await next_block()
+    await next_block(*((1 + at).to_bytes(20) for at in range(POSITIONS_PER_BATCH + 1)))
+    await next_block()
+    assert indexer.backlog
+    assert indexer.coverage.is_complete
