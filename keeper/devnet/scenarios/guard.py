@@ -35,6 +35,7 @@ from keeper.devnet.scenarios.guard_events import UNWOUND_TOPIC, GuardEvents, log
 from keeper.devnet.scenarios.guard_replay import steps_of
 from keeper.devnet.scenarios.lending_chains import (
     DEBT,
+    E8,
     ETHER,
     GUARDED,
     START_PRICE_USD,
@@ -60,6 +61,8 @@ ANSWER_S, POLL_S = 15.0, 0.25
 """The longest wait for the keeper's answer to a price, and the pause between two looks."""
 FUNDS = 5_000
 """Dollars available to the guard, enough for two rescues."""
+FLOOR, UNWIND_BELOW = 1.25, 1.05
+"""The health factors below which the guard uses its funds, and an unwind order's default."""
 GAS_FUNDS_WEI = 100 * ETHER
 VENUES = "venues.toml"
 """The settings of the venues and the bridge, in the devnet's directory, for a user's own home."""
@@ -150,7 +153,7 @@ async def _keeper(
         await command(home, "guard", "deploy-helper", "--venue", "aave0")
     else:
         source = f"{funds_stage.anvil.chain}:USDC"
-        await command(home, *add, "--floor", "1.25", "--target", "1.6", "--from", source)
+        await command(home, *add, "--floor", str(FLOOR), "--target", "1.6", "--from", source)
         await _order(home, loan_stage)
     try:
         await keeper.start()
@@ -242,9 +245,11 @@ async def _play(
         announce(f"ether at ${dollars:,}: the guarded health factor is {health / ETHER:.3f}")
         if script.is_replay:  # its pause includes the time that the prices took
             await trio.sleep_until(end)
-        if not script.is_replay or dollars == min(script.steps):
+            if dollars == min(script.steps):  # the last rescue and the liquidations need blocks
+                await trio.sleep(scaled_timeout(3 * REPLAY_PAUSE_S))
+        else:
             with trio.move_on_after(scaled_timeout(ANSWER_S)):  # the report shows what is missing
-                while not await _has_answered(loan_stage, keeper):  # noqa: ASYNC110  a poll
+                while not await _has_answered(loan_stage, script):  # noqa: ASYNC110  a poll
                     await trio.sleep(POLL_S)
         await announce_events()
     status = await keeper.status() or {}
@@ -254,19 +259,14 @@ async def _play(
     return await _report(stages, keys, predicted, script, lowest_health)
 
 
-async def _has_answered(stage: GuardStage, keeper: KeeperProcess) -> bool:
-    """Return whether the guard has read its account and ended its rescues.
-
-    The twin must not wait for its first liquidation either.
-    """
-    health, twin = [await stage.aave.health(stage.harness.accounts[at]) for at in (GUARDED, TWIN)]
-    if twin < ETHER and not (await liquidated_pair(stage))[1]:
+async def _has_answered(stage: GuardStage, script: ScenarioInputs) -> bool:
+    """Return whether the chain shows all that the keeper has to do at the current price."""
+    guarded, twin = (stage.harness.accounts[at] for at in (GUARDED, TWIN))
+    if await stage.aave.health(twin) < ETHER and not (await liquidated_pair(stage))[1]:
         return False
-    return any(
-        abs(float(row["health"] or 0) - health / ETHER) < 0.002
-        and not (row["open"] or row["protection"] == "rescuing")
-        for row in (await keeper.status() or {}).get("guards", ())
-    )
+    _, debt_e8, *_, health = await stage.aave.pool.call("getUserAccountData", guarded)
+    has_funds = script.debt - debt_e8 / E8 < 0.99 * script.funds  # the bridge takes a fee
+    return bool(health / ETHER >= (FLOOR if has_funds else UNWIND_BELOW))
 
 
 async def _withdraw(
