@@ -18,6 +18,7 @@ from keeper.devnet.cluster import scaled_timeout
 from keeper.guard.setup import page_server
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, Stage
 from tests.support.browser_wallet import BrowserWallet, signer
+from tests.support.timeouts import fail_after
 
 
 def run_keeper(*arguments: object) -> str:
@@ -44,6 +45,11 @@ async def send_as(stage: Stage, sender: str, chain: int, transaction: Mapping[st
     """Send a wallet's transaction from an unlocked or impersonated account; return its hash."""
     request = {key: transaction[key] for key in ("to", "data", "value")} | {"from": sender}
     rpc = stage.harnesses[ChainId(chain)].anvil.rpc
+    # Anvil never mines a transaction whose predecessor is mined while it enters the pool.
+    nonces = [("eth_getTransactionCount", [sender, block]) for block in ("latest", "pending")]
+    with fail_after(30):
+        while len(set(await rpc.batch(nonces))) > 1:  # noqa: ASYNC110  it polls the chain
+            await trio.sleep(0.05)
     return str(await rpc.call("eth_sendTransaction", [request]))
 
 
