@@ -48,3 +48,18 @@ async def test_a_bad_response_is_a_fault_without_secrets(response, timeout_s, er
         with pytest.raises(RemoteFault, match=error) as caught:
             await request("GET", f"{url}/SECRETKEY", max_bytes=100, timeout_s=timeout_s)
     assert "SECRETKEY" not in str(caught.value)
+
+
+async def test_a_target_is_escaped_only_where_http_requires_it():
+    async with server(b"HTTP/1.1 204 -\r\n\r\n") as (url, received):
+        await request("POST", url, path="/ä b?ids=[1,2]&sign=a%2Bb+c=", headers={"host": "x"})
+    first, *headers = received[0].decode().lower().split("\r\n")
+    assert first == "post /%c3%a4%20b?ids=[1,2]&sign=a%2bb+c= http/1.1"
+    assert {"host: x", "content-length: 0"} <= set(headers)
+
+
+async def test_a_write_does_not_use_a_connection_that_the_server_has_ended():
+    closing = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
+    async with server(closing) as (url, received):
+        statuses = [(await request("POST", url)).status for _ in range(2)]
+    assert (statuses, len(received)) == ([200, 200], 2)
