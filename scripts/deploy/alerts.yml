@@ -544,6 +544,18 @@
      }
     },
     {
+     "alert": "KeeperSlowEndpoints",
+     "expr": "keeper_trouble{kind=\"slow_endpoints\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "RPC endpoints are slow.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Use faster endpoints or a larger plan. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperUncertified",
      "expr": "keeper_trouble{kind=\"uncertified\"} > 0",
      "for": "0s",
