@@ -52,7 +52,7 @@ async def open_portfolio_margin_legs(
 
 def stored_rows(world: World, query: str) -> list[Any]:
     """Return rows of the guard's database."""
-    (path,) = world.machine.home.rglob("guard.db")
+    path = world.machine.home / "guard.db"
     with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as database:
         return database.execute(query).fetchall()
 
