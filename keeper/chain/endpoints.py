@@ -532,6 +532,7 @@ class Endpoints:
         enough: int | None = None,
         *,
         skip_open: bool = True,
+        is_timed: bool = True,
     ) -> list[tuple[EndpointHealth, T]]:
         """Return the answers of all endpoints, or `enough` of them and any that follow soon.
 
@@ -539,6 +540,7 @@ class Endpoints:
             action: the request to make on an endpoint.
             enough: after this many answers, the other endpoints get only the hedging delay.
             skip_open: do not wait even that long for endpoints whose circuit is open.
+            is_timed: False if the action may need no request, and so shows no latency.
         """
         answers: list[tuple[EndpointHealth, T]] = []
         now = trio.current_time()
@@ -556,7 +558,7 @@ class Endpoints:
             pending.discard(id(endpoint))
             current = sum(not answered.lag_s for answered, _ in answers)
             if current >= (min(needed, self.quorum) if self.failover and enough else needed):
-                if enough == self.quorum and not has_enough.is_set():
+                if is_timed and enough == self.quorum and not has_enough.is_set():
                     self._quorum_latencies.append(trio.current_time() - now)
                 has_enough.set()
                 if not pending:
@@ -578,7 +580,7 @@ class Endpoints:
                 for endpoint in self.health:
                     requests.start_soon(ask, endpoint)
             outer.cancel_scope.cancel()
-        if enough == self.quorum and not has_enough.is_set():
+        if is_timed and enough == self.quorum and not has_enough.is_set():
             self._quorum_latencies.append(trio.current_time() - now)
         for endpoint in self.health:
             if id(endpoint) not in pending:

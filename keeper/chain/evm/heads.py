@@ -52,7 +52,8 @@ class QuorumHeads:
                 raise RemoteFault(rpc.name, Reason.MISSING_BLOCK, f"it knows no {tag} block")
             return self._headers.read(rpc, block)
 
-        answers = await self._endpoints.poll(newest, enough=self._endpoints.quorum)
+        is_timed = not (level is Level.FINAL and self._finals)
+        answers = await self._endpoints.poll(newest, self._endpoints.quorum, is_timed=is_timed)
         quorum = self._endpoints.quorum
         if len(answers) < quorum:
             who = f"{len(answers)} of {quorum} answer" if answers else "no endpoint answers"

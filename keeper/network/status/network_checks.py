@@ -11,6 +11,7 @@ from keeper.common.clock import CLOCK, Clock
 from keeper.common.condition import Condition, Remedy, State, bad, check, ok, unknown
 from keeper.common.formatting import chain_name
 from keeper.common.schedule import Schedule
+from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import BondStatus, bonds
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.manager import EpochManager
@@ -25,15 +26,11 @@ from keeper.snapshot.rotation import rotation_of
 
 MISSED_BIDS_THRESHOLD = 5
 """Alert threshold for uncertified commitments among the last ten. A busy machine misses a few."""
-MAX_LATENCY_S = 2.0
-"""A liquidation waits for about 14 requests in a row. Slower ones delay it by half a minute."""
+MAX_LATENCY_S, RECOVERED_LATENCY_S = 2.0, 1.5
+"""A liquidation waits for about 14 requests in a row, so the first latency delays it by half a
+minute. The alert then lasts until the latency is below the second."""
 COINS_CHECK_S = 60.0
 """The interval between checks of a Bitcoin vault, each of which reads all its coins."""
-
-
-def _latency_problem(chain: EvmChain) -> str:
-    latency_s = chain.endpoints.quorum_latency_s
-    return f"its endpoints take {latency_s:.1f} s to answer" if latency_s >= MAX_LATENCY_S else ""
 
 
 class NetworkConditions:
@@ -54,6 +51,7 @@ class NetworkConditions:
         clock: Clock = CLOCK,
     ) -> None:
         self._parts, self._epochs, self._status = parts, epochs, status
+        self._slow_chains: set[ChainId] = set()
         self._coin_checks = Schedule(clock=clock)
         self._coins = [unknown("coins_unmoved"), unknown("coins_stranded")]
 
@@ -82,7 +80,7 @@ class NetworkConditions:
             read = chain_condition(chain, self._status.last_error(chain))
             lags = {"chain_behind": watcher.behind, "slow_endpoints": ""}
             if read.state is State.OK and isinstance(watcher.chain, EvmChain):
-                lags["slow_endpoints"] = _latency_problem(watcher.chain)
+                lags["slow_endpoints"] = self._latency_problem(watcher.chain)
             for kind, lag in lags.items():
                 if lag:
                     yield bad(kind, subject, f"{name}: {lag}", faster)
@@ -94,6 +92,14 @@ class NetworkConditions:
                 yield bad("chain_waits", subject, f"{name}: {watcher.waiting}")
             for text in watcher.chain.log_warnings() if isinstance(watcher.chain, EvmChain) else ():
                 yield bad("logs_unconfirmed", subject, f"{name}: {text}")
+
+    def _latency_problem(self, chain: EvmChain) -> str:
+        latency_s = chain.endpoints.quorum_latency_s
+        if latency_s < (RECOVERED_LATENCY_S if chain.id in self._slow_chains else MAX_LATENCY_S):
+            self._slow_chains.discard(chain.id)
+            return ""
+        self._slow_chains.add(chain.id)
+        return f"its endpoints take {latency_s:.1f} s to answer"
 
     def _bond(self) -> Iterator[Condition]:
         network = self._parts.network

@@ -5,7 +5,10 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+import trio
 
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.port import Level
 from keeper.contracts.records.committee import committee_of
 from keeper.margin.breaker import DESCRIPTIONS, TripRule
 from keeper.network.epoch.waits import Wait
@@ -185,3 +188,25 @@ def test_a_tripped_breaker_is_a_note_with_its_cause(tmp_path: Path) -> None:
     health = page.monitor.health()
     assert health.ready
     assert dict(health.notes)["breaker"].endswith(DESCRIPTIONS[TripRule.ORACLE])
+
+
+async def test_slow_endpoints_are_reported_until_they_are_clearly_faster(tmp_path, autojump_clock):
+    page, word = DashboardFixture(tmp_path), "0x" + "11" * 32
+    block = dict.fromkeys(("hash", "parentHash", "stateRoot", "receiptsRoot"), word)
+    block |= dict.fromkeys(("number", "timestamp", "gasLimit", "gasUsed"), "0x1")
+
+    class Endpoint:
+        name, latency_s = "endpoint", 0.0
+
+        async def call(self, method, params=()):
+            return (await self.batch([method]))[0]
+
+        async def batch(self, requests):
+            await trio.sleep(self.latency_s)
+            return [block] * len(requests)
+
+    chain = page.parts.watchers[A].chain = EvmChain(A, [Endpoint()], trust_headers=True)
+    for Endpoint.latency_s, is_slow in ((1.8, False), (2.5, True), (1.8, True), (1.0, False)):
+        for level in (Level.UNSAFE, Level.FINAL) * 3:
+            await chain.head(level)
+        assert ("slow_endpoints" in kinds(page, 0)) is is_slow
