@@ -26,6 +26,7 @@ import trio
 from keeper.chain.concurrent import gather
 from keeper.chain.port import BlockRef, Header, Level, Log
 from keeper.chain.rate_limit import Priority, priority
+from keeper.common.formatting import count
 from keeper.common.schedule import Schedule
 from keeper.liquidator.borrowers import BorrowerSet
 from keeper.liquidator.coverage import Coverage, Rescan
@@ -40,6 +41,8 @@ MAX_CATCH_UP_BLOCKS = 20_000
 """After a longer downtime, reading the whole book again takes fewer calls than its events."""
 FIRST_QUERY_BLOCKS = 1_000
 """The width of a log query on a chain that does not report the width of its next one."""
+MAX_BACKLOG_S = 20.0
+"""A backlog after the scan that lasts longer is reported, because it can hide a liquidation."""
 POSITIONS_PER_BATCH = 500
 """Positions read at once: a few aggregated calls."""
 AUDITED_POSITIONS = 64
@@ -94,6 +97,8 @@ class BorrowerIndexer:
         self._stale: dict[bytes, None] = {}
         self._unread: dict[bytes, None] = {}
         self._reads_in_flight = 0
+        self._catch_ups = Schedule()
+        """Succeeds whenever events are followed without a backlog."""
         self._anchors: set[BlockRef] = set()
         self._children: dict[bytes, BlockRef] = {}
         self._audit_row = 0
@@ -104,6 +109,13 @@ class BorrowerIndexer:
     def backlog(self) -> int:
         """The number of positions that are waiting to be read."""
         return len(self._stale) + len(self._unread) + self._reads_in_flight
+
+    @property
+    def backlog_problem(self) -> str:
+        """Why the book is out of date, or an empty text."""
+        is_late = self.is_settled and self.backlog and self._catch_ups.age_s > MAX_BACKLOG_S
+        unread = count(self.backlog, "position")
+        return f"the endpoints are too slow, with {unread} left to read" if is_late else ""
 
     @property
     def found_nothing(self) -> bool:
@@ -261,6 +273,8 @@ class BorrowerIndexer:
     async def _follow(self, head: Header) -> None:
         venue, indexed = self._venue, self._indexed
         assert self._cursor is not None, "the indexer has started"
+        if not self.backlog:
+            self._catch_ups.finish()
         self._save()
         await self._check_anchors(head)
         self._anchors.add(head.ref)

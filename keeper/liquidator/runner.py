@@ -401,7 +401,7 @@ class VenueRunner:
         if self.oracle_bidder is None:
             errors.pop("feeds", None)  # the status then says that the auctioned share is unknown
         problems = [*errors.values(), self.acts.overdue, self.acts.obstacle, self.venue.refused]
-        problems.append(self.coverage.problem(scan_ended=indexer.is_settled))
+        problems += self.coverage.problem(scan_ended=indexer.is_settled), indexer.backlog_problem
         problems.append(NO_BORROWERS if indexer.found_nothing else "")
         idle_s = trio.current_time() - self._examined_at
         if idle_s > self._heads.interval_s + MAX_UNEXAMINED_S and "block" not in errors:

@@ -134,4 +134,9 @@ async def test_borrowers_that_wait_to_be_read_do_not_count_as_unknown(autojump_c
     await next_block(*((1 + at).to_bytes(20) for at in range(POSITIONS_PER_BATCH + 1)))
     await next_block()
     assert indexer.backlog
-    assert indexer.coverage.is_complete
+    assert (indexer.coverage.is_complete, indexer.backlog_problem) == (True, "")
+    await trio.sleep(21)
+    await next_block()
+    assert "501 positions left to read" in indexer.backlog_problem
+    await indexer.read_backlog()
+    assert not indexer.backlog_problem
