@@ -235,13 +235,20 @@ async def _open(
     import httpcore
 
     url = request.url
-    broken = httpcore.NetworkError, httpcore.ProtocolError, httpcore.TimeoutException, OSError
+    broken = httpcore.NetworkError, httpcore.ProtocolError, httpcore.TimeoutException
     try:
-        message = _message(request, {"connect": connect_s, "read": read_s})
-        async with aclosing(await connection.handle_async_request(message)) as response:
+        try:
+            message = _message(request, {"connect": connect_s, "read": read_s})
+            response = await connection.handle_async_request(message)
+        except (httpcore.LocalProtocolError, UnicodeError):  # their texts can quote a secret
+            raise _invalid(url) from None
+        async with aclosing(response):
             yield response
-    except broken as error:
-        detail = printable(url.redact(str(error))[:200]) or "the connection was closed"
+    except (*broken, OSError) as error:
+        cause: BaseException = error
+        while not str(cause) and cause.__cause__:  # trio wraps a TLS error in one without a text
+            cause = cause.__cause__
+        detail = printable(url.redact(str(cause))[:200]) or "the connection was closed"
         if isinstance(error, httpcore.ConnectTimeout):
             detail = f"no connection in {connect_s:g} s"
         elif isinstance(error, httpcore.TimeoutException):
@@ -280,13 +287,17 @@ def _ascii_host(url: EndpointUrl) -> bytes:
     try:
         return idna.encode(url.host)
     except UnicodeError:
-        detail, failure = "the host name is invalid", Failure.UNREACHABLE
-        raise RemoteFault(url.name, Reason.ENDPOINT_DOWN, detail, failure=failure) from None
+        raise _invalid(url) from None
+
+
+def _invalid(url: EndpointUrl) -> RemoteFault:
+    detail = "the URL or a header cannot be sent as it is written"
+    return RemoteFault(url.name, Reason.ENDPOINT_DOWN, detail, failure=Failure.UNREACHABLE)
 
 
 def headers_of(response: "Response") -> dict[str, str]:
-    """Return a response's headers by their names in lower case. Of equal names, the last counts."""
-    return {name.decode().lower(): text.decode("latin-1") for name, text in response.headers}
+    """Return a response's headers by their lower-case names. Of equal names, the first counts."""
+    return {name.decode().lower(): text.decode("latin-1") for name, text in response.headers[::-1]}
 
 
 async def read_body(response: "Response", on_chunk: Callable[[bytes], None]) -> None:

@@ -63,3 +63,17 @@ async def test_a_write_does_not_use_a_connection_that_the_server_has_ended():
     async with server(closing) as (url, received):
         statuses = [(await request("POST", url)).status for _ in range(2)]
     assert (statuses, len(received)) == ([200, 200], 2)
+
+
+async def test_an_invalid_header_is_neither_sent_nor_quoted():
+    async with server(b"") as (url, received):
+        with pytest.raises(RemoteFault, match="cannot be sent") as caught:
+            await request("POST", url, headers={"X-Key": "SECRETKEY\n"})
+    assert (caught.value.may_have_executed, any(received)) == (False, False)
+    assert "SECRET" not in str(caught.value)
+
+
+async def test_a_failed_tls_handshake_names_its_cause():
+    async with server(b"HTTP/1.1 400 Bad Request\r\n\r\n") as (url, _):
+        with pytest.raises(RemoteFault, match="SSL"):
+            await request("GET", url.replace("http", "https"))
