@@ -55,11 +55,11 @@ def run_jobs(jobs: Mapping[str, Job]) -> tuple[list[str], set[str]]:
     while waiting or running:
         while waiting and len(running) < PROCESSES:
             name, (here, there) = waiting.popleft(), Pipe()
-            process = ForkProcess(target=_run_job, name=name, args=(jobs[name], there))
+            unanswered.append(here)
+            process = ForkProcess(target=_run_job, name=name, args=(jobs[name], there, unanswered))
             process.start()
             there.close()
             running[process.sentinel] = process
-            unanswered.append(here)
         for ready in wait([*running, *list(unanswered)[:1]]):
             if isinstance(ready, int):
                 (process := running.pop(ready)).join()
@@ -73,7 +73,10 @@ def run_jobs(jobs: Mapping[str, Job]) -> tuple[list[str], set[str]]:
     return failed, taken
 
 
-def _run_job(job: Job, parent: Connection) -> None:
+def _run_job(job: Job, parent: Connection, inherited: Collection[Connection]) -> None:
+    for pipe in inherited:  # a claim must fail when the parent has ended
+        pipe.close()
+
     def claim(groups: Collection[str]) -> list[str]:
         parent.send(set(groups))
         return list(parent.recv())
