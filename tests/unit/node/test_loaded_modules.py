@@ -75,3 +75,21 @@ def test_a_commands_late_import_keeps_the_recursion_limit():
         " import eth_account; print(sys.getrecursionlimit())"
     )
     assert subprocess.check_output([sys.executable, "-c", code], text=True).split()[-1] == "1000"
+
+
+def test_a_logged_traceback_shows_no_local_variable_and_loads_no_rich():
+    code = """
+import sys
+from keeper.cli.common.logs import configure_command_logs
+configure_command_logs()
+import structlog
+try:
+    (lambda key: 1 / 0)("SECRET".lower())
+except ZeroDivisionError:
+    structlog.get_logger().exception("failed")
+assert "rich" not in sys.modules
+import rich.console
+"""
+    log = subprocess.check_output([sys.executable, "-c", code], stderr=subprocess.STDOUT, text=True)
+    assert "ZeroDivisionError" in log
+    assert "secret" not in log
