@@ -5,7 +5,7 @@ mining, `automining` avoids waiting a block time for each.
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, cast
@@ -21,13 +21,15 @@ from keeper.devnet.chains import Anvil
 from keeper.settings.keys import address_of
 
 if TYPE_CHECKING:
+    from hexbytes import HexBytes
     from web3.types import TxParams, TxReceipt
 
     from keeper.chain.trio_web3 import TrioWeb3
 
 GAS_LIMIT = 29_000_000
 RECEIPT_TIMEOUT_S = 20.0
-POLL_S = 0.002
+POLL_S, MAX_POLL_S = 0.002, 0.1
+"""The first pause between two requests for a receipt, and the limit up to which it doubles."""
 ACCOUNT_COUNT = 8
 COPIED_STORAGE_SLOTS = 8
 """The number of storage slots that the constructors used here write."""
@@ -114,7 +116,7 @@ class ContractHarness:
             request["to"] = to_checksum_address(to)
         transaction_hash = await self.w3.eth.send_transaction(request)
         with trio.move_on_after(RECEIPT_TIMEOUT_S):
-            receipt = await self.w3.eth.wait_for_transaction_receipt(transaction_hash, None, POLL_S)
+            receipt = await self._receipt(transaction_hash)
             if not receipt["status"]:
                 raise LocalError(f"a call of {to} with {data[:10]} reverted", where=self.anvil.url)
             return receipt
@@ -122,6 +124,16 @@ class ContractHarness:
             f"0x{transaction_hash.hex()} was not mined in {RECEIPT_TIMEOUT_S:g} s",
             where=self.anvil.url,
         )
+
+    async def _receipt(self, transaction_hash: "HexBytes") -> "TxReceipt":
+        from web3.exceptions import TransactionNotFound
+
+        pause_s = POLL_S
+        while True:
+            with suppress(TransactionNotFound):
+                return await self.w3.eth.get_transaction_receipt(transaction_hash)
+            await trio.sleep(pause_s)
+            pause_s = min(2 * pause_s, MAX_POLL_S)
 
     async def deploy(self, abi: Sequence[Mapping[str, Any]], code: str, *args: Any) -> Contract:
         """Deploy creation code with constructor arguments."""
