@@ -21,7 +21,8 @@ from keeper.common.errors import UnreachableError
 from keeper.common.units import ChainId
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
 
-CACHE = Path(__file__).resolve().parents[2] / ".cache" / "anvil"
+CACHE = Path.home() / ".cache" / "flowkeeper"
+"""The cache of `keeper devnet`, so that nothing is fetched or compiled twice."""
 
 
 @pytest.fixture(scope="session")

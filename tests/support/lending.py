@@ -12,9 +12,10 @@ from keeper.common.errors import UnreachableError
 from keeper.devnet.aave import Aave, deploy_aave
 from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.devnet.uniswap import Uniswap, deploy_uniswap
+from tests.support.anvil import CACHE as DEVNET_CACHE
 from tests.support.anvil import chain_of
 
-CACHE = Path(__file__).resolve().parents[2] / ".cache" / "npm"
+CACHE = DEVNET_CACHE / "npm"
 USD, ETHER, E8 = 10**6, 10**18, 10**8
 PRICE = 2_000
 

@@ -1,6 +1,6 @@
 """Unmodified Aave v3, Perpetual Protocol v2 and Uniswap v3 on a local chain, for tests only.
 
-Artefacts come from packages pinned by version and digest, fetched once into `.cache/npm` and never
+Artefacts come from packages pinned by version and digest, fetched once into a cache and never
 committed (some are under other licences than this project). The one contract of our own is a price
 feed that can be moved.
 """
@@ -26,9 +26,9 @@ from keeper.devnet.contract_harness import (
     ContractHarness,
     link_libraries,
 )
+from tests.support.lending import CACHE
 
 __all__ = ["MAX_UINT", "ZERO_ADDRESS", "Contract"]
-CACHE = Path(__file__).resolve().parents[2] / ".cache" / "npm"
 PACKAGES = {
     "@aave/core-v3@1.19.3": "a7bd560885fa804a5233ceb8f9c4da4ef3336246590b6f35e4eaedef044a8679",
     "@perp/curie-deployments@2023.4.12-1681295833590": (
