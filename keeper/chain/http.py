@@ -71,7 +71,9 @@ class HttpRpc:
             self._tls = tls or ssl.create_default_context()
         self.name, self.connections = self._url.name, connections
         self.pause = Pause(self._url, rpc.LONGEST_PAUSE_S)
-        self._headers = [("Host", self._url.netloc), ("Content-Type", _JSON), *self._url.headers]
+        given = {name.title() for name, _ in self._url.headers}
+        defaults = ("Host", self._url.netloc), ("Content-Type", _JSON)
+        self._headers = [*(row for row in defaults if row[0] not in given), *self._url.headers]
         self._idle: list[_Connection] = []
         self._limit = trio.CapacityLimiter(connections)
         self._ids = itertools.count(1)

@@ -20,6 +20,9 @@ _PORTS = {"http": 80, "https": 443, "ws": 80, "wss": 443}
 _SECRET_LENGTH = 8
 """Shorter parts of a path are words such as `v3` or `eth`."""
 _HEADER = re.compile(r"[A-Za-z0-9-]+")
+_FRAMING = "content-length", "transfer-encoding"
+_UNESCAPED = "!$%&'()*+,/:;=?@[\\]^`{|}"
+"""These stay in a target as they are, because an exchange's signature covers its exact query."""
 _HIDDEN = "…"
 _AUTHORITY = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[\w.-]+)(:\d{1,5})?")
 _SOCKET_PATH = re.compile(r"(ipc://|\.{0,2}/(?!/)|~/)[^?#@]*|[\w./-]+\.(ipc|sock)")
@@ -63,6 +66,11 @@ class EndpointUrl:
 def strip_url(url: str) -> str:
     """Strip the whitespace and quotes that often surround a pasted URL."""
     return url.strip().strip("\"'").strip()
+
+
+def escape_target(target: str) -> str:
+    """Return a path with its query as a request line can carry it."""
+    return quote(target, _UNESCAPED, errors="surrogateescape")
 
 
 def redact_url(url: str) -> str:
@@ -122,7 +130,7 @@ def parse(url: str, schemes: tuple[str, ...] = tuple(_PORTS)) -> EndpointUrl:
         parts.hostname,
         port,
         parts.netloc.rpartition("@")[2],
-        (parts.path or "/") + (f"?{parts.query}" if parts.query else ""),
+        escape_target((parts.path or "/") + (f"?{parts.query}" if parts.query else "")),
         tuple(headers),
         tuple(sorted(forms, key=len, reverse=True)),
         name,
@@ -133,7 +141,14 @@ def _secret_spellings(secret: str) -> tuple[str, ...]:
     """Return the spellings in which a server may repeat a secret."""
     decoded = unquote(secret)
     unpadded = secret.rstrip("=") if len(secret) >= _SECRET_LENGTH else secret
-    return secret, decoded, unquote_plus(secret), quote(decoded, safe=""), unpadded
+    return (
+        secret,
+        decoded,
+        unquote_plus(secret),
+        quote(decoded, safe=""),
+        escape_target(secret),
+        unpadded,
+    )
 
 
 def _header(pair: str, url: str) -> tuple[str, str]:
@@ -143,5 +158,11 @@ def _header(pair: str, url: str) -> tuple[str, str]:
             "the text after # must be NAME=VALUE headers",
             where=redact_url(url),
             remedy="for instance #Authorization=Bearer KEY",
+        )
+    if name.lower() in _FRAMING:
+        raise ConfigError(
+            f"the keeper sets the header {name} itself",
+            where=redact_url(url),
+            remedy="remove it from the text after #",
         )
     return name, value

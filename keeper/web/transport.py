@@ -20,11 +20,10 @@ from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING, Any
-from urllib.parse import quote
 
 import trio
 
-from keeper.common.endpoint_url import EndpointUrl
+from keeper.common.endpoint_url import EndpointUrl, escape_target
 from keeper.common.errors import Failure, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
@@ -43,8 +42,6 @@ _CONNECT_SHARE = 0.8
 _SILENT_S = 1.5
 """If a kept connection is given up after this long, the host's idle ones are closed too. A NAT may
 have dropped them all, and each would cost a timeout."""
-_UNESCAPED = "!$%&'()*+,/:;=?@[\\]^`{|}"
-"""These stay in a target as they are, because an exchange's signature covers its exact query."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -269,7 +266,7 @@ def _message(request: HttpRequest, timeouts: Mapping[str, float]) -> "Request":
     if request.body or request.method in ("POST", "PUT", "PATCH"):
         defaults["Content-Length"] = str(len(request.body))
     rows = {row[0].lower(): row for row in (*defaults.items(), *request.headers.items())}
-    target = quote(request.target, _UNESCAPED)
+    target = escape_target(request.target)
     return httpcore.Request(
         request.method,
         httpcore.URL(scheme=url.scheme, host=host, port=url.port, target=target),

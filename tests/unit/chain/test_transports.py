@@ -138,16 +138,18 @@ async def test_a_key_is_sent_to_its_provider_and_never_shown() -> None:
         await stream.send_all(response(body.encode(), "401 Unauthorized"))
 
     async with served(telling) as port:
-        rpc = HttpRpc(f" 'http://127.0.0.1:{port}/v3/PATHKEY123?k=Q#Authorization=Bearer HEADKEY' ")
+        headers = "Authorization=Bearer HEADKEY&host=node.example"
+        rpc = HttpRpc(f" 'http://127.0.0.1:{port}/v3/PATHKEY123?k=Q é#{headers}' ")
         with pytest.raises(RpcError) as caught:
             await rpc.call("eth_x")
         await rpc.aclose()
-    assert b"POST /v3/PATHKEY123?k=Q HTTP" in heads[0]
+    assert b"POST /v3/PATHKEY123?k=Q%20%C3%A9 HTTP" in heads[0]
+    assert b"host: node.example\r\n" in heads[0]
     assert b"Authorization: Bearer HEADKEY\r\n" in heads[0]
     assert b"User-Agent: flowkeeper\r\n" in heads[0], "some gateways refuse whoever has no name"
     assert caught.value.refusal is EndpointRefusal.KEY
     assert "KEY" not in str(caught.value).replace("api key", "")
-    for wrong in ("#Authorization", "#Bad Header=x", "#a=b%0d%0ac=d"):
+    for wrong in ("#Authorization", "#Bad Header=x", "#a=b%0d%0ac=d", "#Content-Length=1"):
         with pytest.raises(ConfigError) as refused:
             HttpRpc(f"http://h/PATHKEY123{wrong}")
         assert "PATHKEY" not in str(refused.value)
