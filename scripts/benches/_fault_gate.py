@@ -7,6 +7,7 @@ no earlier story has. The selection therefore depends only on the seed and the c
 import gc
 import os
 import random
+import signal
 import subprocess
 import sys
 import time
@@ -26,6 +27,8 @@ LIVES = 6
 """The lives of a borrower, and of a hedger, in which an owner changes and moves positions."""
 PROCESSES = (os.cpu_count() or 1) + 1
 """One more than there are cores, because a story waits for blocks while it is built."""
+_PASSED = 100
+"""The exit status of a job that has passed. A command that ends the job early would give 0."""
 
 Claim = Callable[[Collection[str]], list[str]]
 """Takes a story's groups, and returns those that no earlier story has."""
@@ -41,7 +44,7 @@ def run_gate(seed: int, stories: Mapping[str, Job], *, with_lives: bool) -> bool
         jobs[bench] = partial(_run_lives, bench, seed * LIVES)
     failed, groups = run_jobs(jobs)
     figure("faults_gate_seed", seed, "")
-    figure("faults_gate_groups", len(groups), "cases")
+    figure("faults_gate_groups", len(groups), "")
     passed = at_most("faults_gate_failed_stories", len(failed), "", 0)
     minutes = (time.monotonic() - began) / 60
     return at_most("faults_gate_time", minutes, "minutes", GOAL_MINUTES) and passed
@@ -63,7 +66,9 @@ def run_jobs(jobs: Mapping[str, Job]) -> tuple[list[str], set[str]]:
         for ready in wait([*running, *list(unanswered)[:1]]):
             if isinstance(ready, int):
                 (process := running.pop(ready)).join()
-                failed += [process.name] if process.exitcode else []
+                if process.exitcode != _PASSED:
+                    is_blocked = process.exitcode == -signal.SIGALRM
+                    failed.append(process.name + " (its set-up is blocked)" * is_blocked)
                 continue
             with unanswered.popleft() as pipe, suppress(EOFError, BrokenPipeError):
                 taken.update(new := sorted(pipe.recv() - taken))
@@ -81,7 +86,7 @@ def _run_job(job: Job, parent: Connection, inherited: Collection[Connection]) ->
         parent.send(set(groups))
         return list(parent.recv())
 
-    sys.exit(int(not job(claim)))
+    sys.exit(_PASSED if job(claim) else 1)
 
 
 def _run_lives(bench: str, first: int, _: Claim) -> bool:

@@ -166,13 +166,9 @@ class Session:
         return [*figures(label, outcomes), not outdated]
 
     def _gate_cases(self, name: str, runner: Runner, claim: Claim) -> list[Fault]:
-        """Return one case of each group that no earlier story has, in a random order."""
-        groups, seed = gate.groups(runner, name), self.options.seed
-        chosen = [
-            random.Random(f"{seed} {group}").choice(sorted(groups[group], key=str))
-            for group in claim(groups)
-        ]
-        return random.Random(f"{seed} {name}").sample(chosen, len(chosen))
+        """Return cases for the groups that no earlier story has."""
+        groups, rng = gate.groups(runner, name), random.Random(f"{self.options.seed} {name}")
+        return gate.choose({group: groups[group] for group in claim(groups)}, rng)
 
     async def replay(self, name: str) -> bool:
         """Run one case, print its outcome, and return whether it passed."""

@@ -49,7 +49,7 @@ def test_the_gate_strikes_a_call_site_that_two_stories_share_only_once():
     rows = harness("--story=local-rescue", "--story=limited-rescue", "--first=1", "--seeds=0:0")
     figures = {row["name"].removeprefix("faults_"): row["value"] for row in rows}
     sizes = figures["local_rescue_sweep_size"], figures["limited_rescue_sweep_size"]
-    assert sum(sizes) == figures["gate_groups"]
+    assert sum(sizes) < figures["gate_groups"]
     assert 0 < 2 * min(sizes) < max(sizes)
     assert figures["local_rescue_sweep_faults_struck"] == 1
 

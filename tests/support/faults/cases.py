@@ -37,6 +37,7 @@ def sweep(runner: Runner) -> list[Fault]:
     events = [*catalog.EVENTS, *runner.story.events()]
     events = [name for name in events if runner.world.chains or name not in catalog.FEE_EVENTS]
     faults = [Fault(name, ANY, ANY, incident_at - 1) for name in events]
+    faults += [Fault(name, ANY, ANY, 0) for name in runner.story.events()]
     batches, moments = set[tuple[int, ...]](), set[int]()
     for (name, kind), indexes in occurrences.items():
         first, after_s = _first_to_strike(runner, indexes, incident_at)

@@ -9,12 +9,15 @@ import pickle
 import random
 import resource
 import select
+import signal
 import sys
 from collections.abc import Iterator
 from typing import Any, BinaryIO, NoReturn
 
 MAX_CPU_S = 120
 """A case that uses more is in a loop that never waits."""
+MAX_WAIT_S = 600
+"""A case, or the set-up of a story, that takes more real time is blocked."""
 
 
 class Process:
@@ -36,6 +39,7 @@ class Process:
         if apprise := sys.modules.get("apprise.apprise"):
             vars(apprise)["_shared_executor"] = None  # its threads are not copied
         resource.setrlimit(resource.RLIMIT_CPU, (MAX_CPU_S, MAX_CPU_S))
+        signal.alarm(MAX_WAIT_S)
         self._to_parent = open(writer, "wb")  # noqa: SIM115  it is open until the copy ends
         return None
 
@@ -68,7 +72,9 @@ PROCESS = Process()
 
 
 def _received(pid: int, reader: int) -> Iterator[Any]:
+    left_s = signal.alarm(0)  # the copy has a limit of its own
     with open(reader, "rb") as pipe:
         while pipe.peek(1):
             yield pickle.load(pipe)
     os.waitpid(pid, 0)
+    signal.alarm(left_s)

@@ -1,50 +1,165 @@
-"""Group the sweep's cases by call site and class of fault. The gate runs one case of each group.
+"""Select the gate's cases from the sweep.
 
-Stories share most call sites, so a group has the same name in all stories that reach its site.
+A *group* is a set of cases of which the gate must run one, such as those that strike a call site
+with a class of fault. It has the same name in every story that has such cases. A case belongs to
+several groups, so the gate needs fewer cases than there are groups. A *family* is the stories of
+one module.
 """
 
+import random
 from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 
 from tests.support.faults import cases, catalog
 from tests.support.faults.catalog import ANY, Fault
 from tests.support.faults.runner import Runner
 from tests.support.faults.services import Endpoint
+from tests.support.faults.world import Sent
 
-_ALIKE_IN_JSON_RPC = {
-    "http-401": "quota",
-    "http-403": "quota",
-    "html": "http-503",
-    "unknown-error": "http-503",
+_CLASSES = {
+    "refusal": ("http-401", "http-403", "http-429", "quota", "refused"),
+    "failure": ("no-answer", "http-503", "html", "unknown-error"),
+    "malformed": ("null", "empty-list"),
+    "lag": ("lag", "alternating-nodes"),
+    "fees": tuple(catalog.FEE_EVENTS),
+    "kill": ("kill-before", "kill-after"),
+    "clock": ("clock-ahead", "clock-behind"),
 }
-"""The JSON-RPC client gives both faults of a row the same class."""
-_WRONG_ANSWERS = {*catalog.REQUEST_FAULTS, *catalog.CALL_FAULTS, "lag", "alternating-nodes"}
-"""The other faults are events, which strike only a write or the incident."""
+"""Every other fault is a class of its own."""
+_CLASS_OF = {name: class_ for class_, names in _CLASSES.items() for name in names}
+_AT_READS = {"failure", "malformed", "empty-list", "lag", "old-answer", "logs-pruned"}
+_AT_WRITES = {"failure", "answer-lost", "lag", "reorg", "kill", "full-disk", "fees"}
+"""These classes can leave an action half done."""
+_LISTS = "eth_getLogs", "eth_getBlockReceipts"
+"""An empty list is a valid answer to these methods."""
+_RECEIPT = "eth_getTransactionReceipt"
+
+_Names = Iterator[tuple[object, ...]]
 
 
 def groups(runner: Runner, story: str) -> dict[str, list[Fault]]:
-    """Return a story's cases by the name of their group."""
-    found = defaultdict(list)
+    """Return a story's cases by the names of their groups."""
+    found, grouping = defaultdict(list), _Grouping(runner, story)
     for fault in cases.sweep(runner):
-        if group := _group(runner, story, fault):
-            found[group].append(fault)
+        for group in grouping.of(fault):
+            found[" ".join(map(str, group))].append(fault)
     return found
 
 
-def _group(runner: Runner, story: str, fault: Fault) -> str:
-    if fault.service == ANY:
-        return f"{fault.name} at the incident of {story}"
-    name, is_rpc = fault.name, isinstance(runner.world.services[fault.service], Endpoint)
-    name = _ALIKE_IN_JSON_RPC.get(name, name) if is_rpc else name
-    if fault.kind == ANY or name in catalog.WEBSOCKET_EVENTS:  # a module's stories are alike
-        return f"{name} at {fault.service} {fault.kind} of {type(runner.story).__module__}"
-    sent = next(
-        sent
-        for sent in runner.calm_requests
-        if sent.service == fault.service and fault.kind in sent.kinds and sent.at >= fault.after_s
-    )
-    if sent.writes:
-        return f"{name} at {fault.kind} from {sent.site}"
-    if name not in _WRONG_ANSWERS:
-        return ""
-    name = "no-answer" if name == "answer-lost" else name
-    return f"{name} at {fault.kind.partition(':')[0] if is_rpc else fault.kind} from {sent.site}"
+def choose(wanted: Mapping[str, Sequence[Fault]], rng: random.Random) -> list[Fault]:
+    """Return few cases among which each group has one, in a random order."""
+    groups_of, left, chosen = defaultdict[Fault, set[str]](set), set(wanted), []
+    for group, faults in wanted.items():
+        for fault in faults:
+            groups_of[fault].add(group)
+    for group in sorted(wanted, key=lambda group: (len(wanted[group]), group)):
+        if group in left:
+            faults = rng.sample(wanted[group], len(wanted[group]))
+            chosen.append(max(faults, key=lambda fault: len(groups_of[fault] & left)))
+            left.difference_update(groups_of[chosen[-1]])
+    return rng.sample(chosen, len(chosen))
+
+
+def _class_of(fault: Fault) -> str:
+    return _CLASS_OF.get(fault.name, fault.name)
+
+
+def _class_at_read(fault: Fault) -> str:
+    """A reader does not care whether its failed request was executed."""
+    return "failure" if _class_of(fault) in ("refusal", "answer-lost") else _class_of(fault)
+
+
+class _Grouping:
+    """Names the groups of one story's cases.
+
+    Commands get more groups than nodes. Their cases are cheap, and no later round corrects them.
+    """
+
+    def __init__(self, runner: Runner, name: str) -> None:
+        story, self._services = runner.story, runner.world.services
+        self._story, self._family = name, type(story).__module__
+        self._events, self._instant = story.events(), catalog.INSTANT | story.instant_events
+        self._is_command = runner.world.machine.program is not None
+        self._incident_at_s = story.incident_at_s
+        self._requests = defaultdict[tuple[str, str], list[Sent]](list)
+        for sent in runner.calm_requests:
+            for kind in sent.kinds:
+                self._requests[sent.service, kind].append(sent)
+
+    def of(self, fault: Fault) -> _Names:
+        if fault.service == ANY:
+            yield from self._at_a_time(fault)
+        elif fault.name in catalog.WEBSOCKET_EVENTS:
+            yield "websocket", fault.name, fault.kind
+        elif fault.kind == ANY:
+            yield from self._at_a_service(fault)
+        else:
+            requests = self._requests[fault.service, fault.kind]
+            sent = next(sent for sent in requests if sent.at >= fault.after_s)
+            # The receipt is all that a command sees of a transaction from the user's wallet.
+            if sent.writes or (self._is_command and fault.kind == _RECEIPT):
+                yield from self._at_a_write(fault, sent)
+            has_effect = fault.name != catalog.OLD_ANSWER or any(
+                fault.kind in each.changed for each in requests
+            )
+            if has_effect and not sent.writes:
+                yield from self._at_a_read(fault, sent)
+
+    def _is_long(self, fault: Fault) -> bool:
+        return bool(fault.lasts_s) or fault.name in self._instant
+
+    def _is_rpc(self, fault: Fault) -> bool:
+        return isinstance(self._services[fault.service], Endpoint)
+
+    def _method(self, fault: Fault) -> str:
+        return fault.kind.partition(":")[0] if self._is_rpc(fault) else fault.kind
+
+    def _at_a_time(self, fault: Fault) -> _Names:
+        if fault.name not in (*self._events, *catalog.EVENTS):
+            yield "lasting", fault.name, self._story
+        elif not self._is_long(fault):
+            return
+        elif fault.name in self._events:
+            yield "own-event", fault.name, fault.after_s, self._story
+        else:
+            yield "event", fault.name, self._family
+            yield "event", _class_of(fault), self._story
+
+    def _at_a_service(self, fault: Fault) -> _Names:
+        yield "service", fault.name, fault.service, self._is_command
+        yield "service-class", _class_at_read(fault), self._family
+        if _class_at_read(fault) == "failure":
+            yield "outage", fault.service, self._family
+
+    def _at_a_write(self, fault: Fault, sent: Sent) -> _Names:
+        class_, is_rpc = _class_of(fault), self._is_rpc(fault)
+        yield "sender", fault.name, sent.site if is_rpc else fault.service
+        if class_ in _AT_WRITES or (not is_rpc and class_ in ("refusal", "malformed")):
+            yield "write", class_, fault.kind, sent.site
+        if fault.name in self._events:
+            yield "own-event-at-write", fault.name, self._story
+        if self._is_long(fault) and fault.name in catalog.EVENTS:
+            yield "event", class_, self._story
+        if self._is_long(fault) and self._is_command and class_ in _AT_WRITES:
+            yield "command-write", class_, fault.kind, self._story
+            if class_ != "failure":
+                yield "command-fault", fault.name, self._method(fault), self._story
+
+    def _at_a_read(self, fault: Fault, sent: Sent) -> _Names:
+        class_, method = _class_at_read(fault), self._method(fault)
+        is_at_start = sent.at < self._incident_at_s and not self._is_command
+        if fault.name == "empty-list" and (method in _LISTS or not self._is_rpc(fault)):
+            class_ = fault.name
+        if not self._is_long(fault):  # the transport repeats a read that has failed once
+            if class_ in _AT_READS:
+                yield "once", class_, self._family
+        elif is_at_start and class_ in ("lag", "sequencer-outage"):
+            yield "start", fault.name, fault.service, self._family
+        elif class_ == "gas-cap" and "many" in fault.kind and not is_at_start:
+            yield "gas-cap", self._story
+        elif class_ in _AT_READS:
+            is_exact = self._is_command or class_ in ("failure", "empty-list")
+            yield "read-" + class_, fault.kind if is_exact else method, sent.site
+            yield "reader", fault.name, self._family
+            if self._is_command and class_ != "malformed":
+                yield "command-read", class_, method, self._story

@@ -11,6 +11,7 @@ import gc
 import json
 import math
 import random
+import signal
 import sys
 import tempfile
 import threading
@@ -33,7 +34,7 @@ from tests.support.faults import clock
 from tests.support.faults.catalog import LAG_S, Event, Fault
 from tests.support.faults.chain import ANSWERS, unpruned_anvils
 from tests.support.faults.checker import Baseline, Checker, Outcome
-from tests.support.faults.forks import MAX_CPU_S, PROCESS
+from tests.support.faults.forks import MAX_CPU_S, MAX_WAIT_S, PROCESS
 from tests.support.faults.inline_policy import instant_policies
 from tests.support.faults.lasting import events_of
 from tests.support.faults.story import Story
@@ -275,7 +276,7 @@ def _calls_by_second(requests: Sequence[Sent], length_s: int) -> list[int]:
 
 
 def _out_of_time() -> Outcome:
-    return Outcome({"cost": f"the case used more than {MAX_CPU_S} s of CPU time"})
+    return Outcome({"cost": f"no result within {MAX_CPU_S} s of CPU time and {MAX_WAIT_S} s"})
 
 
 def _report(outcome: Outcome, result: object) -> None:
@@ -358,8 +359,10 @@ async def built(story: Story, *, virtual: bool = True) -> AsyncIterator[Runner]:
     """Build a story's world."""
     async with AsyncExitStack() as stack:
         world = new_world(stack)
+        signal.alarm(MAX_WAIT_S)
         await story.build(world, stack)
         world.add_owner()
         runner = Runner(story, world)
         await runner.prepare(virtual=virtual)
+        signal.alarm(0)
         yield runner

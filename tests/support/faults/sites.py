@@ -1,8 +1,11 @@
 """Name the place in the product that makes a request."""
 
-import inspect
+import re
+import sys
+import threading
 from collections.abc import Iterator
 from pathlib import Path
+from traceback import walk_stack
 from types import FrameType
 
 import trio
@@ -10,35 +13,38 @@ import trio
 import keeper
 
 _PRODUCT = f"{Path(keeper.__file__).parent}/"
-_TRANSPORT = (
-    "chain/", "web/", "bridges/services", "guard/retries", "guard/outages", "venues/port",
-    "venues/block_reader", "guard/market.py:read_outputs",
-)  # fmt: skip
+_TRANSPORT = re.compile(
+    r"chain/(?!index/|follower)|web/|common/|bridges/services|transactions/(steps|session\.)"
+    r"|guard/(retries|outages|market.py:read_outputs)"
+    r"|venues/(port|block_reader|exchanges/base|\w+/client)|.*:<"
+)
 """Code that only passes a request on, and treats all its callers alike."""
-DEPTH = 2
+_COMMAND = re.compile("cli/(?!common/|main)")
 
 
 def call_site() -> str:
-    """Return the two innermost functions above the transport that wait for the current request."""
-    codes = (frame.f_code for frame in _waiting_frames())
-    names = (
+    """Return the innermost function above the transport that waits for the current request.
+
+    The site of a command's request also names the command, because each reports its own result.
+    """
+    names = [
         f"{code.co_filename.removeprefix(_PRODUCT)}:{code.co_name}"
-        for code in codes
-        if code.co_filename.startswith(_PRODUCT)
-    )
-    return " ".join([name for name in names if not name.startswith(_TRANSPORT)][:DEPTH])
+        for frame in _waiting_frames()
+        if (code := frame.f_code).co_filename.startswith(_PRODUCT)
+    ]
+    callers = [name for name in names if not _TRANSPORT.match(name)]
+    commands = [name for name in names if _COMMAND.match(name)]
+    return " in ".join(callers[:1] + commands[-1:])
 
 
 def _waiting_frames() -> Iterator[FrameType]:
-    """Yield this task's frames and then those of its parent tasks, each innermost first."""
-    frame = inspect.currentframe()
-    while frame is not None:
-        yield frame
-        frame = frame.f_back
-    try:
-        nursery = trio.lowlevel.current_task().parent_nursery
-    except RuntimeError:  # a command's thread makes the request
+    """Yield the frames of this task, its parent tasks and a command's thread, innermost first."""
+    threads = sys._current_frames()
+    yield from (frame for frame, _ in walk_stack(threads.pop(threading.get_ident())))
+    if not trio.lowlevel.in_trio_task():  # a command's thread makes the request
         return
+    nursery = trio.lowlevel.current_task().parent_nursery
     while nursery is not None:
         yield from (frame for frame, _ in list(nursery.parent_task.iter_await_frames())[::-1])
         nursery = nursery.parent_task.parent_nursery
+    yield from (frame for innermost in threads.values() for frame, _ in walk_stack(innermost))

@@ -3,7 +3,7 @@
 import json
 import math
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -32,13 +32,18 @@ class Injection:
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """A request of the keeper, with the kind of each call. Only a calm run notes its call site."""
+    """A request of the keeper, with the kind of each call.
+
+    Only a calm run notes its call site, and the kinds whose answer differs from the first answer to
+    the same call.
+    """
 
     at: float
     service: str
     kinds: tuple[str, ...]
     writes: bool = False
     site: str = ""
+    changed: set[str] = field(default_factory=set)
 
 
 class World:
@@ -198,7 +203,7 @@ class World:
             acting.append(fault)
         return acting
 
-    def _tamper(self, service: Service, kind: str, faults: Sequence[Fault]) -> Tamper:
+    def _tamper(self, service: Service, sent: Sent, kind: str, faults: Sequence[Fault]) -> Tamper:
         names = [
             fault.name
             for fault in faults
@@ -211,12 +216,13 @@ class World:
             key = service.name, service.identity(call)
             if names and key in self._first_answers:
                 return self._first_answers[key]
-            self._first_answers.setdefault(key, result := execute())
+            if (result := execute()) != self._first_answers.setdefault(key, result):
+                sent.changed.add(kind)
             return result
 
         if names and names[0] != catalog.OLD_ANSWER:
             return catalog.CALL_FAULTS[names[0]][1]
-        return remember if self.keeps_answers else lambda _, execute: execute()
+        return remember if self.keeps_answers or self.notes_sites else lambda _, execute: execute()
 
     def _exchange(self, service: Service, request: HttpRequest) -> Callable[[], HttpReply | None]:
         if self._nursery and not self.machine.running:
@@ -225,7 +231,7 @@ class World:
         now = self.elapsed()
         service.on_attempt(request)
         site = call_site() if self.notes_sites else ""
-        self.sent.append(Sent(now, service.name, kinds, service.writes(request), site))
+        self.sent.append(sent := Sent(now, service.name, kinds, service.writes(request), site))
         caller = service.name, self.machine.starts
         paused_s = now - self._pauses.get(caller, -math.inf)
         if LATENCY_S < paused_s < catalog.RETRY_AFTER_S - LATENCY_S:
@@ -233,7 +239,7 @@ class World:
         faults = self.strike(service.name, kinds)
 
         def serve() -> HttpReply:
-            tampers = [self._tamper(service, kind, faults) for kind in kinds]
+            tampers = [self._tamper(service, sent, kind, faults) for kind in kinds]
             return service.answer(request, calls, tampers)
 
         def arrive() -> HttpReply | None:
