@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from typing import Any
 
-from eth_abi.abi import decode, encode
+from eth_abi.abi import decode
 from eth_abi.exceptions import EncodingError
 
-from keeper.common.hashing import keccak
+from keeper.common.hashing import abi_encode, keccak
 
 
 def calldata(signature: str, *values: Any) -> bytes:
@@ -17,7 +17,7 @@ def calldata(signature: str, *values: Any) -> bytes:
     """
     types = _split_types(signature.partition("(")[2][:-1])
     try:
-        return keccak(signature.encode())[:4] + encode(types, values)
+        return keccak(signature.encode())[:4] + abi_encode(types, values)
     except EncodingError as error:
         raise ValueError(f"{signature}: {error}") from error
 

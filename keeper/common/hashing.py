@@ -51,9 +51,14 @@ def _choose() -> tuple[str, Callable[[bytes], bytes]]:
 BACKEND, keccak = _choose()
 
 
+def abi_encode(types: Sequence[str], values: Sequence[object]) -> bytes:
+    """Return abi.encode(values)."""
+    return _words(types, values) or encode(types, values)
+
+
 def abi_hash(types: Sequence[str], values: Sequence[object]) -> bytes:
     """Return keccak(abi.encode(values)), 32 bytes."""
-    return keccak(_words(types, values) or encode(types, values))
+    return keccak(abi_encode(types, values))
 
 
 _SIZES = range(8, 257, 8)
