@@ -157,6 +157,17 @@ def network(deployed: list[ContractEnv]) -> Iterator[RotationNet]:
         yield network_of(deployed)
 
 
+@pytest.mark.parametrize(("rule_set", "is_replaced"), [(3, False), (4, True)])
+def test_from_rule_set_4_on_a_member_without_a_bond_is_replaced(network, rule_set, is_replaced):
+    network.rule_set = rule_set
+    first, *others = network.members
+    network.bonds([log for keeper in (*others, NEWCOMER) for log in bond(keeper, 10**21)])
+    network.bonds(bond(first, 0))
+    network.until_called()
+    selected = {member.address for member in network.rotation.selected}
+    assert selected == {*others, NEWCOMER} | (set() if is_replaced else {first})
+
+
 def test_unchanged_bonds_cause_no_rotation(network: RotationNet) -> None:
     network.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
     network.settle_down()

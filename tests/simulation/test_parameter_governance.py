@@ -213,3 +213,12 @@ def test_a_rate_changes_in_steps_like_any_other_parameter() -> None:
     propose(net, replace(BASE, competition=replace(BASE.competition, awards_per_hour=1)).encode())
     wait(net, DELAY)
     assert "a step from 72000 to 1" in state(net).why
+
+
+@pytest.mark.parametrize("rule_set", [3, 4])
+def test_governance_can_list_the_admitted_keepers_only_from_rule_set_4_on(rule_set) -> None:
+    net = ClearingEnv(parameters=BASE, rule_set=rule_set)
+    wanted = replace(BASE, rotation=replace(BASE.rotation, admitted=net.addresses))
+    propose(net, wanted.encode())
+    wait(net, DELAY)
+    assert in_force(net) == (wanted if rule_set == 4 else BASE)

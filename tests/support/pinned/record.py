@@ -34,7 +34,7 @@ from tests.support.pinned.replay import (
     write,
 )
 
-MAX_RECORDS = 600
+MAX_RECORDS = 1_200
 """Views of larger tables come from tests of floods, and would make the files large and slow."""
 MAX_VIEWS = 150
 """A test's later views mostly repeat its earlier ones."""

@@ -24,7 +24,7 @@ from keeper.snapshot.header import HEADER_CODEC
 from keeper.snapshot.rotation import is_closed
 from keeper.snapshot.state import decode_state
 
-PAIRS = (*product((1, 2, 3), ("1", "2-3")), (3, "4"))
+PAIRS = (*product((1, 2), ("1", "2-3")), *product((3, 4), ("1", "2-3", "4")))
 """Each released rule set with each contract version that it can meet. No rule can tell contract
 version 2 from version 3, and version 4 came with rule set 3."""
 _ADDRESS_BYTES = 20

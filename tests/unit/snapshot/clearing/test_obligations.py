@@ -7,7 +7,7 @@ import pytest
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import symbol
-from keeper.contracts.records.positions import SystemAccount, system_account
+from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.margin.book import Book
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
@@ -18,7 +18,7 @@ from keeper.snapshot.clearing.outstanding import worst_requirement
 from keeper.snapshot.clearing.pool_value import deficits
 from keeper.snapshot.summary import account_of
 from tests.support import margin_books
-from tests.support.clearing_model import ETH, UNIT, USD, USDC, A, B, ClearingEnv, trader
+from tests.support.clearing_model import ETH, UNIT, USD, USDC, A, B, ClearingEnv, fields, trader
 
 ALICE, VENUE = trader(1), b"\x07" * 20
 
@@ -144,3 +144,18 @@ def test_from_rule_set_4_on_a_debt_that_transfers_can_collect_is_no_deficit(rule
     held = Leg(B, VENUE, weth, LegKind.COLLATERAL, 10**18)  # it pays $1,900
     book = Book(marks, {ALICE: (Leg(B, VENUE, ETH, LegKind.PERP, 0, -1_900 * USD), held)})
     assert bool(deficits(env.network, env.parameters, book, rules_of(rule_set))[ALICE]) is is_short
+
+
+def test_a_pools_credit_counts_a_debtors_ether_as_transfers_take_it():
+    def pool_credit(amount, asset):
+        env = ClearingEnv(rule_set=4)
+        pool = pool_account(env.network, B)
+        env.deposit(pool, B, 100_000 * USD)
+        env.deposit(ALICE, B, amount, symbol(asset))
+        env.chains[B].set_position(ALICE, ETH, UNIT, -5_000 * USD)
+        env.view(skip=env.parameters.clearing.netting_ticks)
+        issued = (fields(decision) for decision in env.sealed if decision.kind == "Credit")
+        return next(limit for account, limit, *_ in issued if account == pool)
+
+    assert pool_credit(10**18, "WETH") == pool_credit(1_900 * USD, "USDC")
+    assert pool_credit(10**18, "WETH") > pool_credit(1_890 * USD, "USDC")

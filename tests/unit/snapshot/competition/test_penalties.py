@@ -1,8 +1,9 @@
 """More penalties are due at once than can wait for a place."""
 
 from keeper.snapshot.competition import award, penalties
+from tests.support.clearing_model import fields
 from tests.support.order_model import KEEPERS
-from tests.support.standby_model import WINDOW_S, StandbyEnv
+from tests.support.standby_model import PENALTY, WINDOW_S, StandbyEnv
 
 
 def test_no_penalty_is_dropped(monkeypatch):
@@ -24,3 +25,19 @@ def test_no_duty_is_awarded_while_the_most_penalties_wait(monkeypatch):
     env.view()
     env.bid([order], {KEEPERS[0]: 0})
     assert (len(env.standby.tasks), len(env.standby.roster.duties)) == (1, 0)
+
+
+def test_a_keepers_penalties_beyond_those_of_one_view_are_added_up():
+    """Each missed duty causes two penalties, with different beneficiaries."""
+    env = StandbyEnv()
+    orders = [env.lock() for _ in range(penalties.MAX_PENALTIES_PER_VIEW)]
+    env.view()
+    env.bid(orders, {KEEPERS[0]: 0})
+    env.wait_for_notice()
+    for order in orders:
+        env.request(order)
+    env.wait(WINDOW_S + 1)
+    env.view()
+    amounts = [fields(decision)[2] for decision in env.made("Penalty")]
+    assert len(amounts) == penalties.MAX_PENALTIES_PER_VIEW
+    assert sum(amounts) == len(orders) * env.wei(PENALTY)

@@ -30,19 +30,17 @@ def test_from_rule_set_3_on_awarded_accounts_hide_no_smaller_one(monkeypatch, ru
     assert len({award.task.target.account for award in env.competition.awards}) == liquidated
 
 
-@pytest.mark.parametrize(("rule_set", "liquidated"), [(3, []), (4, [trader(9)])])
-def test_from_rule_set_4_on_blocked_hedges_hide_no_smaller_account(
-    monkeypatch, rule_set, liquidated
-):
-    monkeypatch.setattr(task, "MAX_TASKS", 2)
+@pytest.mark.parametrize(("rule_set", "liquidated"), [(3, []), (4, [trader(999)])])
+def test_from_rule_set_4_on_blocked_hedges_hide_no_smaller_account(rule_set, liquidated):
     without_awards = replace(
         NETWORK.chain(A),
         contracts=tuple(one for one in NETWORK.chain(A).contracts if one[0] != "Awards"),
     )
     network = replace(NETWORK, chains=(without_awards, NETWORK.chain(B)))
     env = ClearingEnv(network=network, rule_set=rule_set)
-    sizes = [(number, chain, size) for number in range(3) for chain, size in ((A, 90), (B, -20))]
-    for number, chain, size in (*sizes, (9, B, 5)):
+    hedges = range(task.MAX_TASKS + 1)
+    sizes = [(number, chain, size) for number in hedges for chain, size in ((A, 90), (B, -20))]
+    for number, chain, size in (*sizes, (999, B, 5)):
         quote = -size * env.value(ETH, UNIT)
         env.chains[chain].set_position(trader(number), ETH, size * UNIT, quote)
     for account, margin in env.view().margins.items():
