@@ -28,7 +28,6 @@ from tests.support.contracts import (
     account_id,
     compact,
     fund,
-    hexed,
     make_seal,
     vote_digest,
 )
@@ -47,15 +46,8 @@ class Chain:
     sent: list[str] = field(default_factory=list)
 
     def do(self, to: bytes, data: bytes) -> None:
-        env = self.env
-        result = env.boa_env.execute_code(
-            to_address=hexed(to), sender=hexed(env.actor("keeper")), data=data
-        )
-        assert not result.is_error, bytes(result.output)
-        self.table = self.table.apply(
-            IndexedLog(bytes(at), tuple(t.to_bytes(32, "big") for t in topics), bytes(payload))
-            for at, topics, payload in result.get_log_entries()
-        )
+        _, logs = self.env.send(to, data, self.env.actor("keeper"))
+        self.table = self.table.apply(IndexedLog(*log) for log in logs)
 
     async def submit(
         self, request: TransactionRequest, *, wait_for_finality: bool = True

@@ -53,7 +53,6 @@ from tests.support.contracts import (
     account_id,
     build_env,
     close,
-    hexed,
     keep_root,
     perps_args,
     set_price,
@@ -85,7 +84,7 @@ class Net:
         env = self.env
         deployer = env.actor("deployer")
         env.deploy("Awards", env.at["Snapshots"], env.at["Bonds"])
-        nonce = env.boa_env.evm.vm.state.get_nonce(deployer)
+        nonce = env.nonce(deployer)
         env.deploy(
             "Perps",
             *perps_args(
@@ -163,16 +162,8 @@ class Net:
 
     def send(self, call: Call, sender: str = "anyone") -> None:
         """Send calldata as an executor would, and index the logs."""
-        address = self.env.actor(sender)
-        result = self.env.boa_env.execute_code(
-            to_address=hexed(call.to), sender=hexed(address), data=call.data
-        )
-        if result.is_error:
-            raise Reverted(bytes(result.output)[68:].rstrip(b"\0").decode(errors="replace"))
-        self._index(
-            (bytes(at), tuple(t.to_bytes(32, "big") for t in topics), bytes(data))
-            for at, topics, data in result.get_log_entries()
-        )
+        _, logs = self.env.send(call.to, call.data, self.env.actor(sender))
+        self._index(logs)
 
     def _index(self, logs: Iterable[tuple[bytes, tuple[bytes, ...], bytes]]) -> None:
         """Index logs as of the block that the next view sees first."""
@@ -241,7 +232,7 @@ def copy(net: Net) -> Net:
 
 
 def test_release_and_transfer_on_real_contracts(opened: Net) -> None:
-    with opened.env.boa_env.anchor():
+    with opened.env.anchor():
         net = copy(opened)
         alice = account_id(net.env.actor("alice"))
         net.eth = 2_100
@@ -300,7 +291,7 @@ def make_liquidatable(net: Net, price: int = 1_820) -> list[bytes]:
 
 
 def test_winner_executes_by_certificate_and_is_paid(opened: Net) -> None:
-    with opened.env.boa_env.anchor():
+    with opened.env.anchor():
         net = copy(opened)
         keepers = make_liquidatable(net)
         award = auction(net, keepers)
@@ -322,7 +313,7 @@ def test_an_account_pays_the_bonus_that_was_used_to_size_its_liquidation(
     opened: Net, venues_own: bool
 ) -> None:
     """The account then ends at the target health. With the venue's fixed bonus, it ends below."""
-    with opened.env.boa_env.anchor():
+    with opened.env.anchor():
         net = copy(opened)
         keepers = make_liquidatable(net, 1_863)
         award = auction(net, keepers)
@@ -347,7 +338,7 @@ def test_an_account_pays_the_bonus_that_was_used_to_size_its_liquidation(
 
 
 def test_execution_by_a_later_rank_penalises_the_absent_winner(opened: Net) -> None:
-    with opened.env.boa_env.anchor():
+    with opened.env.anchor():
         net = copy(opened)
         keepers = make_liquidatable(net)
         award = auction(net, keepers)
@@ -365,7 +356,7 @@ def test_execution_by_a_later_rank_penalises_the_absent_winner(opened: Net) -> N
 
 
 def test_the_task_of_a_recovered_account_is_voided_by_attestation(opened: Net) -> None:
-    with opened.env.boa_env.anchor():
+    with opened.env.anchor():
         net = copy(opened)
         keepers = make_liquidatable(net)
         award = auction(net, keepers)
@@ -382,7 +373,7 @@ def test_the_task_of_a_recovered_account_is_voided_by_attestation(opened: Net) -
 
 
 def test_an_unrevealed_commitment_is_penalised_on_the_hub(opened: Net) -> None:
-    with opened.env.boa_env.anchor():
+    with opened.env.anchor():
         net = copy(opened)
         keepers = make_liquidatable(net)
         vector = make_vector(net.competition.collecting, keepers[0], [Bid(bytes(32), 1)], bytes(32))
@@ -403,7 +394,7 @@ def test_an_unrevealed_commitment_is_penalised_on_the_hub(opened: Net) -> None:
 
 
 def test_a_decision_with_one_changed_field_is_refused(opened: Net) -> None:
-    with opened.env.boa_env.anchor():
+    with opened.env.anchor():
         net = copy(opened)
         net.call("Perps", "request_credit", 0, 100 * USD, sender="bob")
         fund(net, account_id(net.env.actor("bob")), 1_000 * USD)
@@ -417,7 +408,7 @@ def test_a_decision_with_one_changed_field_is_refused(opened: Net) -> None:
 
 def test_a_large_transfer_without_consensus_is_stopped(opened: Net) -> None:
     # A stolen group key can seal anything, but the transfer is not in the members' state.
-    with opened.env.boa_env.anchor():
+    with opened.env.anchor():
         net = copy(opened)
         env, token = net.env, net.env.at["DevToken"]
         rich, thief = account_id(env.actor("rich")), account_id(env.actor("thief"))
@@ -445,7 +436,7 @@ def test_a_large_transfer_without_consensus_is_stopped(opened: Net) -> None:
 
 
 def test_an_agreed_large_release_is_delayed_but_not_stopped(opened: Net) -> None:
-    with opened.env.boa_env.anchor():
+    with opened.env.anchor():
         net = copy(opened)
         env, token = net.env, net.env.at["DevToken"]
         fund(net, account_id(env.actor("rich")), 150_000 * USD)

@@ -124,7 +124,7 @@ def deployed() -> CommitteeFixture:
 @pytest.fixture
 def committee(deployed: CommitteeFixture) -> Iterator[CommitteeFixture]:
     deployed.env.exact = False
-    with deployed.env.boa_env.anchor():
+    with deployed.env.anchor():
         yield deployed
 
 

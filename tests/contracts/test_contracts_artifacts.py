@@ -63,18 +63,21 @@ def test_no_contract_that_holds_value_has_an_owner(name: str) -> None:
     assert not functions & banned
 
 
+@pytest.mark.usefixtures("py_evm")
 def test_deployed_code_leaves_room_below_the_limit(env: ContractEnv) -> None:
     """The limit is EIP-170's. A venue's market parameters count, because they are immutables."""
     sizes = {name: len(env.boa_env.get_code(hexed(at))) for name, at in env.at.items()}
     assert max(sizes.values()) < 24_576 - 2_000, sizes
 
 
+@pytest.mark.usefixtures("py_evm")
 def test_really_deployed_code_is_recognised(env: ContractEnv) -> None:
     for name in set(NAMES) & set(env.at):
         assert release_of(name, env.boa_env.get_code(hexed(env.at[name]))) == CURRENT_VERSION, name
 
 
 @pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.usefixtures("py_evm")
 def test_a_really_deployed_contract_of_an_older_release_is_recognised(
     env: ContractEnv, version
 ) -> None:

@@ -183,7 +183,7 @@ def test_too_few_signatures(auction: ContractEnv) -> None:
 def test_the_winner_cannot_avoid_paying_the_price(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction, price=300 * USD)
     pot = auction.call("Perps", "pot").value
-    with auction.boa_env.anchor():  # half the position earns a bonus of 225, all taken as the price
+    with auction.anchor():  # half the position earns a bonus of 225, all taken as the price
         execute(auction, sealed, leaf, fields, sender="keeper 0", size=5 * E8)
         assert auction.call("Perps", "realised", pot).value == 225 * USD
     with auction.reverts("awards: invalid Merkle proof"):
@@ -240,7 +240,7 @@ def test_an_account_that_recovers_and_falls_again_needs_a_new_task(auction: Cont
 
 def test_a_reorg_of_the_target_chain(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction)
-    with auction.boa_env.anchor():  # this branch is abandoned
+    with auction.anchor():  # this branch is abandoned
         execute(auction, sealed, leaf, fields, sender="keeper 0")
         with auction.reverts("awards: task is done"):
             execute(auction, sealed, leaf, fields, sender="keeper 0")
@@ -276,7 +276,7 @@ def test_tokens_with_a_fee(env: ContractEnv) -> None:
 def test_bidding_high_and_not_showing(auction: ContractEnv) -> None:
     # a griefer or a shill that wins must execute at the price it drove up, or lose the lock
     fields, sealed, leaf = award(auction, price=440 * USD, lock=ETHER)
-    with auction.boa_env.anchor():
+    with auction.anchor():
         execute(auction, sealed, leaf, fields, sender="keeper 0")
         assert auction.call("Perps", "realised", account_id(auction.actor("keeper 0"))).value == (
             10 * USD

@@ -139,11 +139,9 @@ def test_a_no_show_is_logged_and_its_penalty_splits_to_the_wei(unhealthy: Contra
     assert bond(unhealthy, "keeper 1")[0] == 2 * ETHER
     assert unhealthy.call("Bonds", "claimable", unhealthy.actor("keeper 1")).value == lock // 2
     assert unhealthy.call("Bonds", "insurance").value == lock - lock // 2
-    before = unhealthy.boa_env.get_balance("0x" + unhealthy.actor("payee").hex())
+    before = unhealthy.balance(unhealthy.actor("payee"))
     unhealthy.call("Bonds", "claim", unhealthy.actor("payee"), sender="keeper 1")
-    assert (
-        unhealthy.boa_env.get_balance("0x" + unhealthy.actor("payee").hex()) - before == lock // 2
-    )
+    assert unhealthy.balance(unhealthy.actor("payee")) - before == lock // 2
 
 
 def test_a_winner_that_a_chain_halt_delayed_keeps_its_turn(unhealthy: ContractEnv) -> None:
@@ -279,7 +277,7 @@ def test_the_ranks_cannot_be_changed(unhealthy: ContractEnv) -> None:
 def test_an_award_expires_after_its_last_second(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy, last=unhealthy.now + 20)
     unhealthy.mine(20)
-    with unhealthy.boa_env.anchor():
+    with unhealthy.anchor():
         execute(unhealthy, sealed, leaf, fields, sender="keeper 1")
     unhealthy.mine()
     for actor in ("keeper 0", "keeper 1"):

@@ -17,7 +17,6 @@ from tests.support.contracts import (
     award_fields,
     award_tuple,
     compact,
-    hexed,
     penalise,
     seal_award,
     typed_digest,
@@ -48,7 +47,7 @@ def stake(env: ContractEnv, i: int = 0) -> tuple[int, ...]:
 
 
 def native_balance(env: ContractEnv, address: bytes) -> int:
-    return int(env.boa_env.get_balance(hexed(address)))
+    return env.balance(address)
 
 
 def vote(kind: int, digest: bytes, keeper: int = 0, **changes: Any) -> tuple[Any, ...]:
@@ -238,6 +237,7 @@ def set_block_hashes(env: ContractEnv, hashes: dict[int, bytes]) -> None:
     env.boa_env.evm.patch.prev_hashes = past
 
 
+@pytest.mark.usefixtures("py_evm")
 def test_a_false_head_is_recorded_and_the_members_decide_the_penalty(bonds: ContractEnv) -> None:
     number = bonds.block - 3
     set_block_hashes(bonds, {number: keccak(b"true")})
@@ -260,6 +260,7 @@ def test_a_false_head_is_recorded_and_the_members_decide_the_penalty(bonds: Cont
     assert bonds.call("Bonds", "stake", member).value[0] == 0
 
 
+@pytest.mark.usefixtures("py_evm")
 def test_older_heads_are_judged_by_the_history_contract(bonds: ContractEnv) -> None:
     # EIP-2935 keeps 8,191 hashes. A stub that returns one word replaces it here.
     bonds.mine(1_000)
@@ -279,6 +280,7 @@ def test_older_heads_are_judged_by_the_history_contract(bonds: ContractEnv) -> N
     assert len(bonds.events(receipt, "Committee", "FalseHead")) == 1
 
 
+@pytest.mark.usefixtures("py_evm")
 def test_a_head_with_a_forged_observation_is_rejected(bonds: ContractEnv) -> None:
     number = bonds.block - 3
     set_block_hashes(bonds, {number: keccak(b"true")})

@@ -21,7 +21,6 @@ from tests.support.contracts import (
     Reverted,
     account_id,
     fund,
-    hexed,
     make_seal,
 )
 
@@ -80,15 +79,11 @@ class Queued:
             **changes,
         }
         call = challenge_call(**arguments)
-        result = self.env.boa_env.execute_code(
-            to_address=hexed(call.to), sender=hexed(self.env.actor("anyone")), data=call.data
-        )
-        if result.is_error:
-            raise Reverted(bytes(result.output)[68:].rstrip(b"\0").decode(errors="replace"))
+        self.env.send(call.to, call.data, self.env.actor("anyone"))
 
 
 @pytest.fixture
-def past(env: ContractEnv) -> ContractEnv:
+def past(env: ContractEnv, py_evm: None) -> ContractEnv:
     """A chain that remembers 256 blocks, all of one hash."""
     env.boa_env.evm.patch.prev_hashes = [TRUE] * 256
     return env

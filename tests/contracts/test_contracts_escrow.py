@@ -29,8 +29,7 @@ ARM_S, LOCK_S = 100, 5_000
 @pytest.fixture
 def chains(env: ContractEnv) -> tuple[ContractEnv, ContractEnv]:
     """Two chains of one network with an escrow each; alice and bob hold tokens on both."""
-    other = build_env()
-    other.boa_env.evm.patch.chain_id = env.chain + 1
+    other = build_env(chain=env.chain + 1)
     other.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")  # another address than here
     other.deploy("Escrow", other.at["Snapshots"], ESCAPE)
     for chain in (env, other):

@@ -20,8 +20,7 @@ NEXT = PrivateKey(keccak(b"next committee"))
 @pytest.fixture(scope="module")
 def built() -> tuple[ContractEnv, ContractEnv]:
     """Two chains with identical contract addresses, as is common for one deployer."""
-    here, there = small_env(FIRST), small_env(FIRST)
-    there.boa_env.evm.patch.chain_id = FIRST + 1
+    here, there = small_env(FIRST), small_env(FIRST + 1, pads=False)
     assert here.at == there.at
     return here, there
 

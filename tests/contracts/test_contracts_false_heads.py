@@ -16,7 +16,7 @@ TRUE, FALSE = keccak(b"true"), keccak(b"false")
 
 
 @pytest.fixture
-def past(env: ContractEnv) -> ContractEnv:
+def past(env: ContractEnv, py_evm: None) -> ContractEnv:
     """A chain that remembers 256 blocks, all of one hash."""
     env.boa_env.evm.patch.prev_hashes = [TRUE] * 256
     return env

@@ -39,8 +39,7 @@ def word(raw: bytes) -> bytes:
 @pytest.fixture
 def chains(env: ContractEnv) -> Chains:
     """An origin and a destination, a settler each; 1,000 for the user here, the filler there."""
-    other = build_env()
-    other.boa_env.evm.patch.chain_id = env.chain + 1
+    other = build_env(chain=env.chain + 1)
     other.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")
     for chain, who in ((env, "user"), (other, "filler")):
         chain.deploy("Intents", chain.at["Snapshots"], ESCAPE, [(chain.at["DevToken"], 1)])
@@ -347,6 +346,7 @@ def test_a_signed_order_cannot_be_changed(chains: Chains) -> None:
 
 
 @pytest.mark.parametrize("how", [0, 1, 2], ids=["reverts", "says no", "burns gas"])
+@pytest.mark.usefixtures("py_evm")
 def test_a_token_that_rejects_its_receiver_does_not_block_settlement(
     chains: Chains, how: int
 ) -> None:

@@ -44,7 +44,6 @@ from tests.support.contracts import (
     award_tuple,
     build_env,
     compact,
-    hexed,
     keep_root,
     republish_prices,
     seat,
@@ -95,7 +94,7 @@ class Chain(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.anchor: AbstractContextManager[Any] = self.env.boa_env.anchor()
+        self.anchor: AbstractContextManager[Any] = self.env.anchor()
         self.anchor.__enter__()
         self.bag: list[Callable[[], None]] = []
         self.made: dict[bytes, int] = {}
@@ -180,7 +179,7 @@ class Chain(RuleBasedStateMachine):
     @rule(pick=st.integers(0, 10**6))
     def a_block_is_reorganised(self, pick: int) -> None:
         before, waiting = dict(self.served), list(self.queued)
-        with self.env.boa_env.anchor():
+        with self.env.anchor():
             self.bag[pick % len(self.bag)]()
         self.served, self.queued = before, waiting
 
@@ -421,7 +420,7 @@ class VenueChain(Chain):
         tasks = dict(self.tasks)
         before = dict(self.served)
         if self.bag:
-            with self.env.boa_env.anchor():
+            with self.env.anchor():
                 self.bag[pick % len(self.bag)]()
         self.served, self.tasks = before, tasks
 
@@ -479,7 +478,7 @@ class BondChain(Chain):
     def a_block_is_reorganised(self, pick: int) -> None:
         before = dict(self.served)
         if self.bag:
-            with self.env.boa_env.anchor():
+            with self.env.anchor():
                 self.bag[pick % len(self.bag)]()
         self.served, self.held = before, self.bonds()
 
@@ -581,10 +580,9 @@ class BondChain(Chain):
         owed = sum(amount for amount, *_ in stakes) + env.call("Bonds", "insurance").value
         for name in ("reporter", *KEEPERS):
             owed += env.call("Bonds", "claimable", env.actor(name)).value
-        assert env.boa_env.get_balance(hexed(env.at["Bonds"])) == owed
+        assert env.balance(env.at["Bonds"]) == owed
 
 
-_ENV = hostile_env()
 _SETTINGS = settings(
     stateful_step_count=70,
     deadline=None,
@@ -599,7 +597,7 @@ OVER = ("activate", "brought too late")
 
 def run(machine: type[Chain], *functions: str, phases: Sequence[Phase] = tuple(Phase)) -> None:
     """Run a machine, and check that each of the given functions succeeded at least once."""
-    machine.env = _ENV
+    machine.env = hostile_env()
     successes.clear()
     # A search that missed a function is repeated with more examples.
     for examples in (16, 64, 160):

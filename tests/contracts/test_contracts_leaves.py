@@ -144,7 +144,7 @@ def test_an_award_leaf_is_consumed_for_any_fields(
     leaf = leaves.AWARD_LEAF.leaf(NETWORK, EPOCH, chain, contract, **fields)
     env.view += 1
     seal = make_seal(env.group, EPOCH, env.view, merkle_root((leaf,)))
-    with env.boa_env.anchor():
+    with env.anchor():
         used = env.call("Bonds", "lock", seal, (), chain, contract, award_tuple(fields))
         assert env.events(used, "Bonds", "LeafUsed") == [{"leaf": leaf}]
 

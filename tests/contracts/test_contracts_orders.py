@@ -135,6 +135,7 @@ def test_pending_orders_are_limited_and_cannot_be_bypassed(env: ContractEnv) -> 
     assert env.call("Perps", "waiting", account_id(env.actor("trader"))).value == 8
 
 
+@pytest.mark.usefixtures("py_evm")
 def test_the_audited_storage_slots_hold_totals_and_positions(env: ContractEnv) -> None:
     give_credit(env, "trader", 10_500 * USD)
     trade(env, "trader", 3 * E8)
@@ -248,7 +249,7 @@ def test_every_order_has_the_price_that_follows_from_the_rounds(seed: int) -> No
 
 
 def test_a_fill_with_too_little_gas_does_not_cancel_the_order() -> None:
-    env = build_env()
+    env = build_env(py_evm=True)
     give_credit(env, "trader", 10_500 * USD)
     order(env, "trader", E8)
     republish_prices(env)

@@ -76,6 +76,7 @@ def apply_credit(env: ContractEnv, **fields: Any) -> Receipt:
         ({9: 0}, "perps: no skew scale"),
     ],
 )
+@pytest.mark.usefixtures("py_evm")
 def test_invalid_markets_are_rejected_at_deployment(
     env: ContractEnv, change: dict[int, int], reason: str
 ) -> None:
@@ -259,6 +260,7 @@ def test_a_bad_price_stops_trading(
         increase(env, "trader", E8)
 
 
+@pytest.mark.usefixtures("py_evm")
 def test_only_awards_liquidates_by_certificate(env: ContractEnv) -> None:
     receiver = account_id(env.actor("thief"))
     call = ("Perps", "liquidate", keccak(b"t"), keccak(b"a"), ETH_USD, 1, receiver, 0, 1)

@@ -111,6 +111,7 @@ def exit_vault(env: ContractEnv, who: str) -> None:
     env.call("Vault", "exit", 0, env.at["DevToken"], env.actor("payee"), sender=who)
 
 
+@pytest.mark.usefixtures("py_evm")
 def test_without_limits_everything_passes_in_one_call(guarded: ContractEnv) -> None:
     served = release(guarded, request(guarded, "trader", 90_000 * USD))
     calls = [to for to, _ in served.inner]

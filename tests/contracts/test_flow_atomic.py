@@ -272,12 +272,12 @@ def test_the_last_second_to_lock_commits(net: Net) -> None:
 
 def halt_chain(net: Net, at: int, seconds: int) -> None:
     """Let time pass everywhere but on one chain, whose clock stands still."""
-    patch = net.envs[at].boa_env.evm.patch
-    before = patch.timestamp
+    env = net.envs[at]
+    before = env.now
     net.mine(LAG + 1, seconds)
-    patch.timestamp = before
+    env.mine(0, before - env.now)
     net.mine(LAG + 1)
-    patch.timestamp = before
+    env.mine(0, before - env.now)
 
 
 def test_a_halted_chain_is_waited_for_and_no_payer_is_blamed(net: Net) -> None:
@@ -451,7 +451,7 @@ def test_a_leg_that_escaped_can_only_abort(net: Net) -> None:
     flow.prepare(0)
     net.envs[0].mine(ESCAPE)
     net.send(0, "Escrow", "escape", flow.id, flow.asked[0].struct, sender="alice")
-    net.envs[1].boa_env.evm.patch.timestamp = flow.terms.lock_by  # a clock that is far behind
+    net.envs[1].mine(0, flow.terms.lock_by - net.envs[1].now)  # a clock that is far behind
     flow.prepare(1)
     flow.finish()
     assert flow.result() == {"back"}

@@ -143,13 +143,9 @@ def home(
             return test_home.net.envs[chain - FIRST].call(name, function, *args).values
 
         def client_call(client, chain, to, data, _block="latest"):
-            boa_env = test_home.net.envs[chain - FIRST].boa_env
-            with boa_env.anchor():
-                ran = boa_env.execute_code(
-                    to_address=hexed(to), sender=hexed(client.owner), data=data
-                )
-            assert not ran.is_error, ran.output
-            return ran.output
+            env = test_home.net.envs[chain - FIRST]
+            with env.anchor():
+                return env.send(to, data, client.owner)[0]
 
         def transact(client, chain, calls, _):
             payer = next(key for key in KEYS if address_of(key) == client.owner)
@@ -539,10 +535,7 @@ def test_an_intent_is_opened_and_followed(home: Home) -> None:
     assert home.sent == []
     home.run("intent", "open", str(path), "--key", key)
     (_, _, (*_, call)) = home.sent[0]
-    receipt = here.boa_env.execute_code(
-        to_address=hexed(call.to or b""), sender=hexed(here.actor("alice")), data=call.data
-    )
-    assert not receipt.is_error
+    here.send(call.to or b"", call.data, here.actor("alice"))
     terms = OrderTerms(
         here.at["DevToken"],
         *(100, word(there.at["DevToken"]), 90, word(there.actor("carol")), bytes(32)),

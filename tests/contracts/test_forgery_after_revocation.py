@@ -41,7 +41,7 @@ def deployed():
 
 @pytest.fixture
 def net(deployed):
-    with deployed.env.boa_env.anchor():
+    with deployed.env.anchor():
         yield copy(deployed)
 
 

@@ -23,6 +23,8 @@ from tests.support.contracts import (
     trade,
 )
 
+pytestmark = pytest.mark.usefixtures("py_evm")
+
 DAY = 86_400
 REVERTS, RETURNS_NOTHING, RETURNS_ZEROS = "5f5ffd", "00", "60a05ff3"
 

@@ -59,6 +59,7 @@ def test_later_prices_do_not_decide_whether_an_order_fills(env, price, fills, la
             fill(env, "trader")
 
 
+@pytest.mark.usefixtures("py_evm")
 def test_no_gas_limit_cancels_an_order(env):
     trader = account_id(env.actor("trader"))
     give_credit(env, "trader", 1_000 * USD)

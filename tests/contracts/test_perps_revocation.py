@@ -1,5 +1,6 @@
 """A trader's credit ends when the key that sealed it is revoked."""
 
+import pytest
 from coincurve import PrivateKey
 
 from keeper.contracts import leaves
@@ -28,6 +29,7 @@ def revoke(env):
     env.call("Committee", "revoke", *voted(leaf), (), EPOCH)
 
 
+@pytest.mark.usefixtures("py_evm")
 def test_a_revoked_credit_opens_nothing_and_pays_no_fill_fee(env):
     env.deploy("Perps", *perps_args(env, fill_fee=USD))
     back_house(env)

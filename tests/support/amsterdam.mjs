@@ -20,6 +20,10 @@ async function machine({ id, fork, chain }) {
 async function execute(request) {
   const vm = await machine(request)
   const { common, stateManager } = vm
+  if (request.steps) {
+    for (const step of request.steps) await stateManager[step]()
+    return {}
+  }
   const from = createAddressFromString(request.from)
   await stateManager.checkpoint()
   const account = (await stateManager.getAccount(from)) ?? new Account()

@@ -93,13 +93,24 @@ class Machine:
         large = tx.to is None and self._fork == "amsterdam"
         request = asdict(tx) | self._name | {"from": tx.sender, "value": str(tx.value)}
         request |= {"gas": gas or (CREATE_GAS if large else CALL_GAS), "keep": keep}
-        assert self._process.stdin is not None
-        assert self._process.stdout is not None
-        print(json.dumps(request), file=self._process.stdin, flush=True)
-        answer = json.loads(self._process.stdout.readline())
+        answer = self._ask(request)
         logs = tuple(_log(row) for row in answer["logs"] if row[0] != _ETHER_LOG)
         output = bytes.fromhex(answer["output"][2:])
         return Result(answer["error"], output, answer["gas"], answer["execution"], logs)
+
+    def save(self) -> None:
+        """Remember the current state."""
+        self._ask(self._name | {"steps": ["checkpoint"]})
+
+    def restore(self) -> None:
+        """Return to the state that was saved last."""
+        self._ask(self._name | {"steps": ["revert", "checkpoint"]})
+
+    def _ask(self, request: Mapping[str, object]) -> Any:
+        assert self._process.stdin is not None
+        assert self._process.stdout is not None
+        print(json.dumps(request), file=self._process.stdin, flush=True)
+        return json.loads(self._process.stdout.readline())
 
     def estimate(self, tx: Transaction) -> int:
         """Return the lowest gas limit with which a transaction succeeds, within 2 %."""

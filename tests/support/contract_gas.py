@@ -9,6 +9,7 @@ window, one execution per task, permission and events cost on top of the liquida
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -89,7 +90,17 @@ class Row:
 
 
 def prepared(evm: Evm, operators: int = 4) -> ContractEnv:
-    """Return contracts in daily use: bonded keepers, a liquidatable trader and nonzero balances."""
+    """Return contracts in daily use: bonded keepers, a liquidatable trader and nonzero balances.
+
+    Calls with the same arguments share one chain, and each undoes what happened since the last.
+    """
+    env, restore = _prepare(evm, operators)
+    restore()
+    return env
+
+
+@lru_cache(maxsize=4)
+def _prepare(evm: Evm, operators: int) -> tuple[ContractEnv, Callable[[], None]]:
     env = evm(operators)
     for actor in ("trader", "other", "keeper 0", "keeper 1"):
         fund(env, actor, 5_000 * USD)
@@ -110,7 +121,7 @@ def prepared(evm: Evm, operators: int = 4) -> ContractEnv:
     second, sealed, leaf = awarded(env, keccak(b"second"), max_size=E8, price=USD)
     env.mine(3)
     execute(env, sealed, leaf, second, sender="keeper 1")
-    return env
+    return env, env.checkpoint()
 
 
 def awarded(env: ContractEnv, task: bytes, **changes: Any) -> tuple[dict[str, Any], Sealed, bytes]:

@@ -4,14 +4,16 @@
     env.seal(leaves) → Sealed(seal tuple, proofs)            with env.reverts("vault: ..."): ...
 
 A group signature is one BIP340 signature whatever the committee, so a single key stands for it.
-Calls run the committed bytecode through titanoboa's py-evm. Gas is that of a whole transaction; it
-is exact in an `exact` env, which ends every transaction for good and so cannot be rolled back.
+Calls run the committed bytecode. `ContractEnv` uses titanoboa's py-evm, and `new_env` prefers the
+faster revm. Gas is that of a whole transaction. It is exact in an `exact` env, which ends every
+transaction for good, so that only a `checkpoint` can undo one.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cache
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -46,6 +48,7 @@ request in seconds.
 """
 ZERO = bytes(20)
 _ERROR = bytes.fromhex("08c379a0")
+Log = tuple[bytes, tuple[bytes, ...], bytes]
 
 
 class Reverted(Exception):
@@ -57,7 +60,7 @@ class Receipt:
     """A transaction's return values, decoded logs and total gas."""
 
     values: tuple[Any, ...]
-    logs: tuple[tuple[bytes, tuple[bytes, ...], bytes], ...]
+    logs: tuple[Log, ...]
     gas: int
     execution: int
     inner: tuple[tuple[bytes, int], ...] = ()
@@ -178,6 +181,13 @@ def _untraced_env() -> boa.Env:
     return env
 
 
+def _logs_of(computation: Any) -> tuple[Log, ...]:
+    return tuple(
+        (bytes(at), tuple(t.to_bytes(32, "big") for t in topics), bytes(blob))
+        for at, topics, blob in computation.get_log_entries()
+    )
+
+
 @dataclass
 class ContractEnv:
     """One chain. Contracts are named; every actor is a 20-byte address with coin."""
@@ -202,10 +212,36 @@ class ContractEnv:
         finally:
             self.at, self.abis = at, abis
 
+    def checkpoint(self) -> Callable[[], None]:
+        """Return a function that takes an `exact` chain and its mirror back to this moment."""
+        state = self.boa_env.evm.vm.state
+        state.persist()
+        root, block, now, view = state.state_root, self.block, self.now, self.view
+        at, abis = dict(self.at), dict(self.abis)
+        if self.mirror:
+            self.mirror.save()
+
+        def restore() -> None:
+            state._account_db = state.get_account_db_class()(state._db, root)
+            self.mine(block - self.block, now - self.now)
+            self.at, self.abis, self.view = dict(at), dict(abis), view
+            if self.mirror:
+                self.mirror.restore()
+
+        return restore
+
+    def balance(self, address: bytes) -> int:
+        """Return an address's coin, in wei."""
+        return int(self.boa_env.get_balance(hexed(address)))
+
+    def nonce(self, address: bytes) -> int:
+        """Return the nonce of an address's next deployment."""
+        return int(self.boa_env.evm.vm.state.get_nonce(address))
+
     def actor(self, name: str) -> bytes:
         """Return the address of a named actor, with a thousand coins on first use."""
         address = address_of(self.key(name))
-        if self.boa_env.get_balance(hexed(address)) == 0:
+        if self.balance(address) == 0:
             self.boa_env.set_balance(hexed(address), 1_000 * ETHER)
         return address
 
@@ -278,7 +314,7 @@ class ContractEnv:
     ) -> "Result | None":
         if self.mirror is None:
             return None
-        nonce = self.boa_env.evm.vm.state.get_nonce(sender)
+        nonce = self.nonce(sender)
         return self.mirror.send(sender, to, data, value, (nonce, self.block, self.now))
 
     def _begin(self, *warm: bytes) -> None:
@@ -290,6 +326,22 @@ class ContractEnv:
         state.clear_transient_storage()
         for address in warm:
             state.mark_address_warm(address)
+
+    def _execute(self, to: bytes, data: bytes, sender: bytes, value: int, gas: int | None) -> Any:
+        self._begin(to, sender)
+        result = self.boa_env.execute_code(
+            to_address=hexed(to), sender=hexed(sender), data=data, value=value, gas=gas
+        )
+        if result.is_error:
+            raise Reverted(reason_of(bytes(result.output)) or repr(result.error))
+        return result
+
+    def send(
+        self, to: bytes, data: bytes, sender: bytes, value: int = 0, gas: int | None = None
+    ) -> tuple[bytes, tuple[Log, ...]]:
+        """Send calldata, and return the answer and the logs; raises `Reverted` with the reason."""
+        result = self._execute(to, data, sender, value, gas)
+        return bytes(result.output), _logs_of(result)
 
     def call(
         self,
@@ -307,18 +359,10 @@ class ContractEnv:
         types = [abi_type(i) for i in entry["inputs"]]
         data = keccak(f"{function}({','.join(types)})".encode())[:4] + encode(types, args)
         caller = self.actor(sender) if isinstance(sender, str) else sender
-        self._begin(self.at[name], caller)
-        result = self.boa_env.execute_code(
-            to_address=hexed(self.at[name]), sender=hexed(caller), data=data, value=value, gas=gas
-        )
-        if result.is_error:
-            raise Reverted(reason_of(bytes(result.output)) or repr(result.error))
+        result = self._execute(self.at[name], data, caller, value, gas)
         used = intrinsic(data) + int(result.get_gas_used())
         used -= min(used // 5, int(result.get_gas_refund()))
-        logs = tuple(
-            (bytes(at), tuple(t.to_bytes(32, "big") for t in topics), bytes(blob))
-            for at, topics, blob in result.get_log_entries()
-        )
+        logs = _logs_of(result)
         values = tuple(decode([abi_type(o) for o in entry["outputs"]], bytes(result.output)))
         inner = tuple(
             (bytes(call.msg.code_address), int(call.get_gas_used())) for call in result.children
@@ -375,6 +419,22 @@ class ContractEnv:
         return leaves.ATTESTATION_LEAF.leaf(*self.place(name), event_hash=event)
 
 
+def new_env(chain: int = 1, *, py_evm: bool = False) -> ContractEnv:
+    """Return an empty chain, on revm if that is built for this Python.
+
+    A test needs `py_evm` to count gas, see inner calls, send as a contract, or use `boa_env`.
+    """
+    if py_evm or find_spec("pyrevm") is None:
+        env = ContractEnv()
+        env.boa_env.evm.patch.chain_id = chain
+    else:
+        from tests.support.revm_chain import Swift  # it imports this module
+
+        env = Swift(id=chain)
+    env.mine(1_000 - env.block, 1_700_000_000 - env.now)
+    return env
+
+
 def keep_root(env: ContractEnv, sealed: Sealed, operators: int = 3) -> Sealed:
     """Have the chain keep a root by votes; return the seal that names it."""
     epoch, view, root, *_ = sealed.seal
@@ -402,6 +462,7 @@ def seat(
     call("Committee", "activate", members())
 
 
+@cache
 def hexed(address: bytes) -> str:
     """Return the checksummed form boa wants."""
     from eth_utils.address import to_checksum_address
@@ -501,11 +562,13 @@ def build_env(
     operators: int = MEMBERS,
     fill_fee: int = 0,
     mirror: "Machine | None" = None,
+    *,
+    chain: int = 1,
+    py_evm: bool = False,
 ) -> ContractEnv:
     """Deploy a whole hub chain: committee, snapshots, bonds, awards, perps, vault, token, feeds."""
-    env = ContractEnv(exact=exact, mirror=mirror)
-    env.boa_env.evm.patch.block_number = 1_000
-    env.boa_env.evm.patch.timestamp = 1_700_000_000
+    env = new_env(chain, py_evm=py_evm or exact)
+    env.exact, env.mirror = exact, mirror
     env.deploy("Committee", NETWORK, 10, 100)
     group_key = int.from_bytes(env.group.public_key.format()[1:], "big")
     env.call(

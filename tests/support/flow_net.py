@@ -42,8 +42,8 @@ from tests.support.contracts import (
     close,
     deploy_perps,
     fill,
-    hexed,
     make_seal,
+    new_env,
     republish_prices,
     trade,
     voted,
@@ -71,13 +71,10 @@ class Block:
     timestamp: int
 
 
-def small_env(chain: int, grace: int = 100) -> ContractEnv:
+def small_env(chain: int, grace: int = 100, *, pads: bool = True) -> ContractEnv:
     """Deploy what settlement needs on one chain; every actor has tokens that both may pull."""
-    env = ContractEnv()
-    env.boa_env.evm.patch.chain_id = chain
-    env.boa_env.evm.patch.block_number = 1_000
-    env.boa_env.evm.patch.timestamp = 1_700_000_000
-    for _ in range(chain - FIRST):  # addresses differ between chains
+    env = new_env(chain)
+    for _ in range(chain - FIRST if pads else 0):  # addresses differ between chains
         env.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")
     env.deploy("Committee", NETWORK, 10, grace)
     group = int.from_bytes(env.group.public_key.format()[1:], "big")
@@ -222,7 +219,7 @@ class Net:
     def fork(self, at: int) -> Iterator[None]:
         """Play on a branch of one chain that is reorganised away afterwards."""
         table, height = self.tables[at], len(self.blocks[at])
-        with self.envs[at].boa_env.anchor():
+        with self.envs[at].anchor():
             yield
         assert len(self.blocks[at]) - height <= LAG, "that was final"
         del self.blocks[at][height:]
@@ -287,20 +284,8 @@ class Net:
         """Send a call and return its logs; raises `Reverted` if it reverts."""
         at = [chain.id for chain in self.spec.chains].index(call.chain)
         env = self.envs[at]
-        result = env.boa_env.execute_code(
-            to_address=hexed(call.to), sender=hexed(env.actor(actor)), data=call.data
-        )
-        if result.is_error:
-            raise Reverted(bytes(result.output)[68:].rstrip(b"\0").decode(errors="replace"))
-        logs = [
-            IndexedLog(
-                bytes(emitter),
-                tuple(topic.to_bytes(32, "big") for topic in topics),
-                bytes(data),
-                env.block,
-            )
-            for emitter, topics, data in result.get_log_entries()
-        ]
+        _, emitted = env.send(call.to, call.data, env.actor(actor))
+        logs = [IndexedLog(*log, env.block) for log in emitted]
         self.tables[at] = self.tables[at].apply(logs)
         return logs
 

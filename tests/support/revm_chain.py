@@ -2,24 +2,33 @@
 
     env = Swift(id=7, time=1_700_000_000)      env.send(to, data, sender) ─▶ (answer, logs)
 
-It cannot be rolled back, and gas is not counted.
+Gas is not counted. A rollback repeats the earlier transactions on a new EVM, so it loses any change
+that was made directly to `evm`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
-from eth_abi.abi import decode, encode
+from eth_abi.abi import decode
 
-from keeper.common.hashing import keccak
+from keeper.common.hashing import abi_encode, keccak
 from keeper.contracts import abi_type
-from tests.support.contracts import ETHER, ContractEnv, Receipt, Reverted, address_of, reason_of
+from tests.support.contracts import (
+    ETHER,
+    ContractEnv,
+    Log,
+    Receipt,
+    Reverted,
+    address_of,
+    reason_of,
+)
 
 revm = pytest.importorskip("pyrevm", reason="revm is not built for this Python")
 
 GAS = 50_000_000
-Log = tuple[bytes, tuple[bytes, ...], bytes]
 
 
 @dataclass
@@ -35,10 +44,43 @@ class Swift(ContractEnv):
     _functions: dict[tuple[str, str], tuple[bytes, list[str], list[str]]] = field(
         default_factory=dict
     )
+    _history: list[tuple[str, tuple[Any, ...]]] = field(default_factory=list, repr=False)
+    """The methods of `evm` that made this state, with their arguments."""
 
     def __post_init__(self) -> None:
-        self.evm = revm.EVM(revm.Env(revm.CfgEnv(self.id)), gas_limit=2**40, spec_id="PRAGUE")
+        self._replay()
         self.mine(0, 0)
+
+    def _replay(self) -> None:
+        self.evm = revm.EVM(revm.Env(revm.CfgEnv(self.id)), gas_limit=2**40, spec_id="PRAGUE")
+        for method, args in self._history:
+            self.evm.reset_transient_storage()
+            with suppress(RuntimeError):  # a reverted transaction also uses a nonce
+                getattr(self.evm, method)(*args)
+
+    def _do(self, method: str, *args: object) -> Any:
+        self._history.append((method, args))
+        self.evm.reset_transient_storage()
+        try:
+            return getattr(self.evm, method)(*args)
+        except RuntimeError as error:
+            if "RejectCallerWithCode" in str(error):
+                raise ValueError("only py-evm lets a contract send a transaction") from error
+            _, _, raw = str(error).partition("output: 0x")
+            raise Reverted(reason_of(bytes.fromhex(raw.rstrip(" }"))) or str(error)) from None
+
+    @contextmanager
+    def anchor(self) -> Iterator[None]:
+        """Undo everything at the end: the chain, and the names of what was deployed meanwhile."""
+        length = len(self._history)
+        before = self.number, self.time, dict(self.at), dict(self.abis), dict(self._actors)
+        try:
+            yield
+        finally:
+            self.number, self.time, self.at, self.abis, self._actors = before
+            del self._history[length:]
+            self._functions.clear()
+            self._replay()
 
     @property
     def block(self) -> int:
@@ -59,14 +101,18 @@ class Swift(ContractEnv):
         """Advance by some blocks, of one second each unless `seconds` is given."""
         self.number += blocks
         self.time += blocks if seconds is None else seconds
-        self.evm.set_block_env(revm.BlockEnv(number=self.number, timestamp=self.time))
+        self._do("set_block_env", revm.BlockEnv(number=self.number, timestamp=self.time))
 
     def actor(self, name: str) -> bytes:
         """Return the address of a named actor, with a thousand coins on first use."""
         if name not in self._actors:
             self._actors[name] = address_of(self.key(name))
-            self.evm.set_balance("0x" + self._actors[name].hex(), 1_000 * ETHER)
+            self._do("set_balance", "0x" + self._actors[name].hex(), 1_000 * ETHER)
         return self._actors[name]
+
+    def balance(self, address: bytes) -> int:
+        """Return an address's coin, in wei."""
+        return int(self.evm.get_balance("0x" + address.hex()))
 
     def nonce(self, address: bytes) -> int:
         """Return how many transactions an address has sent."""
@@ -74,8 +120,9 @@ class Swift(ContractEnv):
 
     def _deploy(self, alias: str, data: bytes, abi: tuple[Any, ...]) -> bytes:
         deployer = "0x" + self.actor("deployer").hex()
-        self.at[alias] = bytes.fromhex(self.evm.deploy(deployer, data, gas=GAS)[2:])
+        self.at[alias] = bytes.fromhex(self._do("deploy", deployer, data, 0, GAS)[2:])
         self.abis[alias] = abi
+        self._functions.clear()
         return self.at[alias]
 
     def send(
@@ -86,14 +133,8 @@ class Swift(ContractEnv):
         Raises:
             Reverted: with the reason.
         """
-        self.evm.reset_transient_storage()
-        try:
-            output = self.evm.message_call(
-                "0x" + sender.hex(), "0x" + to.hex(), data, value=value, gas=gas or GAS
-            )
-        except RuntimeError as error:
-            _, _, raw = str(error).partition("output: 0x")
-            raise Reverted(reason_of(bytes.fromhex(raw.rstrip(" }"))) or str(error)) from None
+        parties = "0x" + sender.hex(), "0x" + to.hex()
+        output = self._do("message_call", *parties, data, value, gas or GAS)
         logs = []
         for log in self.evm.result.logs:
             topics, blob = log.data
@@ -112,7 +153,7 @@ class Swift(ContractEnv):
         """Send a transaction; raises `Reverted` with the reason."""
         selector, types, outputs = self._function(name, function)
         caller = self.actor(sender) if isinstance(sender, str) else sender
-        data = selector + encode(types, args)
+        data = selector + abi_encode(types, args)
         output, logs = self.send(self.at[name], data, caller, value, gas)
         return Receipt(tuple(decode(outputs, output)), logs, 0, 0)
 
