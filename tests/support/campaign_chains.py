@@ -179,8 +179,9 @@ class Chain:
         self.blocks.append(self._block(self.env.block, self.env.now, self.table))
 
     def _block(self, number: int, timestamp: int, table: Table) -> tuple[CutBlock, Table]:
-        salt = keccak(self.spec.id.to_bytes(8, "big") + number.to_bytes(8, "big") + table.root)
-        return CutBlock(self.spec.id, number, salt, table.root, timestamp), table
+        root = table.root
+        salt = keccak(self.spec.id.to_bytes(8, "big") + number.to_bytes(8, "big") + root)
+        return CutBlock(self.spec.id, number, salt, root, timestamp), table
 
     def _slot(self, now: int) -> tuple[int, int]:
         """Return the number and the timestamp of the block that is due at a time."""

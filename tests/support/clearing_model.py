@@ -16,11 +16,9 @@ from dataclasses import dataclass, field, replace
 from fractions import Fraction
 from typing import Any
 
-from eth_abi.abi import encode
-
 from keeper.chain.index.observation import ObservationBody, SeenCommitment, SeenHead, SeenPrice
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table
-from keeper.common.hashing import keccak, type_hash
+from keeper.common.hashing import abi_encode, keccak, type_hash
 from keeper.common.units import ChainId, ceil_div, symbol
 from keeper.contracts.records.positions import (
     SystemAccount,
@@ -134,7 +132,7 @@ class ModelChain:
         self, name: str, signature: str, topics: list[bytes], types: list[str], *data: Any
     ) -> None:
         at = address(self.id, name)
-        encoded = encode(types, data) if types else b""
+        encoded = abi_encode(types, data) if types else b""
         log = IndexedLog(at, (_topic(signature), *topics), encoded, self.number + 1)
         self.table = self.table.apply((log,))
 
@@ -475,7 +473,7 @@ class ClearingEnv:
     def bring(self, decision: Decision) -> None:
         """Submit a sealed decision to its contract."""
         model = self.chains[decision.chain]
-        if decision not in self.sealed:
+        if decision not in reversed(self.sealed):  # it is usually among the newest
             raise Refused("not sealed")
         if decision.leaf in model.used:
             raise Refused("decision used")

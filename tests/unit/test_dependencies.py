@@ -1,10 +1,11 @@
 """pyproject.toml declares every package that the product imports, and the lock file pins it."""
 
-import ast
 import re
 import sys
 import tomllib
 from importlib.metadata import packages_distributions
+
+import grimp
 
 from tests.support.shared_data import ROOT
 
@@ -21,13 +22,7 @@ def names(requirements):
 
 def imported():
     """Return the third-party top-level modules that the product imports."""
-    modules = set()
-    for path in (path for top in OWN for path in (ROOT / top).rglob("*.py")):
-        for node in ast.walk(ast.parse(path.read_bytes())):
-            if isinstance(node, ast.Import):
-                modules |= {alias.name for alias in node.names}
-            elif isinstance(node, ast.ImportFrom):
-                modules.add(node.module)
+    modules = grimp.build_graph(*OWN, include_external_packages=True, cache_dir=None).modules
     return {name.partition(".")[0] for name in modules} - sys.stdlib_module_names - {*OWN}
 
 

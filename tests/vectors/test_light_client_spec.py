@@ -1,10 +1,10 @@
 """Our light client and the executable specification agree on valid and invalid updates."""
 
 import json
+import os
 import random
-import shutil
 import subprocess
-import venv
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +12,7 @@ import pytest
 
 from keeper.chain.light_client.ssz import decode_update
 from keeper.common.reasons import Reason
+from tests.support.cached_packages import installed
 from tests.support.light_client import SIZE, BeaconEnv
 from tests.support.shared_data import ROOT
 
@@ -22,23 +23,17 @@ UPDATES = 40
 
 @pytest.fixture(scope="session")
 def oracle() -> Path:
-    """Return the interpreter of a venv with the specification. Built once: 20 s, 80 MB."""
-    target = ROOT / ".cache" / "consensus-specs"
-    if not (target / "complete").exists():
-        shutil.rmtree(target, ignore_errors=True)
-        venv.create(target, with_pip=True)
-        pip = [str(target / "bin" / "pip"), "install", "--quiet", "--disable-pip-version-check"]
-        try:
-            subprocess.run([*pip, *PACKAGES], check=True, capture_output=True, timeout=180)
-        except subprocess.SubprocessError as error:
-            pytest.skip(f"the specification cannot be fetched: {error}")
-        (target / "complete").touch()
-    return target / "bin" / "python"
+    """Return a folder with the specification and its dependencies."""
+    try:
+        return installed("light-client-spec", *PACKAGES)
+    except subprocess.SubprocessError as error:
+        pytest.skip(f"the specification cannot be fetched: {error}")
 
 
 def _spec_results(oracle: Path, job: dict[str, Any]) -> list[list[Any]]:
     done = subprocess.run(
-        [str(oracle), str(ROOT / "tests" / "support" / "light_client_spec.py")],
+        [sys.executable, "-S", "-P", str(ROOT / "tests" / "support" / "light_client_spec.py")],
+        env=os.environ | {"PYTHONPATH": str(oracle)},
         input=json.dumps(job),
         capture_output=True,
         text=True,

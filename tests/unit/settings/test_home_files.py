@@ -30,17 +30,17 @@ def constants_in(tree, constants):
 
 def files_in_the_source():
     paths = (path for path in (ROOT / "keeper").rglob("*.py") if "scenarios" not in path.parts)
-    trees = [ast.parse(path.read_bytes()) for path in paths]
-    anywhere = defaultdict(set)
-    for tree in trees:
+    anywhere, joined = defaultdict(set), []
+    for path in paths:
+        tree = ast.parse(source := path.read_bytes())
         constants_in(tree, anywhere)
-    for tree in trees:
-        constants = anywhere | constants_in(tree, defaultdict(set))
-        for node in ast.walk(tree):
+        for node in ast.walk(tree) if b"home" in source or b"keys" in source else ():
             if isinstance(node, ast.BinOp) and isinstance(node.op, ast.Div):
                 for pattern, prefix in FOLDERS.items():
                     if re.fullmatch(pattern, ast.unparse(node.left)):
-                        yield from (prefix + name for name in names_in(node.right, constants))
+                        joined.append((prefix, node.right, constants_in(tree, defaultdict(set))))
+    for prefix, node, own in joined:
+        yield from (prefix + name for name in names_in(node, anywhere | own))
 
 
 def test_every_file_of_a_home_is_declared():
