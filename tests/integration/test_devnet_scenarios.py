@@ -86,6 +86,7 @@ def left_behind(folder: Path) -> list[str]:
     return processes
 
 
+@pytest.mark.fresh_processes
 async def test_the_tutorial_shows_that_collateral_secures_positions_on_another_chain(
     tmp_path: Path,
 ) -> None:

@@ -197,6 +197,7 @@ async def test_the_keepers_own_funds_cross_a_cctp_with_circles_attesters(
 
 
 @pytest.mark.long
+@pytest.mark.fresh_processes
 async def test_bad_input_and_ctrl_c_leave_nothing_behind(
     origins: ForkOrigins, tmp_path: Path
 ) -> None:

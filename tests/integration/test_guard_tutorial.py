@@ -58,6 +58,7 @@ async def until(condition):
             await trio.sleep(0.2)
 
 
+@pytest.mark.fresh_processes
 async def test_the_tutorial_guards_a_loan_with_funds_from_another_chain(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

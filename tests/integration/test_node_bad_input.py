@@ -153,6 +153,7 @@ def readiness(port: int) -> dict[str, Any]:
             time.sleep(0.05)  # the process is not up yet; its own timeout ends a hopeless wait
 
 
+@pytest.mark.fresh_processes
 def test_a_keeper_waits_for_its_chains_and_locks_its_home(tmp_path: Path) -> None:
     port = free_port()
     home = make_home(tmp_path, f"http://127.0.0.1:{free_port()}/v2/SECRET", http_port=port)

@@ -14,6 +14,7 @@ pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]
 
 
+@pytest.mark.fresh_processes
 async def test_the_readmes_commands_lead_to_a_first_decision(
     anvil_binary: Path, tmp_path: Path
 ) -> None:

@@ -27,7 +27,6 @@ from keeper.network.deploy.creation import VaultRules, successor_creations
 from keeper.settings import home as home_folder
 from keeper.settings.network import ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.transactions import session_sender
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.notes import PendingTransactions
 from p2p.frost.keyfile import TEST_KDF_COST
@@ -148,10 +147,7 @@ async def check_that_failing_tokens_are_skipped(
     assert "a1" * 20 in await member.run("move", *options, code=1)
 
 
-async def test_a_vault_is_migrated_by_commands(
-    anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(session_sender, "POLL_S", 0.05)
+async def test_a_vault_is_migrated_by_commands(anvil_binary: Path, tmp_path: Path) -> None:
     chain, key = ("--chain", str(HUB)), tmp_path / "key"
     async with chain_of(anvil_binary, HUB) as anvil:
         wallet = BatchSender(anvil.rpc, HUB, anvil.key(0))

@@ -23,7 +23,6 @@ from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.guard.wiring import open_store
 from keeper.settings import config
 from keeper.settings.home import write_settings
-from keeper.transactions import session_sender
 from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of
 from tests.support.lending import ETHER, USD
@@ -44,7 +43,6 @@ class Withheld(dict):
 def run(tmp_path, monkeypatch):
     """Return a function that runs a command in the default home."""
     monkeypatch.setattr(transfer, "POLL_S", 0.1)
-    monkeypatch.setattr(session_sender, "POLL_S", 0.05)
     env = {"KEEPER_HOME": str(tmp_path / "home"), "KEEPER_PASSWORD": "secret", "COLUMNS": "400"}
 
     async def command(*arguments, typed=None):

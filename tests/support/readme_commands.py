@@ -14,6 +14,7 @@ import trio
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import KeeperProcess
 from keeper.venues.deployments import section_of
+from tests.support import preloaded
 from tests.support.lending import ETHER, USD, Lending, lending
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -42,6 +43,7 @@ class Newcomer:
             "HOME": str(self.home),
             "PATH": f"{tools}:/usr/bin:/bin",
             "KEEPER_PASSWORD": PASSWORD,
+            **preloaded.environment(),
         }
         done = await trio.run_process(
             ["bash", "-c", line], env=env, capture_stdout=True, capture_stderr=True, check=False
