@@ -28,7 +28,7 @@ from keeper.contracts.records.positions import accounts, funding
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.flow_actors import GAS_LIMIT, FlowActors, Party
-from keeper.devnet.results import ChainFacts, read_chains, read_store
+from keeper.devnet.results import ChainFacts, read_all_events, read_chains, read_store
 from keeper.devnet.scenarios.flows_report import (
     FlowScenarioRecord,
     ScenarioFlow,
@@ -228,7 +228,7 @@ class _FlowsScenario:
     async def _lower_price_to_near_limit(self) -> None:
         """Lower the price until the account's health is below `NEAR_PPM`."""
         for _ in range(MAX_STEPS):
-            margin = self._margin(await read_chains(self.cluster), self.owner)
+            margin = self._margin(await read_all_events(self.cluster), self.owner)
             if margin.health_ppm < NEAR_PPM:
                 self.announce(
                     f"{MARKET} has fallen; the account's health is {margin.health_ppm / PPM:.2f}"
@@ -303,7 +303,7 @@ class _FlowsScenario:
 
     async def _reduce_pair(self) -> tuple[ScenarioFlow, PlannedReduction]:
         """Reduce a long and a short at two venues by one flow."""
-        facts = await read_chains(self.cluster)
+        facts = await read_all_events(self.cluster)
         reduced, legs = self.hedge.reduction(facts, self._engine(facts))
         flow = await self._flow(legs, 0, LOCK_S)
         self.announce("a hedged pair is reduced at two venues, both sides or none")
@@ -334,7 +334,7 @@ class _FlowsScenario:
             raise LocalError(f"the flow {played.description} has another outcome")
 
         async def paid() -> bool:
-            facts = await read_chains(self.cluster)
+            facts = await read_all_events(self.cluster)
             tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
             return not payments(self.cluster.spec, tables, flow.id)
 
@@ -405,7 +405,7 @@ class _FlowsScenario:
 
     async def _order(self) -> ScenarioOrder:
         """Open an order for collateral that is due before the health can fall too low."""
-        facts = await read_chains(self.cluster)
+        facts = await read_all_events(self.cluster)
         seconds = self._safe_seconds(facts, self._margin(facts, self.owner))
         spec, owner = self.cluster.spec, self.owner.owner
         settler, token = self.actors.contract(self.hub, "Intents"), self.actors.token(self.hub)
@@ -442,7 +442,7 @@ class _FlowsScenario:
     async def _lower_price_until_twin_fails(self) -> None:
         """Let the price fall until the position without flows has to be liquidated."""
         for _ in range(MAX_STEPS):
-            facts = await read_chains(self.cluster)
+            facts = await read_all_events(self.cluster)
             prices = {symbol(name): price for name, price in self.feeds.prices.items()}
             unhealthy_accounts = unhealthy(self.cluster, facts, prices)
             if self.owner.account in unhealthy_accounts:

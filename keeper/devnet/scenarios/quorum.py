@@ -12,7 +12,7 @@ import trio
 from keeper.common.units import ChainId, symbol
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, publishing_prices
-from keeper.devnet.results import ChainFacts, executions, read_events
+from keeper.devnet.results import ChainFacts, executions, read_all_events
 from keeper.devnet.scenarios.liquidation import MARKET, Options, all_sealed, take_positions, until
 from keeper.devnet.scenarios.report import unhealthy
 from keeper.devnet.traders import HIGH_LEVERAGE_PPM, USD, TraderActions, make_trader
@@ -52,7 +52,7 @@ async def _play(cluster: Cluster, feeds: Feeds, announce: Announce) -> dict[str,
     await trio.sleep(SILENCE_S)
     after = await cluster.wait("the rest to answer", bool, 20, left)
     ready = [await keeper.ready() for keeper in left]
-    during_outage = await _events(cluster)
+    during_outage = await read_all_events(cluster)
     prices = {symbol(name): price for name, price in feeds.prices.items()}
     announce("restarting the stopped keepers")
     for keeper in down:
@@ -61,7 +61,7 @@ async def _play(cluster: Cluster, feeds: Feeds, announce: Announce) -> dict[str,
     recovered = await cluster.wait("new seals", _sealed_beyond(top), 90)
 
     async def liquidated() -> bool:
-        return _executed(await _events(cluster)) > 0
+        return _executed(await read_all_events(cluster)) > 0
 
     await until("the trader's liquidation", liquidated, 90)
     codes = sorted({reason["code"] for value in ready if value for reason in value["reasons"]})
@@ -75,7 +75,7 @@ async def _play(cluster: Cluster, feeds: Feeds, announce: Announce) -> dict[str,
         "reasons": codes,
         "tasks_executed": _executed(during_outage),
         "liquidatable": len(unhealthy(cluster, during_outage, prices)),
-        "tasks_executed_after": _executed(await _events(cluster)),
+        "tasks_executed_after": _executed(await read_all_events(cluster)),
         "sealed_view_after": min(value["sealed_view"] for value in recovered.values()),
     }
     checks = {
@@ -87,12 +87,6 @@ async def _play(cluster: Cluster, feeds: Feeds, announce: Announce) -> dict[str,
     }
     failed = [assertion for assertion, holds in checks.items() if not holds]
     return {"ok": not failed, "failed": failed, **report}
-
-
-async def _events(cluster: Cluster) -> dict[ChainId, ChainFacts]:
-    return {
-        spec.id: await read_events(cluster.chains[spec.id].rpc, spec) for spec in cluster.contracts
-    }
 
 
 def _executed(facts: Mapping[ChainId, ChainFacts]) -> int:
