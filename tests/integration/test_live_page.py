@@ -86,6 +86,9 @@ def watch_devnet(browser: Browser, cluster: Cluster, crash: Callable[[], None]) 
     winner = browser.run("return document.querySelector(arguments[0]).title", paid % "Award" + " b")
     assert browser.text(f"#ranking [data-key='{winner}'] .wins") != "0"
 
+    # Without a graphics card, further animations would take half a core.
+    still = {"name": "prefers-reduced-motion", "value": "reduce"}
+    browser.cdp("Emulation.setEmulatedMedia", features=[still])
     trio.from_thread.run(stopped.stop)
     until_present(
         browser, f".node[data-address='0x{stopped.keys.address.hex()}'][data-troubled=true]"

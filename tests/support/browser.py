@@ -20,10 +20,13 @@ from keeper.devnet.cluster import scaled_timeout
 
 FLAGS = [
     "--headless=new", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync",
-    "--disable-background-networking", "--disable-component-update",
+    "--disable-background-networking", "--disable-component-update", "--disable-extensions",
+    # Preloading the browser's own pages would take more than half of its CPU time.
+    "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,InitialWebUI,WebUIReloadButton,"
+    "PreloadTopChromeWebUI,SpareRendererForSitePerProcess",
 ]  # fmt: skip
 TIMEOUT_S = 30.0
-POLL_S = 0.02
+POLL_S = 0.05
 
 
 class Browser:
