@@ -72,14 +72,16 @@ def kept_devnet(folder: Path) -> Iterator[Control]:
         process.wait(scaled_timeout(60))
 
 
-async def until(description: str, ask: Callable[[], Awaitable[Any]], seconds: float) -> Any:
+async def until(
+    description: str, ask: Callable[[], Awaitable[Any]], seconds: float, pause_s: float = 0.2
+) -> Any:
     """Ask again until the answer is true, for at most so many seconds."""
     deadline = time.monotonic() + scaled_timeout(seconds)
     while time.monotonic() < deadline:
         answer = await ask()
         if answer:
             return answer
-        await trio.sleep(0.2)
+        await trio.sleep(pause_s)
     raise AssertionError(f"{description} did not come within {seconds} s")
 
 
@@ -142,7 +144,7 @@ async def prove_solvency(control: Control, folder: Path) -> None:
         result = await keeper("ask", str(folder), *claim, "--json")
         return not result.returncode and json.loads(result.stdout)["stand so well"] >= MIN_OWNERS
 
-    await until("the owners' keys", asked, 120)
+    await until("the owners' keys", asked, 120, pause_s=2)
     typed = json.loads((folder / "sign.json").read_text())
     signed = Account.sign_message(encode_typed_data(full_message=typed), secrets[5]).signature
     (folder / "signature").write_text(signed.hex())
@@ -173,7 +175,7 @@ async def wait_until_seated(control: Control) -> None:
         sealed = [v for v in members if v["members"] == 5 and v["sealed_view"] > v["began"] + 4]
         return sealed if len(sealed) == len(homes) else None
 
-    values = await until("epoch 2", seated, 120)
+    values = await until("epoch 2", seated, 120, pause_s=1)
     assert sorted(value["member"] for value in values) == [0, 1, 2, 3, 4]
     spec = network.load(control.folder / "network.json")
     for chain in spec.chains:

@@ -78,7 +78,10 @@ def test_a_new_package_passes_its_own_checks(tmp_path: Path, kind: str) -> None:
     assert report["ok"], report
 
 
-def test_the_new_packages_test_passes_and_its_code_is_tidy(tmp_path: Path) -> None:
+def test_the_new_packages_test_passes_and_its_code_is_tidy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")  # its author has none of ours
     run("new", "half_close", "--folder", str(tmp_path))
     here = tmp_path / "half_close"
     for command in (

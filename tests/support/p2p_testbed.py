@@ -213,7 +213,7 @@ class AttackTarget:
             allow=me if role is Role.COMMITTEE else [],
             bonded=me if role is Role.BONDED else [],
         )
-        self.honest.tell(measure=seconds)
+        self.honest.tell(measure=seconds, with_twin=self._timed)
 
         def condition() -> bool:
             return (

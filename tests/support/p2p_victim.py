@@ -139,18 +139,19 @@ class Honest:
                 number, at = json.loads(item.frame[1:])
                 self.trips[item.peer][number] = time.monotonic() - at
 
-    async def measure(self, seconds: float) -> dict[str, Any]:
+    async def measure(self, seconds: float, with_twin: bool = True) -> dict[str, Any]:
+        peers = list(self.trips) if with_twin else [id_of(VICTIM)]
         for trips in self.trips.values():
             trips.clear()
         count = int(seconds / PACE_S)
         began = trio.current_time()
         for number in range(count):
             await trio.sleep_until(began + number * PACE_S)
-            for peer in self.trips:
+            for peer in peers:
                 stamp = json.dumps([number, time.monotonic()]).encode()
                 self.network.send(peer, bytes((Channel.SEALING,)) + stamp)
         with trio.move_on_after(TIMEOUT_S):
-            while any(len(trips) < count for trips in self.trips.values()):  # noqa: ASYNC110
+            while any(len(self.trips[peer]) < count for peer in peers):  # noqa: ASYNC110
                 await trio.sleep(0.01)
         victim, twin = (self.trips[id_of(index)].values() for index in (VICTIM, TWIN))
         return {
@@ -170,7 +171,7 @@ class Honest:
                         await self.measure(PACE_S)
             write_line({"ready": True})
             async for line in lines():
-                write_line(await self.measure(line["measure"]))
+                write_line(await self.measure(line["measure"], line.get("with_twin", True)))
             nursery.cancel_scope.cancel()
 
 
