@@ -65,6 +65,7 @@ class Session:
                 chain, urls, attempt_s=_REQUEST_TIMEOUT_S, failover=True, trust_headers=True
             )
             client.endpoints.require_chain(chain)
+            client.latest.avoids_older = True
             for endpoint in client.endpoints.health:
                 endpoint.rpc.inner = WatchedEndpoint(endpoint.rpc.inner, chain, self.steps.answered)
             client.endpoints.wait_for_rate_limits()

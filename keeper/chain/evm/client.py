@@ -355,7 +355,12 @@ class EvmChain:
         except (RpcError, TooFewAnswers) as error:
             if error.reason is not Reason.REVERTED:
                 await self._check_canonical(at)
-            raise
+            is_denied = (
+                isinstance(error, TooFewAnswers) and EndpointRefusal.NO_BLOCK in error.refusals
+            )
+            if not (is_denied and self.latest.learn_uneven(at.number)):
+                raise
+        return await self.endpoints.agree(action, merge, timeout_s)
 
     async def calls(
         self, calls: Sequence[Call], at: BlockRef, gas: int = _CALL_GAS
@@ -387,7 +392,7 @@ class EvmChain:
     ) -> ReadResults:
         """Read view functions and balances with one billed call; see `keeper.chain.reads.read`."""
 
-        async def fetch(rpc: Rpc) -> ReadResults:
+        async def fetch(rpc: Rpc, at: BlockRef | int | None = at) -> ReadResults:
             return await self._multicaller.read(rpc, calls, at, balances, gas)
 
         if at is None:

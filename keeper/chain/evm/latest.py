@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 import trio
 
@@ -36,6 +36,13 @@ _UNEVEN_S = 30.0
 """How long an endpoint's nodes count as being at different heights after an answer has shown it."""
 
 
+class Fetch(Protocol):
+    """An aggregated read."""
+
+    async def __call__(self, rpc: Rpc, at: int | None = None) -> ReadResults:
+        """Read one endpoint at a block number, or at its latest block."""
+
+
 class LatestBlock:
     """The newest block seen on one chain. Times other than `timestamp` are trio times."""
 
@@ -48,6 +55,9 @@ class LatestBlock:
         """The age of the newest block when it was last seen."""
         self.number: int | None = None
         self.timestamp = 0
+        self.avoids_older = False
+        """Whether a reading that precedes the last one is repeated at that block. A command acts on
+        a single reading, and a cached one may lack a transaction that the command has seen."""
         self.reads = Schedule(Backoff(1, 5, share=1 / 8))
         """The requests for the newest block, whoever has made them."""
         self.advanced_at, self._comparisons = NEVER, Schedule()
@@ -104,13 +114,24 @@ class LatestBlock:
         endpoints.uneven_until = -math.inf
         return first
 
-    async def read(
-        self, fetch: Callable[[Rpc], Awaitable[ReadResults]], timeout_s: float
-    ) -> ReadResults:
+    def learn_uneven(self, missed: int) -> bool:
+        """Note that the endpoint has denied a block and then shown it; return if a repeat helps."""
+        endpoints = self._endpoints
+        is_alone = endpoints.failover and len(endpoints.health) == 1
+        if not is_alone or endpoints.repeats or missed != self.number:
+            return False
+        endpoints.uneven_until = trio.current_time() + _UNEVEN_S
+        return True
+
+    async def read(self, fetch: Fetch, timeout_s: float) -> ReadResults:
         """Run `fetch` on the best endpoint, and on all if its block is old or does not advance."""
+        known = self.number or 0
         with self.recording_failures():
             request = partial(self._endpoints.first_answer, fetch, timeout_s)
             reading = await self.newest(request, lambda answer: answer.timestamp)
+        if self.avoids_older and reading.number < known:
+            with suppress(RemoteFault):
+                reading = await self._endpoints.first_answer(partial(fetch, at=known), timeout_s)
         fell_back = reading.timestamp < self.timestamp - STALE_S
         self.observe(reading.number, reading.timestamp)
         is_old = self._endpoints.is_behind

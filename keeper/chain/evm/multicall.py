@@ -127,7 +127,7 @@ class Multicaller:
         self,
         rpc: Rpc,
         calls: Sequence[Call],
-        at: BlockRef | None,
+        at: BlockRef | int | None,
         accounts: Sequence[bytes],
         gas: int,
     ) -> ReadResults:
@@ -283,9 +283,9 @@ class Multicaller:
 
 
 def _job(
-    rpc: Rpc, calls: Sequence[Call], at: BlockRef | None, mode: AggregationMode, gas: int
+    rpc: Rpc, calls: Sequence[Call], at: BlockRef | int | None, mode: AggregationMode, gas: int
 ) -> _Job:
-    tag = "latest" if at is None else codec.block_parameter(at)
+    tag = "latest" if at is None else hex(at) if isinstance(at, int) else codec.block_parameter(at)
     return _Job(rpc, [(call.to, call.data) for call in calls], mode, gas, tag, {})
 
 

@@ -56,7 +56,12 @@ PINNED: dict[str, tuple[str, ...]] = {
         "dropped@base@eth_sendRawTransaction:bdccc3f4@2+60",
     ),
     "safe-orders": ("lag@base@eth_call:many-259f@2+60",),
-    "order-signature": ("lag@base@eth_call:many-5bdb@2+60", "old-answer@base@*@-3+60"),
+    "order-signature": (
+        "lag@base@eth_call:many-5bdb@2+60",
+        "old-answer@base@*@-3+60",
+        "old-answer@base@eth_call:many-6c72@2+60",
+    ),
+    "order-copies": ("alternating-nodes@base@eth_getBlockByNumber:latest@2+60",),
     "absent-safe": (
         "http-429@base@eth_call:many-c050@2+60",
         "null@arbitrum@*@-3+60",
