@@ -29,9 +29,9 @@ def serving() -> Iterator[None]:
         listener.bind(f"{folder}/socket")
         listener.listen()
         with subprocess.Popen(
-            [sys.executable, "-P", FOLDER / "server.py", str(listener.fileno())],
+            [sys.executable, "-m", f"{__name__}.server", str(listener.fileno())],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, pass_fds=[listener.fileno()],
-            process_group=0,
+            process_group=0, cwd=FOLDER.parents[2],
         ):  # fmt: skip
             os.environ[SOCKET_VARIABLE] = listener.getsockname()
             listener.close()  # if the server fails, commands fail too and do not wait
