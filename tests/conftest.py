@@ -28,11 +28,13 @@ hypothesis.settings.load_profile("same")
 providers.is_local_module_file = lambda path: False
 
 SCOPES = {
-    "devnets": r"test_(devnet_(?!crowd|markets|re)|founding|routing_tutorial|trader_tutorials)",
+    "few keepers": r"scenarios\.py::test_a_standalone|test_(standby|guard|hedged)_tutorial\.py",
+    "joining": r"integration/test_(devnet_join|founding|live_page)",
+    "devnets": r"integration/test_(devnet_(?!crowd|markets|re)|routing_tutorial|trader_tutorials)",
     "faults": r"test_faults\.py",
     "hostile peers": r"/hostile/",
 }
-"""The files of a row share a worker: devnets load the machine, and hostile peers share a test bed.
+"""The tests of a row share a worker: devnets load the machine, and hostile peers share a test bed.
 These rows take longest, so they begin first."""
 
 _GOLDEN = Path(__file__).parent / "vectors" / "golden"
@@ -51,7 +53,7 @@ class _ByScope(LoadFileScheduling):
     """Gives each file, or each row of `SCOPES`, to one worker."""
 
     def _split_scope(self, nodeid: str) -> str:
-        return _scope_of(super()._split_scope(nodeid))
+        return _scope_of(nodeid) or super()._split_scope(nodeid)
 
     def _assign_work_unit(self, node) -> None:
         for scope in sorted(SCOPES.keys() & self.workqueue.keys()):
@@ -60,8 +62,8 @@ class _ByScope(LoadFileScheduling):
 
 
 @cache
-def _scope_of(file: str) -> str:
-    return next((name for name, files in SCOPES.items() if re.search(files, file)), file)
+def _scope_of(test: str) -> str:
+    return next((name for name, tests in SCOPES.items() if re.search(tests, test)), "")
 
 
 def pytest_xdist_make_scheduler(config, log):
