@@ -168,6 +168,13 @@ def _causes(error: BaseException | None) -> Iterator[BaseException]:
         error = error.__cause__
 
 
+def _is_answer(method: str, result: Any) -> bool:
+    """Return False for an empty result that the method cannot have."""
+    if result is None:
+        return method.startswith("eth_getTransaction")
+    return result not in ([], {}, "") or method in ("eth_getLogs", "eth_getBlockReceipts")
+
+
 class WatchedEndpoint:
     """An endpoint that tells `Steps` which requests it has served. It repeats nothing."""
 
@@ -204,7 +211,7 @@ class WatchedEndpoint:
             if isinstance(result, RemoteFault):
                 if not may_pass(result):
                     step.served.add(key)
-            elif result is not None or method.startswith("eth_getTransaction"):
+            elif _is_answer(method, result):
                 step.served.add(key)
                 if method != "eth_chainId":
                     self._answered.add(self._chain)

@@ -69,6 +69,7 @@ PINNED: dict[str, tuple[str, ...]] = {
     "unwind-commands": (
         "crash-fees@base@eth_sendRawTransaction:00000000@2+0",
         "alternating-nodes@base@eth_call:many-694a@2+0",
+        "empty-list@base@eth_call:1698ee82@2+60",
         "old-answer@base@eth_getBlockByNumber:latest@2+60",
         "reorg@base@eth_sendRawTransaction:00000000@2+0",
     ),
