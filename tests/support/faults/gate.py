@@ -18,7 +18,7 @@ from tests.support.faults.world import Sent
 
 _CLASSES = {
     "refusal": ("http-401", "http-403", "http-429", "quota", "refused"),
-    "failure": ("no-answer", "http-503", "html", "unknown-error"),
+    "failure": ("http-503", "html", "unknown-error"),
     "malformed": ("null", "empty-list"),
     "lag": ("lag", "alternating-nodes"),
     "fees": tuple(catalog.FEE_EVENTS),
@@ -28,6 +28,8 @@ _CLASSES = {
 """Every other fault is a class of its own."""
 _CLASS_OF = {name: class_ for class_, names in _CLASSES.items() for name in names}
 _AT_READS = {"failure", "malformed", "empty-list", "lag", "old-answer", "logs-pruned"}
+_PAUSES = "refusal", "no-answer"
+"""The transport itself waits after these classes, so they need not strike every call site."""
 _AT_WRITES = {"failure", "answer-lost", "lag", "reorg", "kill", "full-disk", "fees"}
 """These classes can leave an action half done."""
 _LISTS = "eth_getLogs", "eth_getBlockReceipts"
@@ -65,8 +67,8 @@ def _class_of(fault: Fault) -> str:
 
 
 def _class_at_read(fault: Fault) -> str:
-    """A reader does not care whether its failed request was executed."""
-    return "failure" if _class_of(fault) in ("refusal", "answer-lost") else _class_of(fault)
+    """A reader does not care whether an unanswered request was executed."""
+    return "no-answer" if fault.name == "answer-lost" else _class_of(fault)
 
 
 class _Grouping:
@@ -122,13 +124,14 @@ class _Grouping:
         elif fault.name in self._events:
             yield "own-event", fault.name, fault.after_s, self._story
         else:
-            yield "event", fault.name, self._family
+            if fault.name != "kill-after":  # without a request, it is the same as kill-before
+                yield "event", fault.name, self._family
             yield "event", _class_of(fault), self._story
 
     def _at_a_service(self, fault: Fault) -> _Names:
         yield "service", fault.name, fault.service, self._is_command
         yield "service-class", _class_at_read(fault), self._family
-        if _class_at_read(fault) == "failure":
+        if _class_at_read(fault) in ("failure", *_PAUSES):
             yield "outage", fault.service, self._family
 
     def _at_a_write(self, fault: Fault, sent: Sent) -> _Names:
@@ -137,7 +140,7 @@ class _Grouping:
         if class_ in _AT_WRITES or (not is_rpc and class_ in ("refusal", "malformed")):
             yield "write", class_, fault.kind, sent.site
         if fault.name in self._events:
-            yield "own-event-at-write", fault.name, self._story
+            yield "own-event-at-write", fault.name, fault.lasts_s, self._story
         if self._is_long(fault) and fault.name in catalog.EVENTS:
             yield "event", class_, self._story
         if self._is_long(fault) and self._is_command and class_ in _AT_WRITES:
@@ -157,6 +160,10 @@ class _Grouping:
             yield "start", fault.name, fault.service, self._family
         elif class_ == "gas-cap" and "many" in fault.kind and not is_at_start:
             yield "gas-cap", self._story
+        elif class_ in _PAUSES:
+            place = method if self._is_rpc(fault) else fault.service
+            yield "pause", class_, place, self._is_command and self._family
+            yield "reader", fault.name, self._is_command and self._story
         elif class_ in _AT_READS:
             is_exact = self._is_command or class_ in ("failure", "empty-list")
             yield "read-" + class_, fault.kind if is_exact else method, sent.site

@@ -41,9 +41,10 @@ def _waiting_frames() -> Iterator[FrameType]:
     """Yield the frames of this task, its parent tasks and a command's thread, innermost first."""
     threads = sys._current_frames()
     yield from (frame for frame, _ in walk_stack(threads.pop(threading.get_ident())))
-    if not trio.lowlevel.in_trio_task():  # a command's thread makes the request
+    try:
+        nursery = trio.lowlevel.current_task().parent_nursery
+    except RuntimeError:  # a command's thread makes the request
         return
-    nursery = trio.lowlevel.current_task().parent_nursery
     while nursery is not None:
         yield from (frame for frame, _ in list(nursery.parent_task.iter_await_frames())[::-1])
         nursery = nursery.parent_task.parent_nursery
