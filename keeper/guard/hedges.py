@@ -1,6 +1,6 @@
 """Connect the hedged groups and the exchanges' background work to the guard (a `JointPlanner`)."""
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 
 import trio
 
@@ -11,6 +11,7 @@ from keeper.guard.margin.carry import CarryMonitor
 from keeper.guard.margin.directory import lending_of
 from keeper.guard.margin.hedging import HedgeMonitor
 from keeper.guard.margin.matching import HedgeInputs
+from keeper.guard.margin.rule import RECENT_S
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.margin.unknown_outcomes import resolve_outcomes
 from keeper.guard.margin.venue import MarginVenue
@@ -18,7 +19,6 @@ from keeper.guard.margin.wallets import WalletWatch
 from keeper.guard.planner import AccountPlan, PlannedAccount
 from keeper.guard.port import GuardedVenue, VenueDirectory, VenueReading
 from keeper.guard.protection import STALE_S, AccountProtection
-from keeper.guard.rescue import Rescue
 from keeper.guard.status import AccountStatus
 from keeper.guard.store import GuardStore
 
@@ -78,17 +78,18 @@ class Hedges:
         inputs: Mapping[bytes, PlannedAccount],
         reserves: Mapping[str, int],
         records: Mapping[bytes, AccountRecord],
-        rescues: Collection[Rescue],
+        journal: RescueJournal,
     ) -> tuple[dict[bytes, PlannedAccount], dict[bytes, AccountPlan]]:
         """Return the planner's inputs and the decisions for all accounts."""
-        return self.monitor.plan(inputs, reserves, self._hedge_inputs(records, rescues))
+        return self.monitor.plan(inputs, reserves, self._hedge_inputs(records, journal))
 
     def _hedge_inputs(
-        self, records: Mapping[bytes, AccountRecord], rescues: Collection[Rescue]
+        self, records: Mapping[bytes, AccountRecord], journal: RescueJournal
     ) -> HedgeInputs:
         now_s, oldest = self._clock.unix_s(), self._clock.now() - STALE_S
         readings = {key: record.reading for key, record in records.items() if record.reading}
         fresh = {key for key in readings if records[key].read_at >= oldest}
+        rescues = journal.rescues.values()
         if not (groups := self.monitor.groups):
             self._wallets.watch((), (), {}, {})
             return HedgeInputs(now_s, readings, fresh, rescues)
@@ -103,7 +104,7 @@ class Hedges:
         unread = [account.venue for key, account in accounts.items() if key not in fresh]
         return HedgeInputs(
             now_s, readings, fresh, rescues, holders=holders, wallets=self._wallets.coins,
-            unread=unread + self._wallets.unread,
+            unread=unread + self._wallets.unread, recent=journal.begun_within(RECENT_S),
         )  # fmt: skip
 
     async def save(self) -> None:

@@ -59,6 +59,14 @@ class RescueJournal:
         now = self._clock.unix()
         return [self._on_clock(rescue, now) for rescue in self.rescues.values()]
 
+    def begun_within(self, seconds: float) -> set[bytes]:
+        """Return the ids of recent rescues, including those that a jump of the clock has aged."""
+        return {
+            rescue.id
+            for rescue in self.rescues.values()
+            if self._times_of(rescue)[0].certain_age_s < seconds
+        }
+
     def _on_clock(self, rescue: Rescue, now: float) -> Rescue:
         began, ended = self._times_of(rescue)
         age_s = began.certain_age_s if rescue.state is RescueState.OPEN else began.age_s

@@ -1,7 +1,7 @@
 """Hold what the guard knows about all accounts, and plan for them together."""
 
 from collections import defaultdict, deque
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Protocol
 
@@ -35,7 +35,7 @@ class JointPlanner(Protocol):
         inputs: Mapping[bytes, PlannedAccount],
         reserves: Mapping[str, int],
         records: Mapping[bytes, AccountRecord],
-        rescues: Collection[Rescue],
+        journal: RescueJournal,
     ) -> tuple[dict[bytes, PlannedAccount], dict[bytes, AccountPlan]]:
         """Return the inputs as it has used them, and the decisions, by account key."""
         ...
@@ -123,8 +123,8 @@ class GuardState:
                     stops = (one.id for one in record.reading.sources if one.stop_ppm)
                     paused = {**paused, **dict.fromkeys(stops, f"its stop loss is held: {doubt}")}
                 inputs[key] = record.planner_input(usage, paused, routes, values)
-        stored, due = self.journal.rescues.values(), []
-        inputs, decisions = self.planner.plan(inputs, values, self.records, stored)
+        due = []
+        inputs, decisions = self.planner.plan(inputs, values, self.records, self.journal)
         for key, decision in decisions.items():
             record = self.records[key]
             if decision.actions and not (record.decision and record.decision.actions):

@@ -199,9 +199,8 @@ class Causes:
         since_s = min(group.counted_s, inputs.now_s) - RECENT_S
         for rescue in inputs.rescues:
             may_have_filled = rescue.state in _EFFECTIVE or rescue.missing
-            if rescue.began_s < since_s or not (
-                may_have_filled and is_order_for(group, state, rescue)
-            ):
+            is_recent = rescue.began_s >= since_s or rescue.id in inputs.recent
+            if not (is_recent and may_have_filled and is_order_for(group, state, rescue)):
                 continue
             price = rescue.price / leg.ratio or state.price or self._price
             size = Decimal(rescue.amount) / PPM / price if price else ZERO

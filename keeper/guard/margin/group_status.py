@@ -84,6 +84,7 @@ class HedgeInputs:
         holders: by account key, a name that an owner's accounts at one venue share.
         wallets: by its name, the coins in each wallet of an owner.
         unread: the names of the guarded accounts and the wallets that have no current reading.
+        recent: the ids of rescues that began within `RECENT_S`, whatever their stored time says.
     """
 
     now_s: int
@@ -97,3 +98,4 @@ class HedgeInputs:
     holders: Mapping[bytes, str] = field(default_factory=dict)
     wallets: Mapping[str, tuple[MarginHolding, ...]] = field(default_factory=dict)
     unread: Collection[str] = ()
+    recent: Collection[bytes] = ()
