@@ -189,14 +189,19 @@ class NetworkReader(ABC):
         return self.request(chain, "eth_call", call, block, decode=codec.data)
 
     def read_struct(
-        self, chain: ChainId, to: bytes, data: bytes, decode: Callable[[bytes], T]
+        self,
+        chain: ChainId,
+        to: bytes,
+        data: bytes,
+        decode: Callable[[bytes], T],
+        block: str = "latest",
     ) -> T:
         """Return the result of a call as `decode` reads it.
 
         Raises:
             ConfigError: `decode` raised `ValueError`, so the address holds no such contract.
         """
-        raw = self.call(chain, to, data)
+        raw = self.call(chain, to, data, block)
         try:
             return decode(raw)
         except ValueError:

@@ -309,6 +309,8 @@ class Standby:
         if not any(balance.owner):
             raise RefusedError("the chain shows no lock of this order", remedy="nothing was sent")
         progress, sent = self._progress(terms), None
+        if not progress.cancelled_at:  # a cached answer may lack an earlier cancellation
+            progress = self._progress(terms, hex(connection.head(terms.loan_chain).number))
         first = funding.start_block if balance.closed else connection.head(funding.id).number
         if not progress.cancelled_at or progress.held:  # the call also pays out the held tokens
             contract = connection.address(connection.chain(terms.loan_chain), CONTRACT)
@@ -425,12 +427,14 @@ class Standby:
         chain = connection.chain(terms.funding_chain)
         return read_balance(connection, chain, terms.id(connection.spec.id))
 
-    def _progress(self, terms: standby.StandbyTerms) -> standby.StandbyProgress:
+    def _progress(
+        self, terms: standby.StandbyTerms, block: str = "latest"
+    ) -> standby.StandbyProgress:
         connection = self._connection
         contract = connection.address(connection.chain(terms.loan_chain), CONTRACT)
         data = standby.progress_data(terms.id(connection.spec.id))
         return connection.read_struct(
-            terms.loan_chain, contract, data, standby.StandbyProgress.decode
+            terms.loan_chain, contract, data, standby.StandbyProgress.decode, block
         )
 
     def _is_open(self, terms: standby.StandbyTerms) -> bool:
