@@ -67,7 +67,9 @@ class Session:
             client.endpoints.require_chain(chain)
             client.latest.avoids_older = True
             for endpoint in client.endpoints.health:
-                endpoint.rpc.inner = WatchedEndpoint(endpoint.rpc.inner, chain, self.steps.answered)
+                endpoint.rpc.inner = WatchedEndpoint(
+                    endpoint.rpc.inner, client, self.steps.answered
+                )
             client.endpoints.wait_for_rate_limits()
             self._nursery.start_soon(_keep_connected, client)
         return self._chains[chain]

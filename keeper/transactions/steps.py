@@ -7,18 +7,20 @@
 A step is work that is safe to repeat. All steps of a command share one budget for their pauses.
 No step waits for a chain that has never answered the command, for a host that accepts no
 connection, or for a request that the service does not support. A repeat makes all requests of its
-step again, so steps should be small.
+step again, so a large step is repeated only when its last failed read works, or at the end.
 """
 
 import math
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, TypeVar
 
 import trio
 
-from keeper.chain.rpc import Request, Rpc
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.rpc import Request, Rpc, RpcError
 from keeper.common.errors import Failure, RemoteFault, UnreachableError
 from keeper.common.formatting import chain_name
 from keeper.common.reasons import Reason
@@ -30,6 +32,8 @@ PAUSES_S = (2, 8, 20, 32)
 BUDGET_S = float(sum(PAUSES_S))
 _FIRST_REPEAT_S = 1.0
 """Gateways fail a request now and then, so the first repeat needs no warning and no budget."""
+_LARGE_STEP = 5
+"""From this many served requests on, a repeat costs much more than a probe of the failed one."""
 _NO_RESPONSE = (Failure.UNREACHABLE, Failure.UNANSWERED)
 _VERDICTS = (Reason.REVERTED, Reason.TX_REFUSED)
 """The chain has judged the call or the transaction, so the service has not failed."""
@@ -46,10 +50,31 @@ class _Requests:
 
     asked: set[tuple[ChainId, str]] = field(default_factory=set)
     served: set[tuple[ChainId, str]] = field(default_factory=set)
+    reads: list[dict[tuple[ChainId, str], Callable[[], Awaitable[Any]]]] = field(
+        default_factory=list
+    )
+    """For each batch, the functions that make its requests again."""
 
     @property
     def failed_chains(self) -> set[ChainId]:
         return {chain for chain, _ in self.asked - self.served}
+
+    async def still_fails(self) -> bool:
+        """Probe the last failed batch of a large step, and return whether a read fails again."""
+        failed = [batch for batch in self.reads if not batch.keys() <= self.served]
+        if not failed or len(self.served) < _LARGE_STEP:
+            return False
+        for key in [key for key in failed[-1] if key not in self.served]:
+            try:
+                await failed[-1][key]()
+            except RemoteFault as fault:
+                if (
+                    isinstance(fault, RpcError) and fault.refusal
+                ):  # a repeat may ask for other blocks
+                    return False
+            if key not in self.served:
+                return True
+        return False
 
 
 _requests = ContextVar[_Requests | None]("requests_of_step", default=None)
@@ -87,7 +112,7 @@ class Steps:
         """
         wait, failed, is_repeat = self.waiter(), set[ChainId](), False
 
-        async def repeats(cause: object, fault: RemoteFault | None) -> bool:
+        async def pauses(cause: object, fault: RemoteFault | None) -> bool:
             nonlocal is_repeat
             if not (may_pass(fault) if fault else requests.failed_chains):
                 return False
@@ -108,6 +133,12 @@ class Steps:
             names = " and ".join(map(chain_name, sorted(failed)))
             is_worth_waiting = waits and (has_answered if failed else bool(self.answered))
             return is_worth_waiting and await wait(f"{names} fails: " * bool(names) + str(cause))
+
+        async def repeats(cause: object, fault: RemoteFault | None) -> bool:
+            goes_on = is_paused = await pauses(cause, fault)
+            while is_paused and await requests.still_fails():
+                is_paused = await pauses(cause, fault)
+            return goes_on
 
         while True:
             token = _requests.set(requests := _Requests())
@@ -178,9 +209,10 @@ def _is_answer(method: str, result: Any) -> bool:
 class WatchedEndpoint:
     """An endpoint that tells `Steps` which requests it has served. It repeats nothing."""
 
-    def __init__(self, rpc: Rpc, chain: ChainId, answered: set[ChainId]) -> None:
+    def __init__(self, rpc: Rpc, chain: EvmChain, answered: set[ChainId]) -> None:
         self.name, self.run, self.aclose = rpc.name, rpc.run, rpc.aclose
-        self._rpc, self._chain, self._answered = rpc, chain, answered
+        self._rpc, self._chain, self._answered = rpc, chain.id, answered
+        self._endpoints = chain.endpoints
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
         """Return the result of one call."""
@@ -206,6 +238,9 @@ class WatchedEndpoint:
         step = _requests.get() or _Requests()
         keys = [(self._chain, repr(request)) for request in requests]
         step.asked.update(keys)
+        if not any(method.startswith("eth_send") for method, _ in requests):
+            again = (partial(self._endpoints.call, *request) for request in requests)
+            step.reads.append(dict(zip(keys, again, strict=True)))
         results = await send()
         for key, (method, _), result in zip(keys, requests, results, strict=True):
             if isinstance(result, RemoteFault):

@@ -318,16 +318,18 @@ class EvmChain:
     ) -> tuple[Log, ...]:
         """Return the logs of first..last in order; raise MISSING_BLOCK if `last` is not canonical.
 
-        A range that fails is retried a few times, without reading the earlier ranges again.
+        A range that fails is retried a few times, without reading the earlier ranges again. The
+        caller repeats a first range that cannot become narrower.
         """
         logs: list[Log] = []
         start, tries = int(first), 0
         while start <= last.number:
+            retries = _HISTORY_RETRIES if start > first or self._logs.blocks_per_query > 1 else 0
             try:
                 end, span_logs = await self.span(addresses, start, last, topics)
             except RemoteFault as fault:
                 tries += 1
-                if fault.reason is Reason.MISSING_BLOCK or tries > _HISTORY_RETRIES:
+                if fault.reason is Reason.MISSING_BLOCK or tries > retries:
                     raise
                 await trio.sleep(URGENT.pause_s(tries))
                 continue

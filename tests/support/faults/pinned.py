@@ -38,9 +38,13 @@ PINNED: dict[str, tuple[str, ...]] = {
     "network-doctor": ("null@hub@eth_call:0f41e0d2@2+60",),
     "vault-hand-over": (
         "full-disk@hub@eth_call:79416a39@2+60",
+        "logs-pruned@hub@eth_getLogs:df524815@2+60",
         "null@hub@eth_call:0f41e0d2@2+60",
     ),
-    "standby-browser-cancel": ("empty-list@venue@eth_getLogs:496930c7@6+60",),
+    "standby-browser-cancel": (
+        "empty-list@venue@eth_getLogs:496930c7@6+60",
+        "old-answer@venue@eth_call:7aebd2a8@6+60",
+    ),
     "standby-browser-escape": ("lag@hub@eth_getTransactionReceipt@6+60",),
     "deposit-order": ("answer-lost@arbitrum@*@15+60",),
     "plug-in-rescue": ("gas-cap@base@eth_call:many-a653@20+60",),
@@ -117,6 +121,12 @@ PINNED: dict[str, tuple[str, ...]] = {
         # A restart must repeat no withdrawal.
         "full-disk@binance-sapi@POST/sapi/v1/capital/withdraw/apply@0+60",
     ),
+    "unwind-page": (
+        "unknown-error@base@eth_estimateGas:b62da0b0@2+60",
+        "no-answer@base@eth_call:b62da0b0@2+60",
+    ),
+    # The clock is corrected while a reduction fills.
+    "carry-pair": ("clock-behind@binance-fapi@POST/fapi/v1/order/test@0+60",),
     "binance-pair": (
         "key-revoked@*@*@0+0",
         "key-deleted@*@*@0+0",
