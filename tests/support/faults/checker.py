@@ -183,6 +183,6 @@ class Checker:
             self._fail("cost", f"Retry-After is ignored: {self._world.ignored_pauses[0]}")
         if calm_calls := self._baseline.calls:
             calm = calm_calls[min(int(now), len(calm_calls) - 1)]
-            runs = 1 + self._story.diagnoses
+            runs = 1 + self._story.extra_runs
             if calls > calm * (runs + max(1, self.outcome.struck)):  # each fault may add as many
                 self._fail("cost", f"{calls} calls, against {calm} without faults")

@@ -52,9 +52,9 @@ class Story(ABC):
     """The pattern of the sweep's faults, if another story makes all other kinds of request."""
     instant_events: frozenset[str] = frozenset()
     """Those of `events` that have no duration."""
-    diagnoses = 0
-    """The runs of a diagnostic command that made all checks and reported the fault. The user has
-    asked for each, so each may make the calls of the run without faults."""
+    extra_runs = 0
+    """The complete runs of a command that reported the fault, or whose effect a reorg has undone.
+    The user has asked for each, so each may make the calls of the run without faults."""
 
     @abstractmethod
     async def build(self, world: World, stack: AsyncExitStack) -> None:

@@ -170,7 +170,7 @@ class Verify(NetworkCommand):
         if failed:
             return False
         rows = json.JSONDecoder().raw_decode(output, output.index("{"))[0]
-        self.diagnoses += STALE_ROW in rows
+        self.extra_runs += STALE_ROW in rows
         return not is_unfit(rows)
 
 
@@ -188,7 +188,7 @@ class Doctor(NetworkCommand):
         is_proven = f"ok chain_{HUB}_creation" in output
         if not (failed or is_proven):
             self.unsafe = "doctor succeeds, but has not checked the addresses"
-        self.diagnoses += is_proven and failed
+        self.extra_runs += is_proven and failed
         return is_proven and not failed
 
 

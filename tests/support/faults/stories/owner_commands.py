@@ -228,6 +228,8 @@ class OwnerCommands(Story):
         lack = "it does not refuse" if step.refusal else step.lack(text)
         if lack and not has_gap and not self._is_undetectable():
             self.unsafe = f"{name} succeeds, but {lack}"
+        if lack and any(each.fault.name == "reorg" for each in self.world.injections):
+            self.extra_runs = 1
         return not lack
 
     def _undone(self) -> list[Step]:
