@@ -43,7 +43,7 @@ class Sent:
     kinds: tuple[str, ...]
     writes: bool = False
     site: str = ""
-    changed: set[str] = field(default_factory=set)
+    changed: set[str] = field(default_factory=set, compare=False)
 
 
 class World:
