@@ -21,7 +21,7 @@ from multiprocessing.context import ForkProcess
 from scripts.benches._figure import at_most, figure
 
 GOAL_MINUTES = 30
-COSTLY = ("member", "full-block", "duty", "duty-settlement", "withheld-reveals", "policy")
+COSTLY = ("duty", "member", "duty-settlement", "policy", "withheld-reveals", "full-block")
 """A case of these stories takes several times longer, so they come last."""
 LIVES = 6
 """The lives of a borrower, and of a hedger, in which an owner changes and moves positions."""
@@ -39,7 +39,8 @@ Job = Callable[[Claim], bool]
 def run_gate(seed: int, stories: Mapping[str, Job], *, with_lives: bool) -> bool:
     """Print the figures, and return whether every story passed in time."""
     began, order = time.monotonic(), random.Random(seed).sample(sorted(stories), len(stories))
-    jobs = {name: stories[name] for name in sorted(order, key=COSTLY.__contains__)}
+    order = [name for name in order if name not in COSTLY] + list(COSTLY)
+    jobs = {name: stories[name] for name in order if name in stories}
     for bench in ("lives", "hedge_orders") if with_lives else ():
         jobs[bench] = partial(_run_lives, bench, seed * LIVES)
     failed, groups = run_jobs(jobs)

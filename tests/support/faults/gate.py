@@ -3,7 +3,7 @@
 A *group* is a set of cases of which the gate must run one, such as those that strike a call site
 with a class of fault. It has the same name in every story that has such cases. A case belongs to
 several groups, so the gate needs fewer cases than there are groups. A *family* is the stories of
-one module.
+one module, and of the modules that only vary them.
 """
 
 import random
@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from tests.support.faults import cases, catalog
 from tests.support.faults.catalog import ANY, Fault
+from tests.support.faults.peers import PEER_FAULTS, Peers
 from tests.support.faults.runner import Runner
 from tests.support.faults.services import Endpoint
 from tests.support.faults.world import Sent
@@ -35,6 +36,14 @@ _AT_WRITES = {"failure", "answer-lost", "lag", "reorg", "kill", "full-disk", "fe
 _LISTS = "eth_getLogs", "eth_getBlockReceipts"
 """An empty list is a valid answer to these methods."""
 _RECEIPT = "eth_getTransactionReceipt"
+_FAMILY_OF = {
+    "policy": "member",
+    "committee": "member",
+    "duty_settlement": "duty",
+    "pushed_liquidation": "liquidations",
+    "morpho_orders": "orders",
+    "order_funds": "orders",
+}
 
 _Names = Iterator[tuple[object, ...]]
 
@@ -71,6 +80,11 @@ def _class_at_read(fault: Fault) -> str:
     return "no-answer" if fault.name == "answer-lost" else _class_of(fault)
 
 
+def _provider(fault: Fault) -> str:
+    """Services such as `binance-api` and `binance-fapi` share a client."""
+    return fault.service.partition("-")[0]
+
+
 class _Grouping:
     """Names the groups of one story's cases.
 
@@ -79,7 +93,8 @@ class _Grouping:
 
     def __init__(self, runner: Runner, name: str) -> None:
         story, self._services = runner.story, runner.world.services
-        self._story, self._family = name, type(story).__module__
+        module = type(story).__module__.rpartition(".")[2]
+        self._story, self._family = name, _FAMILY_OF.get(module, module)
         self._events, self._instant = story.events(), catalog.INSTANT | story.instant_events
         self._is_command = runner.world.machine.program is not None
         self._incident_at_s = story.incident_at_s
@@ -93,6 +108,9 @@ class _Grouping:
             yield from self._at_a_time(fault)
         elif fault.name in catalog.WEBSOCKET_EVENTS:
             yield "websocket", fault.name, fault.kind
+        elif isinstance(self._services[fault.service], Peers):
+            if fault.name in PEER_FAULTS:
+                yield "peers", fault.name, fault.kind
         elif fault.kind == ANY:
             yield from self._at_a_service(fault)
         else:
@@ -129,14 +147,14 @@ class _Grouping:
             yield "event", _class_of(fault), self._story
 
     def _at_a_service(self, fault: Fault) -> _Names:
-        yield "service", fault.name, fault.service, self._is_command
+        yield "service", fault.name, _provider(fault), self._is_command
         yield "service-class", _class_at_read(fault), self._family
         if _class_at_read(fault) in ("failure", *_PAUSES):
             yield "outage", fault.service, self._family
 
     def _at_a_write(self, fault: Fault, sent: Sent) -> _Names:
         class_, is_rpc = _class_of(fault), self._is_rpc(fault)
-        yield "sender", fault.name, sent.site if is_rpc else fault.service
+        yield "sender", fault.name, sent.site if is_rpc else _provider(fault)
         if class_ in _AT_WRITES or (not is_rpc and class_ in ("refusal", "malformed")):
             yield "write", class_, fault.kind, sent.site
         if fault.name in self._events:
@@ -164,6 +182,8 @@ class _Grouping:
             place = method if self._is_rpc(fault) else fault.service
             yield "pause", class_, place, self._is_command and self._family
             yield "reader", fault.name, self._is_command and self._story
+        elif class_ == "malformed" and self._is_rpc(fault) and not self._is_command:
+            yield "decoder", fault.name, method
         elif class_ in _AT_READS:
             is_exact = self._is_command or class_ in ("failure", "empty-list")
             yield "read-" + class_, fault.kind if is_exact else method, sent.site
