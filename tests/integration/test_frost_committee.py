@@ -14,7 +14,6 @@ from typer.testing import CliRunner
 
 from keeper.cli.network.committee import app
 from keeper.common.errors import ConfigError, KeyFileError
-from keeper.devnet.cluster import scaled_timeout
 from keeper.network.epoch import committee_files
 from keeper.network.epoch.committee_files import Card, CeremonyPlan
 from keeper.settings import home, keys
@@ -46,9 +45,8 @@ def make_home(folder: Path, index: int, port: int) -> Path:
 
 
 def start(*arguments: str) -> subprocess.Popen[str]:
-    linger = "--linger", str(round(scaled_timeout(3)))
     return subprocess.Popen(
-        [sys.executable, "-m", "keeper", "committee", *arguments, *linger],
+        [sys.executable, "-m", "keeper", "committee", *arguments],
         cwd=ROOT,
         env={**os.environ, "NO_COLOR": "1", "COLUMNS": "200"},
         stdout=subprocess.PIPE,
