@@ -203,7 +203,7 @@ def _is_answer(method: str, result: Any) -> bool:
     """Return False for an empty result that the method cannot have."""
     if result is None:
         return method.startswith("eth_getTransaction")
-    return result not in ([], {}, "") or method in ("eth_getLogs", "eth_getBlockReceipts")
+    return result != [] or method in ("eth_getLogs", "eth_getBlockReceipts")
 
 
 class WatchedEndpoint:
