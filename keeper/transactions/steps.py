@@ -20,6 +20,7 @@ from typing import Any, TypeVar
 import trio
 
 from keeper.chain.evm.client import EvmChain
+from keeper.chain.provider_limits import NEEDS_COOLDOWN
 from keeper.chain.rpc import Request, Rpc, RpcError
 from keeper.common.errors import Failure, RemoteFault, UnreachableError
 from keeper.common.formatting import chain_name
@@ -32,7 +33,7 @@ PAUSES_S = (2, 8, 20, 32)
 BUDGET_S = float(sum(PAUSES_S))
 _FIRST_REPEAT_S = 1.0
 """Gateways fail a request now and then, so the first repeat needs no warning and no budget."""
-_LARGE_STEP = 5
+_LARGE_STEP = 3
 """From this many served requests on, a repeat costs much more than a probe of the failed one."""
 _NO_RESPONSE = (Failure.UNREACHABLE, Failure.UNANSWERED)
 _VERDICTS = (Reason.REVERTED, Reason.TX_REFUSED)
@@ -68,10 +69,8 @@ class _Requests:
             try:
                 await failed[-1][key]()
             except RemoteFault as fault:
-                if (
-                    isinstance(fault, RpcError) and fault.refusal
-                ):  # a repeat may ask for other blocks
-                    return False
+                if isinstance(fault, RpcError) and fault.refusal not in (None, *NEEDS_COOLDOWN):
+                    return False  # a repeat may ask for other blocks
             if key not in self.served:
                 return True
         return False
@@ -114,7 +113,8 @@ class Steps:
 
         async def pauses(cause: object, fault: RemoteFault | None) -> bool:
             nonlocal is_repeat
-            if not (may_pass(fault) if fault else requests.failed_chains):
+            is_cooling_down = is_repeat and not requests.asked
+            if not (may_pass(fault) if fault else requests.failed_chains or is_cooling_down):
                 return False
             if fault and (fault.retry_after_s or 0) > BUDGET_S:
                 return False

@@ -533,10 +533,11 @@ class EvmChain:
     async def receipts(self, transactions: Sequence[bytes]) -> tuple[Receipt | None, ...]:
         """Return the receipt of each as a quorum has them, or None."""
         # A lagging node's missing receipt would look like a reorg. Batches are not worth repeating.
-        for _ in range(self.endpoints.repeats if len(transactions) == 1 else 0):
+        for _ in range(1 + (self.endpoints.repeats if len(transactions) == 1 else 0)):
             if any(found := await self._transactions.receipts(transactions)):
-                return found
-        return await self._transactions.receipts(transactions)
+                self.latest.mined = max(one.block.number for one in found if one)
+                break
+        return found
 
     async def receipt(self, transaction: bytes) -> Receipt | None:
         """Return one receipt."""

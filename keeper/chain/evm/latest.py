@@ -56,8 +56,10 @@ class LatestBlock:
         self.number: int | None = None
         self.timestamp = 0
         self.avoids_older = False
-        """Whether a reading that precedes the last one is repeated at that block. A command acts on
-        a single reading, and a cached one may lack a transaction that the command has seen."""
+        """Whether a reading that precedes a known block is repeated at that block. A command acts
+        on a single reading, and a cached one may lack a transaction that the command has seen."""
+        self.mined = 0
+        """The newest block of the receipts since the last reading."""
         self.reads = Schedule(Backoff(1, 5, share=1 / 8))
         """The requests for the newest block, whoever has made them."""
         self.advanced_at, self._comparisons = NEVER, Schedule()
@@ -125,7 +127,7 @@ class LatestBlock:
 
     async def read(self, fetch: Fetch, timeout_s: float) -> ReadResults:
         """Run `fetch` on the best endpoint, and on all if its block is old or does not advance."""
-        known = self.number or 0
+        known, self.mined = max(self.number or 0, self.mined), 0
         with self.recording_failures():
             request = partial(self._endpoints.first_answer, fetch, timeout_s)
             reading = await self.newest(request, lambda answer: answer.timestamp)

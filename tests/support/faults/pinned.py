@@ -56,6 +56,7 @@ PINNED: dict[str, tuple[str, ...]] = {
     ),
     "order-removal": (
         "reorg@base@eth_call:many-f014@2+0",
+        "old-answer@base@eth_call:many-f014@2+60",
         "http-503@base@eth_sendRawTransaction:bdccc3f4@2+0",
         "dropped@base@eth_sendRawTransaction:bdccc3f4@2+60",
     ),
@@ -124,6 +125,7 @@ PINNED: dict[str, tuple[str, ...]] = {
     "unwind-page": (
         "unknown-error@base@eth_estimateGas:b62da0b0@2+60",
         "no-answer@base@eth_call:b62da0b0@2+60",
+        "http-401@base@eth_call:many-4dc7@2+60",
     ),
     # The clock is corrected while a reduction fills.
     "carry-pair": ("clock-behind@binance-fapi@POST/fapi/v1/order/test@0+60",),
