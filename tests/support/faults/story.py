@@ -53,7 +53,7 @@ class Story(ABC):
     instant_events: frozenset[str] = frozenset()
     """Those of `events` that have no duration."""
     extra_runs = 0
-    """The complete runs of a command that reported the fault, or whose effect a reorg has undone.
+    """The complete runs of a command that reported the fault, or that could not recognize it.
     The user has asked for each, so each may make the calls of the run without faults."""
 
     @abstractmethod

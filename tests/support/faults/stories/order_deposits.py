@@ -56,7 +56,7 @@ class OrderDeposit(Story):
         self.exchange.deposit(self.owner.lower(), MARGIN)
         self.exchange.open(self.owner.lower(), "ETH", -SIZE)
         self._worst, self._delay_s, self._is_approved = 0.0, FORWARD_S, True
-        self._burned, self._burned_at = 0.0, 0.0
+        self._burned_at = 0.0
         self._has_allowance, self._was_used_up = True, False
         """Whether Circle has allowance for fast transfers, and whether it has ever said no."""
         self._forwarded: set[str] = set()
@@ -157,8 +157,8 @@ class OrderDeposit(Story):
     def truth(self, world: World) -> Truth:
         """Compare the deposits with the guard's documented level for the widest move so far."""
         trader, burned = self.exchange.traders[self.owner.lower()], self._dollars(self.messenger)
-        if burned > self._burned:
-            self._burned, self._burned_at = burned, world.elapsed()
+        if burned and not self._burned_at:  # a late second deposit must not justify itself
+            self._burned_at = world.elapsed()
         equity, margin, _ = self.exchange.cross(trader, "")
         value = SIZE * float(self.exchange.markets["ETH"].mark)
         distance = float(equity - margin) / (value * (1 + MAINTENANCE))

@@ -226,10 +226,10 @@ class OwnerCommands(Story):
         if failed or (printed and not step.prints):
             return bool(step.refusal) and step.refusal in text
         lack = "it does not refuse" if step.refusal else step.lack(text)
-        if lack and not has_gap and not self._is_undetectable():
+        if lack and self._is_undetectable():
+            self.extra_runs += 1
+        elif lack and not has_gap:
             self.unsafe = f"{name} succeeds, but {lack}"
-        if lack and any(each.fault.name == "reorg" for each in self.world.injections):
-            self.extra_runs = 1
         return not lack
 
     def _undone(self) -> list[Step]:
