@@ -220,6 +220,7 @@ async def _requests(
         undone += await step(partial(ask.review_orders, chain), chain=chain)
     replaced = _replaced(plan, store)
     kept = new + [held[1] for held in _stored_orders(plan, store) if held not in replaced]
+    signed = [order for _, order in _stored_orders(plan, store)]
     requests, estimates = [], stored_gas_estimates(guard.settings.store_file)
     for chain in dict.fromkeys(one.order.terms.chain for one in plan.standing):
         local = [planned for planned in plan.orders if planned.order.terms.chain == chain]
@@ -232,7 +233,8 @@ async def _requests(
         else:
             for order in dict.fromkeys(one.order for one in local):
                 requests.append(ask.signature([one for one in local if one.order == order]))
-        gas = partial(ask.gas, chain, guard.address, kept, estimates)
+        is_resumed = any(planned.order in signed for planned in local)
+        gas = partial(ask.gas, chain, guard.address, kept, estimates, is_resumed=is_resumed)
         requests.append(await step(gas, chain=chain))
     ending = list(dict.fromkeys(order for _, order in replaced if order not in kept))
     undone += [order for loan in plan.facts.loans for order in loan.retired]

@@ -7,7 +7,7 @@ the store's ended orders, so that later commands can remove its allowance and no
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from eth_utils.address import to_checksum_address
@@ -18,6 +18,7 @@ from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Call
 from keeper.chain.reads import read
 from keeper.common.abi import calldata
+from keeper.common.chain_facts import FACTS
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import chain_name, count, gas
 from keeper.common.reasons import Reason
@@ -188,9 +189,18 @@ class OwnerRequests:
         return requests
 
     async def gas(
-        self, chain: ChainId, keeper: bytes, orders: Sequence[Order], estimates: GasEstimates
+        self,
+        chain: ChainId,
+        keeper: bytes,
+        orders: Sequence[Order],
+        estimates: GasEstimates,
+        *,
+        is_resumed: bool = False,
     ) -> WalletRequest:
-        """Return the request that gives the guard's account the advised gas for these orders."""
+        """Return the request that gives the guard's account the advised gas for these orders.
+
+        An unfinished run that `is_resumed` does not pay again because the fee has risen since.
+        """
         client = self._chains[chain]
         fees, (balance,) = await client.fees(), await client.balances([keeper])
         estimates.observe(chain, fees.amsterdam)
@@ -204,6 +214,8 @@ class OwnerRequests:
         loans = served_loans(chain, [*orders, *stored])
         need = GasNeed(chain, balance, units, fees.base + fees.tip, fees.data, loans=loans)
         wei = round_up(ceil_div(max(need.advised_wei - balance, 1), _GAS_STEP)) * _GAS_STEP
+        if is_resumed and chain in FACTS:
+            need = replace(need, price=0, value=0)
         # The advice moves with the fees, so a balance that nearly meets it is left alone.
         enough = need.advised_wei - need.crash_wei
         return self._transaction(

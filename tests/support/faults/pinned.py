@@ -86,6 +86,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "kill-after@base@eth_call:many-9ed5@2+0",
         # The deployment is pending.
         "crash-fees@base@eth_getTransactionReceipt@2+0",
+        "fee-spike-extreme@arbitrum@eth_getTransactionReceipt@2+60",
     ),
     "order-renewal": (
         # A repeated command finds one loan, or a reorg has undone its cancellation.
@@ -102,6 +103,7 @@ PINNED: dict[str, tuple[str, ...]] = {
     "printed-revocation": (
         "http-503@base@eth_getCode@2+0",
         "http-429@base@eth_getCode@2+60",
+        "http-503@base@eth_getBalance@2+60",
     ),
     "mixed-orders": (
         # Failed readings must not repeat every rehearsal, nor failed quotes widen a swap's bounds.
