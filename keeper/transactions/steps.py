@@ -7,7 +7,7 @@
 A step is work that is safe to repeat. All steps of a command share one budget for their pauses.
 No step waits for a chain that has never answered the command, for a host that accepts no
 connection, or for a request that the service does not support. A repeat makes all requests of its
-step again, so a large step is repeated only when its last failed read works, or at the end.
+step again, so a step is repeated only when its last failed read works, or at the end.
 """
 
 import math
@@ -33,8 +33,6 @@ PAUSES_S = (2, 8, 20, 32)
 BUDGET_S = float(sum(PAUSES_S))
 _FIRST_REPEAT_S = 1.0
 """Gateways fail a request now and then, so the first repeat needs no warning and no budget."""
-_LARGE_STEP = 3
-"""From this many served requests on, a repeat costs much more than a probe of the failed one."""
 _NO_RESPONSE = (Failure.UNREACHABLE, Failure.UNANSWERED)
 _VERDICTS = (Reason.REVERTED, Reason.TX_REFUSED)
 """The chain has judged the call or the transaction, so the service has not failed."""
@@ -61,9 +59,9 @@ class _Requests:
         return {chain for chain, _ in self.asked - self.served}
 
     async def still_fails(self) -> bool:
-        """Probe the last failed batch of a large step, and return whether a read fails again."""
+        """Probe the last failed batch, and return whether a read fails again."""
         failed = [batch for batch in self.reads if not batch.keys() <= self.served]
-        if not failed or len(self.served) < _LARGE_STEP:
+        if not failed or not self.served:  # the repeat itself is as cheap
             return False
         for key in [key for key in failed[-1] if key not in self.served]:
             try:
