@@ -28,14 +28,17 @@ _CLASSES = {
 }
 """Every other fault is a class of its own."""
 _CLASS_OF = {name: class_ for class_, names in _CLASSES.items() for name in names}
-_AT_READS = {"failure", "malformed", "empty-list", "lag", "old-answer", "logs-pruned"}
+_AT_READS = {"failure", "malformed", "absent", "lag", "old-answer", "logs-pruned"}
 _PAUSES = "refusal", "no-answer"
 """The transport itself waits after these classes, so they need not strike every call site."""
 _AT_WRITES = {"failure", "answer-lost", "lag", "reorg", "kill", "full-disk", "fees"}
 """These classes can leave an action half done."""
-_LISTS = "eth_getLogs", "eth_getBlockReceipts"
-"""An empty list is a valid answer to these methods."""
 _RECEIPT = "eth_getTransactionReceipt"
+_VALID_ANSWERS = {
+    "empty-list": ("eth_getLogs", "eth_getBlockReceipts"),
+    "null": (_RECEIPT, "eth_getTransactionByHash"),
+}
+"""At these methods, the fault is not malformed, but says that something is absent."""
 _FAMILY_OF = {
     "policy": "member",
     "committee": "member",
@@ -159,7 +162,7 @@ class _Grouping:
             yield "write", class_, fault.kind, sent.site
         if fault.name in self._events:
             yield "own-event-at-write", fault.name, fault.lasts_s, self._story
-        if self._is_long(fault) and fault.name in catalog.EVENTS:
+        if self._is_long(fault) and fault.name in catalog.EVENTS and not self._is_command:
             yield "event", class_, self._story
         if self._is_long(fault) and self._is_command and class_ in _AT_WRITES:
             yield "command-write", class_, fault.kind, self._story
@@ -168,25 +171,48 @@ class _Grouping:
 
     def _at_a_read(self, fault: Fault, sent: Sent) -> _Names:
         class_, method = _class_at_read(fault), self._method(fault)
-        is_at_start = sent.at < self._incident_at_s and not self._is_command
-        if fault.name == "empty-list" and (method in _LISTS or not self._is_rpc(fault)):
-            class_ = fault.name
-        if not self._is_long(fault):  # the transport repeats a read that has failed once
-            if class_ in _AT_READS:
-                yield "once", class_, self._family
-        elif is_at_start and class_ in ("lag", "sequencer-outage"):
-            yield "start", fault.name, fault.service, self._family
-        elif class_ == "gas-cap" and "many" in fault.kind and not is_at_start:
-            yield "gas-cap", self._story
+        valid_for = _VALID_ANSWERS.get(fault.name, ())
+        if method in valid_for or (fault.name == "empty-list" and not self._is_rpc(fault)):
+            class_ = "absent"
+        if self._is_command:
+            yield from self._at_a_commands_read(fault, sent, class_)
+        elif self._is_long(fault):
+            yield from self._at_a_nodes_read(fault, sent, class_)
+        elif class_ in _AT_READS:  # the transport or the next round repeats a read that failed once
+            yield "once", class_, self._family
+        if self._is_long(fault) and class_ in _AT_READS:
+            yield "reader", fault.name, self._family
+        if self._is_long(fault) and class_ == "gas-cap" and "many" in fault.kind:
+            yield "gas-cap", sent.at < self._incident_at_s, self._story
+
+    def _at_a_commands_read(self, fault: Fault, sent: Sent, class_: str) -> _Names:
+        method = self._method(fault)
+        if not self._is_long(fault):
+            if class_ in (*_AT_READS, "kill"):
+                yield "once", class_, method, sent.site
         elif class_ in _PAUSES:
-            place = method if self._is_rpc(fault) else fault.service
-            yield "pause", class_, place, self._is_command and self._family
-            yield "reader", fault.name, self._is_command and self._story
-        elif class_ == "malformed" and self._is_rpc(fault) and not self._is_command:
+            yield "pause", class_, method if self._is_rpc(fault) else fault.service, self._family
+            yield "reader", fault.name, self._story
+        elif class_ == "reorg":
+            yield "command-read", class_, sent.site, self._story
+        elif class_ in _AT_READS:
+            yield "read", class_, fault.kind, sent.site
+            yield "command-read", class_, method, self._story
+            if fault.name == "lag":  # what an old state lacks depends on the story
+                yield "command-read", fault.name, fault.kind, self._story
+
+    def _at_a_nodes_read(self, fault: Fault, sent: Sent, class_: str) -> _Names:
+        method = self._method(fault)
+        if sent.at < self._incident_at_s and class_ in ("lag", "sequencer-outage", "clock"):
+            yield "start", fault.name, class_ == "clock" or fault.service, self._family
+        elif class_ in _PAUSES:
+            yield "pause", class_, method if self._is_rpc(fault) else fault.service
+        elif class_ == "malformed" and self._is_rpc(fault):
             yield "decoder", fault.name, method
         elif class_ in _AT_READS:
-            is_exact = self._is_command or class_ in ("failure", "empty-list")
-            yield "read-" + class_, fault.kind if is_exact else method, sent.site
-            yield "reader", fault.name, self._family
-            if self._is_command and class_ != "malformed":
-                yield "command-read", class_, method, self._story
+            yield (
+                "read",
+                class_,
+                fault.kind if class_ in ("failure", "absent") else method,
+                sent.site,
+            )
