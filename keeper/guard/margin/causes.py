@@ -322,6 +322,5 @@ class Causes:
         if len(rest) == len(self.uncounted) and (group.counted_s or not self._fresh):
             return group
         at_s = max(min([now_s, *(cause.at_s for cause in rest)]), min(group.counted_s, now_s))
-        ids = {cause.id for cause in self._recent if cause.at_s >= at_s - RECENT_S}
-        ids -= {cause.id for cause in rest}
+        ids = {cause.id for cause in self._recent} - {cause.id for cause in rest}
         return structs.replace(group, counted_s=at_s, counted=tuple(sorted(ids)))
