@@ -33,6 +33,8 @@ PAUSES_S = (2, 8, 20, 32)
 BUDGET_S = float(sum(PAUSES_S))
 _FIRST_REPEAT_S = 1.0
 """Gateways fail a request now and then, so the first repeat needs no warning and no budget."""
+_NO_PROBES = "eth_send", "eth_getBlockByHash"
+"""A send has an effect, and a block that a reorg has removed never comes back."""
 _NO_RESPONSE = (Failure.UNREACHABLE, Failure.UNANSWERED)
 _VERDICTS = (Reason.REVERTED, Reason.TX_REFUSED)
 """The chain has judged the call or the transaction, so the service has not failed."""
@@ -134,7 +136,8 @@ class Steps:
 
         async def repeats(cause: object, fault: RemoteFault | None) -> bool:
             goes_on = is_paused = await pauses(cause, fault)
-            while is_paused and await requests.still_fails():
+            is_reorg = fault is not None and fault.reason is Reason.MISSING_BLOCK
+            while is_paused and not is_reorg and await requests.still_fails():
                 is_paused = await pauses(cause, fault)
             return goes_on
 
@@ -236,7 +239,7 @@ class WatchedEndpoint:
         step = _requests.get() or _Requests()
         keys = [(self._chain, repr(request)) for request in requests]
         step.asked.update(keys)
-        if not any(method.startswith("eth_send") for method, _ in requests):
+        if not any(method.startswith(_NO_PROBES) for method, _ in requests):
             again = (partial(self._endpoints.call, *request) for request in requests)
             step.reads.append(dict(zip(keys, again, strict=True)))
         results = await send()
