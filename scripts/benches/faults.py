@@ -19,7 +19,6 @@ import argparse
 import importlib
 import json
 import math
-import random
 import shlex
 import time
 from collections.abc import Mapping, Sequence
@@ -131,6 +130,7 @@ class Session:
                 selected = {f"{name} {fault}": Case([fault]) for fault in faults[: options.first]}
                 outcomes = self.outcomes(name, runner, selected)
                 goals += figures(f"{label}_sweep", outcomes)
+                goals.append(all_strike(selected, outcomes))
             if options.only in (None, "storms"):
                 figure(f"{label}_real_crash_days", len(self.days), "")
                 selected = {
@@ -157,18 +157,12 @@ class Session:
             f"{name} {case}": Case(list(map(Fault.parse, case.split()))) for case in PINNED[name]
         }
         outcomes = self.outcomes(name, runner, selected)
-        outdated = [
-            f"a fault of this pinned case does not strike: {key}\n"
-            for (key, case), outcome in zip(selected.items(), outcomes, strict=True)
-            if outcome and outcome.struck < len(case.faults)
-        ]
-        sys.stderr.writelines(outdated)
-        return [*figures(label, outcomes), not outdated]
+        return [*figures(label, outcomes), all_strike(selected, outcomes)]
 
     def _gate_cases(self, name: str, runner: Runner, claim: Claim) -> list[Fault]:
         """Return cases for the groups that no earlier story has."""
-        groups, rng = gate.groups(runner, name), random.Random(f"{self.options.seed} {name}")
-        return gate.choose({group: groups[group] for group in claim(groups)}, rng)
+        groups, seed = gate.groups(runner, name), f"{self.options.seed} {name}"
+        return gate.choose({group: groups[group] for group in claim(groups)}, seed)
 
     async def replay(self, name: str) -> bool:
         """Run one case, print its outcome, and return whether it passed."""
@@ -183,7 +177,8 @@ class Session:
                 prices = () if seed is None else cases.storm(runner, seed, self.days)[1]
                 outcome = runner.run(faults, prices)
         sys.stdout.write(json.dumps(asdict(outcome)) + "\n")
-        return not outcome.violations
+        has_struck = bool(outcome.struck) or all_strike({name: Case(faults)}, [outcome])
+        return has_struck and not outcome.violations
 
 
 def story_of(name: str) -> Story:
@@ -203,6 +198,17 @@ def report(name: str, faults: Sequence[Fault], outcome: Outcome, options: str = 
         lines += [f"    {broken}: {evidence}" for broken, evidence in outcome.violations.items()]
         sys.stderr.write("\n".join(lines) + "\n")
     return outcome
+
+
+def all_strike(selected: Mapping[str, Case], outcomes: Sequence[Outcome | None]) -> bool:
+    """Name the cases with a fault that has not happened, and return whether there is none."""
+    lines = [
+        f"a fault of this case does not strike: {key}\n"
+        for (key, case), outcome in zip(selected.items(), outcomes, strict=True)
+        if outcome and outcome.struck < len(case.faults)
+    ]
+    sys.stderr.writelines(lines)
+    return not lines
 
 
 def figures(label: str, outcomes: Sequence[Outcome | None]) -> list[bool]:

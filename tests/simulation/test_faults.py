@@ -67,7 +67,7 @@ def test_the_status_is_true_while_a_policy_fails_or_is_edited():
 @pytest.mark.long
 @pytest.mark.parametrize(
     "story",
-    ["local-rescue", "bridged-rescue", "unwind", "member", "duty", "plug-in-rescue", "trader"],
+    ["local-rescue", "limited-rescue", "unwind", "member", "duty", "plug-in-rescue", "trader"],
 )
 def test_a_story_survives_a_sample_of_the_sweep_and_some_storms(story):
     assert harness(f"--story={story}", "--first=40", "--seeds=0:10")
@@ -79,7 +79,7 @@ def test_a_story_survives_a_sample_of_the_sweep_and_some_storms(story):
     [
         ("local-rescue", "lag@base@*@15+60"),
         ("local-rescue", "kill-after@base@eth_sendRawTransaction:573ade81@20+0"),
-        ("bridged-rescue", "quota@arbitrum@*@15+30"),
+        ("limited-rescue", "quota@arbitrum@*@15+30"),
     ],
 )
 def test_the_real_process_agrees_with_virtual_time(story, fault):
@@ -91,7 +91,7 @@ def test_the_real_process_agrees_with_virtual_time(story, fault):
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "story", ["local-rescue", "bridged-rescue", "bridge-order", "uniswap-v4-orders"]
+    "story", ["local-rescue", "limited-rescue", "bridge-order", "uniswap-v4-orders"]
 )
 def test_a_loan_is_rescued_while_every_service_is_slow(story):
     faults = (f"slow@{service}@*@5+150" for service in ("base", "base-2", "arbitrum", "circle"))

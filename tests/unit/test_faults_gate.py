@@ -17,17 +17,17 @@ FAULTS = [Fault("lag", "base", f"kind-{at}", 0) for at in range(40)]
 def test_every_group_gets_a_case(seed):
     rng = random.Random(seed)
     groups = {str(at): rng.sample(FAULTS, rng.randint(1, 5)) for at in range(30)}
-    chosen = choose(groups, rng)
+    chosen = choose(groups, str(seed))
     assert all(set(faults) & set(chosen) for faults in groups.values())
     assert len(set(chosen)) == len(chosen) < len(groups)
 
 
 def test_one_case_serves_two_groups():
-    assert choose({"a": FAULTS[:21], "b": FAULTS[20:]}, random.Random(0)) == [FAULTS[20]]
+    assert choose({"a": FAULTS[:21], "b": FAULTS[20:]}, "0") == [FAULTS[20]]
 
 
 def test_the_seed_chooses_the_case():
-    first, again, other = (choose({"a": FAULTS}, random.Random(seed)) for seed in (1, 1, 2))
+    first, again, other = (choose({"a": FAULTS}, seed) for seed in "112")
     assert first == again != other
 
 

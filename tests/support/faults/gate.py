@@ -9,6 +9,7 @@ one module, and of the modules that only vary them.
 import random
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
 
 from tests.support.faults import cases, catalog
 from tests.support.faults.catalog import ANY, Fault
@@ -57,21 +58,44 @@ def groups(runner: Runner, story: str) -> dict[str, list[Fault]]:
     for fault in cases.sweep(runner):
         for group in grouping.of(fault):
             found[" ".join(map(str, group))].append(fault)
+    for site, fault in _at_later_callers(runner):
+        found[f"read failure {fault.kind} {site}"].append(fault)
     return found
 
 
-def choose(wanted: Mapping[str, Sequence[Fault]], rng: random.Random) -> list[Fault]:
-    """Return few cases among which each group has one, in a random order."""
+def _at_later_callers(runner: Runner) -> Iterator[tuple[str, Fault]]:
+    """Yield a failure for each call site that the sweep omits: it strikes a kind's first caller."""
+    starts = {(f.service, f.kind, f.after_s) for f in cases.sweep(runner) if f.name == "http-503"}
+    for service, kind, after_s in sorted(starts):
+        requests = [s for s in runner.calm_requests if s.service == service and kind in s.kinds]
+        sites = {next((sent.site for sent in requests if sent.at >= after_s), "")}
+        for sent in requests:
+            if sent.site not in sites and sent.at < runner.calm_over_s:
+                sites.add(sent.site)
+                at_s = round(sent.at - 0.01, 2)
+                yield sent.site, Fault("http-503", service, kind, at_s, cases.LONG_S)
+
+
+def choose(wanted: Mapping[str, Sequence[Fault]], seed: str) -> list[Fault]:
+    """Return few cases among which each group has one, in a random order.
+
+    A case's rank depends only on the seed, so a change to one group keeps most other choices.
+    """
+
+    @cache
+    def rank(fault: Fault) -> float:
+        return random.Random(f"{seed} {fault}").random()
+
     groups_of, left, chosen = defaultdict[Fault, set[str]](set), set(wanted), []
     for group, faults in wanted.items():
         for fault in faults:
             groups_of[fault].add(group)
     for group in sorted(wanted, key=lambda group: (len(wanted[group]), group)):
         if group in left:
-            faults = rng.sample(wanted[group], len(wanted[group]))
+            faults = sorted(wanted[group], key=rank)
             chosen.append(max(faults, key=lambda fault: len(groups_of[fault] & left)))
             left.difference_update(groups_of[chosen[-1]])
-    return rng.sample(chosen, len(chosen))
+    return random.Random(seed).sample(chosen, len(chosen))
 
 
 def _class_of(fault: Fault) -> str:

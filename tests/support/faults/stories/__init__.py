@@ -2,7 +2,6 @@
 
 STORIES = {
     "local-rescue": "loans:LocalRescue",
-    "bridged-rescue": "loans:BridgedRescue",
     "limited-rescue": "loans:LimitedRescue",
     "shared-reserve": "loans:SharedReserve",
     "unwind": "unwind:Unwind",
