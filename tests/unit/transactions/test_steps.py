@@ -47,6 +47,22 @@ async def test_an_outage_of_a_minute_is_waited_out(autojump_clock, fault):
     assert lines[0].endswith("; trying again in 2 s")
 
 
+@pytest.mark.parametrize(
+    ("method", "probes"),
+    [("eth_getCode", 1), ("eth_getBlockByHash", 0), ("eth_sendRawTransaction", 0)],
+)
+async def test_only_a_read_that_can_recover_is_probed_before_a_repeat(
+    autojump_clock, method, probes
+):
+    async def work(chain):
+        await call(chain)
+        return await chain.endpoints.call(method)
+
+    async with open_session({1: [node := ScriptedNode("0x", DOWN)]}) as session:
+        assert await session.read(1, work) == "0x1"
+    assert len(node.times) == 4 + probes
+
+
 async def test_all_steps_share_one_budget(autojump_clock):
     node = ScriptedNode("0x", *[DOWN] * 4, "0x", *[DOWN] * 20)
     assert (await run(node, steps=6))[0] is None

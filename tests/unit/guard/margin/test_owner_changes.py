@@ -31,7 +31,7 @@ class Pair:
             b"g", "ETH", legs, 100 * USD, max_reduce_ppm, one_sided=False, grace_s=0
         )
         self.sizes, self.now_s, self.rescues, self.previous = {LONG: 10, SHORT: 10}, 1_000, [], {}
-        self.slices = {}
+        self.slices, self.recent = {}, ()
 
     @property
     def delta(self):
@@ -52,7 +52,13 @@ class Pair:
                 accounts[key] = PlannedAccount(GuardSettings(0, AUTO, 0), state, own, Usage())
                 readings[key] = AccountReading(state, (), own)
             inputs = HedgeInputs(
-                self.now_s, readings, accounts, self.rescues, self.previous, slices=self.slices
+                self.now_s,
+                readings,
+                accounts,
+                self.rescues,
+                self.previous,
+                slices=self.slices,
+                recent=self.recent,
             )
             _, decisions, (status,) = plan_hedged(accounts, {}, [self.group], inputs)
             self.group, self.previous = status.group, {b"g": status}
@@ -86,6 +92,21 @@ def test_added_coins_stay_across_partial_fills_and_restarts(calm_plans, shrunk):
     pair.previous = {}
     pair.run(8)
     assert pair.delta == pytest.approx(30, abs=BAND)
+
+
+@pytest.mark.parametrize("plans_before_jump", [0, 1])
+def test_an_order_explains_its_size_once_across_a_jump_of_the_clock(plans_before_jump):
+    pair = Pair()
+    pair.group, pair.recent = structs.replace(pair.group, grace_s=None), (LONG, SHORT)
+    pair.run(4)
+    pair.run(1, SHORT)
+    pair.run(plans_before_jump)
+    pair.now_s += 600
+    pair.run(12)
+    assert pair.sizes[LONG] == pytest.approx(pair.sizes[SHORT], abs=BAND) != 10
+    pair.sizes[SHORT] -= 2
+    pair.run(2)
+    assert pair.delta == pytest.approx(2, abs=BAND)
 
 
 @pytest.mark.parametrize("false_short", [8, 30, 50])
