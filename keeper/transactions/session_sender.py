@@ -240,13 +240,22 @@ class SessionSender:
         market = fees.cautious_fees(await self._step(self.chain.fees), head.base_fee)
         offer, account = fees.first_offer(SCHEDULE, market), self.signer.address
         # If even the base fee is too much, the node's refusal names the missing amount.
-        (balance,) = await self._step(partial(self.chain.balances, [account], head.ref))
+        balance = await self._step(partial(self._balance, head))
         offer = fees.within_balance(offer, gas, balance - call.value, market) or offer
         used = [*self.mined, *(noted.newest.nonce for noted in earlier)]
         pending = await self._step(partial(self.chain.pending_nonce, account))
         nonce = max(pending, max(used, default=-1) + 1)
         fields = call.to, call.data, call.value, gas, offer
         return UnsignedTransaction(self.chain.id, nonce, *fields), head
+
+    async def _balance(self, head: Header) -> int:
+        """Return the sender's balance at a head, or at the new one if a reorg has removed that."""
+        try:
+            return (await self.chain.balances([self.signer.address], head.ref))[0]
+        except RemoteFault as fault:
+            if fault.reason is not Reason.MISSING_BLOCK:
+                raise
+        return (await self.chain.balances([self.signer.address]))[0]
 
     async def _simulate(self, call: BatchCall) -> tuple[Header, Simulation]:
         """Simulate a call at a head that includes this sender's mined transactions.

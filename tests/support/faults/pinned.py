@@ -78,7 +78,10 @@ PINNED: dict[str, tuple[str, ...]] = {
         "old-answer@base@eth_getBlockByNumber:latest@2+60",
         "reorg@base@eth_sendRawTransaction:00000000@2+0",
     ),
-    "hyperliquid-commands": ("fee-spike-extreme@arbitrum@eth_call:many-0a1c@2+60",),
+    "hyperliquid-commands": (
+        "fee-spike-extreme@arbitrum@eth_call:many-0a1c@2+60",
+        "reorg@arbitrum@eth_call:many-c198@2+0",
+    ),
     "order-commands": (
         # The publication fails, or the node lacks the contract.
         "http-503@base@eth_estimateGas:1d86c1b1@2+5",
