@@ -504,7 +504,7 @@ class Standby:
             try:
                 head = connection.head(terms.loan_chain)
                 now, stale = max(now, head.timestamp), staleness(terms.loan_chain, head)
-                orders.append(with_state(self._with_loan(order), stale or duties, now))
+                orders.append(with_state(self._with_loan(order, head.number), stale or duties, now))
             except FlowkeeperError as error:
                 cause = f"the loan's chain cannot be read: {error}"
                 orders.append(with_state(replace(order, progress=None), cause, now))
@@ -537,8 +537,8 @@ class Standby:
             warnings.append(f"changes of the committee are unknown: {error}")
         return replace(order, warnings=tuple(warnings))
 
-    def _with_loan(self, order: LockedOrder) -> LockedOrder:
-        order = replace(order, progress=self._progress(order.terms))
+    def _with_loan(self, order: LockedOrder, block: int) -> LockedOrder:
+        order = replace(order, progress=self._progress(order.terms, hex(block)))
         try:
             return replace(order, loan=read_loan(self._connection, order.terms))
         except ConfigError as error:

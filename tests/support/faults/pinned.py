@@ -45,6 +45,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "empty-list@venue@eth_getLogs:496930c7@6+60",
         "old-answer@venue@eth_call:7aebd2a8@6+60",
     ),
+    "standby-show": ("lag@venue@eth_call:7aebd2a8@40+60",),
     "standby-browser-escape": ("lag@hub@eth_getTransactionReceipt@6+60",),
     "deposit-order": ("answer-lost@arbitrum@*@15+60",),
     "plug-in-rescue": ("gas-cap@base@eth_call:many-a653@20+60",),
