@@ -199,7 +199,7 @@ class OwnerRequests:
     ) -> WalletRequest:
         """Return the request that gives the guard's account the advised gas for these orders.
 
-        An unfinished run that `is_resumed` does not pay again because the fee has risen since.
+        On a built-in chain, a run that `is_resumed` does not pay again for a rise of the fee.
         """
         client = self._chains[chain]
         fees, (balance,) = await client.fees(), await client.balances([keeper])
