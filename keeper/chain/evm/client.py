@@ -536,8 +536,8 @@ class EvmChain:
         for _ in range(1 + (self.endpoints.repeats if len(transactions) == 1 else 0)):
             if any(found := await self._transactions.receipts(transactions)):
                 self.latest.mined = max(one.block.number for one in found if one)
-                break
-        return found
+                return found
+        return (None,) * len(transactions)
 
     async def receipt(self, transaction: bytes) -> Receipt | None:
         """Return one receipt."""
