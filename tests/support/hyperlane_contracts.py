@@ -78,6 +78,8 @@ class Site:
         await self.harness.anvil.mine()
         receipt = await self.chain.receipt(bytes.fromhex(name[2:]))
         assert receipt is not None
+        if int(await self.harness.anvil.rpc.call("eth_blockNumber"), 16) == receipt.block.number:
+            await self.harness.anvil.mine()  # anvil had not mined the transaction by itself yet
         return receipt
 
 
