@@ -1372,7 +1372,10 @@ async def test_an_accepted_order_is_not_repeated_while_its_status_and_the_positi
     assert exchange.size("ETH") == 40
 
 
-async def test_an_order_found_unfilled_after_an_outage_is_repeated_at_once(autojump_clock, env):
+@pytest.mark.parametrize("failing_path", ["", "/order"], ids=["exchange", "look-up"])
+async def test_an_order_found_unfilled_after_an_outage_is_repeated_at_once(
+    autojump_clock, env, failing_path
+):
     exchange, leg = long_at(env, StandInBinance)
     await hedge(env, leg)
     accepted_at = []
@@ -1382,7 +1385,7 @@ async def test_an_order_found_unfilled_after_an_outage_is_repeated_at_once(autoj
             accepted_at.append(trio.current_time())
             return 200, {}, {"orderId": 1, "status": "NEW"}
         if accepted_at and trio.current_time() < accepted_at[0] + 15:
-            return 503, {}, {}
+            return (503, {}, {}) if request.path.endswith(failing_path) else None
         if (
             request.method == "GET"
             and request.path.endswith("/order")
@@ -1397,6 +1400,7 @@ async def test_an_order_found_unfilled_after_an_outage_is_repeated_at_once(autoj
         await trio.sleep(50)
     assert accepted_at
     assert exchange.size("ETH") == 40
+    assert sorted(order.state.name for order in env.store.rescues()) == ["DONE", "FAILED"]
 
 
 async def test_released_margin_is_added_back_after_a_lost_answer_and_an_outage(autojump_clock, env):

@@ -108,6 +108,11 @@ class ExchangeVenue(base.MarginVenue):
 
     async def resolve(self, rescue: Rescue) -> Rescue | None:
         """Look up an order or a transfer in the history. A withdrawal begins with a transfer."""
+        if rescue.result == base.UNREPORTED:
+            if (fill := await self._reported_fill(rescue)) is None:
+                return None
+            state = RescueState.DONE if fill.phase is Phase.DONE else RescueState.FAILED
+            return fill.rescue.changed(state=state, result=fill.detail)
         action = base.action_of(rescue)
         sent_ms = action.get("sent_ms", rescue.began_s * 1000)
         if "client_id" in action:
@@ -478,21 +483,24 @@ class ExchangeVenue(base.MarginVenue):
         moved = isinstance(refusal, PartialRefusal)
         return super().refused(rescue.changed(missing=moved), str(refusal))
 
+    async def _reported_fill(self, order: Rescue) -> RescueProgress | None:
+        action = base.action_of(order)
+        name = action["client_id"]
+        filled = await self._exchange.filled(action["market"], name, spot=action["spot"])
+        if not filled:
+            return None if filled is None else self.unfilled(order)
+        done = order.changed(amount=micro(filled * Decimal(action["value"])))
+        return RescueProgress(
+            done, Phase.DONE, debited=True, detail=f"order {name} filled {filled}"
+        )
+
     async def look_up(self, rescue: Rescue, response: ActionResponse | None) -> RescueProgress:
         """Return an order's fill, or what is known about a transfer."""
-        action, now, filled = base.action_of(rescue), self.clock(), None
-        if "market" in action:
-            # If the look-up keeps failing, the order ends with its expiry. The reading shows it.
-            with suppress(RemoteFault):
-                filled = await self._exchange.filled(
-                    action["market"], action["client_id"], spot=action["spot"]
-                )
-        if filled == 0:
-            return self.unfilled(rescue)
-        if filled:
-            done = rescue.changed(amount=micro(filled * Decimal(action["value"])))
-            detail = f"order {action['client_id']} filled {filled}"
-            return RescueProgress(done, Phase.DONE, debited=True, detail=detail)
+        action, now = base.action_of(rescue), self.clock()
+        # If the look-up keeps failing, the order ends with its expiry. The reading shows it.
+        with suppress(RemoteFault):
+            if "market" in action and (fill := await self._reported_fill(rescue)):
+                return fill
         # `delivered` is set once the exchange has accepted a withdrawal.
         if "client_id" not in action and (response is not None or rescue.delivered):
             if rescue.outgoing:
@@ -503,8 +511,7 @@ class ExchangeVenue(base.MarginVenue):
             return RescueProgress(rescue, Phase.SENDING, detail=detail)
         # An accepted order has probably filled, so the next one waits until a reading shows it.
         if response is not None and not response.refusal:
-            detail = "the exchange accepted the order, but does not report its fill"
-            return RescueProgress(rescue, Phase.DONE, debited=True, detail=detail)
+            return RescueProgress(rescue, Phase.DONE, debited=True, detail=base.UNREPORTED)
         detail = "the exchange never confirmed it; check its history"
         return RescueProgress(rescue.changed(missing=True), Phase.FAILED, detail=detail)
 

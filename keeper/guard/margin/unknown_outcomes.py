@@ -8,7 +8,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Backoff, Schedule
 from keeper.guard.history import DAY_S
 from keeper.guard.journal import RescueJournal
-from keeper.guard.margin.venue import MarginVenue
+from keeper.guard.margin.venue import UNREPORTED, MarginVenue
 from keeper.guard.rescue import RescueState
 
 CHECK_S = 5
@@ -24,8 +24,12 @@ async def resolve_outcomes(venue: MarginVenue, journal: RescueJournal) -> None:
         unknown = [
             rescue
             for rescue in journal.rescues.values()
-            if rescue.missing
-            and (rescue.venue, rescue.state) == (venue.name, RescueState.FAILED)
+            if rescue.venue == venue.name
+            and (
+                rescue.missing
+                if rescue.state is RescueState.FAILED
+                else rescue.result == UNREPORTED
+            )
             and venue.clock() - rescue.began_s < DAY_S
         ]
         look_ups = {one.id: look_ups.get(one.id) or Schedule(LOOK_UPS) for one in unknown}

@@ -60,6 +60,8 @@ WITHDRAWAL_S = 360
 """The time that a withdrawal is given to reach its destination."""
 PROFIT = "profit"
 """Starts the id of a source that withdraws profit for the other side of a hedged pair."""
+UNREPORTED = "the exchange accepted the order, but does not report its fill"
+"""The result of an order that counts as filled until `resolve` knows better."""
 OUTDATED_S = 90
 """For this time after a fill, a reading that shows the size from before it allows no order for that
 position. The account's other positions then only follow their groups, unless its distance to
@@ -137,6 +139,7 @@ class _Reduction:
     later when that margin was added.
     """
 
+    id: bytes
     key: bytes
     source: str
     before: MarginState
@@ -188,7 +191,7 @@ class MarginVenue(ABC):
         return None
 
     async def resolve(self, rescue: Rescue) -> Rescue | None:
-        """Return a rescue that ended as `missing` with its true outcome, once that is known.
+        """Return a rescue that ended as `missing` or `UNREPORTED` with its outcome, once known.
 
         Raises:
             RemoteFault: the venue cannot be read.
@@ -222,8 +225,8 @@ class MarginVenue(ABC):
     def unfilled(self, rescue: Rescue) -> RescueProgress:
         """Return the progress of an order that ended without a fill, and stop waiting for one."""
         position = rescue.account, rescue.source
-        if self._unseen.get(position) is self._orders.get(rescue.id):
-            self._unseen.pop(position, None)
+        if position in self._unseen and self._unseen[position].id == rescue.id:
+            del self._unseen[position]
         return RescueProgress(rescue, Phase.FAILED, detail="the order was not filled")
 
     async def add_isolated_margin(self, account: GuardedAccount, amount: int) -> str:
@@ -435,7 +438,7 @@ class MarginVenue(ABC):
         self._never_sent.discard(rescue.id)
         if first and rescue.method is RescueMethod.UNWIND and rescue.account in self.latest:
             before = self.state_of(rescue.account)
-            self._orders[rescue.id] = _Reduction(rescue.account, rescue.source, before)
+            self._orders[rescue.id] = _Reduction(rescue.id, rescue.account, rescue.source, before)
         expired = 0 < rescue.deadline < self.clock()
         if self.context.live and (first or (self.rejects_duplicates and not expired)):
             response = ActionResponse(await self.send(action), certain=first, at=self.clock())
