@@ -17,7 +17,7 @@ import trio
 from keeper.chain.concurrent import gather
 from keeper.chain.reads import head_since
 from keeper.common.errors import RemoteFault
-from keeper.common.schedule import URGENT
+from keeper.common.schedule import ROUTINE, URGENT
 from keeper.common.timeouts import AdaptiveTimeout
 from keeper.guard.loans.liquidity import CHANGED_S
 from keeper.guard.loans.quotes import CHECK_TIMED_OUT, MAX_PREPARE_S, PREPARE_S
@@ -204,13 +204,14 @@ class SignedOrders(LoanSource, Generic[Current]):
             return ORDER_FAULTY_S if is_failing or not before.name else ORDER_IDLE_S
         varies = view.is_estimate or current.swaps or result.capacity < UNLIMITED
         is_near = self.balances.urgent and (varies or is_failing)
+        is_answered = watched.rehearsals.failure == result.failure
         # A pool moves before the oracle does, so a swap that was too expensive may fit now.
         if (result.failure and view.price != before.price) or (is_failing and is_near):
-            return URGENT.max_s
+            unanswered = 0 if is_answered else watched.rehearsals.failures
+            return max(URGENT.max_s, ROUTINE.pause_s(unanswered))
         has_changed = bool(view.liquidity_loss) or view.has_more_liquidity
         if is_failing:
             # A simulation without an answer leaves the change in place, so it keeps its backoff.
-            is_answered = watched.rehearsals.failure == result.failure
             limit_s = CHANGED_S if has_changed and is_answered else ORDER_FAULTY_S
             return min(watched.rehearsals.retry_s, limit_s)
         # A swap's capacity is in asset units, of which the loan needs more as their price falls.

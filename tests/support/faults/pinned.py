@@ -113,12 +113,14 @@ PINNED: dict[str, tuple[str, ...]] = {
         # Failed readings must not repeat every rehearsal, nor failed quotes widen a swap's bounds.
         "quota@base@eth_call:many-4875@0+60",
         "http-503@base@eth_call:564a09ea@20+60",
+        "html@base@eth_call:b62da0b0@20+60",
     ),
     # Orders that never reached the exchange must not use up the cost limit.
     "group-closing": (
         "unknown-error@binance-api@POST/api/v3/order@0+60",
         "old-answer@binance-papi@*@2+60",
     ),
+    "spot-closing": ("null@okx@GET/api/v5/trade/order@7+60",),
     "pushed-liquidation": (
         "http-429@base@eth_call:many-500f@0+60",
         "http-429@base@eth_call:many-bdf0@0+60",
