@@ -317,13 +317,15 @@ class BorrowerIndexer:
         invalid, totals = await gather(reads)
         self._borrowers.discard(invalid)
         self._audits.finish()
-        is_read = not (self.backlog or was_reading)
-        # The debt of an unread position would count as that of an unknown borrower.
+        is_at_head = not self.backlog and book.changed_at <= head.ref.number
+        is_read = is_at_head and not was_reading
+        # The debt of an unread position would count as that of an unknown borrower. So would a
+        # debt that a view of a later block has found repaid.
         if (debts := venue.total_debts(totals)) and (is_read or not self.is_settled):
             self.coverage.measure(debts, all_markets=venue.knows_all_markets)
         if self.history_done and is_read:
             self.is_settled, self._must_audit = True, False
-        if not self.backlog and book.changed_at <= head.ref.number:
+        if is_at_head:
             self.coverage.check_events(debts, head.ref.number, trio.current_time())
         self._audit_row = first + AUDITED_POSITIONS
         wrong = [

@@ -140,3 +140,31 @@ async def test_borrowers_that_wait_to_be_read_do_not_count_as_unknown(autojump_c
     assert "501 positions left to read" in indexer.backlog_problem
     await indexer.read_backlog()
     assert not indexer.backlog_problem
+
+
+async def test_a_loan_repaid_after_the_audited_block_does_not_count_as_unknown(autojump_clock):
+    chain, market = stubs.StubChain(), b"m" * 32
+    (morpho := stubs.StubMorpho(chain)).add_market(market)
+    morpho.positions[market][stubs.ALICE] = 10**18, 1_000 * 10**6
+    logs = [stubs.event(stubs.BLUE, (BORROW_TOPIC, market, stubs.ALICE, stubs.ALICE))]
+    indexer, _, venue = await morpho_indexer(chain, logs)
+    await indexer.read_backlog()
+    await venue.read_values(BlockReader(chain, chain.header))
+    await indexer.rescan()
+    assert indexer.is_settled
+
+    parent = chain.header.ref.hash
+    indexer.on_head(replace(chain.mine(), parent=parent))
+    read_totals = venue.read_debt_totals
+
+    async def overtaken_by_a_view(reader):
+        totals = await read_totals(reader)
+        morpho.positions[market][stubs.ALICE] = 0, 0
+        await venue.view([market + stubs.ALICE], chain.mine())
+        return totals
+
+    venue.read_debt_totals = overtaken_by_a_view
+    await indexer.follow()
+    assert not venue.book.legs(market + stubs.ALICE)
+    assert indexer.coverage.problem(scan_ended=True) == ""
+    assert indexer.coverage.is_complete
