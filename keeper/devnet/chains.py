@@ -244,6 +244,7 @@ _seed = lru_cache(maxsize=4)(seed_from_mnemonic)
 """Cached: the seed takes 2,048 hashing rounds and is the same for all accounts of a mnemonic."""
 
 
+@lru_cache(maxsize=256)  # every chain of a process has the same accounts
 def mnemonic_key(index: int, mnemonic: str = MNEMONIC) -> bytes:
     """Return the private key of account `index` of a mnemonic (m/44'/60'/0'/0/index)."""
     key: bytes = key_from_seed(_seed(mnemonic, ""), f"m/44'/60'/0'/0/{index}")

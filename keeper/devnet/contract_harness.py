@@ -1,35 +1,36 @@
 """Deploy and call any contract on a local chain with web3, from its unlocked accounts.
 
 Used by devnets and tests, also on forks. Every transaction waits for its receipt. With interval
-mining, `automining` avoids waiting a block time for each.
+mining, `automining` avoids waiting a block time for each. Transactions bypass web3's formatters,
+which would take more CPU time than anvil needs to mine them.
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, TypedDict, cast
 
 import trio
-from eth_typing import HexStr
-from eth_utils.address import to_checksum_address
+from eth_abi.exceptions import EncodingError
+from eth_utils.abi import get_abi_input_types
+from eth_utils.address import to_checksum_address, to_normalized_address
+from hexbytes import HexBytes
 
 from keeper.chain.web3_contracts import abi_entries_named, bound_function, checksummed
 from keeper.common.errors import LocalError
+from keeper.common.hashing import keccak
 from keeper.contracts import artifact
 from keeper.devnet.chains import Anvil
 from keeper.settings.keys import address_of
 
 if TYPE_CHECKING:
-    from hexbytes import HexBytes
-    from web3.types import TxParams, TxReceipt
-
     from keeper.chain.trio_web3 import TrioWeb3
 
 GAS_LIMIT = 29_000_000
 RECEIPT_TIMEOUT_S = 20.0
 POLL_S, MAX_POLL_S = 0.002, 0.1
-"""The first pause between two requests for a receipt, and the limit up to which it doubles."""
+"""The pause before the first request for a receipt, and the limit up to which it doubles."""
 ACCOUNT_COUNT = 8
 COPIED_STORAGE_SLOTS = 8
 """The number of storage slots that the constructors used here write."""
@@ -48,6 +49,15 @@ def link_libraries(compiled: Mapping[str, Any], libraries: Mapping[str, str]) ->
     return "0x" + body
 
 
+class Receipt(TypedDict):
+    """Part of a successful transaction's receipt. The logs are in JSON-RPC's format."""
+
+    transactionHash: HexBytes
+    gasUsed: int
+    contractAddress: str | None
+    logs: list[dict[str, Any]]
+
+
 @dataclass
 class Contract:
     """One deployed contract. `name` is a function's name or, if it is overloaded, its signature."""
@@ -63,12 +73,16 @@ class Contract:
 
     def data(self, name: str, *args: Any) -> str:
         """Return the data of a call."""
-        contract = self.chain.w3.eth.contract(
-            abi=abi_entries_named(self.abi, name.partition("(")[0])
-        )
+        entries = abi_entries_named(self.abi, name.partition("(")[0])
+        if len(entries) == 1 and "(" not in name:
+            types = get_abi_input_types(cast(Any, entries[0]))
+            selector = keccak(f"{name}({','.join(types)})".encode())[:4]
+            with suppress(EncodingError):  # web3 converts other values, or explains the mismatch
+                return "0x" + (selector + self.chain.w3.codec.encode(types, args)).hex()
+        contract = self.chain.w3.eth.contract(abi=entries)
         return str(contract.encode_abi(name, checksummed(args)))
 
-    async def tx(self, name: str, *args: Any, sender: str | None = None) -> "TxReceipt":
+    async def tx(self, name: str, *args: Any, sender: str | None = None) -> Receipt:
         """Send a call and return its receipt.
 
         Raises:
@@ -100,39 +114,39 @@ class ContractHarness:
         w3.strict_bytes_type_checking = False  # short bytes32 values are padded
         return w3
 
-    async def send(self, to: str | None, data: str, sender: str | None = None) -> "TxReceipt":
+    async def send(self, to: str | None, data: str, sender: str | None = None) -> Receipt:
         """Send and return the receipt.
 
         Raises:
             LocalError: it reverted, or is not mined in time.
         """
-        request: TxParams = {
-            "from": to_checksum_address(sender or self.deployer),
-            "data": HexStr(data),
-            "gas": GAS_LIMIT,
-        }
-        request |= cast("TxParams", self.anvil.market_fees())
+        numbers = {"gas": GAS_LIMIT} | self.anvil.market_fees()
+        request = {"from": to_normalized_address(sender or self.deployer), "data": data}
         if to is not None:
-            request["to"] = to_checksum_address(to)
-        transaction_hash = await self.w3.eth.send_transaction(request)
+            request["to"] = to_normalized_address(to)
+        request |= {name: hex(number) for name, number in numbers.items()}
+        transaction_hash = await self.anvil.rpc.call("eth_sendTransaction", [request])
         with trio.move_on_after(RECEIPT_TIMEOUT_S):
             receipt = await self._receipt(transaction_hash)
-            if not receipt["status"]:
+            if not int(receipt["status"], 16):
                 raise LocalError(f"a call of {to} with {data[:10]} reverted", where=self.anvil.url)
-            return receipt
+            created = receipt["contractAddress"]
+            return Receipt(
+                transactionHash=HexBytes(transaction_hash),
+                gasUsed=int(receipt["gasUsed"], 16),
+                contractAddress=created and to_checksum_address(created),
+                logs=receipt["logs"],
+            )
         raise LocalError(
-            f"0x{transaction_hash.hex()} was not mined in {RECEIPT_TIMEOUT_S:g} s",
-            where=self.anvil.url,
+            f"{transaction_hash} was not mined in {RECEIPT_TIMEOUT_S:g} s", where=self.anvil.url
         )
 
-    async def _receipt(self, transaction_hash: "HexBytes") -> "TxReceipt":
-        from web3.exceptions import TransactionNotFound
-
-        pause_s = POLL_S
+    async def _receipt(self, transaction_hash: str) -> Any:
+        call, pause_s = self.anvil.rpc.call, POLL_S
         while True:
-            with suppress(TransactionNotFound):
-                return await self.w3.eth.get_transaction_receipt(transaction_hash)
-            await trio.sleep(pause_s)
+            await trio.sleep(pause_s)  # anvil mines only after it has answered
+            if receipt := await call("eth_getTransactionReceipt", [transaction_hash]):
+                return receipt
             pause_s = min(2 * pause_s, MAX_POLL_S)
 
     async def deploy(self, abi: Sequence[Mapping[str, Any]], code: str, *args: Any) -> Contract:

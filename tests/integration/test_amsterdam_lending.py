@@ -76,7 +76,7 @@ async def cctp_transfer(env):
         "depositForBurn", USD, 1, recipient, token.address, bytes(32), 100, FAST_THRESHOLD
     )
     service, log = CctpAttester(key, {}), burn["logs"][-1]
-    service.attest([{"data": log["data"].to_0x_hex(), "transactionHash": "burn", "logIndex": ""}])
+    service.attest([{"data": log["data"], "transactionHash": "burn", "logIndex": ""}])
     (row,) = service.attested["burn"]
     proof = (bytes.fromhex(row[name][2:]) for name in ("message", "attestation"))
     return burn, await there.tx("receiveMessage", *proof)
