@@ -4,8 +4,17 @@ import { createBlock } from '@ethereumjs/block'
 import { Mainnet, createCustomCommon } from '@ethereumjs/common'
 import { SimpleStateManager } from '@ethereumjs/statemanager'
 import { createLegacyTx } from '@ethereumjs/tx'
-import { Account, bytesToHex, createAddressFromString, hexToBytes } from '@ethereumjs/util'
+import { Account, bytesToHex, createAddressFromString, createBlockLevelAccessList, hexToBytes } from '@ethereumjs/util'
 import { createVM, runTx } from '@ethereumjs/vm'
+import { Interpreter } from './node_modules/@ethereumjs/evm/dist/esm/interpreter.js'
+
+// The EVM scans a contract's whole code in every call, which takes a quarter of its time.
+const scan = Interpreter.prototype._getValidJumpDestinations
+const scans = new WeakMap()
+Interpreter.prototype._getValidJumpDestinations = function (code) {
+  if (!scans.has(code)) scans.set(code, scan.call(this, code))
+  return scans.get(code)
+}
 
 const machines = new Map()
 
@@ -39,6 +48,8 @@ async function execute(request) {
   tx.getSenderAddress = () => from
   const header = { number: request.number, timestamp: request.time, gasLimit: 10n ** 9n, baseFeePerGas: 0n }
   const block = createBlock({ header }, { common, skipConsensusFormatValidation: true })
+  // Each transaction has its own block. A list that kept growing would be copied in every call.
+  vm.evm.blockLevelAccessList &&= createBlockLevelAccessList()
   let answer
   try {
     const result = await runTx(vm, { tx, block, skipHardForkValidation: true })
