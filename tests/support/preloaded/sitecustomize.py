@@ -4,6 +4,9 @@ import marshal
 import os
 import sys
 
+HELPERS = "tests.support.executor_crash", "tests.support.p2p_fleet", "tests.support.route_node"
+"""Modules that run parts of a keeper from the checkout's root, and are forked like a command."""
+
 
 def stand_in(address: str, first_path: str) -> None:
     """Let a fork run this process's command, pass signals on to it, and end as it does."""
@@ -40,5 +43,8 @@ if _address := os.environ.get("PRELOADED_KEEPER"):
             stand_in(_address, os.getcwd())
         elif sys.orig_argv[1:2] == [f"{_programs}/keeper"]:
             stand_in(_address, _programs)
+        elif sys.orig_argv[1:3] in (["-m", name] for name in HELPERS):
+            sys.argv[0] = sys.orig_argv[2].replace(".", "/") + ".py"
+            stand_in(_address, os.getcwd())
     except (OSError, ValueError) as error:  # Python would go on, and run the command again
         sys.exit(f"the server of preloaded keepers failed: {error!r}")
