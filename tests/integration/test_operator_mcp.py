@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 import trio
-from mcp import Client
 
 from keeper.cli.mcp import parse_time, server_of
 from keeper.devnet.chains import free_port
@@ -33,6 +32,8 @@ def test_common_time_formats_are_accepted() -> None:
 
 
 async def test_an_assistant_gets_an_explanation_with_its_proof(tmp_path: Path) -> None:
+    from mcp import Client  # slow to import, and every worker collects this file
+
     dashboard = DashboardFixture(tmp_path)
     dashboard.poll()
     dashboard.liquidate()
