@@ -7,6 +7,7 @@ one module, and of the modules that only vary them.
 """
 
 import random
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
@@ -125,6 +126,7 @@ class _Grouping:
         self._events, self._instant = story.events(), catalog.INSTANT | story.instant_events
         self._is_command = runner.world.machine.program is not None
         self._incident_at_s = story.incident_at_s
+        self._write_times = [sent.at for sent in runner.calm_requests if sent.writes]
         self._requests = defaultdict[tuple[str, str], list[Sent]](list)
         for sent in runner.calm_requests:
             for kind in sent.kinds:
@@ -151,6 +153,10 @@ class _Grouping:
             )
             if has_effect and not sent.writes:
                 yield from self._at_a_read(fault, sent)
+
+    def _writes_before(self, sent: Sent) -> int:
+        """What a repeated command must not do again depends on how far the first has come."""
+        return bisect_left(self._write_times, sent.at)
 
     def _is_long(self, fault: Fault) -> bool:
         return bool(fault.lasts_s) or fault.name in self._instant
@@ -191,7 +197,7 @@ class _Grouping:
         if self._is_long(fault) and self._is_command and class_ in _AT_WRITES:
             yield "command-write", class_, fault.kind, self._story
             if class_ != "failure":
-                yield "command-fault", fault.name, self._method(fault), self._story
+                yield "command-fault", fault.name, fault.kind, self._story
 
     def _at_a_read(self, fault: Fault, sent: Sent) -> _Names:
         class_, method = _class_at_read(fault), self._method(fault)
@@ -212,11 +218,16 @@ class _Grouping:
     def _at_a_commands_read(self, fault: Fault, sent: Sent, class_: str) -> _Names:
         method = self._method(fault)
         if not self._is_long(fault):
-            if class_ in (*_AT_READS, "kill"):
+            if class_ in (*_AT_READS, "no-answer"):
                 yield "once", class_, method, sent.site
+            elif class_ == "kill":
+                yield "between-writes", class_, self._writes_before(sent), sent.site, self._story
         elif class_ in _PAUSES:
             yield "pause", class_, method if self._is_rpc(fault) else fault.service, self._family
+            yield "pause", class_, sent.site
             yield "reader", fault.name, self._story
+        elif class_ in ("fees", "full-disk"):
+            yield "between-writes", fault.name, self._writes_before(sent), self._story
         elif class_ == "reorg":
             yield "command-read", class_, sent.site, self._story
         elif class_ in _AT_READS:
