@@ -7,6 +7,7 @@ import re
 import sys
 from copy import copy
 from difflib import get_close_matches
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -109,10 +110,15 @@ class LazyGroup(TyperGroup):
 
 
 def _load(name: str, entry: Command) -> Any:
-    command: Any = typer.main.get_command(import_module(f"keeper.cli.{entry.module}").app)
+    return _built(name, entry.module, entry.summary)
+
+
+@cache
+def _built(name: str, module: str, summary: str) -> Any:
+    command: Any = typer.main.get_command(import_module(f"keeper.cli.{module}").app)
     import_module("py_ecc")  # now, because a command may import eth-account or web3 later
     sys.setrecursionlimit(RECURSION_LIMIT)
-    command.name, command.short_help = name, entry.summary
+    command.name, command.short_help = name, summary
     _use_plain_help(command)
     _use_default_home(command)
     _hide_completion(command)
