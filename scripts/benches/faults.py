@@ -112,7 +112,8 @@ class Session:
         options, label = self.options, "faults_" + name.replace("-", "_")
         async with built(story) as runner:
             self._stop_at = time.monotonic() + 60 * options.minutes
-            calm = report(name, (), runner.run_calm(notes_sites=not options.only))
+            calm = runner.run_calm(notes_sites=not options.only, is_brief=options.only == "pinned")
+            report(name, (), calm)
             chosen = [] if options.only else self._gate_cases(name, runner, claim)
             goals = [at_most(f"{label}_calm_violations", len(calm.violations), "", 0)]
             if not (options.only or options.first or options.retry) and (

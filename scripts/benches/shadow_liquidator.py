@@ -42,13 +42,13 @@ from keeper.liquidator.reaction import EndpointTiming, SpeedChoice
 from keeper.venues.aave_v3.calls import LIQUIDATION_CALL
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._liquidator_market import account_address, new_account
+from tests.support.faults.blocking import run_blocking
 from tests.support.faults.chain import GWEI
 from tests.support.faults.forks import PROCESS
 from tests.support.faults.runner import Runner, new_world
 from tests.support.faults.services import Endpoint
 from tests.support.faults.stories.liquidations import AaveLiquidation
 from tests.support.faults.stories.loans import raw
-from tests.support.faults.stories.owner_commands import run_in_thread
 from tests.support.faults.transport import LATENCY_S
 from tests.support.faults.websocket import WebSocketEndpoint
 from tests.support.faults.world import World
@@ -272,7 +272,7 @@ class Comparison(Runner):
 
     async def _advised_wei(self) -> int:
         with redirect_stdout(io.StringIO()) as output:
-            await run_in_thread(
+            await run_blocking(
                 partial(app, ["wallet", "balances", "--json"], standalone_mode=False)
             )
         rows = json.loads(output.getvalue())

@@ -168,7 +168,8 @@ async def _clock_jump(seconds: float, world: "World", fault: Fault) -> None:
 
 
 async def _full_disk(world: "World", fault: Fault) -> None:
-    PROCESS.give_up_if_branch()  # the node deletes its reserve
+    if world.machine.program is None:
+        PROCESS.give_up_if_branch()  # the node deletes its reserve
     world.machine.disk_full = True
     await trio.sleep(fault.lasts_s or BRIEF_S)
     world.machine.disk_full = False

@@ -5,6 +5,7 @@ were at that moment, and mutes the node while it is cancelled, so its clean-up h
 """
 
 import contextlib
+import fcntl
 import io
 import os
 import sqlite3
@@ -45,6 +46,7 @@ class Machine:
         """Those of further nodes on virtual time, which share every fault of the machine."""
         self._scope, self._down_s = trio.CancelScope(), RESTART_S
         self._files: dict[Path, bytes] = {}
+        self._links: dict[Path, Path] = {}
         self._databases: list[sqlite3.Connection] = []
         self._process = KeeperProcess(0, home, http_port, 0)
         self._keys: keys.Keys | None = None
@@ -71,6 +73,21 @@ class Machine:
         """Remember the home's files."""
         self._keys = self._keys or keys.load_from_config(config.load(self.home))
         self._files = {path: path.read_bytes() for path in self._paths()}
+        self._links = {}
+
+    def share_files(self) -> None:
+        """Save the home before a branch, which may delete files that are open here.
+
+        A command's locks are released, because the branch's next command would wait for them.
+        """
+        self.save()
+        for path in self._files:
+            self._links[path] = link = self.home.with_name(f"inode-{path.stat().st_ino}")
+            if not link.exists():
+                link.hardlink_to(path)
+        for descriptor in os.listdir("/dev/fd") if self.program else ():
+            with contextlib.suppress(OSError):
+                fcntl.flock(int(descriptor), fcntl.LOCK_UN)
 
     def close_databases(self) -> None:
         """Close what a killed node has left open."""
@@ -80,8 +97,10 @@ class Machine:
     def restore(self) -> None:
         """Put back the files of the last `save`. Files that are open stay valid."""
         for path in self._paths():
-            if path not in self._files:
+            if path not in self._files or path in self._links:
                 path.unlink()
+        for path, link in self._links.items():
+            path.hardlink_to(link)
         for path, content in self._files.items():
             with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
                 file.write(content)
@@ -94,7 +113,8 @@ class Machine:
 
     def kill(self, down_s: float) -> None:
         """End the node as `kill -9` does, and start it again after some time."""
-        PROCESS.give_up_if_branch()
+        if self.program is None:
+            PROCESS.give_up_if_branch()
         if self.running:
             self.running, self._down_s = False, down_s
             if clock.CLOCKS.virtual:

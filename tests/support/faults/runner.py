@@ -41,6 +41,7 @@ from tests.support.faults.story import Story
 from tests.support.faults.world import Sent, World
 
 T = TypeVar("T")
+BRIEF_CALM_S = 100
 _MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None
 _Trace = tuple[list[Sent], frozenset[int]]
 """A run's requests, and the seconds at which its incident was not handled."""
@@ -94,9 +95,12 @@ class Runner:
         """Return the story's lasting faults, which begin just before its incident."""
         return events_of(self.story.lasting_faults(self.world), self.story.incident_at_s - 2)
 
-    def run_calm(self, *, notes_sites: bool = False) -> Outcome:
-        """Run the story without faults, and record its requests."""
-        length_s = self.story.calm_run_s
+    def run_calm(self, *, notes_sites: bool = False, is_brief: bool = False) -> Outcome:
+        """Run the story without faults, and record its requests.
+
+        A brief run allows a longer case fewer calls. A case that needs more is judged again.
+        """
+        length_s = BRIEF_CALM_S if is_brief else self.story.calm_run_s
         self.world.notes_sites = notes_sites
         outcome, (self.calm_requests, _) = self._from_the_start(Case(), length_s)
         self.world.notes_sites = False
@@ -112,13 +116,16 @@ class Runner:
     def run(self, faults: Sequence[Fault], prices: Sequence[float] = ()) -> Outcome:
         """Run one case on virtual time."""
         case = Case(faults, prices)
-        return self._against_its_prices(case, self._from_the_start(case, 0)[0])
+        return self._judged_fairly(case, self._from_the_start(case, 0)[0])
 
-    def _against_its_prices(self, case: Case, outcome: Outcome) -> Outcome:
-        """Judge a storm again, against the run with the same prices and no faults.
+    def _judged_fairly(self, case: Case, outcome: Outcome) -> Outcome:
+        """Judge a late or costly case again, if it was compared with a run that has less work.
 
-        That run has more work than the calm one, so only a late or costly storm needs it.
+        A storm needs the run with the same prices and no faults.
         """
+        if "cost" in outcome.violations and len(self._baseline.calls) < self.story.calm_run_s:
+            self.run_calm()
+            outcome = self._from_the_start(case, 0)[0]
         if not (case.faults and case.prices and outcome.violations.keys() & {"recovery", "cost"}):
             return outcome
         calm, verbose, length_s = self._baseline, self.verbose, self.story.calm_run_s
@@ -134,9 +141,9 @@ class Runner:
         left = dict(enumerate(cases))
         if self.story.can_branch and len(cases) > 1:
             for at, outcome in list(self._forked(partial(self._branch_all, left))):
-                yield at, self._against_its_prices(left.pop(at), outcome)
+                yield at, self._judged_fairly(left.pop(at), outcome)
         for at, case in left.items():
-            yield at, self._against_its_prices(case, self._from_the_start(case, 0)[0])
+            yield at, self._judged_fairly(case, self._from_the_start(case, 0)[0])
 
     def run_beside_node(self, work: Callable[[], Awaitable[T]]) -> tuple[Outcome, T | None]:
         """Run work in place of the incident and the checker. The outcome has any crash."""
@@ -210,7 +217,7 @@ class Runner:
                     del cases[at]  # it runs from the start
                 return
             if due:
-                world.machine.save()
+                world.machine.share_files()
                 gc.freeze()
             for at in due:
                 self._case, snapshots = cases.pop(at), self._snapshots()

@@ -1,9 +1,8 @@
 """Name the place in the product that makes a request."""
 
 import re
-import sys
-import threading
 from collections.abc import Iterator
+from inspect import currentframe
 from pathlib import Path
 from traceback import walk_stack
 from types import FrameType
@@ -11,6 +10,7 @@ from types import FrameType
 import trio
 
 import keeper
+from tests.support.faults.blocking import RUNNING
 
 _PRODUCT = f"{Path(keeper.__file__).parent}/"
 _TRANSPORT = re.compile(
@@ -38,14 +38,14 @@ def call_site() -> str:
 
 
 def _waiting_frames() -> Iterator[FrameType]:
-    """Yield the frames of this task, its parent tasks and a command's thread, innermost first."""
-    threads = sys._current_frames()
-    yield from (frame for frame, _ in walk_stack(threads.pop(threading.get_ident())))
+    """Yield the frames of this task, its parent tasks and its command, innermost first."""
+    yield from (frame for frame, _ in walk_stack(currentframe()))
     try:
         nursery = trio.lowlevel.current_task().parent_nursery
-    except RuntimeError:  # a command's thread makes the request
+    except RuntimeError:  # a thread sends a notification
         return
     while nursery is not None:
         yield from (frame for frame, _ in list(nursery.parent_task.iter_await_frames())[::-1])
         nursery = nursery.parent_task.parent_nursery
-    yield from (frame for innermost in threads.values() for frame, _ in walk_stack(innermost))
+    for innermost in filter(None, (command.gr_frame for command in reversed(RUNNING))):
+        yield from (frame for frame, _ in walk_stack(innermost))

@@ -15,9 +15,7 @@ from contextlib import AsyncExitStack, closing, redirect_stdout, suppress
 from decimal import Decimal
 from functools import partial
 from typing import Any
-from unittest.mock import patch
 
-import outcome
 import trio
 import typer
 
@@ -32,6 +30,7 @@ from keeper.venues.deployments import section_of
 from tests.support import stand_in_gmx
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.faults import clock
+from tests.support.faults.blocking import run_blocking
 from tests.support.faults.catalog import ANY
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES
 from tests.support.faults.services import Service
@@ -56,30 +55,10 @@ _MARGIN = {"maintenance_uusd", "distance_ppm", "liquidation_price", "lacks_uusd"
 """With a `mismatch`, these follow the venue's liquidation price."""
 
 
-class _NeedsLoop(BaseException):
-    """A command has reached its `trio.run`. The arguments are those of that call."""
-
-
 async def run_command(command: Any, words: Sequence[str]) -> str:
-    """Run a command whose only `trio.run` happens in this event loop, and return its output.
-
-    The command is interrupted at that call, and is then run again with the call's result. This
-    needs no thread, so a case can be forked during the command.
-    """
-
-    def interrupt(*call: Any) -> None:
-        raise _NeedsLoop(*call)
-
-    invoke = partial(command.main, list(words), standalone_mode=False)
+    """Return a command's output."""
     with redirect_stdout(io.StringIO()) as output:
-        try:
-            with patch("trio.run", interrupt):
-                invoke()
-        except _NeedsLoop as needed:
-            result = await outcome.acapture(*needed.args)
-            await trio.lowlevel.checkpoint_if_cancelled()  # a killed command does not go on
-            with patch("trio.run", lambda *_: result.unwrap()):
-                invoke()
+        await run_blocking(partial(command.main, list(words), standalone_mode=False))
     return output.getvalue()
 
 

@@ -48,7 +48,7 @@ _DENIAL = re.compile(
 class NetworkCommand(Story):
     """The network has one chain and four members, and a successor of its vault is deployed."""
 
-    incident_at_s, can_branch = 2.0, False
+    incident_at_s = 2.0
     other_votes = 3
     """So many other members have voted for the successor. Three elect it."""
 

@@ -8,8 +8,6 @@ effect a reorg has undone, when a later command says so.
 
 import io
 import re
-import sqlite3
-import threading
 from abc import abstractmethod
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -17,11 +15,9 @@ from contextlib import AsyncExitStack, closing, redirect_stderr, redirect_stdout
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from queue import SimpleQueue
 from typing import Any
 from unittest.mock import patch
 
-import outcome
 import trio
 import typer
 from msgspec import json
@@ -35,6 +31,7 @@ from keeper.guard.orders.model import Order, SignedProtectOrder
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.store import GuardStore
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
+from tests.support.faults.blocking import run_blocking
 from tests.support.faults.catalog import ANY
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES, SignedTransaction, WorldChain
 from tests.support.faults.owner import Wallet, is_mined
@@ -56,32 +53,13 @@ _GAP = re.compile("not searched", re.IGNORECASE)
 Orders = list[SignedProtectOrder[Order]]
 
 
-async def run_in_thread(work: Callable[[], Any]) -> Any:
-    """Run a command in a thread, and each of its `trio.run` calls in this event loop.
-
-    The thread and the loop take turns, so no virtual time passes in the thread.
-    """
-    asked, answered = SimpleQueue[Any](), SimpleQueue[Any]()
-
-    def run(*call: Any) -> Any:
-        asked.put(call)
-        return answered.get().unwrap()
-
-    connect = partial(sqlite3.connect, check_same_thread=False)
-    with patch("trio.run", run), patch("sqlite3.connect", connect):
-        threading.Thread(target=lambda: asked.put(outcome.capture(work)), daemon=True).start()
-        while isinstance(call := asked.get(), tuple):
-            answered.put(await outcome.acapture(*call))
-    return call.unwrap()
-
-
 async def invoke(world: World, command: Any, words: Sequence[str], output: io.StringIO) -> bool:
     """Run a `keeper` command as a new process would, and return whether it failed."""
     world.machine.starts += 1
     run = partial(command.main, list(words), standalone_mode=False)
     with redirect_stdout(output), redirect_stderr(output):
         try:
-            return bool(await run_in_thread(run))
+            return bool(await run_blocking(run))
         except FlowkeeperError as error:
             return bool(output.write(f"error: {error}"))
 
@@ -108,7 +86,7 @@ class Step:
 class OwnerCommands(Story):
     """The borrower is an EIP-7702 account, with a loan at Aave and the borrowed USDC on Base."""
 
-    incident_at_s, can_branch = 2.0, False
+    incident_at_s = 2.0
     lasts_s: float
     """How long the commands take without faults."""
     chain_names: tuple[str, ...] = ("base",)

@@ -44,7 +44,7 @@ from tests.support.faults import clock
 from tests.support.faults.catalog import ANY
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES
 from tests.support.faults.services import Service
-from tests.support.faults.stories.trader import run_blocking
+from tests.support.faults.stories.trader import run_client
 from tests.support.faults.story import Story, Truth, anvil_binary
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
@@ -63,7 +63,7 @@ Judge = Callable[[Any], bool]
 class StandbyCommands(Story):
     """The owner has a loan at Aave and one at Morpho, and USDC and a vault's shares on the hub."""
 
-    incident_at_s, can_branch = 6.0, False
+    incident_at_s = 6.0
     outside_s = REPEAT_S + 25
     """The user waits before a repeat, and the commands take at most 25 s."""
     skipped_s = 0
@@ -118,7 +118,7 @@ class StandbyCommands(Story):
         public = spec.to_json() | {"rpc": urls, "api": [self._api]}
         (folder / "network.json").write_text(json.dumps(public))
         stack.enter_context(patch.dict(FACTS, {HUB: FACTS[BASE], VENUE: FACTS[ARBITRUM]}))
-        threads = SimpleNamespace(run_sync=run_blocking)
+        threads = SimpleNamespace(run_sync=run_client)
         in_loop = SimpleNamespace(to_thread=threads)
         stack.enter_context(patch.object(portfolio, "trio", in_loop))
         self._earlier = list(self._locks())
@@ -215,7 +215,7 @@ class StandbyCommands(Story):
 
     async def _invoke(self, words: list[str], output: io.StringIO, notes: io.StringIO) -> Any:
         try:
-            await run_blocking(partial(self._command.main, words, standalone_mode=False))
+            await run_client(partial(self._command.main, words, standalone_mode=False))
         except FlowkeeperError as error:
             return error
         return json.loads(output.getvalue())

@@ -9,8 +9,6 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from queue import SimpleQueue
-from threading import Thread
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
@@ -27,6 +25,7 @@ from keeper.flows.client.connection import hex_of
 from keeper.flows.client.intent import TraderIntent
 from keeper.transactions.session import Session
 from tests.support.anvil import chain_of
+from tests.support.faults.blocking import in_loop, run_blocking
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES
 from tests.support.faults.story import Story, Truth, anvil_binary
 from tests.support.faults.world import World
@@ -41,38 +40,24 @@ the cost, and only the first pause is added to the time allowed for recovery."""
 _APPROVE = calldata("approve(address,uint256)", bytes(20), 0)[:4]
 
 
-async def run_blocking(command: Callable[[], Any]) -> Any:
-    """Return the result of a blocking command, whose requests and sleeps happen in this event loop.
-
-    Its thread and the loop take turns, so that virtual time stands still while the thread works.
-    """
-    to_loop, to_thread = SimpleQueue[Any](), SimpleQueue[Any]()
-
-    def in_loop(*call: Any) -> Any:
-        to_loop.put(call)
-        return to_thread.get().unwrap()
+async def run_client(command: Callable[[], Any]) -> Any:
+    """Return the result of a trader's command, whose requests and sleeps happen in this loop."""
 
     def blocking_session(urls: Mapping[ChainId, Sequence[str]]) -> SimpleNamespace:
         session = Session(nursery, urls, lambda _: None)
         return SimpleNamespace(run=lambda work: in_loop(work, session))
 
     clock = SimpleNamespace(monotonic=time.monotonic, sleep=partial(in_loop, trio.sleep))
-    with (
-        patch.multiple(connection, BlockingSession=blocking_session, time=clock),
-        patch("trio.run", in_loop),
-    ):
+    with patch.multiple(connection, BlockingSession=blocking_session, time=clock):
         async with trio.open_nursery() as nursery:
-            Thread(target=lambda: to_loop.put(outcome.capture(command)), daemon=True).start()
-            while isinstance(call := to_loop.get(), tuple):
-                to_thread.put(await outcome.acapture(*call))
+            result = await outcome.acapture(run_blocking, command)
             nursery.cancel_scope.cancel()
-    return call.unwrap()
+    return result.unwrap()
 
 
 class Trader(Story):
     """The wallet cannot pay for a command twice, so a repeated one can be refused falsely."""
 
-    can_branch = False
     outside_s = 10 + REPEAT_S
     """The three commands take 10 s, and the trader waits before a repeat."""
     extra_dollars = 0
@@ -155,7 +140,7 @@ class Trader(Story):
             self._folder, KEY, rpc=self._urls, progress=world.log, state_dir=world.machine.home
         )
         try:
-            await run_blocking(partial(self._commands[name], client))
+            await run_client(partial(self._commands[name], client))
         except LocalError as error:
             world.log(f"the {name} fails with {error!r}")
             is_pending = any(one.data[:4] != _APPROVE for one in self._hub.pool.values())
