@@ -6,32 +6,23 @@ compared. Arguments must therefore be immutable.
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 T = TypeVar("T")
 Result = TypeVar("Result")
-
-
-class _ByIdentity(Generic[T]):
-    """A wrapper that is hashed and compared by the identity of its value."""
-
-    __slots__ = ("value",)
-
-    def __init__(self, value: T) -> None:
-        self.value = value
-
-    def __hash__(self) -> int:
-        return id(self.value)
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, _ByIdentity) and self.value is other.value
 
 
 def memoize_by_identity(make: Callable[[T], Result], maxsize: int) -> Callable[[T], Result]:
     """Wrap `make` in an LRU cache, keyed by identity, that holds up to `maxsize` results."""
 
     @lru_cache(maxsize=maxsize)
-    def cached(key: _ByIdentity[T]) -> Result:
-        return make(key.value)
+    def entry_of(_identity: int) -> list[tuple[T, Result]]:
+        return []
 
-    return lambda value: cached(_ByIdentity(value))
+    def cached(value: T) -> Result:
+        entry = entry_of(id(value))
+        if not entry:  # an entry keeps its value alive, so that no other value gets this id
+            entry.append((value, make(value)))
+        return entry[0][1]
+
+    return cached
