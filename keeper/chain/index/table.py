@@ -29,6 +29,7 @@ Other finished records, such as empty balances and old fills, are removed at the
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from heapq import merge
 
 from keeper.chain.index.bucket import Bucket, record_leaf
@@ -102,7 +103,7 @@ class Table:
     @property
     def root(self) -> bytes:
         """The account root, a 32-byte commitment to the whole table."""
-        return keccak(b"".join(self.hashes) + self.folded)
+        return _root(self.hashes, self.folded)
 
     def apply(self, logs: Iterable[IndexedLog]) -> "Table":
         """Return the table after these logs, in order."""
@@ -130,6 +131,8 @@ class Table:
         return replace(after, marked={e: _NO_ROWS.updated(rows) for e, rows in finished.items()})
 
     def _with_logs(self, logs: Sequence[IndexedLog]) -> "Table":
+        if not logs:
+            return self
         changes: _Changes = {}
         begun: dict[bytes, list[Topics]] = {}  # new records that a later log may end
         may_end = bool(self.folded) and any(
@@ -182,7 +185,9 @@ class Table:
 
     def since(self, number: int) -> "Table":
         """Return the table with only those finished records that finished after a block."""
-        if all(block > number for rows in self.finished.values() for block, _ in rows.values()):
+        if not self.finished or all(
+            block > number for rows in self.finished.values() for block, _ in rows.values()
+        ):
             return self
         remaining = {
             event: {topics: record for topics, record in rows.items() if record[0] > number}
@@ -250,6 +255,11 @@ class Table:
 
     def __len__(self) -> int:
         return sum(len(bucket) for bucket in self.buckets)
+
+
+@lru_cache(maxsize=16)  # most blocks change no record, and a network has few chains
+def _root(hashes: tuple[bytes, ...], folded: bytes) -> bytes:
+    return keccak(b"".join(hashes) + folded)
 
 
 _ENDABLE_TOPICS = frozenset().union(*ENDED_TOPICS.values())
