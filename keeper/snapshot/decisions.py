@@ -27,7 +27,7 @@ from keeper.margin.cover import Covers
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import Rules, rules_of
+from keeper.settings.rules import RULES, Rules, rules_of
 from keeper.snapshot.forgery import Forgery
 
 MAX_NONCE = 2**64 - 1
@@ -164,7 +164,7 @@ class Context:
     @property
     def rules(self) -> Rules:
         """The behaviour of the rule set in force."""
-        return rules_of(self.rule_set)
+        return RULES.get(self.rule_set) or rules_of(self.rule_set)  # read very often in each view
 
     @property
     def margins(self) -> Mapping[bytes, AccountMargin]:
