@@ -28,6 +28,7 @@ from p2p.wire import body_hash, digest_of
 
 # leader election
 
+_KINDS = tuple(Kind)  # iterating over an enum is slow
 _PERMUTATION_CACHE_SIZE = 64
 """Leader permutations cached. A keeper needs two or three adjacent ones at a time."""
 
@@ -137,15 +138,11 @@ class VoteTally:
     def _contradicted(self, view_votes: Mapping[tuple[int, Kind], Vote], vote: Vote) -> Vote | None:
         if (vote.view, vote.signer) in self._equivocators:
             return None
-        return next(
-            (
-                other
-                for kind in Kind
-                if (other := view_votes.get((vote.signer, kind))) is not None
-                and in_conflict(vote.kind, vote.digest, other.kind, other.digest)
-            ),
-            None,
-        )
+        for kind in _KINDS:
+            other = view_votes.get((vote.signer, kind))
+            if other is not None and in_conflict(vote.kind, vote.digest, other.kind, other.digest):
+                return other
+        return None
 
     def is_relevant(self, vote: Vote) -> bool:
         """Return whether a vote can still matter. Called before its signature is verified."""
