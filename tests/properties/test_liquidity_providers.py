@@ -126,4 +126,4 @@ def test_control_serving_requests_before_finality_rewards_the_informed_provider(
 
     monkeypatch.setattr(SlowFinalityChain, "head", noted)
     monkeypatch.setattr(Lenders, "_due", at_once)
-    assert max(informed_advantage(seed) for seed in range(3)) > USD
+    assert any(informed_advantage(seed) > USD for seed in range(3))

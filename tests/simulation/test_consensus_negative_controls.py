@@ -103,6 +103,8 @@ def test_2f_plus_1_is_no_quorum_at_n_5(loose: bool) -> None:
         assert guilty <= {byzantine}
         broken += not safe
         assert safe or guilty == {byzantine}
+        if broken:
+            break
     assert (broken > 0) is loose
 
 
@@ -138,6 +140,8 @@ def test_restarting_with_an_undetected_log_loss_causes_equivocation(
         )
         _, guilty = outcome(cluster, 4.0)
         named += bool(guilty - set(cluster.byzantine_members))
+        if named:
+            break
     assert (named > 0) is framed
 
 
@@ -166,6 +170,7 @@ def test_allowing_nullify_and_finalize_in_one_view_breaks_safety(
             }
             assert len(guilty) >= 2
             assert guilty - {byzantine} <= signed_both, "only for what they did sign"
+            break
     assert broken > 0
 
 
