@@ -2,6 +2,7 @@
 
 import ast
 import re
+import tokenize
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -23,12 +24,20 @@ ELSEWHERE = {
 """A library, and the files that readers of the docs create."""
 
 
+def docstring_of(module: Path) -> str:
+    """Return a module's docstring without parsing the rest."""
+    with module.open() as source:
+        tokens = tokenize.generate_tokens(source.readline)
+        first = next(one for one in tokens if one.type not in (tokenize.COMMENT, tokenize.NL))
+    return ast.literal_eval(first.string) if first.type == tokenize.STRING else ""
+
+
 def heads() -> Iterator[str]:
     for page in (*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")):
         yield page.read_text()
     for source in SOURCES:
         for module in (ROOT / source).rglob("*.py"):
-            yield ast.get_docstring(ast.parse(module.read_text())) or ""
+            yield docstring_of(module)
 
 
 def missing(text: str, files: set[str]) -> set[str]:

@@ -93,15 +93,15 @@ async def test_a_slow_disk_loses_entries_and_the_next_view_includes_its_state(
         nursery.start_soon(writer.run)
         writer.put(Viewed(market_view(1, accounts=1), "", b"one"))
         with trio.fail_after(5):
-            while not taken:
-                await trio.lowlevel.checkpoint()
+            while not taken:  # noqa: ASYNC110  # a thread fills it
+                await trio.sleep(0.005)
         for number in range(MAX_QUEUED + 3):
             writer.put(bid(number))
         assert lost(metrics) == 3
         gate.set()
         with trio.fail_after(5):
-            while len(taken) <= MAX_QUEUED:
-                await trio.lowlevel.checkpoint()
+            while len(taken) <= MAX_QUEUED:  # noqa: ASYNC110  # a thread fills it
+                await trio.sleep(0.005)
         writer.put(Viewed(market_view(2, accounts=1), "", b"two"))
         nursery.cancel_scope.cancel()
     views = [entry for entry in written(tmp_path) if isinstance(entry, Viewed)]

@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,7 @@ from keeper.cli.network import committee
 from keeper.common.errors import KeyFileError
 from keeper.common.units import ChainId
 from keeper.settings import config, home
-from p2p.frost.keyfile import TEST_KDF_COST
+from p2p.frost.keyfile import TEST_KDF_COST, save_key_share
 from tests.support.frost_ceremony import Ceremonies
 
 NAMES = ("share-1.key", "recovery-1.bin", "group-1.bin")
@@ -28,6 +29,7 @@ def test_a_share_is_restored_with_its_public_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KEEPER_PASSWORD", "word")
+    save_quickly = partial(save_key_share, cost=TEST_KDF_COST)
     folder, recovery = tmp_path / "home", tmp_path / "given.bin"
     urls = {ChainId(1): ("http://127.0.0.1:1",)}
     created = home.create(
@@ -45,6 +47,8 @@ def test_a_share_is_restored_with_its_public_files(
         assert {(folder / "keys" / name).stat().st_mode & 0o777 for name in NAMES} == {0o600}
         (row,) = json.loads(run("status", "--home", folder, "--json"))
         assert (row["member"], row["identifier"], row["record"]) == (0, 1, "sound")
+        # Only the first share is written and read at the real cost, which is a second each time.
+        monkeypatch.setattr("p2p.frost.keyfile.save_key_share", save_quickly)
     assert "recovery record can restore this share" in run("status", "--home", folder)
     (folder / "keys" / NAMES[0]).write_bytes(b"damaged")
     with pytest.raises(KeyFileError, match="never overwritten"):

@@ -144,7 +144,7 @@ def test_a_venues_record_names_its_coins_as_tokens(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "words",
     [
-        ["guard", "backtest"],
+        ["guard", "backtest", "--positions", "5"],
         ["policy", "view"],
         ["policy", "check", "closer", "--budget-ms", "5000", "--record"],
     ],
