@@ -13,7 +13,7 @@ from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.duties.due_calls.sender import SEARCH_S
 from keeper.network.duties.due_calls.upkeep import market_calls
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
-from tests.support.campaign_economy import DEPLOYED, FAST_S, HUB, LARGE, Economy
+from tests.support.campaign_economy import DEPLOYED, FAST_S, HUB, LARGE, Economy, played_once
 from tests.support.contracts import E8, ETH_USD, NETWORK, USD
 from tests.support.due_calls import StubChain, run_member
 
@@ -88,12 +88,15 @@ class Net(Economy):
         return logs
 
 
+funded = played_once(Net)
+
+
 @pytest.mark.parametrize(("rule_set", "outcome"), [(3, COMMIT), (4, ABORT)])
 @pytest.mark.parametrize(("notional", "paused"), [(4_000_000, False), (10_000, True)])
 def test_an_opening_that_an_order_could_not_make_aborts_or_is_executed_at_once(
     rule_set, outcome, notional, paused
 ):
-    net = Net(rule_set)
+    net = funded(rule_set)
     net.prepare(owner=notional)
     flow = net.opening("owner", notional)
     if paused:
@@ -106,7 +109,10 @@ def test_an_opening_that_an_order_could_not_make_aborts_or_is_executed_at_once(
 
 
 def test_openings_share_the_pools_limit_and_a_small_one_does_not_wait():
-    net, sizes = Net(), {"ann": 1_000_000, "bob": 1_000_000, "short": -1_000_000, "small": 50_000}
+    net, sizes = (
+        funded(4),
+        {"ann": 1_000_000, "bob": 1_000_000, "short": -1_000_000, "small": 50_000},
+    )
     net.prepare(**sizes)
     flows = {who: net.opening(who, notional) for who, notional in sizes.items()}
     net.wait()
@@ -121,7 +127,7 @@ def test_openings_share_the_pools_limit_and_a_small_one_does_not_wait():
 
 @pytest.mark.parametrize("periods", [1, 2])
 def test_an_order_that_keepers_do_not_see_yet_cannot_take_the_same_room(periods):
-    net = Net()
+    net = funded(4)
     net.prepare(owner=1_700_000, other=1_700_000)
     net.opening("owner", 1_700_000)
     net.wait(periods)
@@ -133,7 +139,7 @@ def test_an_order_that_keepers_do_not_see_yet_cannot_take_the_same_room(periods)
 
 @pytest.mark.parametrize(("rule_set", "is_released"), [(3, True), (4, False)])
 def test_the_margin_of_a_locked_opening_cannot_be_withdrawn(rule_set, is_released):
-    net = Net(rule_set)
+    net = funded(rule_set)
     net.prepare(owner=200_000)
     net.open(LARGE, "owner", 100_000)
     net.let_pass(5)
@@ -151,7 +157,7 @@ def test_flows_that_close_one_position_count_once_against_the_limit(rule_set, co
             parameters, liquidation=replace(parameters.liquidation, window_value=200_000 * USD)
         )
 
-    net = Net(rule_set, govern=govern)
+    net = funded(rule_set, govern=govern)
     net.enter((LARGE, "owner", 100_000), (LARGE, "other", 100_000))
     people = ["owner"] * 4 + ["other"]
     flows = [net.lock((who, net.trade_leg(LARGE, who, 50 * E8, opens=False))) for who in people]
@@ -164,7 +170,7 @@ def test_flows_that_close_one_position_count_once_against_the_limit(rule_set, co
     [(3, "pause", 0), (4, "pause", 100), (4, "liquidation", 100), (4, "own close", 0)],
 )
 def test_a_payer_that_the_venue_keeps_from_locking_keeps_its_deposit(rule_set, event, refund):
-    net = Net(rule_set, final_s=FAST_S)
+    net = funded(rule_set, final_s=FAST_S)
     net.enter((LARGE, "owner", 100_000))
     trade = replace(
         net.trade_leg(LARGE, "owner", 50 * E8, opens=event == "pause"), deposit=100 * USD
@@ -186,7 +192,7 @@ def test_a_payer_that_the_venue_keeps_from_locking_keeps_its_deposit(rule_set, e
 
 
 def test_members_pay_out_only_what_is_worth_the_gas_and_call_no_foreign_contract():
-    net = Net(3)
+    net = funded(3)
     legs = [
         net.payment("payer", 500, deposit=20 * USD),
         net.payment("payer", 0.001),
@@ -202,7 +208,7 @@ def test_members_pay_out_only_what_is_worth_the_gas_and_call_no_foreign_contract
 
 
 async def test_a_new_member_finds_an_opening_that_was_committed_long_ago(autojump_clock):
-    net = Net(3)
+    net = funded(3)
     net.prepare(owner=100_000)
     logs = net.escrow(("owner", net.trade_leg(LARGE, "owner", 50 * E8), "prepare"))
     net.wait(3)
@@ -221,7 +227,7 @@ async def test_a_new_member_finds_an_opening_that_was_committed_long_ago(autojum
 
 
 def test_an_order_behind_seven_others_is_filled_before_its_credit_expires():
-    net = Net(3)
+    net = funded(3)
     net.prepare(owner=POOL)
     net.let_pass(net.read(LARGE, "credit", net.id("owner"))[2] - net.now - 29)
     for _ in range(7):
@@ -233,7 +239,7 @@ def test_an_order_behind_seven_others_is_filled_before_its_credit_expires():
 
 
 def test_members_record_funding_and_close_positions_at_a_retired_feed():
-    net = Net(3, final_s=FAST_S)
+    net = funded(3, final_s=FAST_S)
     net.enter((LARGE, "owner", POOL))
     net.wait()
     equity = net.margin("owner").equity

@@ -9,7 +9,7 @@ from keeper.snapshot.clearing.valuation import covers_in
 from keeper.snapshot.competition.bids import Bid
 from tests.support.campaign_chains import FEEDS, HOUR
 from tests.support.campaign_committee import FOUNDERS
-from tests.support.campaign_economy import CHAINS, HUB, LARGE, SMALL, Economy
+from tests.support.campaign_economy import CHAINS, HUB, LARGE, SMALL, Economy, played_once
 from tests.support.contracts import ETH_USD, USD
 
 FEES = 1_000
@@ -17,6 +17,7 @@ FEES = 1_000
 SMALL_FEED = (SMALL, FEEDS[ETH_USD][0])
 
 
+@played_once
 def hedged(side: int = 1) -> Economy:
     """Return a hedge of $175,000 whose small pool needs deleveraging after a move of 6 % more."""
     net = Economy()

@@ -5,10 +5,11 @@ import pytest
 from keeper.common.units import PPM
 from keeper.margin.cover import CHARGE_AFTER_S, NOTICE_S, CoverLevel, PoolCover
 from keeper.snapshot.clearing.valuation import covers_in
-from tests.support.campaign_economy import FAST_S, HUB, LARGE, SLOW_S, SMALL, Economy
+from tests.support.campaign_economy import FAST_S, HUB, LARGE, SLOW_S, SMALL, Economy, played_once
 from tests.support.contracts import USD
 
 
+@played_once
 def funded(small: int, final_s: int = FAST_S, rule_set: int = 4) -> Economy:
     net = Economy(rule_set, final_s)
     net.lend(LARGE, "first", 500_000)
@@ -32,6 +33,7 @@ def pass_shortfall(net: Economy) -> None:
     net.settle()
 
 
+@played_once
 def oversized_hedge(small: int, notional: int, final_s: int) -> Economy:
     """Return an owner without net exposure at the large pool, and with a long at its own pool.
 

@@ -4,13 +4,14 @@ import pytest
 
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.pool import BorrowingIndex
-from tests.support.campaign_economy import FAST_S, LARGE, Economy
+from tests.support.campaign_economy import FAST_S, LARGE, Economy, played_once
 from tests.support.contracts import BTC_USD, USD
 
 DAY_S = 86_400
 LENDERS = "first lender", "last lender"
 
 
+@played_once
 def with_pool(**options: int) -> Economy:
     net = Economy(**options)
     for lender in LENDERS:

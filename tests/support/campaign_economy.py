@@ -16,9 +16,11 @@ execute every task. Amounts and prices are dollars. Each name is a person with o
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import replace
 from fractions import Fraction
-from typing import Any
+from functools import cache
+from typing import Any, Self
 
 from keeper.chain.index.accounts import IndexedBlock
 from keeper.common.merkle import merkle_proof, merkle_root
@@ -106,6 +108,13 @@ class Economy(ModelledNetwork):
     def _marks(self) -> dict[bytes, int]:
         prices = {ETH_USD: self.price, BTC_USD: self.btc_price, USDC: self.usdc}
         return {at: int(price * E8) for at, price in prices.items() if at not in self.unobserved}
+
+    def copy(self) -> Self:
+        """Return a network with the same past and its own future."""
+        immutable: list[object] = [self.network, self.parameters, self.setting, self.snapshot]
+        for chain in self.chains:
+            immutable += [chain.spec, chain.table, *chain.blocks]
+        return deepcopy(self, {id(value): value for value in immutable})
 
     def adopt(self, rule_set: int) -> None:
         """Derive the next views under a later rule set."""
@@ -337,3 +346,12 @@ class Economy(ModelledNetwork):
     def margin(self, who: str) -> AccountMargin:
         """Return the rules' margin of an account."""
         return self.snapshot.margins[self.id(who)]
+
+
+def played_once(play: Callable[..., Economy]) -> Callable[..., Economy]:
+    """Decorate a common beginning of tests, so that each gets a copy of one network.
+
+    A test that patches the rules must not use it.
+    """
+    played = cache(play)
+    return lambda *args, **options: played(*args, **options).copy()

@@ -2,14 +2,15 @@
 
     env = Swift(id=7, time=1_700_000_000)      env.send(to, data, sender) ─▶ (answer, logs)
 
-Gas is not counted. A rollback repeats the earlier transactions on a new EVM, so it loses any change
-that was made directly to `evm`.
+Gas is not counted. A rollback or a deep copy repeats the earlier transactions on a new EVM, so it
+loses any change that was made directly to `evm`.
 """
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from copy import copy
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Self
 
 import pytest
 from eth_abi.abi import decode
@@ -50,6 +51,14 @@ class Swift(ContractEnv):
     def __post_init__(self) -> None:
         self._replay()
         self.mine(0, 0)
+
+    def __deepcopy__(self, _: object) -> Self:
+        twin = copy(self)
+        for name, value in vars(self).items():
+            if isinstance(value, dict | list):  # their items never change
+                setattr(twin, name, copy(value))
+        twin._replay()
+        return twin
 
     def _replay(self) -> None:
         self.evm = revm.EVM(revm.Env(revm.CfgEnv(self.id)), gas_limit=2**40, spec_id="PRAGUE")
@@ -155,7 +164,7 @@ class Swift(ContractEnv):
         caller = self.actor(sender) if isinstance(sender, str) else sender
         data = selector + abi_encode(types, args)
         output, logs = self.send(self.at[name], data, caller, value, gas)
-        return Receipt(tuple(decode(outputs, output)), logs, 0, 0)
+        return Receipt(tuple(decode(outputs, output)) if outputs else (), logs, 0, 0)
 
     def _function(self, name: str, function: str) -> tuple[bytes, Sequence[str], Sequence[str]]:
         cached = self._functions.get((name, function))
