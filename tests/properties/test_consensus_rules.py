@@ -42,18 +42,16 @@ def is_safe(state: State, q: int) -> bool:
 
 
 def moves(state: State, member: Signed, q: int, rule: MaySign) -> Iterator[tuple[int, Kind, bytes]]:
+    notarized = {view: certified(state, q, Kind.NOTARIZE, view) for view in (1, 2)}
+    nullified = certified(state, q, Kind.NULLIFY, 1)
     for view in (1, 2):
         own_votes = dict(member[view - 1])
         for digest in BLOCKS[view]:
-            notarized = certified(state, q, Kind.NOTARIZE, 1)
-            nullified = certified(state, q, Kind.NULLIFY, 1)
             parent = PARENT.get(digest)
-            follows = view == 1 or (parent in notarized if parent else bool(nullified))
+            follows = view == 1 or (parent in notarized[1] if parent else bool(nullified))
             if follows and rule(own_votes, Kind.NOTARIZE, digest):
                 yield view, Kind.NOTARIZE, digest
-            if digest in certified(state, q, Kind.NOTARIZE, view) and rule(
-                own_votes, Kind.FINALIZE, digest
-            ):
+            if digest in notarized[view] and rule(own_votes, Kind.FINALIZE, digest):
                 yield view, Kind.FINALIZE, digest
         if rule(own_votes, Kind.NULLIFY, NO_DIGEST):
             yield view, Kind.NULLIFY, NO_DIGEST

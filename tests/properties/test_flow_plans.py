@@ -3,6 +3,7 @@
 import json
 from collections.abc import Callable
 from dataclasses import replace
+from functools import cache
 from typing import Any
 
 import pytest
@@ -24,7 +25,7 @@ from keeper.flows.plans import (
 )
 from keeper.route.graph import Graph
 from keeper.route.plans import ClaimedPlan, plan_of
-from keeper.route.quote import RouteRequest, check_quote
+from keeper.route.quote import Quote, RouteRequest, check_quote
 from tests.properties.test_flow_migration import ACCOUNT, HERE, NETWORK, OWNER, THERE, offers
 
 DEPOSIT_PPM = 10_000
@@ -36,6 +37,11 @@ fees = st.lists(st.integers(1, 20_000), min_size=3, max_size=8)
 capacities = st.lists(st.integers(5 * 10**8, 10**10), min_size=8, max_size=8)
 
 
+@cache  # many examples have the same lanes
+def best_route(graph: Graph) -> Quote | None:
+    return quote_exact_output(graph, RouteRequest(HERE, THERE, WANTED, 60_000))
+
+
 def best_plan(
     fees: list[int], capacities: list[int]
 ) -> tuple[Graph, PlannedFlow, tuple[FlowLeg, ...]]:
@@ -45,7 +51,7 @@ def best_plan(
         for offer, room in zip(offers(fees), capacities, strict=False)
     }
     graph = build_graph(NETWORK, now)
-    route = quote_exact_output(graph, RouteRequest(HERE, THERE, WANTED, 60_000))
+    route = best_route(graph)
     assert route is not None
     legs = route_legs(NETWORK, route, owner=OWNER, account=ACCOUNT, deposit_ppm=DEPOSIT_PPM)
     return graph, PlannedFlow(plan_of(graph, route), OWNER, ACCOUNT, DEPOSIT_PPM), legs
@@ -135,7 +141,7 @@ def test_a_plan_that_excludes_a_better_lane_never_passes(
     graph, plan, _ = best_plan(fees, capacities)
     used = {step.ends[0] for step in plan.plan.steps}
     fewer = Graph(lanes=tuple(lane for lane in graph.lanes if lane.bridge not in used))
-    route = quote_exact_output(fewer, RouteRequest(HERE, THERE, WANTED, 60_000))
+    route = best_route(fewer)
     assume(route is not None)
     assert route is not None
     costlier = PlannedFlow(plan_of(fewer, route), OWNER, ACCOUNT, DEPOSIT_PPM)

@@ -1,6 +1,7 @@
 """The official light-client vectors, and a simulated beacon chain without sockets."""
 
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -8,6 +9,7 @@ import yaml  # type: ignore[import-untyped]  # its stubs are another package
 
 from keeper.chain.evm.codec import header, header_rlp
 from keeper.chain.light_client.beacon import LightClient
+from keeper.chain.light_client.merkle import uint
 from keeper.chain.light_client.spec import BeaconSpec
 from keeper.chain.light_client.ssz import (
     Bootstrap,
@@ -23,7 +25,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.devnet.beacon import BeaconBlock, SimulatedBeacon
+from keeper.devnet.beacon import BeaconBlock, CommitteeKeys, SimulatedBeacon
 
 CHAIN = ChainId(31501)
 SIZE = 32
@@ -129,6 +131,21 @@ def execution_block(
     return block | {"hash": "0x" + keccak(header_rlp(block)).hex()}
 
 
+class _SignsOnce(CommitteeKeys):
+    def sign(self, message: bytes, count: int) -> bytes:
+        return _signature(self, message, count)
+
+
+_committee, _signature = cache(_SignsOnce), cache(CommitteeKeys.sign)
+
+
+class _SharedKeysBeacon(SimulatedBeacon):
+    """Computes each committee and signature once for all tests."""
+
+    def committee(self, period: int, kind: bytes = b"") -> CommitteeKeys:
+        return _committee(self._seed + kind + uint(period, 8), self.spec.committee_size)
+
+
 class BeaconEnv:
     """A simulated beacon over a made-up execution chain, one block a slot, without sockets."""
 
@@ -141,7 +158,7 @@ class BeaconEnv:
         epochs_per_period: int = 8,
         gloas_epoch: int | None = None,
     ) -> None:
-        self.beacon = SimulatedBeacon(
+        self.beacon = _SharedKeysBeacon(
             0,
             size=size,
             slots_per_epoch=slots_per_epoch,
