@@ -22,6 +22,7 @@ from keeper.network.runners.standby.capacity import max_duties
 from tests.support.faults import clock
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.inline_policy import inline_policies
+from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.stories.member import (
     NAMES,
     REPUBLISH_S,
@@ -195,6 +196,10 @@ class OnDuty(Story):
             "inventory-leaves": self._inventory_leaves,
         }
 
+    def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
+        """Return the loss of the gas for fills."""
+        return {"no-gas": without_gas([self.chain], self._admin, _hex(self._account))}
+
     async def _owner_requests(self, world: World, fault: Fault) -> None:
         """Request for the safe loan, which is below its trigger only within one block."""
         price, request = self._price, standby.request_data(self._orders[1])
@@ -267,7 +272,8 @@ class OnDuty(Story):
     def _may_miss(self, world: World) -> bool:
         """Return whether the keeper lacked funds, or a request came during another fault."""
         names = [each.fault.name for each in world.injections]
-        return "inventory-leaves" in names or (self._was_requested and len(names) > 1)
+        lacked_funds = any(name.startswith(("inventory-leaves", "no-gas")) for name in names)
+        return lacked_funds or (self._was_requested and len(names) > 1)
 
     def is_green(self, status: Mapping[str, Any]) -> bool:
         """Return whether the member says that it is ready."""

@@ -17,6 +17,7 @@ from tests.support.base_arbitrum_chains import ARBITRUM
 from tests.support.faults import clock
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.chain import ARBITRUM_RULES
+from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.services import Service
 from tests.support.faults.stories.hedges import PRICE, SIZE, _kind_at_hyperliquid
 from tests.support.faults.stories.loans import OWNER, raw
@@ -124,6 +125,10 @@ class OrderDeposit(Story):
             "allowance-used-up": self._use_up_allowance,
             "approval-withdrawn": self._withdraw_approval,
         }
+
+    def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
+        """Return the loss of the keeper's gas."""
+        return {"no-gas": without_gas([self.chain], self.owner, self.account)}
 
     async def _price_moves(self, world: World, fault: Fault) -> None:
         await trio.sleep(0.001)
