@@ -124,8 +124,10 @@ class Runner:
         A storm needs the run with the same prices and no faults.
         """
         if "cost" in outcome.violations and len(self._baseline.calls) < self.story.calm_run_s:
+            brief = self._baseline  # other cases of a batch were compared with it too
             self.run_calm()
-            outcome = self._from_the_start(case, 0)[0]
+            outcome, self._baseline = self.run(case.faults, case.prices or ()), brief
+            return outcome
         if not (case.faults and case.prices and outcome.violations.keys() & {"recovery", "cost"}):
             return outcome
         calm, verbose, length_s = self._baseline, self.verbose, self.story.calm_run_s
