@@ -17,7 +17,8 @@ import shutil
 import subprocess
 import tarfile
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -82,6 +83,14 @@ def node() -> str:
     )
 
 
+@contextmanager
+def _locked(entry: Path) -> Iterator[None]:
+    """Lock an entry of the cache, so that processes that start together create it only once."""
+    with entry.with_name(f"{entry.name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
 def package(name: str, cache: Path, pinned: Mapping[str, str] = PINNED) -> Path:
     """Return the unpacked folder of a pinned package, fetched into `cache` if it is not there.
 
@@ -93,7 +102,9 @@ def package(name: str, cache: Path, pinned: Mapping[str, str] = PINNED) -> Path:
     if target.is_dir():
         return target
     cache.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=cache) as scratch:
+    with _locked(target), tempfile.TemporaryDirectory(dir=cache) as scratch:
+        if target.is_dir():
+            return target
         archive = fetch_archive(name, Path(scratch))
         digest = hashlib.sha256(archive.read_bytes()).hexdigest()
         if digest != pinned[name]:
@@ -106,8 +117,7 @@ def package(name: str, cache: Path, pinned: Mapping[str, str] = PINNED) -> Path:
             if hasattr(tarfile, "data_filter"):  # from Python 3.11.4 on
                 files.extraction_filter = tarfile.data_filter
             files.extractall(scratch)  # noqa: S202 its digest is the pinned one
-        if not target.is_dir():  # another process may have been faster
-            (Path(scratch) / "package").rename(target)
+        (Path(scratch) / "package").rename(target)
     return target
 
 
@@ -150,8 +160,7 @@ def compiled(
     )
     if not cache_file.exists():
         cache_file.parent.mkdir(parents=True, exist_ok=True)
-        with cache_file.with_suffix(".lock").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)  # processes that start together compile only once
+        with _locked(cache_file):
             if not cache_file.exists():
                 part = cache_file.with_suffix(".part")
                 part.write_text(json.dumps(_compile(package(solc, cache), text, roots)))
