@@ -4,11 +4,12 @@ Each test attacks both. If the stock host survives, that hardening is no longer 
 """
 
 import gc
+import json
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -107,13 +108,16 @@ STOCK_ERRORS = {
 }
 
 
+@cache
+def stock_endings() -> dict[str, Any]:
+    command = [sys.executable, "-m", "tests.support.p2p_stock"]
+    return json.loads(subprocess.check_output(command, cwd=ROOT, timeout=240))
+
+
 def dies(name: str) -> bool:
     """Return whether stock py-libp2p exits with the error that this input is known to cause."""
-    ended = subprocess.run(
-        [sys.executable, "-m", "tests.support.p2p_stock", name],
-        cwd=ROOT, capture_output=True, text=True, timeout=60, check=False,
-    )  # fmt: skip
-    return ended.returncode != 0 and STOCK_ERRORS[name] in ended.stderr
+    status, errors = stock_endings()[name]
+    return status != 0 and STOCK_ERRORS[name] in errors
 
 
 async def send(attacker: Attacker, protocol: str, raw: bytes) -> None:

@@ -1,12 +1,15 @@
 """Stock py-libp2p 0.8.1 as the control group: each attack here harms it.
 
-Run as a process (`python -m tests.support.p2p_stock NAME`): prints `survived`, or dies. A guard of
-ours is worth having only as long as its line here does not survive.
+`python -m tests.support.p2p_stock` runs each attack in a fork, and prints their exit statuses and
+error outputs as JSON. A guard of ours is worth having only as long as its fork here dies.
 """
 
+import json
+import multiprocessing
 import sys
+import tempfile
 from collections.abc import Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, redirect_stderr
 from typing import Any
 
 import trio
@@ -98,6 +101,16 @@ ATTACKS: dict[str, Callable[[], Awaitable[None]]] = {
     for attack in (garbage_gossip, bad_key_gossip, handler_raises, gossip_before_service)
 }
 
+
+def ending_of(attack: Callable[[], Awaitable[None]]) -> tuple[int | None, str]:
+    """Return the exit status and the error output of a process that suffers an attack."""
+    with tempfile.TemporaryFile("w+") as errors, redirect_stderr(errors):
+        process = multiprocessing.get_context("fork").Process(target=trio.run, args=(attack,))
+        process.start()
+        process.join()
+        errors.seek(0)
+        return process.exitcode, errors.read()
+
+
 if __name__ == "__main__":
-    trio.run(ATTACKS[sys.argv[1]])
-    sys.stdout.write("survived\n")
+    json.dump({name: ending_of(attack) for name, attack in ATTACKS.items()}, sys.stdout)
