@@ -153,8 +153,7 @@ def node_process() -> Iterator[subprocess.Popen[str]]:
     """Run the node process, which ends when its input is closed."""
     _install()
     script = Path(__file__).with_suffix(".mjs").read_text()
-    fewer_collections = "--min-semi-space-size=64"
-    command = ["node", fewer_collections, "--input-type=module", "--eval", script]
+    command = ["node", "--input-type=module", "--eval", script]
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen(command, cwd=HOME, text=True, **pipes) as process:
         yield process
