@@ -79,6 +79,8 @@ class Progress:
         last = -1
         while True:
             await trio.sleep(1.0)
+            if not self._shows_status():
+                continue
             statuses = [await keeper.status() for keeper in cluster.keepers]
             alive = [value for value in statuses if value is not None and "final_view" in value]
             if not alive:
@@ -88,6 +90,11 @@ class Progress:
                 continue
             last = top["final_view"]
             self._show(top, len(alive))
+
+    def _shows_status(self) -> bool:
+        if self._as_json or self._status is not None:
+            return True
+        return time.monotonic() - self._printed >= SILENCE_S and not self.finished
 
     def _show(self, top: dict[str, Any], alive: int) -> None:
         if self._as_json:
@@ -104,5 +111,5 @@ class Progress:
         text = status_line(top, alive)
         if self._status is not None:
             self._status.update(text)
-        elif time.monotonic() - self._printed >= SILENCE_S and not self.finished:
+        elif self._shows_status():
             self.announce(text)
