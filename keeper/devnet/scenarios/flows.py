@@ -7,7 +7,7 @@ price falls ─▶ an account nears liquidation ─▶ its owner withdraws a res
    a breaker stops that maker
 3  that lane is stopped: the next best          hub ─▶ venue
 an order requests more collateral by a deadline, and a keeper's filling policy delivers it
-one flow reduces a long at one venue and a short at another, both or neither
+meanwhile, one flow reduces a long at one venue and a short at another, both or neither
 price falls further ─▶ an identical position without flows is liquidated, and this one is not
 
 A maker pays on one chain and is paid on another. Its lane is one such direction, and is cursed when
@@ -17,8 +17,10 @@ The makers `near` and `far` offer the direct lane; `over` and `on` offer the two
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
+from keeper.chain.concurrent import gather
 from keeper.common.abi import word
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId, symbol
@@ -132,7 +134,6 @@ class _FlowsScenario:
     async def play(self) -> dict[str, Any]:
         """Run all steps and return the report."""
         cluster = self.cluster
-        await cluster.wait("a sealed view", all_sealed, 90)
         await self._open_positions()
         await self._lower_price_to_near_limit()
         await self._withdraw_reserve()
@@ -143,8 +144,8 @@ class _FlowsScenario:
         )
         await self._pause_maker(self.over)
         committed.append(await self._migrate("past a cursed lane", TARGETS_PPM[2]))
-        order = await self._order()
-        pair, reduced = await self._reduce_pair()
+        results: list[Any] = await gather([self._order, self._reduce_pair])
+        order, (pair, reduced) = results
         await self._lower_price_until_twin_fails()
         await self._finish(grief, ABORT, GRIEF_LOCK_S + 60)
         await wait_until_idle(cluster, "everything cleared", 120)
@@ -178,9 +179,22 @@ class _FlowsScenario:
             "positions are opened, one pair of them hedged; makers hold funds on three chains"
         )
         actions = TraderActions(self.cluster, [self.owner, self.twin])
-        await actions.fund()
-        await actions.deposit_and_request_credit()
-        await self.hedge.deposit_and_request_credit()
+        await gather([actions.fund, self._fund_parties])
+        await self.cluster.wait("a sealed view", all_sealed, 90)
+        await gather([actions.deposit_and_request_credit, self.hedge.deposit_and_request_credit])
+        await gather([self._fund_keepers, self._deposit_reserve])
+
+        async def credited() -> bool:
+            return await actions.credited() == 2 and await self.hedge.credited()
+
+        async def open_at_venue(traders: TraderActions) -> None:
+            last = await traders.open()
+            await self.cluster.wait("a cut with all", cut_passed(traders.venue.id, last), 60)
+
+        await until("four sealed credits", credited, 60)
+        await gather([partial(open_at_venue, traders) for traders in (actions, *self.hedge.sides)])
+
+    async def _fund_parties(self) -> None:
         holdings = {
             (chain, maker.address): INVENTORY
             for chain in self.cluster.chains
@@ -190,17 +204,6 @@ class _FlowsScenario:
         holdings[self.hub, self.owner.owner] = RESERVE
         await self.actors.fund(holdings)
         self.minted = holdings
-        await self._fund_keepers()
-        await self._deposit_reserve()
-
-        async def credited() -> bool:
-            return await actions.credited() == 2 and await self.hedge.credited()
-
-        await until("four sealed credits", credited, 60)
-        opened = await self.hedge.open()
-        opened[self.venue] = max(opened[self.venue], await actions.open())
-        for chain, last in opened.items():
-            await self.cluster.wait("a cut with all", cut_passed(chain, last), 60)
 
     async def _fund_keepers(self) -> None:
         """Fund every keeper's settlement account, so that it can fill orders."""
@@ -227,14 +230,16 @@ class _FlowsScenario:
 
     async def _lower_price_to_near_limit(self) -> None:
         """Lower the price until the account's health is below `NEAR_PPM`."""
+        facts, prices = await read_all_events(self.cluster), self.feeds.prices
         for _ in range(MAX_STEPS):
-            margin = self._margin(await read_all_events(self.cluster), self.owner)
+            margin = self._margin(facts, self.owner)
             if margin.health_ppm < NEAR_PPM:
+                await self.feeds.publish()
                 self.announce(
                     f"{MARKET} has fallen; the account's health is {margin.health_ppm / PPM:.2f}"
                 )
                 return
-            await self.feeds.move(MARKET, STEP_PPM)
+            prices[MARKET] = prices[MARKET] * (PPM + STEP_PPM) // PPM
         raise LocalError(f"the account's health did not fall below {NEAR_PPM / PPM}")
 
     async def _withdraw_reserve(self) -> None:
@@ -449,6 +454,8 @@ class _FlowsScenario:
                 raise LocalError("the account that flows had saved is unhealthy")
             if self.twin.account in unhealthy_accounts:
                 self.announce("the same position without flows is below maintenance")
+                for chain, read in facts.items():  # keepers are idle until they see the price
+                    await self.cluster.wait("a cut with the fall", cut_passed(chain, read.head), 60)
                 return
             await self.feeds.move(MARKET, STEP_PPM)
         raise LocalError("the position without flows never fell below maintenance")

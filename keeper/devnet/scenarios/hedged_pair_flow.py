@@ -41,34 +41,27 @@ class HedgedOwner:
     def __init__(
         self, cluster: Cluster, at: int, price_e8: int, venues: tuple[ChainId, ChainId]
     ) -> None:
-        self._cluster, self.venues = cluster, venues
+        self._cluster = cluster
         # `at` selects a test account. `on_hub` is the deposit, which is made only once.
         long = make_trader(cluster, at, COLLATERAL, LEVERAGE_PPM, price_e8)
         short = replace(long, on_hub=0, size=-long.size)
         self.owner, self.account = long.owner, long.account
         self.party = Party("hedger", long.secret)  # the owner as a participant in flows
         chains = [cluster.spec.chain(chain) for chain in venues]
-        self._trader_actions = [
+        self.sides = [
             TraderActions(cluster, [side], chain)
             for side, chain in zip((long, short), chains, strict=True)
         ]
 
     async def deposit_and_request_credit(self) -> None:
         """Deposit, and ask for credit at both venues."""
-        for actions in self._trader_actions:
+        for actions in self.sides:
             await actions.fund()
             await actions.deposit_and_request_credit()
 
     async def credited(self) -> bool:
         """Return whether both venues have granted the credit."""
-        return all([await actions.credited() for actions in self._trader_actions])
-
-    async def open(self) -> dict[ChainId, int]:
-        """Open both sides, and return a block of each venue that contains its position."""
-        return {
-            chain: await actions.open()
-            for chain, actions in zip(self.venues, self._trader_actions, strict=True)
-        }
+        return all([await actions.credited() for actions in self.sides])
 
     def positions(self, facts: Mapping[ChainId, ChainFacts]) -> list[Leg]:
         """Return the open positions according to the chains' records."""
