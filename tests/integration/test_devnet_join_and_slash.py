@@ -1,4 +1,4 @@
-"""A kept devnet: another keeper joins and gets a seat, and a Byzantine member is slashed."""
+"""One devnet regains its quorum, seats another keeper, and slashes a Byzantine member."""
 
 import json
 import os
@@ -41,21 +41,22 @@ from p2p.wire import encode
 from tests.support.shared_data import ROOT
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
-UP_S = 120
+UP_S = 600
 DEPOSIT = 2_000 * 10**6
 AHEAD = 4  # the conflicting votes are this many views ahead, so they are still open on arrival
 SLASH_TICKS = 10  # from the lie to the block that takes the bond
 
 
 @contextmanager
-def kept_devnet(folder: Path) -> Iterator[Control]:
-    """Run an idle devnet for the length of the block."""
+def kept_devnet(folder: Path) -> Iterator[tuple[Control, dict[str, Any]]]:
+    """Play the scenario `quorum-lost`, and yield its running devnet and its report."""
     try:
         ensure_anvil(Path.home() / ".cache" / "flowkeeper")
     except FlowkeeperError as error:
         pytest.skip(f"no anvil: {error}")
-    log = folder.with_suffix(".out")
-    command = ["devnet", "up", "--json", "--scenario", "idle", "--keep", "--dir"]
+    log, report = folder.with_suffix(".out"), folder.with_suffix(".json")
+    command = ["devnet", "up", "--json", "--scenario", "quorum-lost", "--keep"]
+    command += ["--report", str(report), "--dir"]
     with log.open("w") as out:
         process = subprocess.Popen(
             [sys.executable, "-m", "keeper", *command, str(folder)], cwd=ROOT, stdout=out
@@ -66,10 +67,11 @@ def kept_devnet(folder: Path) -> Iterator[Control]:
             assert process.poll() is None, "the devnet ended"
             assert time.monotonic() < deadline, log.read_text()
             time.sleep(0.2)
-        yield read(folder)
+        yield read(folder), json.loads(report.read_text())
     finally:
         process.send_signal(signal.SIGTERM)
         process.wait(scaled_timeout(60))
+    assert process.returncode == 0
 
 
 async def until(
@@ -107,13 +109,24 @@ async def sealed_status(home: Path) -> dict[str, Any] | None:
     return value if value and value.get("sealed_view", 0) > 0 and value["seals"] > 0 else None
 
 
-async def test_a_keeper_joins_and_follows_what_it_verified(tmp_path: Path) -> None:
-    with kept_devnet(tmp_path / "net") as control, joining(control.folder):
+async def test_a_committee_survives_an_outage_a_new_member_and_a_liar(tmp_path: Path) -> None:
+    with kept_devnet(tmp_path / "net") as (control, report), joining(control.folder):
+        check_outage(report)
         value = await until("following", partial(sealed_status, control.folder / "joiner"), 60)
         assert value["final_view"] > 0
         await prove_solvency(control, tmp_path / "statement")
         await wait_until_seated(control)
         await slashes_a_byzantine_member(control)
+
+
+def check_outage(report: dict[str, Any]) -> None:
+    """With two of four keepers down, nothing is sealed or executed until they return."""
+    assert report["failed"] == []
+    assert report["sealed_without_quorum"] == 0
+    assert report["ready_without_quorum"] == 0
+    assert "no_sealed_view" in report["reasons"]
+    assert (report["liquidatable"], report["tasks_executed"]) == (1, 0)
+    assert report["tasks_executed_after"] > 0
 
 
 async def prove_solvency(control: Control, folder: Path) -> None:

@@ -14,6 +14,7 @@ import pytest
 from keeper.common.errors import FlowkeeperError
 from keeper.devnet.chains import ensure_anvil
 from keeper.web.client import request
+from tests.support import preloaded
 from tests.support.shared_data import ROOT, shared_path
 from tests.support.shell import Shell
 
@@ -88,7 +89,7 @@ def left_behind(folder: Path) -> list[str]:
 
 @pytest.mark.fresh_processes
 async def test_the_tutorial_shows_that_collateral_secures_positions_on_another_chain(
-    tmp_path: Path,
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     page = (ROOT / "docs/how-to/inspect-a-devnet.md").read_text(encoding="utf-8")
     commands = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL)).splitlines()
@@ -97,22 +98,24 @@ async def test_the_tutorial_shows_that_collateral_secures_positions_on_another_c
     # The script installs the packages, which the tests have already, and then runs this command.
     start = start.replace("scripts/devnet", "keeper devnet up") + " --report report.json"
     shell = Shell(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", str(preloaded.FOLDER), prepend=os.pathsep)
+    forked = Shell(tmp_path)  # for commands whose module `shell` has started in a fresh process
     async with shell.terminal(start, "running in", LIMIT_S) as (devnet, output):
         assert "every assertion holds" in output, output
         check_liquidations(json.loads((tmp_path / "report.json").read_text()))
-        assert "member" in await shell.types(status)
+        assert "member" in await forked.types(status)
         assert "Awards" in await shell.types(auctions)
         assert "Snapshot" in await shell.types(show)
-        assert "The price has moved" in await shell.types(shock)
+        assert "The price has moved" in await forked.types(shock)
 
         key = re.findall(r"group_key +(0x\w{64})", await shell.types(committee))[-1]
         dashboard = re.findall(r"dashboard of keeper-0: (http://127.0.0.1:\d+)", output)[0]
         safe = "/positions?first=30"  # sorted by health, so the shock does not close this one
         answer = await request("GET", dashboard, path=safe, timeout_s=LIMIT_S)
         account = answer.json()["rows"][0]["id"]
-        written = await shell.types(prove.replace("0xACCOUNT", account))
+        written = await forked.types(prove.replace("0xACCOUNT", account))
         proof = re.findall(r"\w+\.watch\.proof\.json", written)[0]
-        verified = await shell.types(verify.replace("FILE", proof).replace("0xKEY", key))
+        verified = await forked.types(verify.replace("FILE", proof).replace("0xKEY", key))
         assert account in verified
 
         devnet.send_signal(signal.SIGINT)
@@ -152,18 +155,8 @@ def test_seven_keepers_under_a_third_seed(tmp_path: Path) -> None:
     assert report["liquidated"] == report["liquidatable"] > 0
 
 
-def test_two_of_four_keepers_down_seal_nothing_until_they_return(tmp_path: Path) -> None:
-    status, report = up(tmp_path / "net", "--scenario", "quorum-lost")
-    assert status == 0, report
-    assert report["sealed_without_quorum"] == 0
-    assert report["ready_without_quorum"] == 0
-    assert "no_sealed_view" in report["reasons"]
-    assert (report["liquidatable"], report["tasks_executed"]) == (1, 0)
-    assert report["tasks_executed_after"] > 0
-
-
 def test_collateral_moves_by_flows_over_three_chains(tmp_path: Path) -> None:
-    status, report = up(tmp_path / "net", "--scenario", "flows")
+    status, report = up(tmp_path / "net", "--scenario", "flows", "--tick", "1s")
     assert (status, report["failed"]) == (0, [])
     assert [route["makers"] for route in report["routes"]] == [["near"], ["over", "on"], ["far"]]
     assert report["liquidated"] == ["twin"]
