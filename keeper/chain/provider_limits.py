@@ -60,7 +60,7 @@ _MESSAGE_PATTERNS = (
     (
         EndpointRefusal.NO_BLOCK,
         r"(header|block)\b.{0,80}not found|unknown block|beyond (the )?current head|future block"
-        r"|after last (accepted )?block|not currently canonical|unfinalized data"
+        r"|after last (accepted )?block|not (currently )?canonical|unfinalized data"
         r"|unsupported block number",
     ),
     (

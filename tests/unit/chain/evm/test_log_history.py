@@ -173,6 +173,7 @@ async def test_an_endpoint_with_a_refused_key_does_not_prevent_narrowing(
         ("Unknown state. First available state is 1", 27, 400, EndpointRefusal.PRUNED),
         ("No state available for block 7 (0xaa)", -32002, 200, EndpointRefusal.PRUNED),
         ("header not found", -32000, 200, EndpointRefusal.NO_BLOCK),
+        ("block is not canonical", -32000, 200, EndpointRefusal.NO_BLOCK),
         ("missing trie node 0a", -32000, 200, EndpointRefusal.PRUNED),
         (
             "distance to target block exceeds maximum proof window",
