@@ -1,17 +1,26 @@
 """The README's commands lead to a first decision, with Aave at its known addresses."""
 
+import os
 import re
 from pathlib import Path
 
 import pytest
 
 from keeper.venues import close_contract
+from tests.support import preloaded
 from tests.support.anvil import anvil_binary
 from tests.support.lending import ETHER, USD
-from tests.support.readme_commands import lines, newcomer
+from tests.support.readme_commands import Newcomer, lines, newcomer
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]
+
+
+async def forked(user: Newcomer, line: str, *, fails: bool = False) -> str:
+    """Type a command that the test also runs in a fresh process, without its imports' cost."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(preloaded.FOLDER), prepend=os.pathsep)
+        return await user.types(line, fails=fails)
 
 
 @pytest.mark.fresh_processes
@@ -24,14 +33,14 @@ async def test_the_readmes_commands_lead_to_a_first_decision(
     async with newcomer(anvil_binary, tmp_path) as user:
         anvil, types = user.made.harness.anvil, user.types
         (address,) = re.findall("address +(0x[0-9a-fA-F]{40})", await types(user.init(init)))
-        wrong = await types(f"{add} --set=pool={user.made.weth.address}", fails=True)
+        wrong = await forked(user, f"{add} --set=pool={user.made.weth.address}", fails=True)
         assert "does not answer as an Aave v3 pool" in wrong
-        away = await types(add.replace("aave_v3@", "morpho_blue@"), fails=True)
+        away = await forked(user, add.replace("aave_v3@", "morpho_blue@"), fails=True)
         assert "does not answer as Morpho Blue" in away
         output = await types(add)
         assert "wrote [venues.base] into" in output
         assert "next: keeper run --home" in output
-        assert "[venues.base] already" in await types(add, fails=True)
+        assert "[venues.base] already" in await forked(user, add, fails=True)
         venue_status = await user.decides()
         assert venue_status["acts"] == {"recorded": 1}, venue_status
         assert venue_status["predicted_uusd"] > 100 * USD
@@ -39,4 +48,4 @@ async def test_the_readmes_commands_lead_to_a_first_decision(
         await anvil.rpc.call("anvil_setBalance", [address, hex(ETHER)])
         deploy = "keeper venue deploy-helper --home ~/keeper --chain 8453"
         assert "already" not in await types(deploy)
-        assert "already; all keepers share it" in await types(deploy)
+        assert "already; all keepers share it" in await forked(user, deploy)
