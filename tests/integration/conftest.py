@@ -1,12 +1,14 @@
-"""Fork `keeper` processes from one preloaded process, and shorten the wait for receipts."""
+"""Fork `keeper` processes from one preloaded process, share browsers, and poll receipts early."""
 
 import os
 import sys
+from collections.abc import Iterator
 from contextlib import ExitStack
 
 import pytest
 
 from tests.support import preloaded
+from tests.support.browser import Browser, chromium
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -28,3 +30,17 @@ def _forked_keepers(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPa
 def _early_receipts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let commands look for a receipt again soon, because most chains here mine at once."""
     monkeypatch.setattr("keeper.transactions.session_sender.POLL_S", 0.05)
+
+
+@pytest.fixture(scope="module")
+def shared_chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
+    """Start one browser for the tests of a file."""
+    with chromium(tmp_path_factory.mktemp("chromium")) as window:
+        yield window
+
+
+@pytest.fixture
+def browser(shared_chromium: Browser) -> Iterator[Browser]:
+    """Yield a new tab. A page that is served on a port of its own finds its storage empty."""
+    with shared_chromium.new_tab():
+        yield shared_chromium

@@ -13,7 +13,7 @@ from keeper.common.formatting import short
 from keeper.margin.book import Book
 from keeper.node.dashboard.event_log import EarningKind
 from keeper.node.monitoring.alerts import Urgency
-from tests.support.browser import Browser, chromium
+from tests.support.browser import Browser
 from tests.support.clearing_model import A
 from tests.support.dashboard import DashboardFixture, served
 from tests.unit.node.dashboard.test_status_text import DESK
@@ -91,19 +91,16 @@ def visit(browser: Browser, url: str, shop: DashboardFixture) -> None:
 
 
 async def test_the_dashboard_answers_a_new_operators_questions(
-    shop: DashboardFixture, tmp_path: Path
+    shop: DashboardFixture, browser: Browser
 ) -> None:
     def ask(url: str) -> None:
-        with chromium(tmp_path) as browser:
-            visit(browser, url, shop)
-            trio.from_thread.run_sync(fall_silent)
-            browser.wait(
-                "return document.querySelector('h1').innerText === 'A chain cannot be read.'"
-            )
-            verdict = browser.text("#verdict")
-            assert "keeper doctor" in verdict
-            assert "https://rpc.example" in verdict
-            assert not any(secret in verdict for secret in ("word", "SECRET", "key=1"))
+        visit(browser, url, shop)
+        trio.from_thread.run_sync(fall_silent)
+        browser.wait("return document.querySelector('h1').innerText === 'A chain cannot be read.'")
+        verdict = browser.text("#verdict")
+        assert "keeper doctor" in verdict
+        assert "https://rpc.example" in verdict
+        assert not any(secret in verdict for secret in ("word", "SECRET", "key=1"))
 
     def fall_silent() -> None:
         shop.chain_errors[A] = (
@@ -124,7 +121,9 @@ def list_only(shop: DashboardFixture, accounts: Sequence[bytes]) -> None:
     shop.poll()
 
 
-async def test_the_account_list_follows_accounts_that_close_and_open(tmp_path: Path) -> None:
+async def test_the_account_list_follows_accounts_that_close_and_open(
+    tmp_path: Path, browser: Browser
+) -> None:
     shop = DashboardFixture(tmp_path, traders=20)
     shop.report()
     shop.poll()
@@ -141,37 +140,37 @@ async def test_the_account_list_follows_accounts_that_close_and_open(tmp_path: P
 
     def watch(url: str) -> None:
         change = partial(trio.from_thread.run_sync, list_only, shop)
-        with chromium(tmp_path) as browser:
-            browser.open(url)
-            expect(browser, ranked[:6], "1 to 6 of 20")
-            assert browser.text(".position figcaption .floor") == "liquidation 1.00"
-            assert browser.text(".position [data-f=then]") == "would be liquidated"
-            change(ranked[6:])  # every account on screen is liquidated
-            expect(browser, ranked[6:12], "1 to 6 of 14")
-            assert "14 accounts" in browser.text("#positions .say")
-            change(ranked[6:19])  # an account on another page closes
-            expect(browser, ranked[6:12], "1 to 6 of 13")
-            browser.click("[data-turn='1']")
-            expect(browser, ranked[12:18], "7 to 12 of 13")
-            change(ranked[:2])  # the second page no longer exists
-            expect(browser, ranked[:2], "")
-            change(ranked)  # new accounts fill the page
-            expect(browser, ranked[:6], "1 to 6 of 20")
+        browser.open(url)
+        expect(browser, ranked[:6], "1 to 6 of 20")
+        assert browser.text(".position figcaption .floor") == "liquidation 1.00"
+        assert browser.text(".position [data-f=then]") == "would be liquidated"
+        change(ranked[6:])  # every account on screen is liquidated
+        expect(browser, ranked[6:12], "1 to 6 of 14")
+        assert "14 accounts" in browser.text("#positions .say")
+        change(ranked[6:19])  # an account on another page closes
+        expect(browser, ranked[6:12], "1 to 6 of 13")
+        browser.click("[data-turn='1']")
+        expect(browser, ranked[12:18], "7 to 12 of 13")
+        change(ranked[:2])  # the second page no longer exists
+        expect(browser, ranked[:2], "")
+        change(ranked)  # new accounts fill the page
+        expect(browser, ranked[:6], "1 to 6 of 20")
 
     async with served(shop.overview) as url:
         await trio.to_thread.run_sync(watch, url)
 
 
-async def test_a_table_and_its_summary_show_the_same_cents(tmp_path: Path) -> None:
+async def test_a_table_and_its_summary_show_the_same_cents(
+    tmp_path: Path, browser: Browser
+) -> None:
     shop = DashboardFixture(tmp_path)
     shop.event_log.record_earning(b"fees", EarningKind.FILL_FEES, 1_958_367_000)
     shop.poll()
 
     def read(url: str) -> str:
-        with chromium(tmp_path) as browser:
-            browser.open(url)
-            browser.wait(READY)
-            return browser.text("#money")
+        browser.open(url)
+        browser.wait(READY)
+        return browser.text("#money")
 
     async with served(shop.overview) as url:
         money = await trio.to_thread.run_sync(read, url)

@@ -14,7 +14,8 @@ from policies.records.auction import AuctionRecord
 from policies.records.format import Decided, ReceiptEntry, UncertifiedBid
 from policies.sandbox.host import Outcome, PolicyHost, PolicySpec
 from policies.testing import make_view
-from tests.integration.test_operator_dashboard import READY, DashboardFixture, chromium, served
+from tests.integration.test_operator_dashboard import READY, DashboardFixture, served
+from tests.support.browser import chromium
 
 ME, WON, LOST = b"m" * 20, b"w" * 32, b"l" * 32
 

@@ -21,7 +21,6 @@ from keeper.flows.standing.statement import typed_data
 from keeper.guard.setup import page_server
 from keeper.guard.setup.page_server import answer_of_length, ask_in_browser
 from keeper.guard.setup.wallet import WalletPage, WalletRequest
-from tests.support.browser import chromium
 from tests.support.browser_wallet import BATCHING, BrowserWallet, page_request, signer
 from tests.unit.flows.standing.test_statement import CLAIM, SECRET
 
@@ -52,39 +51,38 @@ def serving(monkeypatch, command, *arguments):
         yield opened.get(timeout=scaled_timeout(30)), result
 
 
-def test_the_page_survives_what_users_do_with_their_wallets(tmp_path, monkeypatch):
+def test_the_page_survives_what_users_do_with_their_wallets(browser, monkeypatch):
     requests = [PAYMENT, WalletRequest(MARKUP, TYPED, answer_of_length(65))]
     page = WalletPage(MARKUP, MARKUP, [(MARKUP, [(MARKUP, MARKUP)])], requests, ACCOUNT)
     user = BrowserWallet(ACCOUNT, [1, 8453], signer(KEY), rejects=1)
-    with chromium(tmp_path) as browser:
-        with serving(monkeypatch, trio.run, partial(ask_in_browser, report=print), page) as (
-            url,
-            result,
-        ):
-            browser.open(url)
-            browser.wait("return !document.querySelector('#start').hidden")
-            assert browser.text("main").count(MARKUP) == 6
-            browser.click("#start")
-            browser.wait("return document.querySelector('#say').innerText.includes('no wallet')")
-            other = BrowserWallet("0x" + "12" * 20, [8453], signer(KEY))
-            other.open(browser, url)
-            other.answer_until(browser, f"Select the account {ACCOUNT}")
-            user.open(browser, url)
-            user.answer_until(browser, "You rejected the request")
-            user.answer_until(browser, "Add Arbitrum")
-            user.chains.append(42161)
-            user.open(browser, url)
-            user.answer_until(browser, "Done.")
-            assert result.result() == [b"\xab" * 32, signer(KEY)(TYPED)]
-        assert [sent.get("value") for sent in user.confirmed] == [hex(10**18), None]
+    with serving(monkeypatch, trio.run, partial(ask_in_browser, report=print), page) as (
+        url,
+        result,
+    ):
+        browser.open(url)
+        browser.wait("return !document.querySelector('#start').hidden")
+        assert browser.text("main").count(MARKUP) == 6
+        browser.click("#start")
+        browser.wait("return document.querySelector('#say').innerText.includes('no wallet')")
+        other = BrowserWallet("0x" + "12" * 20, [8453], signer(KEY))
+        other.open(browser, url)
+        other.answer_until(browser, f"Select the account {ACCOUNT}")
+        user.open(browser, url)
+        user.answer_until(browser, "You rejected the request")
+        user.answer_until(browser, "Add Arbitrum")
+        user.chains.append(42161)
+        user.open(browser, url)
+        user.answer_until(browser, "Done.")
+        assert result.result() == [b"\xab" * 32, signer(KEY)(TYPED)]
+    assert [sent.get("value") for sent in user.confirmed] == [hex(10**18), None]
 
-        typed = typed_data(CLAIM, SECRET)
-        with serving(monkeypatch, sign_in_browser, typed) as (url, result):
-            user.open(browser, url)
-            assert "A Lender" in browser.text("#sections")
-            assert "$250,000" in browser.text("#sections")
-            user.answer_until(browser, "Done.")
-            assert result.result() == signer(KEY)(typed)
+    typed = typed_data(CLAIM, SECRET)
+    with serving(monkeypatch, sign_in_browser, typed) as (url, result):
+        user.open(browser, url)
+        assert "A Lender" in browser.text("#sections")
+        assert "$250,000" in browser.text("#sections")
+        user.answer_until(browser, "Done.")
+        assert result.result() == signer(KEY)(typed)
 
 
 def batch_trial(**wallet_options):
@@ -131,12 +129,11 @@ def batch_trial(**wallet_options):
     ],
 )
 def test_batches_fall_back_to_single_transactions_and_send_nothing_twice(
-    tmp_path, monkeypatch, options, interruption, confirmations
+    browser, monkeypatch, options, interruption, confirmations
 ):
     ready = {"capabilities": {"0x2105": {"atomic": {"status": "ready"}}}}
     page, user, sent = batch_trial(**ready | options)
     with (
-        chromium(tmp_path) as browser,
         serving(monkeypatch, trio.run, partial(ask_in_browser, report=print), page) as (
             url,
             result,

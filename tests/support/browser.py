@@ -21,12 +21,17 @@ from keeper.devnet.cluster import scaled_timeout
 FLAGS = [
     "--headless=new", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync",
     "--disable-background-networking", "--disable-component-update", "--disable-extensions",
+    # Every navigation to one of our local pages would start another process.
+    "--renderer-process-limit=1", "--disable-site-isolation-trials",
     # Preloading the browser's own pages would take more than half of its CPU time.
     "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,InitialWebUI,WebUIReloadButton,"
     "PreloadTopChromeWebUI,SpareRendererForSitePerProcess",
 ]  # fmt: skip
+BLANK_START = {"session.restore_on_startup": 4, "session.startup_urls": ["about:blank"]}
+"""Preferences that spare the browser its new tab page."""
 TIMEOUT_S = 30.0
-POLL_S = 0.05
+POLL_S = 0.15
+"""One poll takes the browser and its driver 8 ms of CPU time."""
 
 
 class Browser:
@@ -45,6 +50,18 @@ class Browser:
     def cdp(self, command: str, **params: Any) -> Any:
         """Return the result of a Chrome DevTools Protocol command."""
         return self._post("/goog/cdp/execute", cmd=command, params=params)
+
+    @contextmanager
+    def new_tab(self) -> Iterator[None]:
+        """Use a new tab inside the context. It has the default size and colour scheme."""
+        first = self.cdp("Target.getTargetInfo")["targetInfo"]["targetId"]
+        tab = self._post("/window/new", type="tab")["handle"]
+        self._post("/window", handle=tab)
+        try:
+            yield
+        finally:
+            self._post("/window", handle=first)
+            self.cdp("Target.closeTarget", targetId=tab)
 
     def look(self, width: int, height: int = 900, *, dark: bool = False) -> None:
         """Choose the size of the window and the colour scheme."""
@@ -118,7 +135,7 @@ def chromium(folder: Path) -> Iterator[Browser]:
     root = f"http://127.0.0.1:{port}"
     process = subprocess.Popen([driver, f"--port={port}"], stdout=subprocess.DEVNULL)
     try:
-        options = {"binary": browser, "args": flags}
+        options = {"binary": browser, "args": flags, "prefs": BLANK_START}
         match = {"alwaysMatch": {"browserName": "chrome", "goog:chromeOptions": options}}
         session = _when_up(lambda: Browser(root)._post("/session", capabilities=match))
         window = Browser(f"{root}/session/{session['sessionId']}")
