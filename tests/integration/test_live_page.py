@@ -2,7 +2,8 @@
 
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -38,6 +39,8 @@ from tests.support.browser import Browser, chromium
 CACHE = Path.home() / ".cache" / "flowkeeper"
 MARKUP = "<img src=x onerror=alert(1)>"
 WIDTHS = (1440, 800, 360)
+FINISH_ANIMATIONS = """document.getAnimations()
+    .filter((one) => one.effect.getTiming().iterations < Infinity).forEach((one) => one.finish())"""
 
 
 def until_state(browser: Browser, state: str) -> None:
@@ -47,6 +50,16 @@ def until_state(browser: Browser, state: str) -> None:
 def until_present(browser: Browser, selector: str, count: int = 1) -> None:
     found = "document.querySelectorAll(arguments[0]).length"
     browser.wait(f"return {found} === arguments[1]", selector, count)
+
+
+@contextmanager
+def skipped_animations(browser: Browser) -> Iterator[None]:
+    """Let the page start animations, but skip their frames, which take half a core."""
+    browser.cdp("Animation.setPlaybackRate", playbackRate=0)
+    timer = browser.run(f"return setInterval(() => {FINISH_ANIMATIONS}, 1000)")
+    yield
+    browser.run("clearInterval(arguments[0])", timer)
+    browser.cdp("Animation.setPlaybackRate", playbackRate=1)
 
 
 def assert_fits_and_stays_local(browser: Browser, origin: str) -> None:
@@ -76,8 +89,9 @@ def watch_devnet(browser: Browser, cluster: Cluster, crash: Callable[[], None]) 
         browser.wait("return document.querySelector(arguments[0])", part)
     browser.wait("return /\\d/.test(document.querySelector('#sealed').innerText)")
 
-    crash()
-    browser.wait("return document.querySelector('[data-kind=liquidation][data-stage=paid]')")
+    with skipped_animations(browser):
+        crash()
+        browser.wait("return document.querySelector('[data-kind=liquidation][data-stage=paid]')")
     paid = "[data-stage=paid] [aria-label=%s]"
     venue, hub = cluster.contracts[1].id, cluster.spec.hub
     assert f"chain {venue}" in browser.text(paid % "Execution")
@@ -86,7 +100,6 @@ def watch_devnet(browser: Browser, cluster: Cluster, crash: Callable[[], None]) 
     winner = browser.run("return document.querySelector(arguments[0]).title", paid % "Award" + " b")
     assert browser.text(f"#ranking [data-key='{winner}'] .wins") != "0"
 
-    # Without a graphics card, further animations would take half a core.
     still = {"name": "prefers-reduced-motion", "value": "reduce"}
     browser.cdp("Emulation.setEmulatedMedia", features=[still])
     trio.from_thread.run(stopped.stop)
@@ -207,7 +220,8 @@ async def test_the_page_keeps_text_as_text_and_is_live_only_with_fresh_views(tmp
             assert_fits_and_stays_local(browser, f"http://127.0.0.1:{port}/")
 
             node.sends = False
-            until_state(browser, "stale")
+            with skipped_animations(browser):
+                until_state(browser, "stale")
             assert browser.text("#state").startswith("No update since")
             node.sends = True
             until_state(browser, "live")
