@@ -49,7 +49,7 @@ def link_libraries(compiled: Mapping[str, Any], libraries: Mapping[str, str]) ->
     return "0x" + body
 
 
-class Receipt(TypedDict):
+class HarnessReceipt(TypedDict):
     """Part of a successful transaction's receipt. The logs are in JSON-RPC's format."""
 
     transactionHash: HexBytes
@@ -82,7 +82,7 @@ class Contract:
         contract = self.chain.w3.eth.contract(abi=entries)
         return str(contract.encode_abi(name, checksummed(args)))
 
-    async def tx(self, name: str, *args: Any, sender: str | None = None) -> Receipt:
+    async def tx(self, name: str, *args: Any, sender: str | None = None) -> HarnessReceipt:
         """Send a call and return its receipt.
 
         Raises:
@@ -114,7 +114,7 @@ class ContractHarness:
         w3.strict_bytes_type_checking = False  # short bytes32 values are padded
         return w3
 
-    async def send(self, to: str | None, data: str, sender: str | None = None) -> Receipt:
+    async def send(self, to: str | None, data: str, sender: str | None = None) -> HarnessReceipt:
         """Send and return the receipt.
 
         Raises:
@@ -131,7 +131,7 @@ class ContractHarness:
             if not int(receipt["status"], 16):
                 raise LocalError(f"a call of {to} with {data[:10]} reverted", where=self.anvil.url)
             created = receipt["contractAddress"]
-            return Receipt(
+            return HarnessReceipt(
                 transactionHash=HexBytes(transaction_hash),
                 gasUsed=int(receipt["gasUsed"], 16),
                 contractAddress=created and to_checksum_address(created),
