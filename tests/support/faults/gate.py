@@ -184,6 +184,8 @@ class _Grouping:
         yield "service-class", _class_at_read(fault), self._family
         if _class_at_read(fault) in ("failure", *_PAUSES):
             yield "outage", fault.service, self._family
+        elif fault.name == "slow":
+            yield "slow", fault.service, self._family
 
     def _at_a_write(self, fault: Fault, sent: Sent) -> _Names:
         class_, is_rpc = _class_of(fault), self._is_rpc(fault)
@@ -242,6 +244,8 @@ class _Grouping:
             yield "start", fault.name, class_ == "clock" or fault.service, self._family
         elif class_ in _PAUSES:
             yield "pause", class_, method if self._is_rpc(fault) else fault.service
+            if fault.name == "http-429" and method == "eth_call":  # it slows all other readers
+                yield "rate-limit", sent.at < self._incident_at_s, sent.site
         elif class_ == "malformed" and self._is_rpc(fault):
             yield "decoder", fault.name, method
         elif class_ in _AT_READS:
