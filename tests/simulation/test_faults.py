@@ -105,3 +105,15 @@ def test_withheld_reveals_halt_a_committee_only_while_no_peer_answers(fault, hal
     (outcome,) = harness("--story=withheld-reveals", "--replay", f"{fault}@peers@reveals/1@20+60")
     assert outcome["struck"] == 1
     assert outcome["handled_s"] > 60 if halts else outcome["handled_s"] < 30
+
+
+@pytest.mark.long
+def test_a_case_that_is_forked_during_a_command_equals_its_replay(tmp_path):
+    story, results = "--story=order-removal", tmp_path / "results.jsonl"
+    faults = (f"--fault={name}@*sendRaw*+60" for name in ("kill-after", "full-disk"))
+    harness(story, "--only=sweep", *faults, "--first=3", f"--results={results}")
+    rows = [json.loads(line) for line in results.read_text().splitlines()]
+    assert len(rows) > 1
+    for forked in rows:
+        (replayed,) = harness(story, "--replay", forked.pop("case").split()[1])
+        assert replayed | {"cpu_s": 0} == forked | {"cpu_s": 0}
