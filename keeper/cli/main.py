@@ -110,12 +110,12 @@ class LazyGroup(TyperGroup):
 
 
 def _load(name: str, entry: Command) -> Any:
-    return _built(name, entry.module, entry.summary)
+    return _built(name, import_module(f"keeper.cli.{entry.module}").app, entry.summary)
 
 
 @cache
-def _built(name: str, module: str, summary: str) -> Any:
-    command: Any = typer.main.get_command(import_module(f"keeper.cli.{module}").app)
+def _built(name: str, source: typer.Typer, summary: str) -> Any:
+    command: Any = typer.main.get_command(source)
     import_module("py_ecc")  # now, because a command may import eth-account or web3 later
     sys.setrecursionlimit(RECURSION_LIMIT)
     command.name, command.short_help = name, summary
