@@ -3,10 +3,12 @@
 Hypothesis draws the same examples on every machine. A failed test is never tried again.
 """
 
+import fcntl
 import gc
 import os
 import re
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
 
@@ -94,7 +96,11 @@ def pytest_runtest_makereport(item):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_make_collect_report(collector):
-    report = yield
+    """Let workers import a file in turn, so that only the first compiles it and its imports."""
+    with ExitStack() as stack:
+        if isinstance(collector, pytest.Module):
+            fcntl.flock(stack.enter_context(collector.path.open()), fcntl.LOCK_EX)
+        report = yield
     _fail_if_skipped(report, collector.config)
     return report
 
