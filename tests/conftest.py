@@ -73,6 +73,11 @@ def pytest_xdist_make_scheduler(config, log):
     return _ByScope(config, log) if config.getvalue("dist") == "loadfile" else None
 
 
+def pytest_sessionstart() -> None:
+    """Collect garbage seldom during the imports, which create many objects that stay."""
+    gc.set_threshold(1_000_000)
+
+
 def pytest_collection_finish() -> None:
     """Keep the garbage collector from visiting all modules and collected tests again and again."""
     gc.freeze()
