@@ -155,7 +155,7 @@ class _Grouping:
                 yield from self._at_a_read(fault, sent)
 
     def _writes_before(self, sent: Sent) -> int:
-        """What a repeated command must not do again depends on how far the first has come."""
+        """Return the number of writes before a request. A repeated command must skip those."""
         return bisect_left(self._write_times, sent.at)
 
     def _is_long(self, fault: Fault) -> bool:
