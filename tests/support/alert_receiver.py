@@ -2,34 +2,28 @@
 
 import json
 import time
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from queue import Queue
-from threading import Thread
+
+from tests.support.loopback_server import LoopbackServer, QuietHandler
 
 
-class Receiver(HTTPServer):
+class Receiver(LoopbackServer):
     """Records every message with its arrival time."""
 
     def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), _Take)
+        super().__init__(_Take)
         self.got: Queue[dict[str, str]] = Queue()
         self.came: list[tuple[float, str]] = []
         """Monotonic seconds and title of every message."""
         self.status = 200
-        Thread(target=self.serve_forever, daemon=True).start()
 
     @property
     def url(self) -> str:
         """The URL for `[notify] urls`."""
         return f"json://127.0.0.1:{self.server_port}/"
 
-    def close(self) -> None:
-        """Stop listening."""
-        self.shutdown()
-        self.server_close()
 
-
-class _Take(BaseHTTPRequestHandler):
+class _Take(QuietHandler):
     server: Receiver
 
     def do_POST(self) -> None:
@@ -38,6 +32,3 @@ class _Take(BaseHTTPRequestHandler):
         self.server.got.put(body)
         self.send_response(self.server.status)
         self.end_headers()
-
-    def log_message(self, *_: object) -> None:
-        pass

@@ -2,27 +2,23 @@
 
 import json
 import time
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Thread
 
 from coincurve import PrivateKey
 
 from keeper.common import ecdsa
 from keeper.common.hashing import keccak
 from keeper.transactions.web3signer import KEYS, SIGN
+from tests.support.loopback_server import LoopbackServer, QuietHandler
 
 
-class Web3Signer(ThreadingHTTPServer):
+class Web3Signer(LoopbackServer):
     """Holds some keys; `status`, `token` and `slow_s` make it refuse, authenticate or delay."""
 
-    daemon_threads = True
-
     def __init__(self, *secrets: bytes) -> None:
-        super().__init__(("127.0.0.1", 0), _Answer)
+        super().__init__(_Answer)
         self.status, self.token, self.slow_s = 200, "", 0.0
         self.asked: list[bytes] = []
         self.load(*secrets)
-        Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
     def load(self, *secrets: bytes) -> None:
         publics = [PrivateKey(secret).public_key.format(compressed=False)[1:] for secret in secrets]
@@ -32,12 +28,8 @@ class Web3Signer(ThreadingHTTPServer):
     def url(self) -> str:
         return f"http://127.0.0.1:{self.server_port}"
 
-    def close(self) -> None:
-        self.shutdown()
-        self.server_close()
 
-
-class _Answer(BaseHTTPRequestHandler):
+class _Answer(QuietHandler):
     server: Web3Signer
 
     def do_GET(self) -> None:
@@ -73,6 +65,3 @@ class _Answer(BaseHTTPRequestHandler):
         self.send_header("content-length", str(len(text)))
         self.end_headers()
         self.wfile.write(text.encode())
-
-    def log_message(self, *_: object) -> None:
-        pass

@@ -1,9 +1,7 @@
 """Commands name an endpoint that serves another chain."""
 
 import json
-import threading
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 from typer.testing import CliRunner
@@ -11,6 +9,7 @@ from typer.testing import CliRunner
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from tests.support.clearing_model import NETWORK
+from tests.support.loopback_server import LoopbackServer, QuietHandler
 
 BORROWER = "0x" + "12" * 20
 
@@ -19,7 +18,7 @@ BORROWER = "0x" + "12" * 20
 def endpoint(chain):
     """Answer every request with a chain ID, or with HTTP 503 if there is none."""
 
-    class Handler(BaseHTTPRequestHandler):
+    class Handler(QuietHandler):
         def do_POST(self):
             request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
             reply = chain and {"jsonrpc": "2.0", "id": request["id"], "result": hex(chain)}
@@ -29,15 +28,8 @@ def endpoint(chain):
             self.end_headers()
             self.wfile.write(body)
 
-        def log_message(self, *_):
-            pass
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        try:
-            yield f"http://127.0.0.1:{server.server_port}"
-        finally:
-            server.shutdown()
+    with LoopbackServer(Handler) as server:
+        yield f"http://127.0.0.1:{server.server_port}"
 
 
 @pytest.fixture

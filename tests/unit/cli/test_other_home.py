@@ -2,9 +2,7 @@
 
 import json
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from threading import Thread
 
 import pytest
 from typer.testing import CliRunner
@@ -17,6 +15,7 @@ from keeper.settings import config
 from keeper.settings import home as home_folder
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.clearing_model import NETWORK
+from tests.support.loopback_server import LoopbackServer, QuietHandler
 
 
 @pytest.fixture
@@ -30,27 +29,22 @@ def home(
 ) -> Iterator[Path]:
     """A home whose HTTP port answers every request with `status`."""
 
-    class Page(BaseHTTPRequestHandler):
+    class Page(QuietHandler):
         def do_GET(self) -> None:
             self.send_response(200)
             self.end_headers()
             self.wfile.write(json.dumps(status).encode())
 
-        def log_message(self, *_: object) -> None:
-            pass
-
     monkeypatch.setenv("KEEPER_PASSWORD", "word")
     monkeypatch.setenv("KEEPER_HOME", str(tmp_path / "default" / "home"))
     (tmp_path / "network.json").write_text(json.dumps(NETWORK.to_json()))
-    with ThreadingHTTPServer(("127.0.0.1", 0), Page) as server:
-        Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+    with LoopbackServer(Page) as server:
         home_folder.create(
             tmp_path / "home", tmp_path / "network.json",
             {chain.id: ("http://127.0.0.1:1",) for chain in NETWORK.chains}, "word",
             mode="shadow", p2p_port=4001, http_port=server.server_port, work=TEST_KDF_COST,
         )  # fmt: skip
         yield tmp_path / "home"
-        server.shutdown()
 
 
 @pytest.mark.parametrize(

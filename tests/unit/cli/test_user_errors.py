@@ -6,9 +6,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from datetime import datetime
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from threading import Thread
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -28,6 +26,7 @@ from keeper.settings import home as home_folder
 from keeper.settings.keys import address_of
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.clearing_model import NETWORK
+from tests.support.loopback_server import LoopbackServer, QuietHandler
 
 URL = "http://127.0.0.1:1/key-of-a-provider"
 
@@ -230,7 +229,7 @@ def test_a_restarted_keeper_starts_a_new_record(tmp_path: Path) -> None:
         FlightRecordFiles(tmp_path / "none" / "record", stack)
 
 
-class Page(BaseHTTPRequestHandler):
+class Page(QuietHandler):
     """A server that answers every request with 404 and a list of its routes."""
 
     def do_GET(self) -> None:
@@ -238,17 +237,11 @@ class Page(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(b"no such page; there are: /livez /readyz\n")
 
-    def log_message(self, *_: object) -> None:
-        pass
-
 
 @pytest.fixture
 def port() -> Iterator[int]:
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Page)
-    Thread(target=server.serve_forever, daemon=True).start()
-    yield server.server_port
-    server.shutdown()
-    server.server_close()
+    with LoopbackServer(Page) as server:
+        yield server.server_port
 
 
 def test_a_missing_http_route_is_reported(port: int) -> None:

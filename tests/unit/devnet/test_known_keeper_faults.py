@@ -2,9 +2,7 @@
 
 import json
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from threading import Thread
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -27,25 +25,25 @@ from keeper.transactions.notes import PendingTransactions
 from keeper.transactions.session_sender import SessionSender
 from keeper.transactions.signer import sender_of
 from keeper.transactions.steps import Steps
+from tests.support.loopback_server import LoopbackServer, QuietHandler
 
 GWEI = 10**9
 SECRET = "5ecretkey"
 
 
-class Provider(ThreadingHTTPServer):
+class Provider(LoopbackServer):
     """An endpoint that answers every call alike."""
 
     def __init__(self, result: object, status: int = 200, raw: bytes = b"") -> None:
-        super().__init__(("127.0.0.1", 0), _Answer)
+        super().__init__(_Answer)
         self.result, self.status, self.raw = result, status, raw
-        Thread(target=self.serve_forever, daemon=True).start()
 
     @property
     def url(self) -> str:
         return f"http://me:{SECRET}@127.0.0.1:{self.server_port}/v2/{SECRET}?key={SECRET}"
 
 
-class _Answer(BaseHTTPRequestHandler):
+class _Answer(QuietHandler):
     server: Provider
 
     def do_POST(self) -> None:
@@ -63,9 +61,6 @@ class _Answer(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(raw)
 
-    def log_message(self, *_: object) -> None:
-        pass
-
 
 @pytest.fixture
 def providers() -> Iterator[list[Provider]]:
@@ -73,8 +68,7 @@ def providers() -> Iterator[list[Provider]]:
     started: list[Provider] = []
     yield started
     for provider in started:
-        provider.shutdown()
-        provider.server_close()
+        provider.close()
 
 
 @pytest.mark.parametrize(

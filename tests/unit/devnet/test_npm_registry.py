@@ -1,14 +1,13 @@
 """Archives come over HTTP from the registry in npm's settings, on a machine without npm."""
 
 import os
-import threading
-from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
 from keeper.common.errors import UnreachableError
 from keeper.devnet import npm_registry
 from keeper.devnet.npm_registry import fetch_archive
+from tests.support.loopback_server import LoopbackServer, QuietHandler
 
 ARCHIVE = "/@tools/anvil/-/anvil-1.7.1.tgz"
 
@@ -17,7 +16,7 @@ ARCHIVE = "/@tools/anvil/-/anvil-1.7.1.tgz"
 def registry(tmp_path, monkeypatch):
     """A registry that answers with each of `statuses`, and then with the path that it was asked."""
 
-    class Handler(BaseHTTPRequestHandler):
+    class Handler(QuietHandler):
         def do_GET(self):
             self.send_response(server.statuses.pop(0) if server.statuses else 200)
             self.end_headers()
@@ -28,15 +27,13 @@ def registry(tmp_path, monkeypatch):
     for name in list(os.environ):
         if name.lower().startswith("npm_config_") or name.lower().endswith("_proxy"):
             monkeypatch.delenv(name)
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+    with LoopbackServer(Handler) as server:
         server.statuses, server.url = [], f"http://127.0.0.1:{server.server_port}"
         monkeypatch.setattr(npm_registry, "DEFAULT_REGISTRY", f"{server.url}/default")
         monkeypatch.setenv("PATH", str(tmp_path))
         monkeypatch.setenv("HOME", str(tmp_path))
         monkeypatch.setenv("NPM_CONFIG_GLOBALCONFIG", str(tmp_path / "global"))
-        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         yield server
-        server.shutdown()
 
 
 def fetched(folder):

@@ -1,5 +1,7 @@
 """Signing through Web3Signer: the signatures, and the errors when the service does not sign."""
 
+import socket
+import threading
 from collections.abc import Iterator
 
 import pytest
@@ -83,6 +85,19 @@ async def test_every_refusal_names_a_remedy(
     service.slow_s = 1.0
     late = await refused(RemoteSigner(service.url, ME))
     assert late.detail.endswith(("no answer in 0.2 s", "no connection in 0.16 s"))
+
+
+def test_no_thread_of_the_stand_in_outlives_it(capfd) -> None:
+    before = set(threading.enumerate())
+    with Web3Signer(SECRET) as service:
+        service.slow_s = 0.3
+        with socket.create_connection(("127.0.0.1", service.server_port)) as impatient:
+            impatient.sendall(b"POST / HTTP/1.1\r\ncontent-length: 0\r\n\r\n")
+        with socket.create_connection(("127.0.0.1", service.server_port)) as later:
+            later.sendall(b"GET / HTTP/1.1\r\n\r\n")
+            assert later.recv(1), "both connections were accepted"
+    assert set(threading.enumerate()) <= before
+    assert not capfd.readouterr().err
 
 
 async def test_an_unreachable_service_is_reported_until_it_returns(service: Web3Signer) -> None:

@@ -1,0 +1,44 @@
+"""The base of the HTTP servers that tests run in threads."""
+
+import sys
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer  # noqa: TID251
+from threading import Thread
+
+
+class LoopbackServer(ThreadingHTTPServer):
+    """Serves on a free port until it is closed. None of its threads runs after that.
+
+    A thread that outlives its test can fail a later one: a traceback parses source code, and
+    Python before 3.11.5 cannot do that in two threads at once.
+    """
+
+    daemon_threads = False
+
+    def __init__(self, handler: type[BaseHTTPRequestHandler]) -> None:
+        super().__init__(("127.0.0.1", 0), handler)
+        self._thread = Thread(target=self.serve_forever, args=(0.02,), daemon=True)
+        self._thread.start()
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Stop listening, and wait for the requests that are being answered."""
+        self.shutdown()
+        self._thread.join()
+        self.server_close()
+
+    def handle_error(self, request, client_address) -> None:
+        """Print a handler's error, unless its client has stopped waiting."""
+        if not isinstance(sys.exception(), ConnectionError):
+            super().handle_error(request, client_address)
+
+
+class QuietHandler(BaseHTTPRequestHandler):
+    """Answers one request, and logs nothing."""
+
+    timeout = 30
+    """`close` waits this long for a client that has connected and sends nothing."""
+
+    def log_message(self, *_: object) -> None:
+        pass
