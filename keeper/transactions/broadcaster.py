@@ -89,6 +89,8 @@ class TaskBroadcaster:
             if not task.open:
                 self.hints.pop(task.outcome.key, None)
                 self.progress.closed(task.outcome)
+            elif task.state is TaskState.MINED and task.outcome.reason is not Reason.PAST_DEADLINE:
+                self.progress.mined()
 
     async def sign(
         self,

@@ -1,5 +1,6 @@
 """Record why a sender's tasks make no progress, for the status, the log and the metrics."""
 
+import math
 import re
 from collections.abc import Mapping
 
@@ -22,6 +23,8 @@ log = structlog.get_logger(__name__)
 ROUND_BACKOFF = Backoff(0, 10, share=1)
 """A failed round, a lost transaction, or a signed task that is too expensive is tried again at
 doubling intervals."""
+_SUCCESSOR_S = 2 * STALL_S
+"""A task that gets stuck this soon after a stuck one has expired continues that one's time."""
 
 
 class SenderMetrics:
@@ -61,6 +64,8 @@ class SenderProgress:
         self._obstacles: dict[bytes, Obstacle] = {}
         self._stuck: dict[bytes, tuple[float, str]] = {}
         """Task → since when it has been overdue or has had an obstacle, and the newest cause."""
+        self._expired_at, self._expired_stuck_s = -math.inf, 0.0
+        """When a stuck task last expired, and for how long it was stuck."""
 
     @property
     def obstacles(self) -> dict[bytes, Obstacle]:
@@ -100,13 +105,24 @@ class SenderProgress:
     def _update_stuck(self) -> None:
         """Record the tasks that make no progress. Waiting for a fee below the cap is intended."""
         now, obstacles, stuck = trio.current_time(), self.obstacles, {}
+        earlier_s = self._expired_stuck_s if now - self._expired_at <= _SUCCESSOR_S else 0.0
         for key in obstacles.keys() | (self.overdue & self.states.keys()):
             obstacle = obstacles.get(key)
             if obstacle is None or obstacle.reason is not Reason.OVER_CAP:
                 cause = obstacle and obstacle.detail
-                since = self._stuck[key][0] if key in self._stuck else now
+                since = self._stuck[key][0] if key in self._stuck else now - earlier_s
                 stuck[key] = since, cause or "a transaction was accepted, but no block includes it"
         self._stuck = stuck
+
+    def expired(self, key: bytes) -> None:
+        """Record that a task has missed its deadline, which may be shorter than `STALL_S`."""
+        if key in self._stuck:
+            self._expired_at = trio.current_time()
+            self._expired_stuck_s = self._expired_at - self._stuck[key][0]
+
+    def mined(self) -> None:
+        """Record that a task's own transaction is mined, so that expired tasks no longer count."""
+        self._expired_stuck_s = 0.0
 
     def fault(self, fault: RemoteFault) -> None:
         """Count every fault, and log it unless it repeats the previous one."""
@@ -123,6 +139,8 @@ class SenderProgress:
             self.rounds.failure = str(fault)
         self.refusal = cause
         self.fault(fault)
+        if not self._stuck:  # the round may wait for more unanswered broadcasts before it ends
+            self._update_stuck()
 
     def obstruct(self, task: LedgerTask, reason: Reason | None, detail: str = "") -> None:
         """Set or clear a task's obstacle."""
@@ -141,6 +159,8 @@ class SenderProgress:
 
     def closed(self, outcome: TaskOutcome) -> None:
         """Count and log the outcome of a task."""
+        if outcome.reason is Reason.PAST_DEADLINE:
+            self.expired(outcome.key)
         self.metrics.closed.labels(self._role.value, outcome.status.value).inc()
         log.info(
             "task_closed",

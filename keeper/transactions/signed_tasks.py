@@ -73,6 +73,8 @@ class SignedTasks:
         is_down = False
         for task, observed, action in actions:
             is_waiting = task.attempts[-1].hash in pending and not task.released
+            if is_waiting and deadline_passed(task.request.deadline, observed.head, observed.time):
+                self._progress.expired(task.request.key)
             schedule = self._broadcaster.hints_of(task).schedule
             reason = lifecycle.fee_obstacle(task, observed, schedule) if is_waiting else None
             if reason is None and (last_fault := self._undelivered(action)):

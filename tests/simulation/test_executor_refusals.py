@@ -327,6 +327,39 @@ async def test_a_sender_is_stalled_from_15_seconds_without_progress_until_its_ta
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize("between", ["nothing", "a mined task", "a quiet minute"])
+async def test_the_stuck_time_of_an_expired_task_counts_for_the_next(mock_clock, between):
+    async with rig(limit_s=100) as at, trio.open_nursery() as nursery:
+        submit = at.chain.submit
+
+        async def refuse(raw):
+            raise RemoteFault("node", Reason.TX_REFUSED, "txpool is full")
+
+        async def stuck_for_10_s(request):
+            at.chain.submit = refuse
+            nursery.start_soon(at.executor.submit, request)
+            await obstructed(at, request)
+            await at.settle()
+            mock_clock.jump(10)
+
+        first = make_request(1, deadline=(await at.chain.head()).ref.number + 1)
+        await stuck_for_10_s(first)
+        assert at.executor.stalls() == {}
+        await at.block()
+        at.chain.submit = submit
+        while at.ledger.task(first.key).open:
+            await at.block()
+        assert at.ledger.task(first.key).outcome.reason is Reason.PAST_DEADLINE
+        if between == "a mined task":
+            nursery.start_soon(at.executor.submit, make_request(2))
+            await sent(at, make_request(2))
+            await at.block(3)
+        mock_clock.jump(60 if between == "a quiet minute" else 0)
+        await stuck_for_10_s(make_request(3))
+        assert list(at.executor.stalls()) == ([CHAIN] if between == "nothing" else [])
+        nursery.cancel_scope.cancel()
+
+
 async def test_missing_receipts_alone_do_not_close_a_mined_task():
     async with rig() as at, trio.open_nursery() as nursery:
         nursery.start_soon(at.executor.submit, make_request(1))

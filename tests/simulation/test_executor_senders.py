@@ -76,7 +76,7 @@ class Rig:
 
 @asynccontextmanager
 async def rig(
-    mode: Mode = Mode.LIVE, store: Store | None = None, **options: Any
+    mode: Mode = Mode.LIVE, store: Store | None = None, *, limit_s: float = 20, **options: Any
 ) -> AsyncIterator[Rig]:
     """Run an executor, which takes the `options`."""
     own = store or Store(":memory:")
@@ -91,7 +91,7 @@ async def rig(
     executor = Executor(TransactionLedger(own), {CHAIN: chain}, mode, keys, poll_s=60, **options)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(executor.run)
-        with trio.fail_after(20):
+        with trio.fail_after(limit_s):
             yield Rig(own, chain, executor)
         nursery.cancel_scope.cancel()
     if store is None:
