@@ -11,6 +11,7 @@ import itertools
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any
 
 import h11
@@ -28,6 +29,8 @@ _MAX_CONNECTIONS = 64
 _SILENT_S = 1.5
 """If a kept connection is given up after this long, the idle ones are closed too. A NAT may have
 dropped them all, and each would cost a timeout."""
+
+_END = h11.EndOfMessage()
 
 _Connection = tuple[trio.abc.Stream, h11.Connection]
 RequestSigner = Callable[[bytes], tuple[str, str]]
@@ -73,7 +76,7 @@ class HttpRpc:
         self.pause = Pause(self._url, rpc.LONGEST_PAUSE_S)
         given = {name.title() for name, _ in self._url.headers}
         defaults = ("Host", self._url.netloc), ("Content-Type", _JSON)
-        self._headers = [*(row for row in defaults if row[0] not in given), *self._url.headers]
+        self._headers = (*(row for row in defaults if row[0] not in given), *self._url.headers)
         self._idle: list[_Connection] = []
         self._limit = trio.CapacityLimiter(connections)
         self._ids = itertools.count(1)
@@ -178,11 +181,11 @@ class HttpRpc:
     async def _round_trip(
         self, stream: trio.abc.Stream, http: h11.Connection, body: bytes
     ) -> _HttpResponse:
-        headers = [*self._headers, ("Content-Length", str(len(body)))]
+        headers = self._headers
         if self.sign_request is not None:
-            headers.append(self.sign_request(body))
-        request = h11.Request(method="POST", target=self._url.target, headers=headers)
-        out = [http.send(request), http.send(h11.Data(data=body)), http.send(h11.EndOfMessage())]
+            headers = (*headers, self.sign_request(body))
+        request = _post(self._url.target, headers, len(body))
+        out = [http.send(request), http.send(h11.Data(data=body)), http.send(_END)]
         try:
             await stream.send_all(b"".join([piece for piece in out if piece]))
             received = await stream.receive_some(65536)
@@ -208,6 +211,14 @@ class HttpRpc:
                 return _HttpResponse(status, b"".join(pieces), retry_after)
             elif isinstance(event, h11.ConnectionClosed):
                 raise trio.BrokenResourceError("connection closed")
+
+
+@lru_cache(maxsize=256)  # a node's polls have a few dozen lengths for each endpoint
+def _post(target: str, headers: tuple[tuple[str, str], ...], length: int) -> h11.Request:
+    """Return the head of a request, which h11 is slow to validate."""
+    return h11.Request(
+        method="POST", target=target, headers=[*headers, ("Content-Length", str(length))]
+    )
 
 
 async def dial(url: endpoint_url.EndpointUrl, tls: ssl.SSLContext | None) -> trio.abc.Stream:
