@@ -43,7 +43,7 @@ STORMS = 1_000
 GATE_STORMS = 2
 """The storms of each story in the gate."""
 BATCH = 100
-"""So many cases share one run without faults."""
+"""With `--only` or `--minutes`, so many cases share a run without faults; otherwise all do."""
 SHARED_DATA = Path(__file__).resolve().parents[3] / "shared" / "data"
 
 
@@ -86,8 +86,9 @@ class Session:
         known, retry = self.known, self.options.retry
         failed = [key for key in selected if key in known and known[key].violations]
         left = failed if retry else [key for key in selected if key not in known]
+        size = BATCH if self.options.only or self._stop_at < math.inf else len(left)
         while left and time.monotonic() < self._stop_at:
-            batch, left = left[:BATCH], left[BATCH:]
+            batch, left = left[:size], left[size:]
             for at, outcome in runner.run_all([selected[key] for key in batch]):
                 known[batch[at]] = outcome
                 if outcome.violations:

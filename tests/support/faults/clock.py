@@ -4,9 +4,11 @@ Some classes bind `time.time` or `time.monotonic` as a default argument, so the 
 replaced once, and later only change what they return. Until `go_virtual`, time is real.
 """
 
+import heapq
+import itertools
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -20,6 +22,9 @@ class VirtualClock(trio.abc.Clock):
 
     def __init__(self) -> None:
         self.time = 0.0
+        self._sleepers: list[tuple[float, int, list[trio.lowlevel.Task]]] = []
+        """A heap by deadline. The list is empty if its task was cancelled."""
+        self._order = itertools.count()
 
     def start_clock(self) -> None:
         """Do nothing."""
@@ -29,11 +34,29 @@ class VirtualClock(trio.abc.Clock):
         return self.time
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
-        """Jump instead of sleeping."""
+        """Jump instead of sleeping, and wake the tasks that are then due."""
+        sleepers = self._sleepers
+        if sleepers:
+            deadline = min(deadline, sleepers[0][0])
         if deadline == math.inf:
             return deadline
         self.time = max(self.time, deadline)
+        while sleepers and sleepers[0][0] <= self.time:
+            for task in heapq.heappop(sleepers)[2]:
+                trio.lowlevel.reschedule(task)
         return 0
+
+    async def sleep_until(self, deadline: float) -> None:
+        """Sleep without the cancel scope and the exception that trio's own function costs."""
+        waiting = [trio.lowlevel.current_task()]
+
+        def abort(_: object) -> trio.lowlevel.Abort:
+            waiting.clear()
+            return trio.lowlevel.Abort.SUCCEEDED
+
+        heapq.heappush(self._sleepers, (deadline, next(self._order), waiting))
+        await trio.lowlevel.wait_task_rescheduled(abort)
+        await trio.lowlevel.checkpoint_if_cancelled()  # a timeout at the same moment comes first
 
 
 @dataclass
@@ -85,11 +108,17 @@ async def _in_thread(work: Callable[..., Any], *arguments: Any, **options: Any) 
             await trio.sleep(CLOCKS.blocked_s)
 
 
-_real_in_thread = trio.to_thread.run_sync
+def _sleep_until(deadline: float) -> Awaitable[None]:
+    if (virtual := CLOCKS.virtual) and virtual.time < deadline:
+        return virtual.sleep_until(deadline)
+    return _trio_sleep_until(deadline)
+
+
+_real_in_thread, _trio_sleep_until = trio.to_thread.run_sync, trio.sleep_until
 
 
 def install() -> None:
-    """Replace the system clocks and trio's threads for the rest of the process."""
+    """Replace the system clocks, and trio's threads and sleeps, for the rest of the process."""
     replaced: dict[str, Any] = {
         "time": lambda: now() + CLOCKS.error_s,
         "time_ns": lambda: int((now() + CLOCKS.error_s) * 1e9),
@@ -99,6 +128,7 @@ def install() -> None:
     }
     vars(time).update(replaced)
     vars(trio.to_thread)["run_sync"] = _in_thread
+    vars(trio)["sleep_until"] = trio.sleep.__globals__["sleep_until"] = _sleep_until
 
 
 def go_virtual(start: float) -> VirtualClock:

@@ -10,6 +10,7 @@ and the home are put back after it, so it cannot affect the next one.
 import gc
 import json
 import math
+import os
 import random
 import signal
 import sys
@@ -25,6 +26,7 @@ from importlib import import_module
 from itertools import accumulate
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
+from unittest.mock import patch
 
 import structlog
 import trio
@@ -358,6 +360,9 @@ def new_world(stack: AsyncExitStack) -> World:
     world = World(Path(stack.enter_context(tempfile.TemporaryDirectory(dir=_MEMORY))))
     stack.enter_context(instant_policies())
     stack.enter_context(unpruned_anvils())
+    for hook in ("add_instrument", "remove_instrument"):  # a task's step takes no virtual time
+        stack.enter_context(patch.object(trio.lowlevel, hook, lambda _: None))
+    os.environ["TOKIO_WORKER_THREADS"] = "1"  # anvil gets one request at a time
     world.network.install()
     stack.callback(world.network.uninstall)
     return world
