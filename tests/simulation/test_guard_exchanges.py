@@ -14,6 +14,7 @@ from msgspec import structs
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.store import Store
 from keeper.devnet.exchanges.ledger import CoinListing
 from keeper.devnet.exchanges.okx import StandInOkx
 from keeper.devnet.hyperliquid import ledger
@@ -22,6 +23,8 @@ from keeper.guard.formatting import USD
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.guard.port import Phase
 from keeper.guard.rescue import Rescue, RescueMethod
+from keeper.node.dashboard.event_log import EventLog
+from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.dashboard.guard_alerts import AccountConditions, remedy_of
 from keeper.node.dashboard.portfolio import carry_conditions, portfolio_section
 from keeper.node.monitoring.alerts import Urgency
@@ -1394,11 +1397,21 @@ async def test_an_order_found_unfilled_after_an_outage_is_repeated_at_once(
             return 200, {}, {"status": "EXPIRED", "executedQty": "0"}
         return None
 
-    exchange.intercept = outage
-    async with env.running():
+    exchange.intercept, events = outage, EventLog(Store(":memory:"))
+    async with env.running() as guard:
+        dashboard = GuardDashboard(guard, events)
         env.exchange.deleverage(SHORT, "ETH", 10)
-        await trio.sleep(50)
+        for second in range(50):
+            await trio.sleep(1)
+            dashboard.poll(second)
     assert accepted_at
+    texts = [event["text"] for event in events.newest(9)]
+    endings = ("is not confirmed", "failed", "position closed")
+    assert [sum(text.endswith(end) for text in texts) for end in endings] == [
+        bool(failing_path),
+        1,
+        1,
+    ]
     assert exchange.size("ETH") == 40
     assert sorted(order.state.name for order in env.store.rescues()) == ["DONE", "FAILED"]
 

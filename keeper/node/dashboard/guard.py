@@ -29,6 +29,7 @@ from keeper.guard.history import phase_of
 from keeper.guard.loans.gas_reserve import GasNeed
 from keeper.guard.loans.repay_helper import NOT_NEEDED
 from keeper.guard.margin.directory import lending_of
+from keeper.guard.margin.venue import UNREPORTED
 from keeper.guard.planner import PlannedAccount
 from keeper.guard.port import Phase, Reserve
 from keeper.guard.position import Position
@@ -128,6 +129,8 @@ class GuardDashboard:
         phases = {}
         for rescue in guard.journal.rescues.values():
             phase = phases[rescue.id] = phase_of(rescue, guard.progress)
+            if self._result(rescue) == UNREPORTED:  # its outcome is logged once it is known
+                phase = phases[rescue.id] = Phase.IN_TRANSIT
             current = (rescue.ended_s or rescue.began_s) * 1000 >= self._since_ms
             if phase is not self._phases.get(rescue.id) and current:
                 self._log_rescue(rescue, phase, owners.get(rescue.account))
@@ -145,11 +148,14 @@ class GuardDashboard:
                 self._liquidations = self._events.with_prefix(LIQUIDATION_KEY, MAX_LIQUIDATIONS)
             guard.liquidations.popleft()
 
+    def _result(self, rescue: Rescue) -> str:
+        progress = self._guard.progress.get(rescue.id)
+        return progress.detail if progress and rescue.state is RescueState.OPEN else rescue.result
+
     def _log_rescue(self, rescue: Rescue, phase: Phase, owner: bytes | None) -> None:
         name, amount = _name(owner), truncated_dollars(rescue.amount)
         transfer = rescue.method is RescueMethod.TRANSFER
-        progress = self._guard.progress.get(rescue.id)
-        result = progress.detail if progress else rescue.result
+        result = self._result(rescue)
         step, urgency, notify = "ended", Urgency.FINE, False
         # APPLIED and REVERTED are the phases DONE and FAILED before finality. `outgoing` marks a
         # withdrawal of profit, `venue` is set at exchanges, and NOT_NEEDED is a revert reason.
@@ -157,6 +163,10 @@ class GuardDashboard:
             urgency, text = Urgency.SOON, f"{name} needed {amount}; only live mode sends it"
         elif rescue.state is RescueState.SUPERSEDED:
             urgency, text = Urgency.INFO, f"A rescue of {name} with {amount} was no longer needed"
+        elif result == UNREPORTED:
+            step, urgency = "unreported", Urgency.SOON
+            text = f"{name} at {rescue.venue}: an order to close {amount} is not confirmed"
+            notify = self._clock.unix() - rescue.began_s < NOTIFY_WITHIN_S
         elif phase is Phase.FAILED and NOT_NEEDED in result:
             urgency, text = Urgency.INFO, f"A repayment of {amount} for {name} was no longer needed"
         elif phase is Phase.FAILED:
