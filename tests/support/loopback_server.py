@@ -3,6 +3,7 @@
 import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer  # noqa: TID251
 from threading import Thread
+from typing import Any
 
 
 class LoopbackServer(ThreadingHTTPServer):
@@ -28,7 +29,7 @@ class LoopbackServer(ThreadingHTTPServer):
         self._thread.join()
         self.server_close()
 
-    def handle_error(self, request, client_address) -> None:
+    def handle_error(self, request: Any, client_address: Any) -> None:
         """Print a handler's error, unless its client has stopped waiting."""
         if not isinstance(sys.exception(), ConnectionError):
             super().handle_error(request, client_address)
