@@ -15,9 +15,11 @@ NOISE = random.Random(5).randbytes(200)
 
 
 async def keep_sending(attacker: Attacker, protocol: str, junk: bytes) -> None:
+    # A muted peer's new requests are refused without being decoded, so three are opened at once.
+    at_once = 3 if protocol == StreamProtocol.PEERS else 1
     with trio.move_on_after(5):  # one attempt that gets no answer must not end the attack
-        stream = await attacker.stream(protocol)
-        await stream.write(junk)
+        for stream in [await attacker.stream(protocol) for _ in range(at_once)]:
+            await stream.write(junk)
     await trio.sleep(0.05)
 
 
