@@ -1,5 +1,6 @@
 """Races against other liquidators: through a private relay, and on the scoreboard."""
 
+from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
 
@@ -8,6 +9,7 @@ from trio.lowlevel import checkpoint
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
+from keeper.chain.http import HttpRpc
 from keeper.common.store import Store
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.devnet.flaky_rpc.provider import serve
@@ -70,7 +72,10 @@ async def test_the_scoreboard_compares_real_liquidations_with_decisions(anvil_bi
         market, anvil, store = keeper.made, keeper.made.harness.anvil, Store(":memory:")
         slow, guarded, sniped = await borrowers(keeper, 15_900, 15_900, 15_000)
         keeper.guarded = {bytes.fromhex(guarded[2:])}
-        async with keeper.runner(keeper.section(), Mode.SHADOW, store) as runner:
+        # While anvil mines, a read can get the new state with the old block's number.
+        in_turn = HttpRpc(anvil.url, connections=1)
+        keeper.chain = EvmChain(CHAIN, [in_turn], DepthFinality(1), attempt_s=20)
+        async with aclosing(in_turn), keeper.runner(keeper.section(), Mode.SHADOW, store) as runner:
             await keeper.mine_until(lambda: runner.status()["with_debt"] == 3)
             await market.fall(1_890)
             await keeper.mine_until(lambda: bool(runner.ended))
@@ -91,6 +96,7 @@ async def test_the_scoreboard_compares_real_liquidations_with_decisions(anvil_bi
                     "gas": hex(10**6),
                 }
                 await anvil.rpc.call("eth_sendTransaction", [sent])
+            await in_turn.call("anvil_mine", ["0x1"])
             await keeper.mine_until(lambda: len(ScoreboardStore(store, "one").scores()) == 3)
             summary = runner.status()["scoreboard"]
             assert runner.ended["recorded"] == 1, "the guarded account is never a task"
