@@ -14,6 +14,7 @@ from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.devnet.uniswap import Uniswap, deploy_uniswap
 from tests.support.anvil import CACHE as DEVNET_CACHE
 from tests.support.anvil import chain_of
+from tests.support.saved_chains import deployed_chain
 
 CACHE = DEVNET_CACHE / "npm"
 USD, ETHER, E8 = 10**6, 10**18, 10**8
@@ -54,25 +55,32 @@ async def lending(
 
     `at` is the section of a known deployment: its contracts then stand where it says.
     """
-    async with chain_of(binary, chain, **changes) as anvil:
-        harness = ContractHarness(anvil)
-        with fetched():
-            aave = await deploy_aave(harness, CACHE, at)
-        weth, usdc = await harness.token("WETH", 18), await harness.token("USDC", 6)
-        if at is not None:
-            weth = await harness.copy_to(weth, at["tokens"]["WETH"])
-        feed = await harness.feed(PRICE * E8)
-        await aave.list_reserve(weth, feed, (8000, 8300, 10500))
-        await aave.list_reserve(usdc, await harness.feed(E8), (7500, 7800, 10450))
-        await aave.lend(usdc, 50_000_000 * USD)
-        await aave.lend(weth, 20_000 * ETHER)
-        with fetched():
-            dex = await deploy_uniswap(harness, weth.address, CACHE)
-        if at is not None:
-            dex.router02 = await harness.copy_to(dex.router02, at["router"])
-            dex.quoter = await harness.copy_to(dex.quoter, at["quoter"])
-        await dex.add_pool((usdc, weth), (20_000_000 * USD, 20_000_000 * ETHER // PRICE))
-        yield Lending(harness, aave, dex, weth, usdc, feed)
+    if at is None and not changes:
+        async with deployed_chain(binary, chain, _deploy) as market:
+            yield market
+    else:
+        async with chain_of(binary, chain, **changes) as anvil:
+            yield await _deploy(ContractHarness(anvil), at)
+
+
+async def _deploy(harness: ContractHarness, at: Mapping[str, Any] | None = None) -> Lending:
+    with fetched():
+        aave = await deploy_aave(harness, CACHE, at)
+    weth, usdc = await harness.token("WETH", 18), await harness.token("USDC", 6)
+    if at is not None:
+        weth = await harness.copy_to(weth, at["tokens"]["WETH"])
+    feed = await harness.feed(PRICE * E8)
+    await aave.list_reserve(weth, feed, (8000, 8300, 10500))
+    await aave.list_reserve(usdc, await harness.feed(E8), (7500, 7800, 10450))
+    await aave.lend(usdc, 50_000_000 * USD)
+    await aave.lend(weth, 20_000 * ETHER)
+    with fetched():
+        dex = await deploy_uniswap(harness, weth.address, CACHE)
+    if at is not None:
+        dex.router02 = await harness.copy_to(dex.router02, at["router"])
+        dex.quoter = await harness.copy_to(dex.quoter, at["quoter"])
+    await dex.add_pool((usdc, weth), (20_000_000 * USD, 20_000_000 * ETHER // PRICE))
+    return Lending(harness, aave, dex, weth, usdc, feed)
 
 
 async def open_emode(
