@@ -36,9 +36,9 @@ from keeper.settings.network import GENERATION_2, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
 from keeper.transactions.ledger import TransactionLedger
+from tests.support.anvil import pinned_anvil
 from tests.support.faults.runner import new_world, warm_up
 from tests.support.faults.stories.member import RULES, join, register_committee
-from tests.support.faults.story import anvil_binary
 from tests.support.faults.world import World
 
 HUB, VENUE = ChainId(31501), ChainId(31502)
@@ -124,7 +124,7 @@ async def main() -> None:
         world, anvils, rules = new_world(stack), {}, {}
         for chain, (name, block_s, final_s, step) in CHAINS.items():
             spec = AnvilSpec(chain, block_time_s=None, accounts=20)
-            anvils[chain] = await stack.enter_async_context(run_anvil(anvil_binary(), spec))
+            anvils[chain] = await stack.enter_async_context(run_anvil(pinned_anvil(), spec))
             block_ms = round(1000 * block_s)
             rules[name] = replace(RULES, block_ms=block_ms, final_s=final_s, final_step=step)
         cluster = await _deploy(world.machine.home.parent, anvils)

@@ -31,6 +31,7 @@ import trio
 
 from scripts.benches._fault_gate import Claim, run_gate, run_jobs
 from scripts.benches._figure import at_most, figure
+from tests.support.anvil import pinned_anvil
 from tests.support.faults import cases, gate
 from tests.support.faults.catalog import Fault
 from tests.support.faults.checker import FALSE_GREEN_S, RECOVERY_S, Outcome
@@ -238,6 +239,7 @@ def main() -> bool:
         return trio.run(session.replay, names[0])
     jobs = {name: partial(trio.run, session.measure, name, story_of(name)) for name in names}
     import_shared_modules()
+    pinned_anvil()
     if options.only:
         return not run_jobs(jobs)[0]
     return run_gate(options.seed, jobs, with_lives=not options.story)

@@ -1,4 +1,8 @@
-"""The devnet scenarios end to end, with real chains, real processes and public commands."""
+"""The devnet scenarios end to end, with real chains and public commands.
+
+The main job has real processes and real time. The others have them in their `long` variant, and
+otherwise run in one process on virtual time.
+"""
 
 import json
 import os
@@ -20,6 +24,11 @@ from tests.support.shell import Shell
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 LIMIT_S = 600
+REAL, VIRTUAL = "keeper", "tests.support.virtual_devnet"
+on_both_clocks = pytest.mark.parametrize(
+    "program",
+    [pytest.param(VIRTUAL, id="virtual"), pytest.param(REAL, id="real", marks=pytest.mark.long)],
+)
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -30,20 +39,10 @@ def _anvil() -> None:
         pytest.skip(f"no anvil: {error}")
 
 
-def up(folder: Path, *arguments: str) -> tuple[int, dict[str, Any]]:
+def up(folder: Path, *arguments: str, program: str = REAL) -> tuple[int, dict[str, Any]]:
     """Run one devnet; return its exit status and report."""
     done = subprocess.run(
-        [
-            sys.executable,
-            "-m",
-            "keeper",
-            "devnet",
-            "up",
-            "--json",
-            "--dir",
-            str(folder),
-            *arguments,
-        ],
+        [sys.executable, "-m", program, "devnet", "up", "--json", "--dir", str(folder), *arguments],
         cwd=ROOT,
         capture_output=True,
         text=True,
@@ -155,8 +154,9 @@ def test_seven_keepers_under_a_third_seed(tmp_path: Path) -> None:
     assert report["liquidated"] == report["liquidatable"] > 0
 
 
-def test_collateral_moves_by_flows_over_three_chains(tmp_path: Path) -> None:
-    status, report = up(tmp_path / "net", "--scenario", "flows", "--tick", "1s")
+@on_both_clocks
+def test_collateral_moves_by_flows_over_three_chains(tmp_path: Path, program: str) -> None:
+    status, report = up(tmp_path / "net", "--scenario", "flows", "--tick", "1s", program=program)
     assert (status, report["failed"]) == (0, [])
     assert [route["makers"] for route in report["routes"]] == [["near"], ["over", "on"], ["far"]]
     assert report["liquidated"] == ["twin"]
@@ -164,18 +164,27 @@ def test_collateral_moves_by_flows_over_three_chains(tmp_path: Path) -> None:
     assert left_behind(tmp_path / "net") == []
 
 
-def test_a_standalone_keeper_saves_an_account_and_earns_behind_providers(tmp_path: Path) -> None:
-    status, report = up(tmp_path / "net", "--scenario", "guard", "--weather", "mainnet")
+@on_both_clocks
+def test_a_standalone_keeper_saves_an_account_and_earns_behind_providers(
+    tmp_path: Path, program: str
+) -> None:
+    status, report = up(
+        tmp_path / "net", "--scenario", "guard", "--weather", "mainnet", program=program
+    )
     assert (status, report["failed"]) == (0, [])
     assert (report["guarded_saved"], report["guarded_liquidated"]) == (1, 0)
     assert report["unguarded_liquidated"] > 0
     assert report["profit_realised"] > 0
 
 
-@pytest.mark.long
-def test_a_guarded_loan_survives_a_crash_night_and_its_twin_does_not(tmp_path: Path) -> None:
+@on_both_clocks
+def test_a_guarded_loan_survives_a_crash_night_and_its_twin_does_not(
+    tmp_path: Path, program: str
+) -> None:
     prices = shared_path("data/coinbase_ETH_USD_2024-08-05.jsonl.xz")
-    status, report = up(tmp_path / "net", "--scenario", "crash-night", "--prices", str(prices))
+    status, report = up(
+        tmp_path / "net", "--scenario", "crash-night", "--prices", str(prices), program=program
+    )
     assert (status, report["failed"]) == (0, [])
     assert (report["guarded_liquidated"], report["unguarded_liquidated"]) == (0, 1)
     assert 0 < report["false_green_s"] <= 30
@@ -183,9 +192,11 @@ def test_a_guarded_loan_survives_a_crash_night_and_its_twin_does_not(tmp_path: P
     assert left_behind(tmp_path / "net") == []
 
 
-@pytest.mark.long
-def test_a_standby_keeper_saves_a_loan_without_holding_its_owners_funds(tmp_path: Path) -> None:
-    status, report = up(tmp_path / "net", "--scenario", "protect")
+@on_both_clocks
+def test_a_standby_keeper_saves_a_loan_without_holding_its_owners_funds(
+    tmp_path: Path, program: str
+) -> None:
+    status, report = up(tmp_path / "net", "--scenario", "protect", program=program)
     assert (status, report["failed"]) == (0, [])
     assert (report["guarded_liquidated"], report["unguarded_liquidated"]) == (0, 1)
     assert (report["keeper_custody_usd"], report["repaid_twice"]) == (0, 0)

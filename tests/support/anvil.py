@@ -12,6 +12,7 @@ import signal
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -25,11 +26,17 @@ CACHE = Path.home() / ".cache" / "flowkeeper"
 """The cache of `keeper devnet`, so that nothing is fetched or compiled twice."""
 
 
+@cache
+def pinned_anvil() -> Path:
+    """Return the pinned binary. Its digest takes longer to check than a chain takes to start."""
+    return ensure_anvil(CACHE)
+
+
 @pytest.fixture(scope="session")
 def anvil_binary() -> Path:
     """Return the pinned binary, or skip saying why there is none."""
     try:
-        return ensure_anvil(CACHE)
+        return pinned_anvil()
     except UnreachableError as error:
         pytest.skip(f"no anvil here: {error}")
 

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from tests.support.faults import clock
-from tests.support.faults.chain import NodeError, SignedTransaction
+from tests.support.faults.anvil_client import NodeError
+from tests.support.faults.chain import SignedTransaction
 from tests.support.faults.forks import PROCESS
 from tests.support.faults.machine import RESTART_S
 from tests.support.faults.services import Endpoint, Tamper

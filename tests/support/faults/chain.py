@@ -6,7 +6,6 @@ of anvil's newest block, so calls, logs, receipts and proofs are real. Requests 
 event loop, so no virtual time passes in them.
 """
 
-import socket
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
@@ -17,8 +16,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
-from msgspec import json
-
 from keeper.chain.evm import rlp
 from keeper.chain.evm.codec import header_rlp
 from keeper.common.abi import calldata
@@ -27,6 +24,7 @@ from keeper.common.hashing import keccak
 from keeper.devnet import chains
 from keeper.devnet.chains import Anvil
 from tests.support.faults import clock
+from tests.support.faults.anvil_client import AnvilClient, NodeError, encode_call, result_of
 from tests.support.faults.forks import PROCESS
 
 GWEI = 10**9
@@ -71,14 +69,6 @@ def unpruned_anvils() -> AbstractContextManager[Any]:
         return command(binary, replace(spec, history=10**9), port)
 
     return patch.object(chains, "_command", unpruned)
-
-
-class NodeError(Exception):
-    """A JSON-RPC error, as a node returns it."""
-
-    def __init__(self, message: str, code: int = -32000, data: Any = None) -> None:
-        self.error = {"code": code, "message": message} | ({"data": data} if data else {})
-        super().__init__(message)
 
 
 class Answers:
@@ -140,17 +130,6 @@ class SignedTransaction:
         return SignedTransaction(raw, *names, nonce, tip, max_fee, gas, value, fields[7], to)
 
 
-def _request(method: str, params: Sequence[Any]) -> bytes:
-    return json.encode({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
-
-
-def _result(body: bytes) -> Any:
-    answer = json.decode(body)
-    if error := answer.get("error"):
-        raise NodeError(error["message"], error["code"], error.get("data"))
-    return answer["result"]
-
-
 def _integer(number: int) -> bytes:
     return rlp.encode(rlp.integer(number))
 
@@ -166,8 +145,7 @@ class WorldChain:
         """Returns the transactions that a private relay offers for the next block, best first."""
         self.reverted: list[str] = []
         """The selectors of the story's own calls that failed."""
-        self._socket = socket.create_connection(("127.0.0.1", anvil.port))
-        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._client = AnvilClient(anvil.port)
         self._edits = ""
         """What a story has changed without a block."""
         self.anvil("evm_setIntervalMining", 0)
@@ -200,7 +178,7 @@ class WorldChain:
             self._edits = blake2b(repr((self._edits, method, params)).encode()).hexdigest()
         elif method == "evm_snapshot":
             self._shared = len(self._mined)
-        return _result(self._post(_request(method, params)))
+        return self._client.call(method, *params)
 
     def revert(self, snapshot: str) -> None:
         """Undo what a forked case did to anvil."""
@@ -209,21 +187,12 @@ class WorldChain:
 
     def _ask(self, source: int, method: str, *params: Any) -> Any:
         """Return an answer that depends only on anvil's blocks up to `source`."""
-        body = _request(method, params)
+        body = encode_call(method, params)
         state = f"{self.id} {self._mined[source]['hash']} {self._edits}".encode()
         key = blake2b(state + body, digest_size=16).digest()
         if key not in ANSWERS.known:
-            ANSWERS.known[key] = ANSWERS.new[key] = self._post(body)
-        return _result(ANSWERS.known[key])
-
-    def _post(self, body: bytes) -> bytes:
-        head = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\n"
-        self._socket.sendall(b"%sContent-Length: %d\r\n\r\n%s" % (head, len(body), body))
-        head, _, body = self._socket.recv(1 << 16).partition(b"\r\n\r\n")
-        length = int(head.partition(b"content-length: ")[2].partition(b"\r")[0])
-        while len(body) < length:
-            body += self._socket.recv(length - len(body), socket.MSG_WAITALL)
-        return body
+            ANSWERS.known[key] = ANSWERS.new[key] = self._client.post(body)
+        return result_of(ANSWERS.known[key])
 
     def _at_newest(self, method: str, *params: Any) -> Any:
         """Return an answer about the newest state, which is cached until the state changes."""

@@ -131,7 +131,7 @@ def install() -> None:
     vars(trio)["sleep_until"] = trio.sleep.__globals__["sleep_until"] = _sleep_until
 
 
-def go_virtual(start: float) -> VirtualClock:
+def go_virtual(start: float, virtual: VirtualClock | None = None) -> VirtualClock:
     """Return a clock for `trio.run` that starts at a unix time and jumps when all tasks wait."""
-    CLOCKS.virtual, CLOCKS.offset_s = VirtualClock(), start
+    CLOCKS.virtual, CLOCKS.offset_s = virtual or VirtualClock(), start
     return CLOCKS.virtual

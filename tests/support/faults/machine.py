@@ -32,6 +32,13 @@ RESTART_S = 2.0
 _WRITES = ("INSERT", "UPDATE", "DELETE", "CREATE", "REPLACE")
 
 
+def node_of(settings: config.Config, own_keys: keys.Keys) -> Node | StandaloneNode:
+    """Assemble a node as `keeper run` does."""
+    if settings.standalone:
+        return StandaloneNode(settings, own_keys)
+    return Node(settings, network.load(settings.network_file), own_keys, TEST_KDF_COST)
+
+
 class Machine:
     """One keeper. `exits` are the errors with which its node ended by itself."""
 
@@ -154,15 +161,12 @@ class Machine:
                 nursery.start_soon(self._run_node, home, own_keys)
 
     async def _run_node(self, home: Path, own_keys: keys.Keys) -> None:
-        """Assemble the node as `keeper run` does."""
         settings = config.load(home)
 
         def make() -> Node | StandaloneNode:
             PROCESS.give_up_if_branch()
             self.starts += 1
-            if settings.standalone:
-                return StandaloneNode(settings, own_keys)
-            return Node(settings, network.load(settings.network_file), own_keys, TEST_KDF_COST)
+            return node_of(settings, own_keys)
 
         await supervisor.supervise(settings, make, "Keeper")
 

@@ -13,7 +13,8 @@ from eth_account import Account
 
 from tests.support.browser_wallet import signer
 from tests.support.faults import clock
-from tests.support.faults.chain import GWEI, NodeError, SignedTransaction, WorldChain
+from tests.support.faults.anvil_client import NodeError
+from tests.support.faults.chain import GWEI, SignedTransaction, WorldChain
 from tests.support.faults.transport import Network
 
 CONFIRM_S = 8.0

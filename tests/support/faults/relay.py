@@ -9,7 +9,8 @@ from typing import Any
 
 from msgspec import json
 
-from tests.support.faults.chain import NodeError, SignedTransaction, WorldChain
+from tests.support.faults.anvil_client import NodeError
+from tests.support.faults.chain import SignedTransaction, WorldChain
 from tests.support.faults.services import Endpoint, Tamper
 from tests.support.faults.transport import HttpReply, HttpRequest
 

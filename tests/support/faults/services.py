@@ -15,7 +15,8 @@ from msgspec import json
 
 from keeper.chain.evm import aggregator
 from tests.support.faults import clock
-from tests.support.faults.chain import NodeError, SignedTransaction, WorldChain
+from tests.support.faults.anvil_client import NodeError
+from tests.support.faults.chain import SignedTransaction, WorldChain
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 
 Handler = Callable[[HttpRequest], HttpReply]

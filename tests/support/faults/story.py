@@ -4,13 +4,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import trio
 
-from keeper.devnet.chains import ensure_anvil
-from tests.support.anvil import CACHE
 from tests.support.faults.catalog import Event
 from tests.support.faults.lasting import LastingFault
 from tests.support.faults.world import World
@@ -91,8 +88,3 @@ class Story(ABC):
     def is_green(self, status: Mapping[str, Any]) -> bool:
         """Return whether /status says that all is well."""
         return all(row["protection"] == "protected" for row in status["guards"])
-
-
-def anvil_binary() -> Path:
-    """Return the pinned anvil."""
-    return ensure_anvil(CACHE)

@@ -103,11 +103,12 @@ async def _copy(source: trio.abc.Stream, sink: trio.abc.Stream, both: trio.Cance
     both.cancel()
 
 
-class _Connection(trio.abc.Stream):
+class Connection(trio.abc.Stream):
     """A client's connection. The service answers inside the client's `receive_some`."""
 
-    def __init__(self, exchange: Exchange) -> None:
-        self._exchange, self._sent, self._unread = exchange, bytearray(), b""
+    def __init__(self, exchange: Exchange, latency_s: float = LATENCY_S) -> None:
+        self._exchange, self._latency_s = exchange, latency_s
+        self._sent, self._unread = bytearray(), b""
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -118,7 +119,7 @@ class _Connection(trio.abc.Stream):
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         if not self._unread and (request := _take_request(self._sent)):
-            latency_s = LATENCY_S if clock.CLOCKS.virtual else 0  # a story's set-up need not wait
+            latency_s = self._latency_s if clock.CLOCKS.virtual else 0  # a set-up need not wait
             self._unread = await _respond(self._exchange(request), latency_s)
         size = max_bytes or len(self._unread)
         data, self._unread = self._unread[:size], self._unread[size:]
@@ -174,7 +175,7 @@ class Network:
             await trio.lowlevel.checkpoint()
             if port in self.websockets:
                 return self.websockets[port]()
-            return _Connection(self.services[port])
+            return Connection(self.services[port])
         if host == "127.0.0.1" and not clock.CLOCKS.virtual:  # a story's set-up uses anvil
             return await self._open_stream(host, port, **options)
         raise ConnectionRefusedError(f"the world has no service at {host}:{port}")

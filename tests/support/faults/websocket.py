@@ -23,7 +23,8 @@ from msgspec import json
 from wsproto import ConnectionType, WSConnection, events
 
 from tests.support.faults import clock
-from tests.support.faults.chain import NodeError, WorldChain
+from tests.support.faults.anvil_client import NodeError
+from tests.support.faults.chain import WorldChain
 from tests.support.faults.services import Endpoint, Service, Tamper
 from tests.support.faults.transport import HANG_S, LATENCY_S, Exchange, HttpReply, HttpRequest
 

@@ -15,11 +15,12 @@ from keeper.devnet.contract_harness import MAX_UINT
 from keeper.devnet.uniswap import NO_DEADLINE, deploy_uniswap
 from keeper.venues import morpho_api
 from keeper.venues.deployments import section_of
+from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES
 from tests.support.faults.services import Service
 from tests.support.faults.stories.loans import CALM_PRICE, OWNER, Circle, raw
-from tests.support.faults.story import Story, Truth, anvil_binary
+from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
 from tests.support.lending import CACHE, E8, ETHER, USD
@@ -55,7 +56,7 @@ class BorrowersMarket(Story):
 
     async def build(self, world: World, stack: AsyncExitStack) -> None:
         """Deploy all contracts at their public addresses, and create the home."""
-        stage = self._stage = await stack.enter_async_context(staged(anvil_binary(), mined=False))
+        stage = self._stage = await stack.enter_async_context(staged(pinned_anvil(), mined=False))
         harness, tokens = stage.harnesses[BASE], (stage.weth, stage.usdc[BASE])
         self.owner, self.key = harness.accounts[OWNER], harness.anvil.key(OWNER)
         self._admin, self.price, self._has_used_morpho = harness.deployer, float(CALM_PRICE), False

@@ -28,6 +28,7 @@ from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.venues import gmx
 from keeper.venues.deployments import section_of
 from tests.support import stand_in_gmx
+from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.faults import clock
 from tests.support.faults.blocking import run_blocking
@@ -37,7 +38,7 @@ from tests.support.faults.services import Service
 from tests.support.faults.stories import hedges, lighter
 from tests.support.faults.stories.closing import SIZE, open_portfolio_margin_legs, stored_rows
 from tests.support.faults.stories.hedges import OWNER, PRICE
-from tests.support.faults.story import Story, Truth, anvil_binary
+from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import json_reply
 from tests.support.faults.world import World
 from tests.support.lending import CACHE, ETHER, USD
@@ -141,7 +142,7 @@ class Commands(Story):
 
     async def _add_chains(self, world: World, stack: AsyncExitStack) -> None:
         """Borrow at Aave, lend and borrow at Morpho, and hold a long on GMX."""
-        stage = await stack.enter_async_context(staged(anvil_binary(), mined=False))
+        stage = await stack.enter_async_context(staged(pinned_anvil(), mined=False))
         harness, usdc, arbitrum = stage.harnesses[BASE], stage.usdc[BASE], stage.harnesses[ARBITRUM]
         lender, borrower = harness.deployer, harness.accounts[1]
         async with automining(harness.anvil):

@@ -19,6 +19,7 @@ from keeper.devnet.chains import AnvilSpec, run_anvil
 from keeper.devnet.contract_harness import MAX_UINT, Contract, ContractHarness, automining
 from keeper.devnet.feeds import first_prices
 from keeper.network.runners.standby.capacity import max_duties
+from tests.support.anvil import pinned_anvil
 from tests.support.faults import clock
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.inline_policy import inline_policies
@@ -32,7 +33,7 @@ from tests.support.faults.stories.member import (
     join,
     register_committee,
 )
-from tests.support.faults.story import Story, Truth, anvil_binary
+from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
 from tests.support.lending import CACHE, E8, ETHER, USD
 
@@ -60,7 +61,7 @@ class OnDuty(Story):
         anvils = {}
         for chain in NAMES:
             spec = AnvilSpec(chain, block_time_s=None, accounts=12)
-            anvils[chain] = await stack.enter_async_context(run_anvil(anvil_binary(), spec))
+            anvils[chain] = await stack.enter_async_context(run_anvil(pinned_anvil(), spec))
         cluster = self.cluster = await launch.deploy(
             world.machine.home.parent, anvils, 1, tick_ms=self.rules.block_ms
         )

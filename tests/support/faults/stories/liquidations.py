@@ -18,13 +18,14 @@ import trio
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.venues import close_contract
 from keeper.venues.deployments import section_of
+from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import BASE
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.chain import BASE_RULES
 from tests.support.faults.inline_policy import inline_policies
 from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.stories.loans import raw
-from tests.support.faults.story import Story, Truth, anvil_binary
+from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
 from tests.support.lending import CACHE, E8, ETHER, USD, lending
 from tests.support.morpho import deploy_morpho
@@ -50,7 +51,7 @@ class AaveLiquidation(Story):
         """Open the market and the first loan, and set up a live keeper."""
         stack.enter_context(inline_policies())
         row, keeper = section_of("aave_v3@base"), world.machine
-        market = self.market = await stack.enter_async_context(lending(anvil_binary(), BASE, row))
+        market = self.market = await stack.enter_async_context(lending(pinned_anvil(), BASE, row))
         harness, pair = market.harness, (market.weth, market.usdc)
         self.admin, self.borrowers = harness.deployer, harness.accounts[1:3]
         await market.dex.add_pool(pair, (1_000 * ETHER, 2_000_000 * USD), ticks=1_000)

@@ -17,13 +17,14 @@ from keeper.devnet.aave import RATES
 from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.contract_harness import automining
 from keeper.guard.orders.model import Loan
+from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, ATTESTER, BASE, Stage, staged
 from tests.support.faults import clock
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES, WorldChain
 from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.services import Service
-from tests.support.faults.story import Story, Truth, anvil_binary
+from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpReply, HttpRequest
 from tests.support.faults.world import World
 from tests.support.lending import E8, ETHER, USD
@@ -102,7 +103,7 @@ class LocalRescue(Story):
 
     async def build(self, world: World, stack: AsyncExitStack) -> None:
         """Open both loans, and set up the keeper."""
-        stage = self.stage = await stack.enter_async_context(staged(anvil_binary(), mined=False))
+        stage = self.stage = await stack.enter_async_context(staged(pinned_anvil(), mined=False))
         harness, keeper = stage.harnesses[BASE], world.machine
         self.admin, self.usdc = harness.deployer, stage.usdc[BASE].address
         self.owner, self.bystander = harness.accounts[OWNER], harness.accounts[BYSTANDER]

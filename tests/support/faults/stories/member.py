@@ -24,11 +24,13 @@ from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.feeds import first_prices
 from keeper.devnet.traders import USD, TraderActions, make_trader
 from keeper.network.deploy.contracts import install_committee
+from tests.support.anvil import pinned_anvil
+from tests.support.faults.anvil_client import NodeError
 from tests.support.faults.catalog import Event, Fault
-from tests.support.faults.chain import ARBITRUM_RULES, ChainRules, NodeError
+from tests.support.faults.chain import ARBITRUM_RULES, ChainRules
 from tests.support.faults.inline_policy import inline_policies
 from tests.support.faults.lasting import LastingFault, without_gas
-from tests.support.faults.story import Story, Truth, anvil_binary
+from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
 
 NAMES = {ChainId(launch.FIRST_CHAIN): "hub", ChainId(launch.FIRST_CHAIN + 1): "venue"}
@@ -92,7 +94,7 @@ class Member(Story):
         anvils = {}
         for chain in NAMES:
             spec = AnvilSpec(chain, block_time_s=None, accounts=12)
-            anvils[chain] = await stack.enter_async_context(run_anvil(anvil_binary(), spec))
+            anvils[chain] = await stack.enter_async_context(run_anvil(pinned_anvil(), spec))
         cluster = self._cluster = await launch.deploy(
             world.machine.home.parent, anvils, self.members, tick_ms=TICK_MS
         )

@@ -31,10 +31,11 @@ from keeper.settings.parameters import Parameters
 from keeper.transactions.calls import BatchCall
 from p2p.identity import peer_id_of
 from p2p.types import Member
+from tests.support.anvil import pinned_anvil
 from tests.support.faults.inline_policy import inline_policies
 from tests.support.faults.stories.member import RULES, _hex
 from tests.support.faults.stories.owner_commands import REPEAT_S, invoke
-from tests.support.faults.story import Story, Truth, anvil_binary
+from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
 
 HUB, ANVIL_FINAL_BLOCKS = ChainId(FIRST_CHAIN), 64
@@ -64,7 +65,7 @@ class NetworkCommand(Story):
         """Deploy the network and the successor with the product's commands."""
         stack.enter_context(inline_policies())
         spec = AnvilSpec(HUB, block_time_s=None, accounts=4)
-        anvil = await stack.enter_async_context(run_anvil(anvil_binary(), spec))
+        anvil = await stack.enter_async_context(run_anvil(pinned_anvil(), spec))
         self.world, self.plan = world, world.machine.home.parent / "plan.toml"
         self._key = self.plan.with_name("founder.key")
         self._key.touch(0o600)

@@ -13,6 +13,7 @@ from keeper.devnet.contract_harness import ContractHarness, automining
 from keeper.devnet.hyperliquid import forwarder
 from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.guard.orders.calls import contract_address
+from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM
 from tests.support.faults import clock
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
@@ -21,7 +22,7 @@ from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.services import Service
 from tests.support.faults.stories.hedges import PRICE, SIZE, _kind_at_hyperliquid
 from tests.support.faults.stories.loans import OWNER, raw
-from tests.support.faults.story import Story, Truth, anvil_binary
+from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
 from tests.support.lending import USD
@@ -45,7 +46,7 @@ class OrderDeposit(Story):
     async def build(self, world: World, stack: AsyncExitStack) -> None:
         """Open the short, and let its owner sign with a key."""
         spec, keeper = AnvilSpec(ARBITRUM, block_time_s=None), world.machine
-        harness = ContractHarness(await stack.enter_async_context(run_anvil(anvil_binary(), spec)))
+        harness = ContractHarness(await stack.enter_async_context(run_anvil(pinned_anvil(), spec)))
         self.owner, self.usdc = harness.accounts[OWNER], "0x" + known.tokens(ARBITRUM)["USDC"].hex()
         async with automining(harness.anvil):
             usdc = await harness.copy_to(await harness.token("USDC", 6), self.usdc)

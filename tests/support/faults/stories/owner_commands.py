@@ -30,6 +30,7 @@ from keeper.guard.orders import calls
 from keeper.guard.orders.model import Order, SignedProtectOrder
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.store import GuardStore
+from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.faults.blocking import run_blocking
 from tests.support.faults.catalog import ANY
@@ -37,7 +38,7 @@ from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES, SignedTransac
 from tests.support.faults.owner import Wallet, is_mined
 from tests.support.faults.services import Service
 from tests.support.faults.stories.loans import OWNER, raw
-from tests.support.faults.story import Story, Truth, anvil_binary
+from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpRequest, json_reply
 from tests.support.faults.world import World
 from tests.support.lending import ETHER, USD
@@ -98,7 +99,7 @@ class OwnerCommands(Story):
 
     async def build(self, world: World, stack: AsyncExitStack) -> None:
         """Open the loans, and create the home."""
-        stage = self.stage = await stack.enter_async_context(staged(anvil_binary(), mined=False))
+        stage = self.stage = await stack.enter_async_context(staged(pinned_anvil(), mined=False))
         harness, self.world, self.outside_s = stage.harnesses[BASE], world, self.lasts_s + REPEAT_S
         self.owner, self.home = harness.accounts[OWNER], world.machine.home
         async with automining(harness.anvil), automining(stage.harnesses[ARBITRUM].anvil):

@@ -10,12 +10,12 @@ from contextlib import AsyncExitStack
 import trio
 
 from keeper.devnet.contract_harness import ContractHarness
-from tests.support.anvil import chain_of
+from tests.support.anvil import chain_of, pinned_anvil
 from tests.support.base_arbitrum_chains import BASE
 from tests.support.faults.catalog import Event, Fault
 from tests.support.faults.chain import BASE_RULES
 from tests.support.faults.stories.loans import RESCUE_GAS, raw
-from tests.support.faults.story import Story, Truth, anvil_binary
+from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
 from tests.support.lending import CACHE, ETHER, USD
 from tests.support.venus import WAD, artifacts, deploy_venus, installed_example
@@ -36,7 +36,7 @@ class PlugInRescue(Story):
         """Open the loan, install the plug-in, and set up the keeper."""
         keeper = world.machine
         stack.enter_context(installed_example(keeper.home.parent / "site"))
-        harness = ContractHarness(await stack.enter_async_context(chain_of(anvil_binary(), BASE)))
+        harness = ContractHarness(await stack.enter_async_context(chain_of(pinned_anvil(), BASE)))
         venus = self._venus = await deploy_venus(harness, artifacts(CACHE))
         self._admin, self._owner = harness.deployer, harness.accounts[1]
         weth, usdc = await harness.token("WETH", 18), await harness.token("USDC", 6)

@@ -37,7 +37,7 @@ from keeper.flows.client.connection import hex_of
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.objects import SealedDuty, SealedStandby
-from tests.support.anvil import chain_of
+from tests.support.anvil import chain_of, pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.contracts import NETWORK, voted
 from tests.support.faults import clock
@@ -45,7 +45,7 @@ from tests.support.faults.catalog import ANY
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES
 from tests.support.faults.services import Service
 from tests.support.faults.stories.trader import run_client
-from tests.support.faults.story import Story, Truth, anvil_binary
+from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
 from tests.support.lending import CACHE, E8, ETHER, USD
@@ -77,7 +77,7 @@ class StandbyCommands(Story):
         """Deploy the contracts, open the loans, and lock earlier orders on another machine."""
         self._world, keeper, folder = world, world.machine, world.machine.home.parent
         anvils = {
-            chain: await stack.enter_async_context(chain_of(anvil_binary(), chain))
+            chain: await stack.enter_async_context(chain_of(pinned_anvil(), chain))
             for chain in (HUB, VENUE)
         }
         await deploy_network(list(anvils.values()), folder)

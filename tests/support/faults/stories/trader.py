@@ -24,10 +24,10 @@ from keeper.flows.client import Client, RefusedError, connection
 from keeper.flows.client.connection import hex_of
 from keeper.flows.client.intent import TraderIntent
 from keeper.transactions.session import Session
-from tests.support.anvil import chain_of
+from tests.support.anvil import chain_of, pinned_anvil
 from tests.support.faults.blocking import in_loop, run_blocking
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES
-from tests.support.faults.story import Story, Truth, anvil_binary
+from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
 from tests.support.trader_chains import HUB, KEY, USD, VENUE, deploy_network
 
@@ -66,7 +66,7 @@ class Trader(Story):
         """Deploy the contracts, open the old order, and let its escape delay pass."""
         keeper, self._folder = world.machine, world.machine.home.parent
         anvils = [
-            await stack.enter_async_context(chain_of(anvil_binary(), chain))
+            await stack.enter_async_context(chain_of(pinned_anvil(), chain))
             for chain in (HUB, VENUE)
         ]
         await deploy_network(anvils, self._folder)

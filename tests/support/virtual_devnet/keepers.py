@@ -1,0 +1,112 @@
+"""Run a devnet's nodes and `keeper` commands as tasks of its own event loop."""
+
+import io
+import json
+import shutil
+import signal
+import traceback
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from contextvars import ContextVar
+from functools import partial
+from pathlib import Path
+from subprocess import CompletedProcess
+from typing import Any, TextIO, cast
+from unittest.mock import patch
+
+import structlog
+import trio
+
+from keeper.cli.main import app
+from keeper.devnet.cluster import KeeperProcess, keeper_command
+from keeper.node import supervisor
+from keeper.settings import config, keys
+from tests.support.faults.blocking import run_blocking
+from tests.support.faults.machine import node_of
+
+_log = ContextVar[TextIO]("log_of_node")
+
+
+class _NodeTask:
+    """Stands in for the process of `keeper run`. A kill keeps the home as it was just then."""
+
+    def __init__(self, home: Path) -> None:
+        self.returncode: int | None = None
+        self._home, self._at_kill = home, home.with_name(f"{home.name}.killed")
+        self._scope, self._ended = trio.CancelScope(), trio.Event()
+        trio.lowlevel.spawn_system_task(self._run)
+
+    async def _run(self) -> None:
+        with (self._home / "keeper.log").open("a", buffering=1) as log, self._scope:
+            _log.set(log)
+            try:
+                settings = config.load(self._home)
+                make = partial(node_of, settings, keys.load_from_config(settings))
+                await supervisor.supervise(settings, make, "Keeper")
+            except Exception:  # noqa: BLE001  a process would print it and exit
+                traceback.print_exc(file=log)
+        self.returncode = 0 if self._scope.cancel_called else 1
+        if self._at_kill.exists():
+            shutil.rmtree(self._home)
+            self._at_kill.rename(self._home)
+            self.returncode = -signal.SIGKILL
+        self._ended.set()
+
+    def poll(self) -> int | None:
+        return self.returncode
+
+    async def wait(self) -> int | None:
+        await self._ended.wait()
+        return self.returncode
+
+    def terminate(self) -> None:
+        self._scope.cancel()
+
+    def kill(self) -> None:
+        if not self._scope.cancel_called and self.returncode is None:
+            shutil.copytree(self._home, self._at_kill)
+        self._scope.cancel()
+
+    def send_signal(self, number: int) -> None:
+        assert number == signal.SIGKILL, "no other signal has a stand-in"
+        self.kill()
+
+
+def _write_to_nodes_log(_logger: Any, level: str, event: Any) -> Any:
+    if (log := _log.get(None)) is not None:
+        log.write(json.dumps({"level": level} | event, default=str) + "\n")
+    raise structlog.DropEvent
+
+
+async def _start(keeper: KeeperProcess) -> None:
+    structlog.configure(
+        processors=[structlog.processors.format_exc_info, _write_to_nodes_log],
+        wrapper_class=structlog.make_filtering_bound_logger("info"),
+    )
+    keeper.process = cast(trio.Process, _NodeTask(keeper.home))
+    await trio.lowlevel.checkpoint()
+
+
+@contextmanager
+def keepers_as_tasks() -> Iterator[None]:
+    """Start no process for a node or a command inside the context."""
+    run_process, program, turn = trio.run_process, keeper_command(), trio.Lock()
+
+    async def run(command: Sequence[str], **options: Any) -> CompletedProcess[bytes]:
+        if list(command[: len(program)]) != program:
+            return await run_process(command, **options)
+        output, notes = io.StringIO(), io.StringIO()
+        async with turn:  # all commands share the standard streams
+            with redirect_stdout(output), redirect_stderr(notes):
+                invoke = partial(app, command[len(program) :], standalone_mode=False)
+                status = await run_blocking(invoke) or 0
+        return CompletedProcess(
+            command, status, output.getvalue().encode(), notes.getvalue().encode()
+        )
+
+    with (
+        patch.object(KeeperProcess, "start", _start),
+        patch("trio.run_process", run),
+        patch("os.getloadavg", lambda: (0.0, 0.0, 0.0)),
+    ):
+        yield
