@@ -15,6 +15,8 @@ from keeper.devnet.contract_harness import ContractHarness
 from tests.support.anvil import chain_of
 
 T = TypeVar("T")
+FEE_BLOCKS = 5
+"""A keeper asks for the fees of so many blocks, and anvil has none for loaded ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,5 +45,5 @@ async def deployed_chain(
     async with chain_of(binary, chain) as anvil:
         await anvil.rpc.call("anvil_loadState", [saved.state])
         await anvil.rpc.call("evm_setTime", [int(time.time())])  # the load has set the clock back
-        await anvil.mine()
+        await anvil.mine(FEE_BLOCKS)
         yield cast(T, copy.deepcopy(saved.result, {id(saved.harness): ContractHarness(anvil)}))
