@@ -30,7 +30,7 @@ hypothesis.settings.load_profile("same")
 providers.is_local_module_file = lambda path: False
 
 SCOPES = {
-    "few keepers": r"scenarios\.py::test_a_standalone|test_(standby|guard|hedged)_tutorial\.py",
+    "few keepers": r"test_(standby|guard|hedged)_tutorial\.py",
     "joining": r"integration/test_(devnet_join|founding|live_page)",
     "devnets": r"integration/test_(devnet_(?!crowd|markets|re)|routing_tutorial|trader_tutorials)",
     "faults": r"test_faults\.py",

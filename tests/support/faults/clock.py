@@ -104,8 +104,9 @@ async def _in_thread(work: Callable[..., Any], *arguments: Any, **options: Any) 
     try:
         return work(*arguments)
     finally:
-        if CLOCKS.blocked_s:
-            await trio.sleep(CLOCKS.blocked_s)
+        blocked_s, CLOCKS.blocked_s = CLOCKS.blocked_s, 0.0
+        if blocked_s:
+            await trio.sleep(blocked_s)
 
 
 def _sleep_until(deadline: float) -> Awaitable[None]:

@@ -2,7 +2,8 @@
 
     python -m tests.support.virtual_devnet devnet up --scenario protect
 
-The arguments and the output are those of `keeper`. The scenario, the nodes and their loopback
-connections run unchanged. Time passes only while all of them wait, so a busy machine changes no
-result. A scenario cannot run here if it starts other programs than anvil, `keeper` and policies.
+The arguments and the output are those of `keeper`. Time passes only while the scenario and all
+nodes wait, so computing takes none, and no policy exceeds its budget. The nodes run without the
+home's lock, signals and reloads of `keeper run`. A scenario cannot run here if it starts other
+programs than anvil, `keeper` and policies.
 """

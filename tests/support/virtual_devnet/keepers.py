@@ -2,8 +2,10 @@
 
 import io
 import json
+import os
 import shutil
 import signal
+import time
 import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
@@ -18,6 +20,7 @@ import structlog
 import trio
 
 from keeper.cli.main import app
+from keeper.common.errors import FlowkeeperError
 from keeper.devnet.cluster import KeeperProcess, keeper_command
 from keeper.node import supervisor
 from keeper.settings import config, keys
@@ -28,7 +31,10 @@ _log = ContextVar[TextIO]("log_of_node")
 
 
 class _NodeTask:
-    """Stands in for the process of `keeper run`. A kill keeps the home as it was just then."""
+    """Stands in for the process of `keeper run`.
+
+    A kill keeps the home as it was just then, but the node closes its connections in order.
+    """
 
     def __init__(self, home: Path) -> None:
         self.returncode: int | None = None
@@ -74,14 +80,19 @@ class _NodeTask:
 
 def _write_to_nodes_log(_logger: Any, level: str, event: Any) -> Any:
     if (log := _log.get(None)) is not None:
-        log.write(json.dumps({"level": level} | event, default=str) + "\n")
+        log.write(
+            json.dumps({"at_s": round(time.monotonic(), 3), "level": level} | event, default=str)
+            + "\n"
+        )
     raise structlog.DropEvent
 
 
 async def _start(keeper: KeeperProcess) -> None:
     structlog.configure(
         processors=[structlog.processors.format_exc_info, _write_to_nodes_log],
-        wrapper_class=structlog.make_filtering_bound_logger("info"),
+        wrapper_class=structlog.make_filtering_bound_logger(
+            os.environ.get("KEEPER_LOG_LEVEL", "info")
+        ),
     )
     keeper.process = cast(trio.Process, _NodeTask(keeper.home))
     await trio.lowlevel.checkpoint()
@@ -99,7 +110,11 @@ def keepers_as_tasks() -> Iterator[None]:
         async with turn:  # all commands share the standard streams
             with redirect_stdout(output), redirect_stderr(notes):
                 invoke = partial(app, command[len(program) :], standalone_mode=False)
-                status = await run_blocking(invoke) or 0
+                try:
+                    status = await run_blocking(invoke) or 0
+                except FlowkeeperError as error:
+                    status = 1
+                    notes.write(f"error: {error}\n")
         return CompletedProcess(
             command, status, output.getvalue().encode(), notes.getvalue().encode()
         )

@@ -1,0 +1,43 @@
+"""The virtual clock of an event loop whose tasks talk over real sockets."""
+
+import signal
+import sys
+import traceback
+
+import trio
+
+from tests.support.faults.clock import CLOCKS, VirtualClock
+
+MAX_STEPS = 300_000
+"""More steps of tasks at one moment come from a loop that never waits."""
+
+
+class SocketClock(VirtualClock, trio.abc.Instrument):
+    """Jumps only if no socket is ready either. A task that blocks the loop uses that much time."""
+
+    _has_polled, _steps, _counted_at = False, 0, 0.0
+
+    def start_clock(self) -> None:
+        """Begin to observe the tasks."""
+        trio.lowlevel.add_instrument(self)
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        """End the process if time stands still. trio would ignore an exception here."""
+        self._steps = self._steps + 1 if self._counted_at == self.time else 0
+        self._counted_at = self.time
+        if self._steps > MAX_STEPS:
+            stack = "".join(traceback.StackSummary.extract(task.iter_await_frames()).format())
+            print(f"virtual time stands still in {task.name}:\n{stack}", file=sys.__stderr__)
+            signal.raise_signal(signal.SIGKILL)
+
+    def after_task_step(self, task: trio.lowlevel.Task) -> None:
+        """Add the task's blocking sleeps, and note that it may have written to a socket."""
+        self.time += CLOCKS.blocked_s
+        CLOCKS.blocked_s, self._has_polled = 0.0, False
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        """Let trio poll the sockets once before each jump."""
+        if self._has_polled:
+            return super().deadline_to_sleep_time(deadline)
+        self._has_polled = True
+        return 0
