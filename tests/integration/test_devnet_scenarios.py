@@ -24,6 +24,8 @@ from tests.support.shell import Shell
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 LIMIT_S = 600
+MARK = "DEVNET_OF_TEST"
+"""A variable that a devnet's processes inherit. Only some scenarios write their ports to a file."""
 REAL, VIRTUAL = "keeper", "tests.support.virtual_devnet"
 on_both_clocks = pytest.mark.parametrize(
     "program",
@@ -44,6 +46,7 @@ def up(folder: Path, *arguments: str, program: str = REAL) -> tuple[int, dict[st
     done = subprocess.run(
         [sys.executable, "-m", program, "devnet", "up", "--json", "--dir", str(folder), *arguments],
         cwd=ROOT,
+        env=os.environ | {MARK: str(folder)},
         capture_output=True,
         text=True,
         timeout=LIMIT_S,
@@ -72,16 +75,19 @@ def keeper_of(commit: str, folder: Path) -> Path:
 
 def left_behind(folder: Path) -> list[str]:
     """Return command lines of processes that still work in the devnet's folder or its chains."""
-    control = json.loads((folder / "devnet.json").read_text())
-    ports = [url.rsplit(":", 1)[1] for url in control["chains"].values()]
+    control = folder / "devnet.json"
+    urls = json.loads(control.read_text())["chains"].values() if control.exists() else ()
+    ports = [url.rsplit(":", 1)[1] for url in urls]
     processes = []
     for entry in Path("/proc").iterdir():
         try:
             line = (entry / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
+            is_marked = f"{MARK}={folder}\0".encode() in (entry / "environ").read_bytes()
         except (OSError, ValueError):
             continue
         mine = entry.name == str(os.getpid())
-        if not mine and (str(folder) in line or any(f"--port {port} " in line for port in ports)):
+        has_port = any(f"--port {port} " in line for port in ports)
+        if not mine and (is_marked or has_port or str(folder) in line):
             processes.append(line)
     return processes
 
