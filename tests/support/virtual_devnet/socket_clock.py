@@ -9,13 +9,13 @@ import trio
 from tests.support.faults.clock import CLOCKS, VirtualClock
 
 MAX_STEPS = 300_000
-"""More steps of tasks at one moment come from a loop that never waits."""
+"""More steps of tasks between two jumps come from a loop that never waits."""
 
 
 class SocketClock(VirtualClock, trio.abc.Instrument):
     """Jumps only if no socket is ready either. A task that blocks the loop uses that much time."""
 
-    _has_polled, _steps, _counted_at = False, 0, 0.0
+    _has_polled, _steps = False, 0
 
     def start_clock(self) -> None:
         """Begin to observe the tasks."""
@@ -23,8 +23,7 @@ class SocketClock(VirtualClock, trio.abc.Instrument):
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
         """End the process if time stands still. trio would ignore an exception here."""
-        self._steps = self._steps + 1 if self._counted_at == self.time else 0
-        self._counted_at = self.time
+        self._steps += 1
         if self._steps > MAX_STEPS:
             stack = "".join(traceback.StackSummary.extract(task.iter_await_frames()).format())
             print(f"virtual time stands still in {task.name}:\n{stack}", file=sys.__stderr__)
@@ -38,6 +37,7 @@ class SocketClock(VirtualClock, trio.abc.Instrument):
     def deadline_to_sleep_time(self, deadline: float) -> float:
         """Let trio poll the sockets once before each jump."""
         if self._has_polled:
+            self._steps = 0
             return super().deadline_to_sleep_time(deadline)
         self._has_polled = True
         return 0
