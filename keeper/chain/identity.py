@@ -5,7 +5,7 @@ from typing import Any
 
 import trio
 
-from keeper.chain.rpc import Request, Rpc, malformed
+from keeper.chain.rpc import Request, Rpc, RpcError, malformed
 from keeper.common.errors import Failure, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
@@ -66,9 +66,15 @@ class IdentifiedEndpoint:
             if not self._is_identified:
                 await self._check()
         except RemoteFault as fault:
-            if fault.failure is not Failure.UNSUPPORTED:
+            if fault.failure is Failure.UNSUPPORTED:
+                self._is_identified = True
+            elif isinstance(fault, RpcError) and not (fault.refusal or fault.retry_after_s):
+                # The caller would take an `RpcError` for the answer to its own request.
+                raise RemoteFault(
+                    self.name, Reason.ENDPOINT_DOWN, fault.detail, failure=Failure.FAILED
+                ) from fault
+            else:
                 raise
-            self._is_identified = True
 
     async def _check(self) -> None:
         served = await served_chain(self._rpc)

@@ -170,7 +170,7 @@ class Multicaller:
     async def _try(
         self, name: str, method: _Method, job: _Job, calls: Sequence[Call], alone: Collection[int]
     ) -> bool:
-        """Run a method unless it is skipped, and return whether it worked."""
+        """Run a method unless it is skipped, and return whether the read needs no other method."""
         rpc, now = job.rpc, trio.current_time()
         functions = hash(frozenset(call.data[:4] for call in calls)) if self._skipped else None
         keys = (rpc, name, None), (rpc, name, functions)
@@ -194,13 +194,14 @@ class Multicaller:
         except RemoteFault as fault:  # the method was not the cause
             outage.fail(str(fault))
             raise
+        is_complete = all(index in alone for index in job.missing())
         probe = _Job(rpc, [(bytes(20), b"")], job.mode, job.gas, job.tag, {})
         functions = hash(frozenset(call.data[:4] for call in calls))
         if await _failure(method, probe, ()) is None:
             half = ceil_div(min(len(job.missing()), self._max_calls(rpc)), 2)
             if half >= _MIN_HALVED_CALLS:
                 self._halved[rpc] = half, trio.current_time() + _HALVED_S
-            if await _failure(method, job, alone) is None:
+            if not is_complete and await _failure(method, job, alone) is None:
                 return True
         elif (rpc, name) not in self._working:
             functions = None
@@ -212,7 +213,7 @@ class Multicaller:
         (log.info if skips else log.warning)(
             "aggregation_unsupported", endpoint=rpc.name, method=name, why=error.detail
         )
-        return False
+        return is_complete
 
     def _max_calls(self, rpc: Rpc) -> int:
         calls, until = self._halved.get(rpc, (_MAX_CALLS, math.inf))

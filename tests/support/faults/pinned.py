@@ -109,6 +109,10 @@ PINNED: dict[str, tuple[str, ...]] = {
         "http-503@base@eth_getCode@2+0",
         "http-429@base@eth_getCode@2+60",
         "http-503@base@eth_getBalance@2+60",
+        # An error about the chain id must not be examined as an error of the read.
+        "unknown-error@base@*@-3+60",
+        # A read of one call must remember that its aggregation fails.
+        "empty-list@base@eth_call:many-5870@2+60",
     ),
     "mixed-orders": (
         # Failed readings must not repeat every rehearsal, nor failed quotes widen a swap's bounds.
