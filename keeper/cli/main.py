@@ -10,7 +10,7 @@ from difflib import get_close_matches
 from functools import cache
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import typer
 from typer.core import TyperGroup
@@ -230,20 +230,25 @@ def main() -> None:
 
             configure_command_logs()
         app()
-    except BaseException as error:
-        cause = error
-        while isinstance(cause, BaseExceptionGroup):  # from a nursery: the first error is the cause
-            cause = cause.exceptions[0]
-        if isinstance(cause, KeyboardInterrupt):
-            sys.exit(130)  # the shell convention for SIGINT
-        if isinstance(cause, OSError) and cause.filename is not None:
-            cause = ConfigError(
-                f"cannot access a file: {cause.strerror}",
-                where=os.fsdecode(cause.filename),
-                remedy="check its path and permissions",
-            )
-        if not isinstance(cause, FlowkeeperError):
-            raise
-        lines = "\n".join(printable(line) for line in str(cause).split("\n"))
-        typer.secho(f"error: {lines}", fg=typer.colors.RED, err=True)
-        sys.exit(1)
+    except BaseException as error:  # noqa: BLE001  an unexpected error is raised again
+        exit_with_error(error)
+
+
+def exit_with_error(error: BaseException) -> NoReturn:
+    """Print an expected error and exit with its status. Raise any other error again."""
+    cause = error
+    while isinstance(cause, BaseExceptionGroup):  # from a nursery: the first error is the cause
+        cause = cause.exceptions[0]
+    if isinstance(cause, KeyboardInterrupt):
+        sys.exit(130)  # the shell convention for SIGINT
+    if isinstance(cause, OSError) and cause.filename is not None:
+        cause = ConfigError(
+            f"cannot access a file: {cause.strerror}",
+            where=os.fsdecode(cause.filename),
+            remedy="check its path and permissions",
+        )
+    if not isinstance(cause, FlowkeeperError):
+        raise error
+    lines = "\n".join(printable(line) for line in str(cause).split("\n"))
+    typer.secho(f"error: {lines}", fg=typer.colors.RED, err=True)
+    sys.exit(1)

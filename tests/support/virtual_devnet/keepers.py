@@ -8,7 +8,7 @@ import signal
 import time
 import traceback
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
@@ -20,12 +20,11 @@ import structlog
 import trio
 
 from keeper.cli.main import app
-from keeper.common.errors import FlowkeeperError
 from keeper.devnet.cluster import KeeperProcess, keeper_command
 from keeper.node import supervisor
 from keeper.settings import config, keys
-from tests.support.faults.blocking import run_blocking
 from tests.support.faults.machine import node_of
+from tests.support.in_process import run_command
 
 _log = ContextVar[TextIO]("log_of_node")
 
@@ -108,13 +107,7 @@ def keepers_as_tasks() -> Iterator[None]:
             return await run_process(command, **options)
         output, notes = io.StringIO(), io.StringIO()
         async with turn:  # all commands share the standard streams
-            with redirect_stdout(output), redirect_stderr(notes):
-                invoke = partial(app, command[len(program) :], standalone_mode=False)
-                try:
-                    status = await run_blocking(invoke) or 0
-                except FlowkeeperError as error:
-                    status = 1
-                    notes.write(f"error: {error}\n")
+            status = await run_command(app, command[len(program) :], output, notes)
         return CompletedProcess(
             command, status, output.getvalue().encode(), notes.getvalue().encode()
         )

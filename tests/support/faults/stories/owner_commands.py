@@ -11,7 +11,7 @@ import re
 from abc import abstractmethod
 from collections import Counter
 from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack, closing, redirect_stderr, redirect_stdout
+from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -23,7 +23,6 @@ import typer
 from msgspec import json
 
 from keeper.cli.main import app
-from keeper.common.errors import FlowkeeperError
 from keeper.common.store import Store
 from keeper.devnet.contract_harness import automining
 from keeper.guard.orders import calls
@@ -32,7 +31,6 @@ from keeper.guard.orders.typed_data import digest
 from keeper.guard.store import GuardStore
 from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
-from tests.support.faults.blocking import run_blocking
 from tests.support.faults.catalog import ANY
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES, SignedTransaction, WorldChain
 from tests.support.faults.owner import Wallet, is_mined
@@ -41,6 +39,7 @@ from tests.support.faults.stories.loans import OWNER, raw
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpRequest, json_reply
 from tests.support.faults.world import World
+from tests.support.in_process import USAGE_STATUS, run_command
 from tests.support.lending import ETHER, USD
 from tests.support.orders import delegate_to_metamask
 
@@ -57,12 +56,9 @@ Orders = list[SignedProtectOrder[Order]]
 async def invoke(world: World, command: Any, words: Sequence[str], output: io.StringIO) -> bool:
     """Run a `keeper` command as a new process would, and return whether it failed."""
     world.machine.starts += 1
-    run = partial(command.main, list(words), standalone_mode=False)
-    with redirect_stdout(output), redirect_stderr(output):
-        try:
-            return bool(await run_blocking(run))
-        except FlowkeeperError as error:
-            return bool(output.write(f"error: {error}"))
+    status = await run_command(command, words, output, output)
+    assert status != USAGE_STATUS, output.getvalue()
+    return status != 0
 
 
 @dataclass(frozen=True, slots=True)
