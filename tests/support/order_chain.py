@@ -6,8 +6,6 @@ The owner has a loan of 100,000 USDC against 70 WETH at each venue, and reserves
 A bystander has the same, and has given the same approvals.
 """
 
-import gzip
-import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -53,6 +51,7 @@ from tests.support.lending import CACHE, E8, ETHER, PRICE, USD, fetched
 from tests.support.morpho import deploy_morpho
 from tests.support.orders import OrderT, deploy_protect, deploy_stata, deploy_usdc
 from tests.support.revm_chain import Swift, revm
+from tests.support.saved_chains import SavedChain
 
 CHAIN, REMOTE, REMOTE_DOMAIN = ChainId(31545), ChainId(31546), 6
 ADMIN, OWNER, KEEPER, BYSTANDER, STRANGER = range(5)
@@ -101,7 +100,7 @@ class Delivery:
 
 @dataclass(frozen=True)
 class Deployment:
-    """The contracts' addresses by name, and the state of the chain as anvil dumps it."""
+    """The contracts' addresses by name, and the chain on which they are deployed."""
 
     at: Mapping[str, bytes]
     accounts: Sequence[bytes]
@@ -109,8 +108,7 @@ class Deployment:
     market: tuple[Any, ...]
     market_id: bytes
     time: int
-    dump: str
-    state: Mapping[str, Any]
+    saved: SavedChain
 
     def funds(self, name: str, venue: str = "aave") -> Funds:
         """Return a token, "a_usdc", "vault", or the "collateral" at a venue."""
@@ -223,7 +221,6 @@ async def deploy(binary: Path) -> Deployment:
         at = {name: contract.raw for name, contract in named.items()}
         at["debt"] = address(await aave.pool.call("getReserveVariableDebtToken", usdc.address))
         head = await anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
-        dump = await anvil.rpc.call("anvil_dumpState")
         return Deployment(
             at,
             [address(account) for account in harness.accounts],
@@ -231,8 +228,7 @@ async def deploy(binary: Path) -> Deployment:
             morpho.market,
             morpho.id,
             int(head["timestamp"], 16),
-            dump,
-            json.loads(gzip.decompress(bytes.fromhex(dump[2:])))["accounts"],
+            await SavedChain.of(anvil),
         )
 
 
@@ -243,7 +239,7 @@ class OrderChain:
         self.deployment, self.at, self.accounts = deployment, deployment.at, deployment.accounts
         self.owner, self.keeper = self.accounts[OWNER], self.accounts[KEEPER]
         self.env = Swift(id=chain, time=deployment.time + 1)
-        for account, saved in deployment.state.items():
+        for account, saved in deployment.saved.accounts.items():
             code = bytes.fromhex(saved["code"][2:]) or None
             info = revm.AccountInfo(nonce=saved["nonce"], code=code)
             self.env.evm.insert_account_info(account, info)

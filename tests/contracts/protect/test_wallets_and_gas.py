@@ -12,7 +12,6 @@ from keeper.guard.orders import calls, reads
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.orders.model import UNLIMITED, SignedProtectOrder
 from keeper.guard.orders.typed_data import typed_data
-from tests.support.anvil import chain_of
 from tests.support.lending import ETHER, USD, fetched
 from tests.support.order_chain import CHAIN, KEEPER, OWNER, with_terms
 from tests.support.orders import delegate_to_metamask, sign
@@ -25,8 +24,7 @@ AMOUNT = 10_000 * USD
 
 @pytest.fixture
 async def harness(anvil_binary, deployment):
-    async with chain_of(anvil_binary, CHAIN) as anvil:
-        await anvil.rpc.call("anvil_loadState", [deployment.dump])
+    async with deployment.saved.loaded(anvil_binary) as anvil:
         await anvil.rpc.call("evm_setNextBlockTimestamp", [deployment.time + 3_600])
         yield ContractHarness(anvil)
 
