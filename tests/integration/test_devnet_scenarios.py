@@ -25,7 +25,7 @@ from tests.support.shell import Shell
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 LIMIT_S = 600
 MARK = "DEVNET_OF_TEST"
-"""A variable that a devnet's processes inherit. Only some scenarios write their ports to a file."""
+"""A variable that a devnet's processes inherit. Its value is the devnet's folder."""
 REAL, VIRTUAL = "keeper", "tests.support.virtual_devnet"
 on_both_clocks = pytest.mark.parametrize(
     "program",
@@ -74,10 +74,10 @@ def keeper_of(commit: str, folder: Path) -> Path:
 
 
 def left_behind(folder: Path) -> list[str]:
-    """Return command lines of processes that still work in the devnet's folder or its chains."""
-    control = folder / "devnet.json"
-    urls = json.loads(control.read_text())["chains"].values() if control.exists() else ()
-    ports = [url.rsplit(":", 1)[1] for url in urls]
+    """Return the command lines of a devnet's processes that still run.
+
+    A policy's sandbox inherits no variables, so only a path in its arguments identifies it.
+    """
     processes = []
     for entry in Path("/proc").iterdir():
         try:
@@ -85,9 +85,7 @@ def left_behind(folder: Path) -> list[str]:
             is_marked = f"{MARK}={folder}\0".encode() in (entry / "environ").read_bytes()
         except (OSError, ValueError):
             continue
-        mine = entry.name == str(os.getpid())
-        has_port = any(f"--port {port} " in line for port in ports)
-        if not mine and (is_marked or has_port or str(folder) in line):
+        if is_marked or str(folder) in line:
             processes.append(line)
     return processes
 
@@ -102,6 +100,7 @@ async def test_the_tutorial_shows_that_collateral_secures_positions_on_another_c
     assert activate == "source .venv/bin/activate"
     # The script installs the packages, which the tests have already, and then runs this command.
     start = start.replace("scripts/devnet", "keeper devnet up") + " --report report.json"
+    monkeypatch.setenv(MARK, str(tmp_path / "net"))
     shell = Shell(tmp_path)
     monkeypatch.setenv("PYTHONPATH", str(preloaded.FOLDER), prepend=os.pathsep)
     forked = Shell(tmp_path)  # for commands whose module `shell` has started in a fresh process
