@@ -68,7 +68,8 @@ def address(chain: int, name: str) -> bytes:
     return keccak(f"{chain} {name}".encode())[:20]
 
 
-def _spec(chain: ChainId) -> ChainSpec:
+def chain_spec(chain: ChainId) -> ChainSpec:
+    """Return the contracts, tokens and feeds of a chain of the model."""
     names = ["Awards", "Breaker", "Committee", "House", "Perps", "Snapshots", "Vault"]
     if chain == A:
         names.append("Bonds")
@@ -84,7 +85,7 @@ def _spec(chain: ChainId) -> ChainSpec:
 
 
 NETWORK = NetworkSpec(
-    NETWORK_ID, GENESIS_MS, 500, A, (_spec(A), _spec(B)), generation=network.GENERATION_2
+    NETWORK_ID, GENESIS_MS, 500, A, (chain_spec(A), chain_spec(B)), generation=network.GENERATION_2
 )
 FIRST_NETWORK = replace(NETWORK, generation=network.GENERATION_1)
 """The same with contracts of the first release, which count blocks."""

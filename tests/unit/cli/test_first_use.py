@@ -4,6 +4,7 @@ import re
 import runpy
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from typer.testing import CliRunner
@@ -63,11 +64,19 @@ def test_an_incomplete_venue_gets_its_full_name(home: Path, name: str, remedy: s
     assert remedy in refused("guard", "add", OWNER, "--venue", name, "--home", home)
 
 
-def test_a_wrong_token_names_the_key_that_replaces_it() -> None:
-    row = deployments.section_of("aave_v3@base")
-    error = f"WETH, {row['tokens']['WETH']}, is not a reserve of this pool"
-    assert venue._address_remedy(error, row).endswith("--set tokens.WETH=0x…")
-    assert venue._changed(row, [f"tokens.WETH={OWNER}"]) == row | {"tokens": {"WETH": OWNER}}
+def test_a_wrong_token_names_the_key_that_replaces_it(
+    home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    row, parse = deployments.section_of("aave_v3@base"), Mock(wraps=venue.venues_of)
+    error = ValueError(f"WETH, {row['tokens']['WETH']}, is not a reserve of this pool")
+    monkeypatch.setattr(venue, "session_of", lambda _: AsyncMock())
+    monkeypatch.setattr(venue, "on_chain", lambda _settings, _chain, work: work(None))
+    monkeypatch.setattr(venue, "open_venue", AsyncMock(side_effect=error))
+    monkeypatch.setattr(venue, "venues_of", parse)
+    add = "venue", "add", "aave_v3@base", "--home", home
+    assert refused(*add).endswith("--set tokens.WETH=0x…")
+    refused(*add, "--set", f"tokens.WETH={OWNER}")
+    parse.assert_called_with({"base": row | {"tokens": {"WETH": OWNER}}}, "aave_v3@base")
 
 
 def test_an_unreadable_configuration_gets_a_specific_remedy(home: Path) -> None:

@@ -104,11 +104,17 @@ async def run_in_steps(tmp_path, steps, *, reverts):
             tmp_path, store, at.executor, keeper, records.append, Metrics(), locks
         )
         dispatcher = ActDispatcher("one", venue, services, lambda *_: None)
-        head = await at.chain.head()
+        head, submit, pending = await at.chain.head(), at.chain.submit, []
+
+        async def noted(raw: bytes) -> bytes:
+            pending.append(transaction := await submit(raw))
+            return transaction
+
+        at.chain.submit = noted
         async with trio.open_nursery() as nursery:
             view = change(VIEW, view=head.ref.number)
             dispatcher.dispatch(view, [change(ACT, steps=steps)], head, nursery)
-            while not at.chain._mempool:
+            while not pending:
                 await at.settle()
             if reverts:  # the simulation has passed, so the transaction reverts in its block
                 at.chain.contracts[ECHO] = Mock(side_effect=Reverted)

@@ -64,7 +64,7 @@ def test_the_bounds_of_all_rules_fit_into_one_view_for_any_number_of_chains():
 @pytest.mark.parametrize(("chains", "counts"), [(5, [10, 0, 0]), (12, [16, 8, 0])])
 def test_revocations_for_many_chains_are_spread_over_views(chains, counts):
     ids = [A, B, *range(B + 1, A + chains)]
-    network = replace(NETWORK, chains=tuple(map(clearing_model._spec, ids)))
+    network = replace(NETWORK, chains=tuple(map(clearing_model.chain_spec, ids)))
     env = ClearingEnv(network=network, rules=rules(), parameters=Parameters.devnet(ids))
     env.chains = {chain: clearing_model.ModelChain(chain, network) for chain in ids}
     env.chains[B].table = FOLDING

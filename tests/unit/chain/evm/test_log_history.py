@@ -75,9 +75,8 @@ async def test_a_long_history_is_read_once_across_a_restart(
     spec = ChainSpec(CHAIN, (("Vault", VAULT),), start_block=1)
     ref = codec.header(CHAIN, LAST).ref
     for stops_at in (BLOCKS // 2, BLOCKS):
-        watcher = Watcher(
-            spec, EvmChain(CHAIN, [provider], attempt_s=5), store=IndexStore(store, spec)
-        )
+        stored = IndexStore(store, spec)
+        watcher = Watcher(spec, EvmChain(CHAIN, [provider], attempt_s=5), store=stored)
         with trio.CancelScope() as life:
 
             async def work(watcher: Watcher = watcher) -> None:
@@ -87,7 +86,7 @@ async def test_a_long_history_is_read_once_across_a_restart(
 
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(work)
-                while watcher._store.until < stops_at:  # noqa: ASYNC110 virtual time
+                while stored.until < stops_at:  # noqa: ASYNC110 virtual time
                     await trio.sleep(0.1)
                 if stops_at < BLOCKS:
                     life.cancel()
