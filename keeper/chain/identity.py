@@ -5,6 +5,7 @@ from typing import Any
 
 import trio
 
+from keeper.chain.provider_limits import NEEDS_COOLDOWN
 from keeper.chain.rpc import Request, Rpc, RpcError, malformed
 from keeper.common.errors import Failure, RemoteFault
 from keeper.common.reasons import Reason
@@ -68,7 +69,7 @@ class IdentifiedEndpoint:
         except RemoteFault as fault:
             if fault.failure is Failure.UNSUPPORTED:
                 self._is_identified = True
-            elif isinstance(fault, RpcError) and not (fault.refusal or fault.retry_after_s):
+            elif isinstance(fault, RpcError) and not _asks_for_pause(fault):
                 # The caller would take an `RpcError` for the answer to its own request.
                 raise RemoteFault(
                     self.name, Reason.ENDPOINT_DOWN, fault.detail, failure=Failure.FAILED
@@ -81,3 +82,7 @@ class IdentifiedEndpoint:
         self._is_identified = served == self._chain
         if not self._is_identified:
             raise WrongChain(self.name, served, self._chain)
+
+
+def _asks_for_pause(error: RpcError) -> bool:
+    return error.refusal in NEEDS_COOLDOWN or bool(error.retry_after_s)

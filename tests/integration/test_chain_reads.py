@@ -4,6 +4,7 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 from eth_abi import decode, encode
+from structlog.testing import capture_logs
 
 from keeper.chain.evm import aggregator
 from keeper.chain.evm.client import EvmChain
@@ -193,6 +194,17 @@ async def test_passing_errors_do_not_switch_aggregation_off(anvil_binary, failur
                 answered += (await read(chain, calls)).results[19].output == bytes([19])
         assert answered == (12 if failures <= 2 else 4)
         assert chain.endpoints.health[0].rpc.calls.total() <= 12 + 5
+
+
+async def test_a_read_of_one_call_skips_a_method_only_after_its_second_failure(anvil_binary):  # noqa: F811
+    async with stage(anvil_binary) as (anvil, _, _):
+        failing = Failing(anvil.rpc)
+        chain = EvmChain(31501, [failing], attempt_s=30, failover=True)
+        for expected in ([], ["deployless"]):
+            failing.failures = 2
+            with capture_logs() as logs:
+                assert (await read(chain, [Call(ECHO, b"a")])).results[0].output == b"a"
+            assert [row["method"] for row in logs if row["log_level"] == "warning"] == expected
 
 
 async def test_one_failed_read_does_not_switch_aggregation_off_for_others(anvil_binary):  # noqa: F811

@@ -207,12 +207,15 @@ class Multicaller:
             functions = None
         self._working.discard((rpc, name))
         pause_s = min(_MAX_SKIP_S, max([_FIRST_SKIP_S, *(2 * pause for _, pause in skips)]))
+        if is_complete and functions is not None and not skips:
+            pause_s = 0.0  # it had no last attempt, so the next read of these functions decides
+        else:
+            (log.info if any(pause for _, pause in skips) else log.warning)(
+                "aggregation_unsupported", endpoint=rpc.name, method=name, why=error.detail
+            )
         if len(self._skipped) >= _MAX_GAS_ENTRIES:
             self._skipped.clear()
         self._skipped[rpc, name, functions] = trio.current_time() + pause_s, pause_s
-        (log.info if skips else log.warning)(
-            "aggregation_unsupported", endpoint=rpc.name, method=name, why=error.detail
-        )
         return is_complete
 
     def _max_calls(self, rpc: Rpc) -> int:

@@ -226,6 +226,14 @@ async def test_only_a_gateway_without_the_method_need_not_name_its_chain(
     assert await run(ScriptedNode(chain_id=answer), steps=1) == (result, [])
 
 
+@pytest.mark.parametrize("error", [UNKNOWN, RpcError("node", -32000, "header not found")])
+async def test_an_error_about_the_chain_id_counts_as_the_endpoints_failure(autojump_clock, error):
+    async with open_session({1: [ScriptedNode(chain_id=error), ScriptedNode()]}) as session:
+        assert await session.read(1, call) == "0x1"
+        (warning,) = session.chain(1).endpoints.warnings()
+    assert warning.endswith(error.message)
+
+
 async def test_an_endpoint_is_used_once_it_names_the_right_chain(autojump_clock):
     node = ScriptedNode(chain_id="0x2")
     async with open_session({1: [node]}) as session:
