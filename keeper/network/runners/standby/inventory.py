@@ -75,7 +75,7 @@ class Inventory:
 
     def endpoint_refusal(self) -> str:
         """Return why endpoints would refuse a fill in a crash, or ""."""
-        cause = crash_refusal(self._chain.id, FILL_GAS, self.funds.base_fee)
+        cause = crash_refusal(self._chain.id, FILL_GAS, self.balances.gas_price(self._chain.id))
         return cause and f"endpoints would refuse a fill in a crash: {cause}"
 
     def _allowance(self, token: bytes) -> int:
