@@ -40,6 +40,7 @@ class Process:
             vars(apprise)["_shared_executor"] = None  # its threads are not copied
         resource.setrlimit(resource.RLIMIT_CPU, (MAX_CPU_S, MAX_CPU_S))
         signal.alarm(MAX_WAIT_S)
+        signal.signal(signal.SIGINT, signal.SIG_DFL)  # an exception would run the parent's clean-up
         self._to_parent = open(writer, "wb")  # noqa: SIM115  it is open until the copy ends
         return None
 
