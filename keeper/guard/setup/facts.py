@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from keeper.bridges.known import chain_name
 from keeper.common.units import ChainId
 from keeper.guard.discovery.funds import FoundFunds
 from keeper.guard.orders.errors import OrderProblem
@@ -102,3 +103,10 @@ class OwnerFacts:
     epochs: Mapping[ChainId, int]
     now_s: int
     other_debt: int = 0
+
+    @property
+    def unread_chains(self) -> dict[str, str]:
+        """By name, why a chain on which these loans have orders was not read."""
+        used = {one.order.terms.chain for loan in self.loans for one in loan.signed}
+        names = map(chain_name, sorted(used - self.epochs.keys()))
+        return {name: self.found.failures.get(name, "it has no endpoint") for name in names}

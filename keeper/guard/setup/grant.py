@@ -11,6 +11,7 @@ from msgspec import structs
 
 from keeper.bridges.port import BridgeCall
 from keeper.common.clock import CLOCK
+from keeper.guard.discovery.search import unsearched
 from keeper.guard.history import DAY_S
 from keeper.guard.orders import calls
 from keeper.guard.orders.funding.published import LOOKBACK_S
@@ -51,6 +52,8 @@ async def grant_orders(guard: GuardContext, plan: OrderPlan, wallet: Wallet) -> 
         LocalError: the wallet did not do a request.
     """
     session = guard.session
+    for gap in unsearched(plan.facts.unread_chains).values():
+        session.report(f"warning: {gap}; this run replaces or cancels no order there")
     with guard.open_database() as store:
         save_accounts(store, plan.intent, [planner.account for planner in plan.planners])
         save_stopped_loans(store, plan)

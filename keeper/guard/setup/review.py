@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from keeper.bridges.known import chain_name
 from keeper.common.condition import Remedy
 from keeper.common.errors import FlowkeeperError, UnreachableError
 from keeper.common.formatting import short
@@ -102,9 +101,7 @@ async def review_orders(
 
 
 def _validate_complete(facts: OwnerFacts) -> None:
-    used = {one.order.terms.chain for loan in facts.loans for one in loan.signed}
-    for name in map(chain_name, sorted(used - facts.epochs.keys())):
-        cause = facts.found.failures.get(name, "it has no endpoint")
+    for name, cause in facts.unread_chains.items():
         raise UnreachableError(f"{name} cannot be read: {cause}")
 
 

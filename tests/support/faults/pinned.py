@@ -97,6 +97,8 @@ PINNED: dict[str, tuple[str, ...]] = {
         # A repeated command finds one loan, or a reorg has undone its cancellation.
         "alternating-nodes@base@eth_sendRawTransaction:bdccc3f4@2+60",
         "reorg@base@eth_sendRawTransaction:bdccc3f4@2+0",
+        # The command must say that it could not replace the orders on one chain.
+        "answer-lost@base@*@8.04+50 unknown-error@arbitrum@*@14.92+57",
     ),
     "order-revocation": (
         # The node shows no allowance.
