@@ -34,6 +34,7 @@ from policies.api import (
     encoder,
 )
 from policies.records.auction import AuctionRecord, OwnBids
+from policies.records.income import Booked
 
 MAGIC = b"FKRECORD"
 VERSION = 1
@@ -180,6 +181,7 @@ Entry = (
     | Awarded
     | Sent
     | ReceiptEntry
+    | Booked
     | RecordedMarket
     | StartingBook
 )
