@@ -134,6 +134,8 @@ n = 7.
 """
 SYNC_LAG = 2
 """A member whose final view is further ahead than this is asked for history."""
+MAX_SYNC_VIEWS = 64
+"""A keeper that is further behind than one `History` adopts the newest certified block."""
 _CERTIFIED_EVENTS = {
     Kind.NOTARIZE: ViewEvent.NOTARIZED,
     Kind.NULLIFY: ViewEvent.NULLIFIED,
@@ -608,7 +610,12 @@ class Consensus:
         if is_behind and self._sync_rotation.try_request(
             sender, now, RESEND_BOUNDS * self._bound_s
         ):
-            self._effects.append(Send(sender, Sync(self.committee.epoch, self.chain.final.view)))
+            is_far = self._is_far_behind(received.final_view)
+            after = min(received.final_view, OWN_VOTE_VIEW) - 1 if is_far else self.chain.final.view
+            self._effects.append(Send(sender, Sync(self.committee.epoch, after)))
+
+    def _is_far_behind(self, view: int) -> bool:
+        return self.timing.skips and view > self.chain.final.view + MAX_SYNC_VIEWS
 
     # input handlers: history for a lagging keeper
 
@@ -624,7 +631,7 @@ class Consensus:
             if first.parent_view > far or first.parent == self.committee.config:
                 self._skip_to(history)
             self._apply_history(history, now)
-            if len(history.blocks) > 1:
+            if len(history.blocks) > 1 and not self._is_far_behind(self.view):
                 # Only a member that sends several blocks may be asked again at once: one that
                 # sends them singly could keep us behind for ever.
                 self._sync_rotation.allow(sender)
@@ -641,6 +648,10 @@ class Consensus:
             if body.view > self.chain.final.view:
                 self.chain.bodies.setdefault(BlockId(body.view, digest_of(body)), body)
         self._accept_certificate(history.certificate)
+        if self.timing.skips and self.chain.finalizing != history.certificate:
+            # A newer certificate waits for its blocks. These blocks are final without them.
+            self._writes.append(history.certificate)
+            self._finalize_up_to(history.certificate)
         self._changed = True
         self._sync_rotation.next_at = now
 
@@ -676,10 +687,11 @@ class Consensus:
                 self._cast_vote(Kind.FINALIZE, view, digest)
 
     def _finalize(self, now: float) -> None:
-        tip = self.chain.finalizing
-        path = self.chain.path(BlockId(tip.view, tip.digest)) if tip else None
-        for ref in path or ():
-            assert tip is not None
+        if self.chain.finalizing is not None:
+            self._finalize_up_to(self.chain.finalizing)
+
+    def _finalize_up_to(self, tip: Certificate) -> None:
+        for ref in self.chain.path(BlockId(tip.view, tip.digest)) or ():
             body = self.chain.bodies[ref]
             self._store_body(ref, body, adopt=True)
             self._writes.append(Final(body.epoch, ref.view, ref.digest))

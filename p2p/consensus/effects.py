@@ -39,6 +39,10 @@ class Timing:
     """
     max_steps: int = 14
     """How often failed views may multiply D by 1.5. From 0.15 s, a view may then take 131 s."""
+    skips: bool = True
+    """Whether a keeper may skip views in order to recover. It is False only in the replay of a
+    recording from release 0.4.0 or earlier.
+    """
 
     def tick_at(self, now: float) -> int:
         """Return the number of the tick that `now` is in; 0 before the genesis."""

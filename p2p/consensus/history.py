@@ -58,6 +58,10 @@ def answer_sync(
             break
         if body is None:
             continue
+        if blocks and body.parent_view != blocks[-1].view:  # this keeper skipped blocks here
+            if best is not None:
+                break
+            blocks, size = [], 0
         bare = without_certificates(body)
         length = len(encode(bare))
         if size + length > _MAX_BLOCK_BYTES:

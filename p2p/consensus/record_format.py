@@ -117,16 +117,17 @@ def pack_timing(timing: Timing) -> list[float]:
     """Return the durations of a timing in the order of its fields."""
     return [
         timing.genesis, timing.tick_s, timing.bound_s, timing.grace_s, timing.skip_s,
-        timing.heartbeat_s, timing.beat_s, timing.max_steps,
+        timing.heartbeat_s, timing.beat_s, timing.max_steps, timing.skips,
     ]  # fmt: skip
 
 
 def _read_timing(values: list[Any]) -> Timing:
-    """Return the timing of a header. Up to release 0.3.0, it lacks `max_steps`."""
-    seconds, steps = [float(value) for value in values[:7]], values[7:] or [_OLD_MAX_STEPS]
-    if len(steps) > 1 or steps[0] not in range(_MOST_STEPS):
+    """Return the timing of a header. It lacks `max_steps` up to 0.3.0, and `skips` up to 0.4.0."""
+    seconds, steps = [float(value) for value in values[:7]], values[7:8] or [_OLD_MAX_STEPS]
+    if values[8:] not in ([], [False], [True]) or steps[0] not in range(_MOST_STEPS):
         raise ValueError("not a number of steps")
-    return replace(Timing(*seconds), max_steps=int(steps[0]))  # type: ignore[arg-type]
+    timing = Timing(*seconds)  # type: ignore[arg-type]
+    return replace(timing, max_steps=int(steps[0]), skips=any(values[8:]))
 
 
 def read_header(entry: list[Any]) -> tuple[Committee, int, Timing, Start]:

@@ -5,7 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from p2p.consensus.effects import Broadcast, Finalized, Jumped, Persist
-from p2p.consensus.history import answer_sync, finalized_since
+from p2p.consensus.history import answer_sync, finalized_since, verify_history
 from p2p.consensus.wal import OpenedLog
 from p2p.types import Certificate, Heartbeat, Kind, Need, Proposal, Vote
 from tests.simulation.byzantine.silent import Silent
@@ -41,11 +41,11 @@ def test_a_keeper_that_was_down_catches_up_by_sync() -> None:
     cluster.run(0.5)
     late = cluster.keepers[2]
     late.crash()
-    cluster.run(12.0)
+    cluster.run(8.0)
     missed = len(cluster.keepers[0].finals) - len(late.finals)
     assert missed > 20
     cluster.at(cluster.now, late.restart)
-    cluster.run(14.0)
+    cluster.run(10.0)
     assert cluster.settle(3, 30.0)
     assert len(late.finals) == len(cluster.keepers[0].finals)
 
@@ -211,3 +211,18 @@ def test_a_keeper_behind_all_retained_history_jumps_ahead() -> None:
     assert len(late.finals) < len(cluster.keepers[0].finals) - 20
     theirs = dict(cluster.chain(cluster.keepers[0]))
     assert all(theirs.get(view, digest) == digest for view, digest in cluster.chain(late))
+
+
+@pytest.mark.parametrize("away_s", [20.0, 60.0])
+def test_the_time_to_catch_up_does_not_grow_with_the_absence(away_s: float) -> None:
+    cluster = Cluster(4, 5, faults=CALM).run(1.0)
+    late, other = cluster.keepers[2], cluster.keepers[0]
+    late.crash()
+    cluster.run(away_s)
+    late.restart()
+    cluster.run(away_s + 2.0)
+    assert late.core.final.view >= other.core.final.view - 1
+    assert len(late.finals) < 20
+    history = answer_sync(late.log, 1, 0)
+    assert history is not None
+    assert verify_history(cluster.committee, late.signer, history), "it ends before the gap"
