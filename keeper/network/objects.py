@@ -178,6 +178,7 @@ class MemberStatus(ApiObject):
     view: int  # the current view
     final_view: int  # the newest finalized view
     sealed_view: int  # the newest sealed view
+    stalled: bool  # whether no block became final here for ten ticks
     evidence: int  # the proven equivocations; replaces the key of `NetworkKeeperStatus`
 
 

@@ -82,7 +82,7 @@ class Archive:
     def add(self, digest: bytes, snapshot: Snapshot, now_ms: int) -> None:
         """Store a snapshot that became final at `now_ms`, and make its state the newest."""
         header = snapshot.header
-        oldest = header.view - HISTORY_VIEWS
+        excess = max(0, self.counts()[0] - HISTORY_VIEWS)  # by count, as view numbers can jump
         with self._store.cached() as rows, self._chunks.change(rows) as store:
             added = rows.execute(
                 "INSERT OR IGNORE INTO snapshots VALUES (?, ?, ?, ?, ?, NULL, ?, NULL)",
@@ -99,6 +99,9 @@ class Archive:
             rows.execute("INSERT OR REPLACE INTO states VALUES (?, ?, ?)", row)
             self._prune_states(rows, header.view, digest)
             index_leaves(rows, header.view, [decision.leaf for decision in snapshot.decisions])
+            (oldest,) = rows.execute(
+                "SELECT view FROM snapshots ORDER BY view LIMIT 1 OFFSET ?", (excess,)
+            ).fetchone()
             pruned = rows.execute(f"{_COUNT} WHERE view < ?", (oldest,)).fetchone()
             for table in ("snapshots", "decided"):
                 rows.execute(f"DELETE FROM {table} WHERE view < ?", (oldest,))  # noqa: S608 - our own table names

@@ -49,6 +49,10 @@ class ConsensusChain:
     """The highest finalize certificate; its block is final once every body below is here."""
     bodies: dict[BlockId, Proposal] = field(default_factory=dict)
     adopted: set[BlockId] = field(default_factory=set)
+    skipped_to: int = 0
+    """The highest nullified skip view. Views below it need no certificate (`recovery.py`)."""
+    abandons: bool = False
+    """Whether a block may omit skipped blocks that are notarized, but cannot be obtained."""
 
     def add_certificate(self, certificate: Certificate) -> bool:
         """Store a verified certificate and return whether it is new."""
@@ -96,20 +100,36 @@ class ConsensusChain:
         """Return the highest notarized block that a block of `view` may follow."""
         below = view - 1
         while below > self.final.view and below not in self.notarized and below in self.nullified:
+            if below == self.skipped_to:
+                return self.certified(max(self.before_skip(), default=self.final.view))
             below -= 1
         return self.certified(below) if below >= self.final.view else None
+
+    def before_skip(self) -> list[int]:
+        """Return the skipped views above the final one whose notarized blocks still count."""
+        return [
+            view
+            for view, certificate in self.notarized.items()
+            if self.final.view < view < self.skipped_to
+            and (not self.abandons or BlockId(view, certificate.digest) in self.adopted)
+        ]
+
+    def _between(self, parent: BlockId, view: int) -> range:
+        """Return the views between a parent and its child that need a nullify certificate."""
+        return range(max(parent.view + 1, self.skipped_to), view)
 
     def justifies(self, parent: BlockId, view: int) -> bool:
         """Return whether a block of `view` may follow `parent`."""
         return (
             parent.view >= self.final.view
             and self.certified(parent.view) == parent
-            and all(between in self.nullified for between in range(parent.view + 1, view))
+            and all(between in self.nullified for between in self._between(parent, view))
+            and all(old <= parent.view or old in self.nullified for old in self.before_skip())
         )
 
     def proofs(self, parent: BlockId, view: int, limit: int) -> tuple[Certificate, ...]:
         """Return up to `limit` certificates that show why a block of `view` may follow `parent`."""
-        nullifications = [self.nullified[between] for between in range(parent.view + 1, view)]
+        nullifications = [self.nullified[between] for between in self._between(parent, view)]
         notarization = self.notarized.get(parent.view)
         return ((notarization,) if notarization else ()) + tuple(nullifications[-(limit - 1) :])
 
@@ -119,7 +139,7 @@ class ConsensusChain:
         The search stops at the highest notarized view, because the next block builds on it.
         """
         below = view - 1
-        while below > self.final.view and below not in self.notarized:
+        while below > max(self.final.view, self.skipped_to) and below not in self.notarized:
             if below not in self.nullified:
                 return below
             below -= 1
@@ -130,6 +150,8 @@ class ConsensusChain:
         tips = [self.finalizing] if self.finalizing else []
         if self.notarized:
             tips.append(self.notarized[max(self.notarized)])
+        if self.finalizing and self.finalizing.view < self.skipped_to:
+            tips.reverse()  # its blocks may be lost for good
         for tip in tips:
             ref = BlockId(tip.view, tip.digest)
             while ref.view > self.final.view:

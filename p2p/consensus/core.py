@@ -68,6 +68,7 @@ from p2p.consensus.inputs import (
     Jump,
     Observed,
     Received,
+    Resume,
     Retry,
     Shown,
     Started,
@@ -75,7 +76,6 @@ from p2p.consensus.inputs import (
 )
 from p2p.consensus.liveness import (
     HISTORY_COST,
-    DoppelgangerProtection,
     OwnVoteCheck,
     Presence,
     ReplyRateLimit,
@@ -83,6 +83,7 @@ from p2p.consensus.liveness import (
     ViewTimeout,
 )
 from p2p.consensus.observations import Observations
+from p2p.consensus.recovery import LostLog, Skips, is_reserved, is_skip_view, witnesses_needed
 from p2p.consensus.signing import VoteSigner, verify_observation, vote_hash
 from p2p.consensus.timers import TimerKind, Timers
 from p2p.consensus.voting import (
@@ -147,8 +148,8 @@ class Consensus:
     """One keeper's consensus state in one epoch.
 
     Invariants: in each view this keeper signs at most one digest over {N, F}, and never both Z and
-    F. Each vote is in a `Persist` that precedes its message. `view` and the final view never
-    decrease.
+    F. Each vote, except one to skip views, is in a `Persist` that precedes its message. `view` and
+    the final view never decrease.
     """
 
     def __init__(
@@ -193,11 +194,12 @@ class Consensus:
         self._min_signing_view = 1
         """This keeper signs nothing below this view, because it no longer knows its votes there."""
         self._logged_blocks: set[BlockId] = set()
-        self._doppelganger: DoppelgangerProtection | None = None
+        self._lost_log: LostLog | None = None
         """Blocks signing while the log may lack votes of this key, until they cannot matter."""
         self._own_vote_check: OwnVoteCheck | None = None
         """Blocks signing after a start, while the others return this keeper's latest vote."""
         self._unlogged_vote_view = 0
+        self._skips = Skips(committee)
         # state of the current view
         self._first_view = 1
         self._must_nullify = False
@@ -230,8 +232,18 @@ class Consensus:
     @property
     def may_vote(self) -> bool:
         """Return whether this keeper signs at present."""
-        blocker = self._doppelganger or self._own_vote_check
-        return self.closed_at is None and blocker is None
+        is_waiting = self._lost_log is not None and self._lost_log.skipped_to is None
+        return self.closed_at is None and self._own_vote_check is None and not is_waiting
+
+    @property
+    def has_lost_log(self) -> bool:
+        """Return whether the log may lack votes of this key that still matter."""
+        return self._lost_log is not None
+
+    @property
+    def is_stalled(self) -> bool:
+        """Return whether no block became final here for ten ticks."""
+        return self.timing.skips and self._skips.is_stalled
 
     @property
     def unlogged_vote_view(self) -> int:
@@ -239,7 +251,7 @@ class Consensus:
 
         Such a vote means that another keeper uses this key, or that the log is outdated.
         """
-        return self._unlogged_vote_view if self._doppelganger else 0
+        return self._unlogged_vote_view if self._lost_log else 0
 
     def leader(self, view: int) -> int:
         """Return the index of a view's leader."""
@@ -288,12 +300,17 @@ class Consensus:
         """
         return self.step(Jump(history), now)
 
+    def resume(self, now: float) -> tuple[Effect, ...]:
+        """Help to end a halt, even if that abandons final blocks that no peer supplies."""
+        return self.step(Resume(), now)
+
     def set_heads(self, heads: tuple[tuple[int, int], ...], now: float) -> tuple[Effect, ...]:
         """Set what heartbeats carry from now on: (chain, height) pairs."""
         return self.step(Shown(heads), now)
 
     def step(self, core_input: Input, now: float) -> tuple[Effect, ...]:
         """Record an input, apply the rules, and return the effects."""
+        self._skips.set_tick(self.timing.tick_at(now))
         self._handle_clock_jump(now)
         match core_input:
             case Received(sender, message):
@@ -316,10 +333,14 @@ class Consensus:
                     self._apply_history(history, now)
             case Shown(heads):  # from `set_heads`
                 self.heads = heads
+            case Resume():
+                self._skips.on_consent()
         self._apply_rules(now)
         if isinstance(core_input, Ticked) and self._timers.pop_if_due(TimerKind.HEARTBEAT, now):
             self._timers.set(TimerKind.HEARTBEAT, self.timing.beat_after(now))
             self._effects.append(Broadcast(self.heartbeat(now)))
+            self._vote_to_skip()
+            self._apply_rules(now)
         writes, out = tuple(self._writes), tuple(self._effects)
         self._writes, self._effects = [], []
         return ((Persist(writes),) if writes else ()) + out
@@ -343,6 +364,8 @@ class Consensus:
             self._timers.shift(-rewind_s)
             self._sync_rotation.shift(-rewind_s)
             self._view_started_at -= rewind_s
+            if self._lost_log is not None:
+                self._lost_log.on_clock_rewind(self._skips.tick)
 
     @property
     def _bound_s(self) -> float:
@@ -358,7 +381,7 @@ class Consensus:
             self.chain.mark_final(ref, restored.final_tick)
         self._min_signing_view = max(1, self.chain.final.view)
         if not restored.opened:  # the log has no record that it holds all our votes of this epoch
-            self._doppelganger = DoppelgangerProtection(self.committee)
+            self._distrust_log()
         elif self.committee.size > 1:
             self._own_vote_check = OwnVoteCheck(
                 log_is_empty=not restored.votes and restored.final is None
@@ -368,12 +391,14 @@ class Consensus:
             self._tally.add(vote)
         for certificate in restored.certificates:
             self.chain.add_certificate(certificate)
+            self._close_skipped_views(certificate)
         for body in restored.proposals:
             ref = BlockId(body.view, digest_of(body))
             self.chain.bodies[ref] = body
             self._logged_blocks.add(ref)
         self._first_view = max([1, *self._own_votes])
         self._presence.start(now)
+        self._skips.start()
         self._timers.set(TimerKind.HEARTBEAT, now)
         self._changed = True
 
@@ -431,7 +456,7 @@ class Consensus:
         elif vote.signer not in (sender, self.me) and not self._is_relaying:
             self._refuse(sender, Reason.BAD_SIGNATURE, "a vote is sent by its signer")
         elif vote.view > self.view + VIEWS_AHEAD:
-            self._refuse(sender, Reason.TOO_FAR_AHEAD, f"view {vote.view}", vote.view)
+            self._on_distant_vote(sender, vote)
         elif vote.view < self.view - VIEWS_KEPT:
             self._refuse(sender, Reason.STALE, f"view {vote.view}", vote.view)
         elif not self._tally.is_relevant(vote) or self._is_redundant(vote):
@@ -444,6 +469,20 @@ class Consensus:
             self._count(vote)
             if not self._is_redundant(vote):
                 self._relay(sender, vote)
+
+    def _on_distant_vote(self, sender: int, vote: Vote) -> None:
+        """Refuse a vote that is far ahead, unless it is one to skip views, or this keeper's own."""
+        is_skip = self._skips.is_current(vote.kind, vote.view)
+        if not self.timing.skips or not (is_skip or vote.signer == self.me):
+            self._refuse(sender, Reason.TOO_FAR_AHEAD, f"view {vote.view}", vote.view)
+        elif self._skips.votes.contains(vote):
+            pass  # a duplicate
+        elif not self._is_signed(vote):
+            self._refuse(sender, Reason.BAD_SIGNATURE, f"vote in view {vote.view}", vote.view)
+        elif is_skip:
+            self._count_skip(vote)
+        else:
+            self._check_own_vote(vote)
 
     @property
     def _is_relaying(self) -> bool:
@@ -470,6 +509,8 @@ class Consensus:
             )
         elif vote.kind is Kind.NULLIFY and counted.count > self.committee.faults:
             self._changed = True
+        elif self.has_lost_log and self.may_vote:
+            self._changed = True  # it may be the last witness that this keeper waits for
 
     def _report_equivocation(self, vote: Vote, contradicted: Vote | None) -> None:
         if contradicted is None:
@@ -527,6 +568,12 @@ class Consensus:
                 self._timeout.succeeded(VIEW_BOUNDS, self._now - self._view_started_at)
         elif certificate.kind is Kind.FINALIZE:
             self._missed_deadlines = 0
+        elif self.timing.skips and self._skips.is_current(certificate.kind, certificate.view):
+            self._skips.on_skip()
+            self.chain.abandons = self._skips.has_consent
+            if self._lost_log is not None:
+                self._lost_log.on_skip(certificate.view)
+        self._close_skipped_views(certificate)
 
     def _on_proposal(self, sender: int, body: Proposal) -> None:
         if body.epoch != self.committee.epoch:
@@ -595,8 +642,8 @@ class Consensus:
         if received.config != self.committee.config:
             self._refuse(sender, Reason.WRONG_CONFIG, f"epoch {received.epoch}")
             return
-        if self._doppelganger is not None:
-            self._doppelganger.claim(sender, received.view)
+        if self._lost_log is not None:
+            self._lost_log.claim(sender, received.view)
             self._changed = True
         if (
             self._own_vote_check is not None
@@ -606,7 +653,7 @@ class Consensus:
             self._timers.clear(TimerKind.OWN_VOTE_WAIT)
             self._own_vote_check, self._changed = None, True
         lag = received.final_view - self.chain.final.view
-        is_behind = lag > SYNC_LAG or (lag > 0 and self._missed_deadlines > 0)
+        is_behind = lag > SYNC_LAG or (lag > 0 and (self._missed_deadlines > 0 or self.is_stalled))
         if is_behind and self._sync_rotation.try_request(
             sender, now, RESEND_BOUNDS * self._bound_s
         ):
@@ -628,7 +675,7 @@ class Consensus:
             self._refuse(sender, Reason.BAD_SIGNATURE, "history")
         else:
             first, far = history.blocks[0], self.chain.final.view + VIEWS_KEPT
-            if first.parent_view > far or first.parent == self.committee.config:
+            if first.parent_view > far or first.parent == self.committee.config or self.is_stalled:
                 self._skip_to(history)
             self._apply_history(history, now)
             if len(history.blocks) > 1 and not self._is_far_behind(self.view):
@@ -674,9 +721,63 @@ class Consensus:
         known = vote.kind in self._own_votes.get(vote.view, {})
         if known or vote.view < self._min_signing_view or vote.view <= self._unlogged_vote_view:
             return
+        if self.timing.skips and is_skip_view(vote.view):
+            return  # votes to skip are not logged
         self._unlogged_vote_view = vote.view
-        self._own_vote_check, self._doppelganger = None, DoppelgangerProtection(self.committee)
+        self._distrust_log()
         self._note(vote.view, ViewEvent.OWN_VOTE_UNKNOWN, (self.me,))
+
+    def _distrust_log(self) -> None:
+        tick, self._own_vote_check = self._skips.tick, None
+        self._lost_log = LostLog(self.committee, tick, needs_new_block=self.timing.skips)
+
+    # skipping to unused views; see `recovery.py`
+
+    def _vote_to_skip(self) -> None:
+        """With each heartbeat of a stalled keeper, request a skip or support a peer's request."""
+        if not self.is_stalled or self.closed_at is not None:
+            return
+        skips = self._skips
+        if notarized := self.chain.before_skip():  # the next leader must extend the highest
+            self._effects.append(Broadcast(self.chain.notarized[max(notarized)]))
+        lacks_quorum = skips.is_view_stuck and self._timers.is_set(TimerKind.RESEND)
+        if not (lacks_quorum or skips.has_consent):
+            return
+        for view in sorted(skips.requested() | ({skips.view} if self._needs_skip() else set())):
+            if view > self.view:
+                signature = self._sign(Kind.NULLIFY, view, NO_DIGEST)
+                vote = Vote(self.committee.epoch, Kind.NULLIFY, view, NO_DIGEST, self.me, signature)
+                self._effects.append(Broadcast(vote))
+                self._count_skip(vote)
+
+    def _needs_skip(self) -> bool:
+        skips, lost = self._skips, self._lost_log
+        if lost is None or lost.skipped_to is not None:
+            return skips.awaits_skip
+        voters = self._tally.count(Kind.NULLIFY, self.view)
+        can_resume = skips.has_consent or voters >= witnesses_needed(self.committee)
+        return can_resume and lost.is_unused(skips.view)
+
+    def _count_skip(self, vote: Vote) -> None:
+        if self._skips.votes.add(vote).count >= self.committee.quorum:
+            self._accept_certificate(certificate_of(self._skips.votes.votes(vote.kind, vote.view)))
+
+    def _close_skipped_views(self, certificate: Certificate) -> None:
+        view = certificate.view
+        if self.timing.skips and certificate.kind is Kind.NULLIFY and is_skip_view(view):
+            self.chain.skipped_to = max(self.chain.skipped_to, view)
+            self._min_signing_view = max(self._min_signing_view, view)
+
+    def _is_reserved(self, view: int) -> bool:
+        return self.timing.skips and is_reserved(view)
+
+    def _may_extend(self, parent: BlockId, witnesses: int) -> bool:
+        """Return whether a child of `parent` cannot omit a block that lost votes made final."""
+        lost = self._lost_log
+        if lost is None or self._skips.has_consent:
+            return True
+        is_after_skip = lost.skipped_to is not None and parent.view > lost.skipped_to
+        return is_after_skip or witnesses >= witnesses_needed(self.committee)
 
     # rules; `RULES` lists their conditions
 
@@ -697,6 +798,10 @@ class Consensus:
             self._writes.append(Final(body.epoch, ref.view, ref.digest))
             self._effects.append(finalized_of(body, ref.digest, tip))
             self.chain.mark_final(ref, body.tick)
+            self._skips.on_final(body.tick)
+            self.chain.abandons &= self._skips.has_consent
+            if self._lost_log is not None:
+                self._lost_log.on_final(ref.view, body.tick)
 
     def _adopt_certified(self, now: float) -> None:
         while ready := self.chain.adoptable():
@@ -705,8 +810,8 @@ class Consensus:
 
     def _resume_signing(self, now: float) -> None:
         final = self.chain.final.view
-        if self._doppelganger and self._doppelganger.is_over(self.chain.highest_certified(), final):
-            self._doppelganger = None
+        if self._lost_log and self._lost_log.is_over(self.chain.highest_certified(), final):
+            self._lost_log = None
             self._min_signing_view = max(self._min_signing_view, final + 1)
             self._writes.append(OpenedLog(self.committee.config))
             self._note(self.view, ViewEvent.VOTING_RESUMED, (self.me,))
@@ -718,10 +823,14 @@ class Consensus:
         self.view, self._must_nullify, self._changed = view, False, True
         self._timers.clear(TimerKind.DEADLINE, TimerKind.RESEND, TimerKind.PROPOSE)
         self._prune(view)
+        self._skips.on_view()
         if self.closed_at is not None:
             return
         leader = self.leader(view)
         self._note(view, ViewEvent.ENTERED, (leader,))
+        if self._is_reserved(view):
+            self._must_nullify = True
+            return
         if self._presence.is_silent(leader, now):
             self._note(view, ViewEvent.LEADER_INACTIVE, (leader,))
             self._must_nullify = True
@@ -761,6 +870,9 @@ class Consensus:
         parent = BlockId(body.parent_view, body.parent)
         # A parent is justified if it is certified and every view in between was nullified.
         if not self.chain.justifies(parent, body.view) or not self.chain.is_adopted(parent):
+            return
+        witnesses = self._tally.count(Kind.NOTARIZE, body.view, digest_of(body))
+        if not self._may_extend(parent, witnesses):
             return
         verdict = self._validate(body, parent)
         match verdict:
@@ -807,7 +919,7 @@ class Consensus:
         if self.leader(self.view) != self.me or self.view in self._own_votes or not self.may_vote:
             return
         parent = self.chain.parent_for(self.view)
-        if parent is None or not self.chain.is_adopted(parent):
+        if parent is None or not self.chain.is_adopted(parent) or not self._may_extend(parent, 0):
             return
         parent_tick = self.chain.tick_of(parent)
         tick = None if parent_tick is None else self._tick_to_propose(parent_tick, now)
@@ -873,6 +985,8 @@ class Consensus:
         signed = {other: vote.digest for other, vote in self._own_votes.get(view, {}).items()}
         if not self.may_vote or view < self._min_signing_view or not may_sign(signed, kind, digest):
             return
+        if kind is not Kind.NULLIFY and self._is_reserved(view):
+            return
         signature = body.signature if body is not None else self._sign(kind, view, digest)
         vote = Vote(self.committee.epoch, kind, view, digest, self.me, signature)
         self._own_votes.setdefault(view, {})[kind] = vote
@@ -935,7 +1049,7 @@ class Consensus:
             return
         view, signers = missing
         others = [i for i in range(self.committee.size) if i != self.me]
-        candidates = [i for i in signers if i != self.me] or others
+        candidates = [i for i in signers if i != self.me and not self.is_stalled] or others
         self._needs_sent += 1
         self._effects.append(
             Send(candidates[(self._needs_sent + self.me) % len(candidates)], Need(view))

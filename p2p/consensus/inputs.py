@@ -59,4 +59,9 @@ class Shown:
     heads: tuple[tuple[int, int], ...]
 
 
-Input = Started | Received | Observed | Ticked | Retry | Close | Jump | Shown
+@dataclass(frozen=True, slots=True)
+class Resume:
+    """The operator consented to continue without the blocks that this keeper cannot obtain."""
+
+
+Input = Started | Received | Observed | Ticked | Retry | Close | Jump | Shown | Resume

@@ -2,9 +2,6 @@
 
 ReplyRateLimit  limits each member's requests, since replies are 100 times larger
 Presence        skips a leader that was silent while a quorum was active
-DoppelgangerProtection
-                a keeper without its log signs nothing until its lost votes cannot matter:
-                final view > (highest view that a quorum is in) + n
 OwnVoteCheck    a starting keeper asks the others for own votes that its log lacks
 ViewTimeout     estimates the message delay bound from recent views
 SyncRotation    chooses the member that a lagging keeper syncs from next
@@ -165,30 +162,3 @@ class OwnVoteCheck:
         """Record that a member has no final block, and return whether the wait is over."""
         self._without_final_block.add(member)
         return self._log_is_empty and len(self._without_final_block) + 1 >= quorum
-
-
-class DoppelgangerProtection:
-    """The waiting period of a keeper that has a new log in an epoch that may be under way.
-
-    A member's claimed view counts only once a quorum's votes prove that it was reached, so
-    Byzantine members cannot prolong the wait.
-    """
-
-    def __init__(self, committee: Committee) -> None:
-        self._committee = committee
-        self._claims: dict[int, int] = {}
-        self.wait_until_view: int | None = None
-        """The wait ends when a view above this one is final; None: too few claims yet."""
-
-    def claim(self, member: int, view: int) -> None:
-        """Record the view that a member claims to be in. Only its first claim counts."""
-        self._claims.setdefault(member, view)
-
-    def is_over(self, highest_certified: int, final_view: int) -> bool:
-        """Return whether this keeper may sign again, given the highest certified view."""
-        if self.wait_until_view is None:
-            proven = [view for view in self._claims.values() if view <= highest_certified + 1]
-            if not proven or len(proven) + 1 < self._committee.quorum:
-                return False
-            self.wait_until_view = max(highest_certified, *proven) + self._committee.size
-        return final_view > self.wait_until_view

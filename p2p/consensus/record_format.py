@@ -36,6 +36,7 @@ from p2p.consensus.inputs import (
     Jump,
     Observed,
     Received,
+    Resume,
     Retry,
     Shown,
     Started,
@@ -183,6 +184,8 @@ def pack_input(core_input: Input) -> tuple[Any, ...]:
             return ("ticked",)
         case Retry():
             return ("retry",)
+        case Resume():
+            return ("resume",)
 
 
 def read_input(value: list[Any], committee: Committee) -> Input:
@@ -208,6 +211,8 @@ def read_input(value: list[Any], committee: Committee) -> Input:
             return Ticked()
         case ["retry"]:
             return Retry()
+        case ["resume"]:
+            return Resume()
         case _:
             raise StoreError(f"the record holds an unknown input {value[:1]}")
 

@@ -115,6 +115,11 @@ _SCHEMA = (
 )
 
 
+_OLDEST_KEPT = (
+    "SELECT coalesce((SELECT view FROM agreement_finals"
+    " ORDER BY epoch DESC, view DESC LIMIT 1 OFFSET ?), 0)"
+)
+"""Final views are counted, because view numbers jump at a skip."""
 _PRUNE = tuple(
     f"DELETE FROM agreement_{table} WHERE view < ?"  # noqa: S608 - our own table names
     for table in ("votes", "proposals", "certificates", "finals")
@@ -146,7 +151,7 @@ class StoreLog:
                     continue
                 connection.execute(*_insert(record))
                 if isinstance(record, Final) and record.view % PRUNE_EVERY == 0:
-                    below = record.view - self._history_views
+                    (below,) = connection.execute(_OLDEST_KEPT, (self._history_views,)).fetchone()
                     for statement in _PRUNE:
                         connection.execute(statement, (below,))
 

@@ -120,7 +120,7 @@ def old_backup() -> str:
         keeper.crash()
         keeper.log = backup
         keeper.restart()
-        cluster.run(8.4)
+        cluster.run(10.4)
 
     return transcript_of(9, script)
 

@@ -128,7 +128,7 @@ class DashboardFixture:
             SimpleNamespace(tick=None, report=None, imbalances=()),
             None,
         )
-        self.work.session = SimpleNamespace(missing_votes=dict, last_error="")
+        self.work.session = SimpleNamespace(missing_votes=dict, lost_logs=(), last_error="")
         self.work.auction = SimpleNamespace(
             policy=SimpleNamespace(host=SimpleNamespace(faults={})), recent=[], unfunded=0
         )

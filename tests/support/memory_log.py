@@ -45,8 +45,8 @@ class MemoryLog:
                     self._certificates.setdefault(certificate_key, record)
                 case Final():
                     self._finals[record.epoch, record.view] = record
-                    if record.view % PRUNE_EVERY == 0:
-                        self._prune(record.view - self._history_views)
+                    if record.view % PRUNE_EVERY == 0 and len(self._finals) > self._history_views:
+                        self._prune(sorted(self._finals)[-self._history_views - 1][1])
                 case Evidence():
                     if has_space_for(record, self._evidence):
                         self._evidence.append(record)

@@ -28,6 +28,7 @@ from eth_utils.address import to_checksum_address
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows, print_value
+from keeper.cli.network.resume import resume
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.files import read_file
 from keeper.network.epoch import committee_files
@@ -394,6 +395,9 @@ def recover(
     files.restore(share, recovery, settings.password().encode())
     member, key = share.identifier - 1, share.group.x_only.hex()
     typer.echo(f"{files.share}: the share of member {member} in the key 0x{key}")
+
+
+app.command()(resume)
 
 
 def _show(plan: CeremonyPlan, as_json: bool) -> None:

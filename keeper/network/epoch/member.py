@@ -345,6 +345,7 @@ class MemberWork:
             view=session.core.view,
             final_view=session.state.view,
             sealed_view=session.state.sealed_view,
+            stalled=session.core.is_stalled,
             evidence=session.evidence,
         ).json()
         value |= self.auction.status()

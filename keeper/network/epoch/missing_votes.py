@@ -1,6 +1,13 @@
-"""Describe why another member's votes are missing, as far as this keeper can see it."""
+"""Describe why a member's votes are missing, as far as this keeper can see it."""
 
 from collections.abc import Mapping, Sequence
+
+from p2p.participation import ABSTENTION_CHAIN, Abstention
+
+_ABSTENTION_TEXTS: Mapping[int, str] = {
+    Abstention.LOST_LOG: "it lost its vote log",
+    Abstention.CANNOT_VALIDATE: "it cannot validate blocks",
+}
 
 
 def missing_vote_text(
@@ -26,5 +33,8 @@ def missing_vote_text(
         for chain, number in own_heads[0].items()
         if heads.get(chain, number) < number and chain in own_heads[-1]
     ]
+    if stated := _ABSTENTION_TEXTS.get(heads.get(ABSTENTION_CHAIN, 0)):
+        is_explained = causes and heads[ABSTENTION_CHAIN] == Abstention.CANNOT_VALIDATE
+        causes = causes if is_explained else [stated, *causes]
     cause = " and ".join(causes) if reachable else "it cannot be reached"
     return f"member {seat} (0x{address.hex()}) does not vote" + (f": {cause}" if cause else "")

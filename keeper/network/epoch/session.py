@@ -33,6 +33,7 @@ from keeper.network.epoch.final_state import FinalState, ViewGauges, epoch_start
 from keeper.network.epoch.member_clock import MemberClock
 from keeper.network.epoch.missing_votes import missing_vote_text
 from keeper.network.epoch.observer import BidSource, ChainObserver
+from keeper.network.epoch.resume_request import take_request
 from keeper.node.backup import RESTORED_FILE
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.application import SnapshotApplication
@@ -61,11 +62,13 @@ from p2p.frost.service import FinalView, MemberFrame, SealService
 from p2p.frost.signer import RootSigned, SealSignerSetup
 from p2p.frost.signer import SealSigner as SealSigner
 from p2p.frost.signlock import SqliteSignLock
+from p2p.participation import ABSTENTION_CHAIN, Abstention
 from p2p.port import Topic
 from p2p.scoring import ACCEPT, Verdict
 from p2p.service import Channel, ConsensusService, FrameHandler, verdict_of
 from p2p.sync import HistoryServer
 from p2p.types import Committee, History, SignedObservation
+from p2p.wire import MAX_HEADS
 
 log = structlog.get_logger(__name__)
 
@@ -268,18 +271,34 @@ class ConsensusSession:
     def last_error(self) -> str:
         """Why this member cannot take part, and for how long; empty if it can."""
         view = self.core.unlogged_vote_view
-        if not view:
+        if self._abstention() is not Abstention.LOST_LOG:
             return self.state.last_error
-        return (
+        cause = (
             f"this keeper's key voted in view {view}, but its database has no record of that vote:"
-            " another keeper runs with the same keys, or the database is an old backup. It stays"
-            f" passive, and votes again {self.committee.size} views after the last such vote"
+            " another keeper runs with the same keys, or the database is an old backup"
+            if view
+            else "this keeper lost its vote log"
         )
+        return f"{cause}. It stays passive until the others have finalized new views without it"
+
+    @property
+    def lost_logs(self) -> set[int]:
+        """The members that do not vote because they lost their vote logs."""
+        stated = self.consensus.participation.abstentions()
+        return {seat for seat, cause in stated.items() if cause == Abstention.LOST_LOG}
+
+    def _abstention(self) -> Abstention | None:
+        if self.core.has_lost_log and (self.core.is_stalled or not self.core.may_vote):
+            return Abstention.LOST_LOG
+        if self.consensus.participation.is_left_out or self.state.missing:
+            return Abstention.CANNOT_VALIDATE
+        return None
 
     def missing_votes(self) -> dict[int, str]:
         """Return a clause with the cause for each member that has stopped voting."""
         participation = self.consensus.participation
-        missing, late = participation.missing(), participation.without_vote(participation.own_view)
+        missing = {*participation.missing(), *participation.abstentions()}
+        late = {*participation.without_vote(participation.own_view), *missing} - {self.me}
         if not missing and not late:
             return {}
         peers = {row.peer for row in self.parts.p2p.peers() if row.reachable}
@@ -314,6 +333,7 @@ class ConsensusSession:
             nursery.start_soon(self._publish_own)
             nursery.start_soon(self._flush_journal)
             nursery.start_soon(self._publish_heads)
+            nursery.start_soon(self._read_resume_requests)
             nursery.start_soon(self.state.run)
             nursery.start_soon(self._derivation.run, self._retry)
             nursery.start_soon(self._retry_restored)
@@ -405,8 +425,17 @@ class ConsensusSession:
             participation = self.consensus.participation
             for chain, watcher in self.parts.watchers.items():
                 watcher.others_reached(participation.indexed_height(chain, self.committee.faults))
+            if abstention := self._abstention():
+                heads = ((ABSTENTION_CHAIN, int(abstention)), *heads)[:MAX_HEADS]
             await self.consensus.call(partial(self._set_heads, heads))
+            await aligned_sleep(HEARTBEAT_S if abstention else HEADS_REFRESH_S)
+
+    async def _read_resume_requests(self) -> None:
+        while True:
             await aligned_sleep(HEADS_REFRESH_S)
+            if take_request(self.parts.home, self.committee.epoch, self.state.view):
+                log.warning("resume_requested", view=self.state.view)
+                await self.consensus.call(lambda: self.core.resume(self._clock()))
 
     def _set_heads(self, heads: tuple[tuple[int, int], ...]) -> tuple[Effect, ...]:
         return self.core.set_heads(heads, self._clock())

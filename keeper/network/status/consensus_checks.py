@@ -28,6 +28,10 @@ CATCH_UP_S = 20.0
 SEAL_GAP = 20
 """Alert threshold for final views without a seal. A healthy committee has one or two."""
 CHECK_PEERS = Remedy("See which peers are missing:", "keeper network peers")
+RESUME = Remedy(
+    "If no member with a vote log can return, the members that lost theirs run:",
+    "keeper network committee resume",
+)
 _FINAL_KINDS = ("halted", "stuck", "no_final_view")
 _SEAL_KINDS = ("unsealed", "no_sealed_view", "seal_gap")
 
@@ -37,9 +41,9 @@ class ConsensusConditions:
 
     def __init__(self, parts: NodeComponents, epochs: EpochManager, clock: Clock = CLOCK) -> None:
         self._parts, self._epochs, self._clock = parts, epochs, clock
-        self._epoch = 0
+        self._epoch, self._lacked_quorum = 0, False
         self._disturbed_at = NEVER
-        """When this node first saw the active epoch, or last lacked a quorum."""
+        """When this node first saw the active epoch, or last lost or regained a quorum."""
 
     def conditions(self) -> Iterator[Condition]:
         """Yield the current conditions."""
@@ -63,20 +67,25 @@ class ConsensusConditions:
         missing = member.session.missing_votes() if member else {}
         linked, needed = sum(others.values()), committee.quorum - 1
         lacks_quorum = member is not None and linked < needed
-        if lacks_quorum or committee.epoch != self._epoch:
+        if lacks_quorum != self._lacked_quorum or committee.epoch != self._epoch:
             self._epoch, self._disturbed_at = committee.epoch, self._clock.now()
+        self._lacked_quorum = lacks_quorum
         cause = f"{count(linked, 'other keeper')} can be reached, {needed} are needed"
         yield check("quorum", "", cause * lacks_quorum, CHECK_PEERS)
         yield check("held_back", "", (member.session if member else work.state).last_error)
         # Only a member has the journal of consensus that `audit view` reads.
         audit = [Remedy("See the cause:", "keeper audit view")] if member else []
-        is_halted = len(others) - len(missing) < needed
-        final = self._final(work.state, "halted" if is_halted else "stuck", missing, audit)
+        unlinked = [seat for seat, is_linked in others.items() if member and not is_linked]
+        causes = {seat: f"member {seat} cannot be reached" for seat in unlinked} | missing
+        is_halted = committee.size - len(causes) < committee.quorum
+        if is_halted and member and member.session.lost_logs:
+            audit.insert(0, RESUME)
+        final = self._final(work.state, "halted" if is_halted else "stuck", causes, audit)
         yield from _one_of(_FINAL_KINDS, final)
         yield from _one_of(_SEAL_KINDS, self._sealed(work.state, final))
         yield from self._first_view_notes(work.state, final)
         absent = [seat for seat, is_linked in others.items() if seat in missing or not is_linked]
-        if member and absent and committee.size - len(absent) == committee.quorum:
+        if member and absent and not is_halted and committee.size - len(absent) == committee.quorum:
             yield _last_spare(absent, missing)
         else:
             yield (ok if final.state is State.OK and not lacks_quorum else unknown)("last_spare")

@@ -265,7 +265,8 @@ _NETWORK = {
     "halted": AlertKind(
         ACT, FAILS, "no_final_view", "The network has halted.", "Enough members vote again",
         "Too few members vote, so no view becomes final.",
-        "`keeper audit view` names them. Ask their operators to run `keeper doctor`.",
+        "The alert names them. Ask their operators to run `keeper doctor`. After lost vote logs,"
+        " see `keeper network committee resume`.",
     ),
     "stuck": AlertKind(
         SOON, FAILS, "no_final_view", "Your keeper is behind.", "Your keeper keeps up again",
@@ -297,8 +298,8 @@ _NETWORK = {
     ),
     "held_back": AlertKind(
         SOON, FAILS, "held_back", "Your keeper is held back.", "Your keeper takes part again",
-        "No peer supplies a state that the keeper lacks, or its key has cast a vote that its"
-        " database does not record.",
+        "No peer supplies a state that the keeper lacks, it lost its vote log, or its key has cast"
+        " a vote that its database does not record.",
         "Stop any other keeper that has the same keys, and see `keeper network peers`.",
         raise_after_s=20.0,
     ),

@@ -74,7 +74,8 @@ def test_the_newest_state_is_that_of_the_last_final_view() -> None:
     assert Archive(Store(":memory:")).newest_state() is None
 
 
-def test_history_is_bounded() -> None:
+def test_history_is_bounded_by_count_and_not_by_view(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("keeper.snapshot.archive.HISTORY_VIEWS", 1)
     archive, views = filled(2)
     archive.add_seal(1, (1, 2, 3), 1)
     assert archive.counts() == (2, 1)

@@ -270,7 +270,7 @@ def test_notes_added_during_a_flush_are_kept(
 @pytest.mark.parametrize("kind", ["memory", "disk"])
 def test_old_views_are_forgotten_and_evidence_is_not(tmp_path: Path, kind: str) -> None:
     store = Store(tmp_path / "keeper.db")
-    log = MemoryLog(100) if kind == "memory" else StoreLog(store, 100)
+    log = MemoryLog(2) if kind == "memory" else StoreLog(store, 2)
     pair = Evidence(CONFIG, vote(Kind.NULLIFY, 3), vote(Kind.FINALIZE, 3))
     log.write((pair,))
     for view in (150, 160, 255, 256):
@@ -289,7 +289,7 @@ def test_old_views_are_forgotten_and_evidence_is_not(tmp_path: Path, kind: str) 
 @pytest.mark.parametrize("kind", ["memory", "disk"])
 def test_the_previous_epoch_is_kept_until_its_views_are_pruned(tmp_path: Path, kind: str) -> None:
     store = Store(tmp_path / "keeper.db")
-    log = MemoryLog(100) if kind == "memory" else StoreLog(store, 100)
+    log = MemoryLog(1) if kind == "memory" else StoreLog(store, 1)
     for epoch, view in ((1, 150), (1, 200), (2, 256)):
         log.write((replace(BODY, epoch=epoch, view=view), Final(epoch, view, DIGEST)))
     assert [final.view for final in log.finals(1, 0, 10)] == [200], "a late member can end it"
