@@ -30,6 +30,12 @@ class AddressRecord:
     addresses: tuple[str, ...]
     signature: bytes
 
+    @property
+    def is_signed(self) -> bool:
+        """Whether the signature is the peer's."""
+        message = _message(self.peer, self.counter, self.addresses)
+        return is_signed_by(self.peer, message, self.signature)
+
     def packed(self) -> list[object]:
         """Return the fields in wire order."""
         return [self.peer, self.counter, list(self.addresses), self.signature]
@@ -86,9 +92,16 @@ def _record(row: object) -> AddressRecord:
 
 
 class AddressBook:
-    """Addresses by peer, from the operator's configuration and from signed records."""
+    """Addresses by peer, from the operator's configuration and from signed records.
 
-    def __init__(self, known: Iterable[tuple[bytes, str]] = ()) -> None:
+    The `saved` records are those of earlier runs. They are kept whatever the peers' roles are,
+    because a restored keeper needs them before it knows the present committee.
+    """
+
+    def __init__(
+        self, known: Iterable[tuple[bytes, str]] = (), saved: Iterable[AddressRecord] = ()
+    ) -> None:
+        self._saved = {record.peer: record for record in saved}
         self._configured: dict[bytes, tuple[str, ...]] = {}
         self._records: dict[bytes, AddressRecord] = {}
         self._resolved: dict[str, tuple[str, ...]] = {}
@@ -104,8 +117,7 @@ class AddressBook:
         stored = self._records.get(record.peer)
         if stored is not None and stored.counter >= record.counter:
             return False
-        message = _message(record.peer, record.counter, record.addresses)
-        if not is_signed_by(record.peer, message, record.signature):
+        if not record.is_signed:
             raise ValueError("an address record is not signed by its peer")
         self._records[record.peer] = record
         return True
@@ -116,12 +128,13 @@ class AddressBook:
         return 0 if stored is None else stored.counter
 
     def retain(self, peers: frozenset[bytes]) -> None:
-        """Drop the records of all other peers."""
-        self._records = {p: record for p, record in self._records.items() if p in peers}
+        """Exchange the records of these peers only, including their saved ones."""
+        records = self._saved | self._records
+        self._records = {peer: record for peer, record in records.items() if peer in peers}
 
     def addresses(self, peer: bytes) -> tuple[str, ...]:
         """Return a peer's addresses, those from its signed record first."""
-        record = self._records.get(peer)
+        record = self._records.get(peer) or self._saved.get(peer)
         own_addresses = record.addresses if record is not None else ()
         return own_addresses + tuple(
             a for a in self._configured.get(peer, ()) if a not in own_addresses
@@ -155,3 +168,15 @@ class AddressBook:
     def records(self) -> tuple[AddressRecord, ...]:
         """Return every record held, by peer."""
         return tuple(self._records[peer] for peer in sorted(self._records))
+
+    def saved_peers(self) -> frozenset[bytes]:
+        """Return the peers that earlier runs knew."""
+        return frozenset(self._saved)
+
+    def records_to_save(self, members: frozenset[bytes]) -> tuple[AddressRecord, ...]:
+        """Return up to `RECORDS_MAX` records: of members, other keepers, then former keepers."""
+        records = sorted(
+            (self._saved | self._records).values(),
+            key=lambda record: (record.peer not in members, record.peer not in self._records),
+        )
+        return tuple(records[:RECORDS_MAX])

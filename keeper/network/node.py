@@ -60,6 +60,7 @@ from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.web.server import Route, Server
+from p2p.address_store import StoredAddresses
 from p2p.consensus.voting import Evidence
 from p2p.score_store import StoredScores
 from p2p.transport.host import Libp2pNetwork
@@ -144,6 +145,7 @@ class Node(BaseNode):
             metrics=self.metrics,
             score_store=StoredScores(self.store),
             announce=config.p2p.announce,
+            address_store=StoredAddresses(self.store),
         )
         self.reachability = ReachabilityMonitor(self.p2p, config.p2p.announce)
         self.executor = Executor(

@@ -3,7 +3,7 @@
     run ─► supervisor ─► services first, then listen ─┬─ links      one task per member (links.py)
              ▲ restart, 0.2 … 5 s                     ├─ publisher  paced gossip (gossip.py)
              └── a crash inside ◄─────────────────────┼─ exchange   addresses (p2p.addresses)
-                                                      └─ saver      scores to disk
+                                                      └─ saver      scores and addresses to disk
 
 A crash in the library does not stop the keeper: it is counted and the host restarts.
 
@@ -41,7 +41,8 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import Instant
-from p2p.addresses import AddressBook, make_record, pack_records, unpack_records
+from p2p.address_store import StoredAddresses
+from p2p.addresses import AddressBook, AddressRecord, make_record, pack_records, unpack_records
 from p2p.gater import Gate, ScoreStore
 from p2p.identity import peer_id_of, peer_id_text
 from p2p.port import Handler, Limits, PeerView, Role, StreamProtocol, Topic, check_size
@@ -77,7 +78,7 @@ EXCHANGE_MISSING_S = 5.0
 """The interval while some member has no link, since its address may have changed."""
 DIAL_TIMEOUT_S = 3.0
 """Timeout of one name lookup, and of one dial."""
-SAVE_SCORES_S = 10.0
+SAVE_S = 10.0
 STALL_CHECK_S = 0.5
 """Interval between calls of `Gate.record_alive`, which detects stalls of this process."""
 RESTART_S, RESTART_MAX_S = 0.2, 5.0
@@ -102,6 +103,7 @@ class Libp2pNetwork:
         metrics: Metrics | None = None,
         score_store: ScoreStore | None = None,
         announce: tuple[str, ...] = (),
+        address_store: StoredAddresses | None = None,
     ) -> None:
         """Create a host; nothing starts before `run`.
 
@@ -113,6 +115,7 @@ class Libp2pNetwork:
             metrics: this node's metrics.
             score_store: persistent storage for peer scores.
             announce: addresses to advertise instead of the listening one.
+            address_store: persistent storage for peers' address records.
 
         Raises:
             LocalError: an address cannot be read.
@@ -133,7 +136,9 @@ class Libp2pNetwork:
             score_store,
         )
         self.inbox = self.gate.inbox
-        self.address_book = AddressBook(read_address(text) for text in known)
+        self._address_store = address_store
+        saved = address_store.load() if address_store else ()
+        self.address_book = AddressBook(map(read_address, known), saved)
         self._request_server = RequestServer(self.gate)
         self._request_server.serve(StreamProtocol.PEERS, self._on_address_records)
         self._request_server.serve(StreamProtocol.DIAL_BACK, self._dial_back)
@@ -196,14 +201,14 @@ class Libp2pNetwork:
                 await nursery.start(self._close_queued, receiver)
                 nursery.start_soon(self._publish_all, pubsub)
                 nursery.start_soon(self._maintain_links)
-                nursery.start_soon(self._save_scores)
+                nursery.start_soon(self._save_periodically)
                 nursery.start_soon(self._record_alive)
                 task_status.started(self.addresses)
                 await trio.sleep_forever()
             finally:
                 self._host = self._close_queue = None
                 self._links.clear()
-                self.gate.save()
+                self._save(self.address_book.records_to_save(self.gate.committee))
 
     @asynccontextmanager
     async def _running_host(self) -> AsyncIterator[tuple[IHost, HardenedPubsub]]:
@@ -284,10 +289,16 @@ class Libp2pNetwork:
         counter = max(time.time_ns(), after + 1)
         self.address_book.learn(make_record(self._seed, self.me, counter, self.addresses))
 
-    async def _save_scores(self) -> None:
+    async def _save_periodically(self) -> None:
         while True:
-            await aligned_sleep(SAVE_SCORES_S)
-            await trio.to_thread.run_sync(self.gate.save)
+            await aligned_sleep(SAVE_S)
+            records = self.address_book.records_to_save(self.gate.committee)
+            await trio.to_thread.run_sync(self._save, records)
+
+    def _save(self, records: Sequence[AddressRecord]) -> None:
+        if self._address_store is not None:
+            self._address_store.save([record for record in records if record.peer != self.me])
+        self.gate.save()
 
     async def _record_alive(self) -> None:
         while True:
@@ -387,7 +398,8 @@ class Libp2pNetwork:
         )
 
     def _link_peers(self) -> frozenset[bytes]:
-        return (self.gate.committee | frozenset(self.address_book.bootstrap())) - {self.me}
+        members = self.gate.committee or self.address_book.saved_peers()
+        return (members | frozenset(self.address_book.bootstrap())) - {self.me}
 
     async def _maintain_links(self) -> None:
         async with trio.open_nursery() as nursery:

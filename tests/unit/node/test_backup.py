@@ -22,9 +22,12 @@ from keeper.policy_runtime.versions import VersionStore
 from keeper.settings import config
 from keeper.snapshot.archive import Archive
 from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
+from p2p.address_store import StoredAddresses
+from p2p.addresses import make_record
 from p2p.consensus.wal import Final as LoggedFinal
 from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.frost.signlock import SqliteSignLock
+from p2p.identity import peer_id_of
 from policies.sandbox.process import PolicySpec
 from tests.support.clearing_model import NETWORK
 
@@ -252,3 +255,13 @@ def test_a_restored_keeper_keeps_its_checked_code_its_pause_and_published_orders
     assert names == {checked.hash, "routing.json", "routing.paused"}
     assert (tmp_path / "new/published.db").exists()
     assert not_backed_up(home) == ["password", "records"]
+
+
+def test_a_backup_has_the_peers_addresses(home: Path, tmp_path: Path) -> None:
+    records = [make_record(bytes(32), peer_id_of(bytes(32)), 1, ("/ip4/127.0.0.1/tcp/1",))]
+    with closing(Store(home / "keeper.db")) as store:
+        StoredAddresses(store).save(records)
+        save(home, tmp_path / "backup")
+    restore(tmp_path / "backup", tmp_path / "new")
+    with closing(Store(tmp_path / "new" / "keeper.db")) as store:
+        assert StoredAddresses(store).load() == records

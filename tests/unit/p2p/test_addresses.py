@@ -1,10 +1,22 @@
 """Address records: signed by their peer, newest wins, junk refused."""
 
+from contextlib import closing
+from dataclasses import replace
+
 import msgpack
 import pytest
 
 from keeper.common.errors import LocalError
-from p2p.addresses import AddressBook, AddressRecord, make_record, pack_records, unpack_records
+from keeper.common.store import Store
+from p2p.address_store import StoredAddresses
+from p2p.addresses import (
+    RECORDS_MAX,
+    AddressBook,
+    AddressRecord,
+    make_record,
+    pack_records,
+    unpack_records,
+)
 from p2p.identity import peer_id_of, peer_id_text
 from p2p.transport.host import Libp2pNetwork
 from p2p.transport.multiaddrs import read_address, resolve
@@ -144,3 +156,28 @@ def test_the_host_behind_a_dns_name_is_known_once_it_was_resolved() -> None:
     assert not book.is_known_host("10.0.0.1")
     assert book.is_known_host("10.0.0.2")
     assert book.is_known_host("::ffff:10.0.0.2")
+
+
+def test_a_saved_record_outlasts_an_old_committee_and_yields_only_to_a_newer_one():
+    saved = make_record(SEED, PEER, 5, HOME)
+    book = AddressBook(saved=[saved])
+    book.retain(frozenset({OTHER}))
+    assert (book.records(), book.records_to_save(frozenset())) == ((), (saved,))
+    book.retain(frozenset({PEER}))
+    assert not book.learn(make_record(SEED, PEER, 4, ()))
+    assert book.learn(moved := make_record(SEED, PEER, 6, ("/ip4/10.0.0.2/tcp/1",)))
+    assert book.records_to_save(frozenset()) == (moved,)
+
+
+def test_other_keepers_do_not_displace_a_members_saved_record():
+    seeds = [number.to_bytes(32) for number in range(RECORDS_MAX)] + [SEED]
+    book = AddressBook(saved=[make_record(seed, peer_id_of(seed), 1, HOME) for seed in seeds])
+    kept = book.records_to_save(frozenset({PEER}))
+    assert (len(kept), kept[0].peer) == (RECORDS_MAX, PEER)
+
+
+def test_a_stored_record_with_a_wrong_signature_is_not_loaded(tmp_path):
+    record = make_record(SEED, PEER, 1, HOME)
+    with closing(Store(tmp_path / "keeper.db")) as store:
+        StoredAddresses(store).save([replace(record, peer=OTHER), record])
+        assert StoredAddresses(store).load() == [record]
