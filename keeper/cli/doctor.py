@@ -110,9 +110,12 @@ def examine(
         add(failure("running", error.what, error.remedy))
     add(*home.ports(settings, status is not None))
     if not standalone:
+        from keeper.network.doctor.key_share import what_to_keep
         from keeper.network.doctor.peers import loopback
 
         add(*loopback(settings))
+        if keys is not None:
+            add(what_to_keep(keys))
     if status is not None:
         add(*running.check_status(status), *running.check_running_policies(status, settings))
     if not offline:
@@ -161,7 +164,7 @@ async def _chains(
     if not settings.standalone:
         from keeper.network.doctor.chains import NetworkChainChecks
 
-        network = NetworkChainChecks(spec)
+        network = NetworkChainChecks(spec, settings)
 
     async def ask(url: str, method: str, params: Sequence[Any]) -> Any:
         return await checked[url].call(method, params)

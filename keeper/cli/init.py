@@ -26,6 +26,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.files import read_password
 from keeper.common.units import ChainId
 from keeper.guard.chain_names import chain_id, chain_names
+from keeper.node.earlier_home import mark_imported
 from keeper.settings import config, network
 from keeper.settings import home as home_folder
 from keeper.settings.config import configured_password
@@ -180,6 +181,8 @@ def init(
         work=TEST_KDF_COST if quick_keys else PRODUCTION_KDF_COST,
         operator=None if operator_key is None else read_secret(operator_key),
     )
+    if operator_key is not None:
+        mark_imported(home.expanduser() / "keys")
     remember_addresses(home.expanduser(), new_keys)
     value: dict[str, Any] = {
         "home": str(home.expanduser()),

@@ -6,9 +6,8 @@
 A backup contains only files that `home_files.py` declares, so it never contains the password.
 
 A backup is older than the keeper's last vote. It therefore holds no votes, and a restored home is
-marked with `keys/restored`. Such a member observes until no vote of the old keeper can conflict
-with a new one. It signs no Bitcoin payment that spends an output from before the restore
-(marker file `keys/coins.signed`). Transactions, bridge messages in transit and earnings are kept.
+marked (`earlier_home.py`). Transactions, bridge messages in transit, earnings and peers' addresses
+are kept.
 """
 
 import gzip
@@ -21,20 +20,17 @@ import zlib
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from fnmatch import fnmatch
-from io import BytesIO
 from itertools import takewhile
 from pathlib import Path
 from typing import IO, cast
 
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
 from keeper.common.text import printable
+from keeper.node.earlier_home import RESTORED_FILE, mark_restored
 from keeper.settings import config
 from keeper.settings.home_files import Backup, backup_of
 from keeper.transactions.bitcoin_lock import SIGNED_MARKER_FILE
 
-RESTORED_FILE = "restored"
-"""File in `keys` that holds the Unix time at which the home was restored."""
 EXCLUDED_SCHEMAS = {
     "agreement": ("agreement_*",),
     "agreement_journal": ("agreement_*",),
@@ -151,10 +147,7 @@ def restore(source: Path, home: Path) -> None:
     try:
         home.mkdir(parents=True, exist_ok=True, mode=0o700)
         # The markers come first and the settings last, so that a killed restore cannot vote.
-        _write(home / "keys" / RESTORED_FILE, BytesIO(f"{CLOCK.unix_s()}\n".encode()))
-        _write(
-            home / "keys" / SIGNED_MARKER_FILE, BytesIO(b"these keys may have signed payments\n")
-        )
+        mark_restored(home / "keys")
         _unpack(source, home)
         (home / _UNPACKED_SETTINGS_FILE).rename(home / SETTINGS_FILE)
     except BaseException as error:

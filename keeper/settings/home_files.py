@@ -44,6 +44,7 @@ HOME_FILES = {
     "keys/coins.signed": Backup.COPY,
     "keys/restored": Backup.SKIP,  # each restore writes its own
     "resume.request": Backup.SKIP,  # the operator's consent, until the member has read it
+    "keys/imported": Backup.SKIP,  # `keys/restored` takes its place
     "keeper.db": Backup.DATABASE,
     "guard.db": Backup.DATABASE,
     "published.db": Backup.DATABASE,  # other people's orders, which a search may not find again

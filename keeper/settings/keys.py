@@ -2,10 +2,12 @@
 
 keys/operator.key   secp256k1: signs votes, chain reports, bids and transactions; its address
                     identifies the keeper on every chain
-keys/identity.key   Ed25519 seed: the libp2p identity
+keys/identity.key   Ed25519 seed: the libp2p identity, which also decrypts the shares in a
+                    ceremony's public record. A new home derives it from the operator key.
 keys/share-E.key    the share of epoch E's threshold key (FROST), written by p2p.frost.keyfile
 """
 
+import hmac
 import secrets
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -59,6 +61,11 @@ def address_of(secret: bytes) -> bytes:
     """Return the 20-byte EVM address of a secp256k1 secret."""
     public = PrivateKey(secret).public_key.format(compressed=False)
     return keccak(public[1:])[12:]
+
+
+def identity_of(operator: bytes) -> bytes:
+    """Return the identity seed of an operator key. The label must never change."""
+    return hmac.digest(operator, b"flowkeeper identity", "sha256")
 
 
 def read_secret(path: Path, password: Callable[[], str]) -> bytes:
@@ -137,7 +144,8 @@ def create(
                 remedy="keys are never overwritten: choose another home",
             )
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    keys = Keys(operator or PrivateKey().secret, secrets.token_bytes(32))
+    operator = operator or PrivateKey().secret
+    keys = Keys(operator, identity_of(operator))
     for name, secret in ((OPERATOR_KEY_FILE, keys.operator), (IDENTITY_KEY_FILE, keys.identity)):
         encrypted = encrypt(secret, password.encode(), name.encode(), secrets.token_bytes, work)
         write_new(folder / name, encrypted)

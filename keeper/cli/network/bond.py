@@ -29,6 +29,7 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.bonds import BondStatus
+from keeper.node.earlier_home import clear_imported
 from keeper.settings import config, keys, network
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
@@ -192,7 +193,11 @@ async def join_bond(home: Path, admin: str, amount: str) -> str:
             f"the bond of {amount} is below the minimum of {_tokens(minimum)}",
             remedy="post at least that much of the hub's native token",
         )
-    return await bonds.send(bonds.keys.operator, "join", owner, bonds.keys.peer_id, value=value)
+    had_seat = await bonds.has_seat()  # a seat can outlast a withdrawn bond
+    sent = await bonds.send(bonds.keys.operator, "join", owner, bonds.keys.peer_id, value=value)
+    if not had_seat:
+        clear_imported(bonds.settings.keys)
+    return sent
 
 
 async def _balances(bonds: _Bonds, chain: ChainId, accounts: list[bytes]) -> list[int]:

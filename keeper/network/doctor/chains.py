@@ -5,9 +5,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from keeper.network.doctor.contracts import check_contracts
+from keeper.network.doctor.contracts import check_contracts, read_contract
+from keeper.network.doctor.key_share import check_key_share
 from keeper.network.posted_bonds import posted_bonds
-from keeper.node.doctor.finding import EndpointCall, Finding, RpcCall
+from keeper.node.doctor.finding import EndpointCall, Finding, RpcCall, can_start
+from keeper.settings.config import Config
+from keeper.settings.keys import Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.session import read_chain
 
@@ -17,6 +20,7 @@ class NetworkChainChecks:
     """The `NetworkChecks` of one network."""
 
     spec: NetworkSpec
+    settings: Config
 
     async def daemons(self, chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> list[Finding]:
         """Check the daemons of a Bitcoin-family chain."""
@@ -29,9 +33,15 @@ class NetworkChainChecks:
         chain: ChainSpec,
         url: str,
         head: dict[str, Any],
-        operator: bytes | None,
+        keys: Keys | None,
         call: EndpointCall,
     ) -> list[Finding]:
         """Check the network's contracts through the endpoint at `url`."""
         read_bonds = partial(read_chain, (url,), chain.id, partial(posted_bonds, spec=self.spec))
-        return await check_contracts(self.spec, chain, head, operator, call, read_bonds)
+        operator = None if keys is None else keys.address
+        findings = await check_contracts(self.spec, chain, head, operator, call, read_bonds)
+        has_code = can_start(row for row in findings if row.check == f"chain_{chain.id}_contracts")
+        if keys is not None and chain.id == self.spec.hub and has_code:
+            read = partial(read_contract, call)
+            findings += await check_key_share(self.settings, keys, chain, read)
+        return findings

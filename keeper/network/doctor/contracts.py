@@ -67,7 +67,7 @@ async def check_contracts(
         now_s = int(head["timestamp"], 16)
         vault, codes["Vault"] = await vault_in_use(call, chain.vault, now_s)
         if (breaker := chain.contract("Breaker")) and sizes["Breaker"]:
-            (is_guard,) = await _read(call, breaker, "Breaker", "guards", vault)
+            (is_guard,) = await read_contract(call, breaker, "Breaker", "guards", vault)
             unlimited = await unlimited_assets(call, chain, breaker)
             findings.append(grade_guard(chain.id, vault, is_guard, unlimited))
     findings += check_releases(chain.id, codes, amsterdam=codec.is_amsterdam(head))
@@ -77,14 +77,18 @@ async def check_contracts(
     if contract is not None and sizes["Breaker"]:
         findings.append(await check_breaker(call, spec, chain, contract))
     if chain.contracts:
-        findings += await check_feeds(spec, chain, partial(_read, call))
-        findings += await check_tokens(spec, chain, partial(_read, call))
+        findings += await check_feeds(spec, chain, partial(read_contract, call))
+        findings += await check_tokens(spec, chain, partial(read_contract, call))
     if chain.id == spec.hub and sizes.get("Bonds") and sizes.get("Committee"):
-        findings += await seat_cost(spec, partial(_read, call), read_bonds, POSTED_BONDS_TIMEOUT_S)
+        findings += await seat_cost(
+            spec, partial(read_contract, call), read_bonds, POSTED_BONDS_TIMEOUT_S
+        )
     bonds = chain.contract("Bonds")
     if operator is not None and chain.id == spec.hub and bonds is not None and sizes["Bonds"]:
-        ((amount, _, until, _, status),) = await _read(call, bonds, "Bonds", "stake", operator)
-        minimum = (await _read(call, bonds, "Bonds", "parameters"))[0]
+        ((amount, _, until, _, status),) = await read_contract(
+            call, bonds, "Bonds", "stake", operator
+        )
+        minimum = (await read_contract(call, bonds, "Bonds", "parameters"))[0]
         findings.append(grade_bond(BondStatus(status), amount, minimum, until))
     return findings
 
@@ -128,8 +132,8 @@ async def unlimited_assets(call: EndpointCall, chain: ChainSpec, breaker: bytes)
     unlimited = []
     for token in chain.tokens:
         scope = token_scope(token.address)
-        ((capacity, *_),) = await _read(call, breaker, "Breaker", "lanes", scope, False)
-        ((window, *_),) = await _read(call, breaker, "Breaker", "outflows", scope)
+        ((capacity, *_),) = await read_contract(call, breaker, "Breaker", "lanes", scope, False)
+        ((window, *_),) = await read_contract(call, breaker, "Breaker", "outflows", scope)
         if not (capacity or window):
             unlimited.append(symbol_text(token.asset))
     return unlimited
@@ -161,7 +165,7 @@ async def check_breaker(
 
     async def levels_in(scope: bytes) -> dict[RestrictedAction, int]:
         return {
-            action: (await _read(call, breaker, "Breaker", "level", scope, int(action)))[0]
+            action: (await read_contract(call, breaker, "Breaker", "level", scope, int(action)))[0]
             for action in RestrictedAction
         }
 
@@ -169,7 +173,7 @@ async def check_breaker(
     names = {scope: scope_text(scope) for scope in (chain_scope(chain.id), *markets)}
     names |= {token_scope(at.address): f"token {symbol_text(at.asset)}" for at in chain.tokens}
     scoped = [(name, await levels_in(scope)) for scope, name in names.items()]
-    (paused,) = await _read(call, breaker, "Breaker", "paused", GLOBAL_SCOPE)
+    (paused,) = await read_contract(call, breaker, "Breaker", "paused", GLOBAL_SCOPE)
     return grade_breaker(chain.id, await levels_in(GLOBAL_SCOPE), paused, scoped)
 
 
@@ -237,9 +241,10 @@ def grade_bond(status: BondStatus, amount: int, minimum: int, until: int = 0) ->
             )
 
 
-async def _read(
+async def read_contract(
     call: EndpointCall, contract: bytes, name: str, function: str, *args: object
 ) -> tuple[Any, ...]:
+    """Call a view function at the latest block."""
     data = "0x" + encode_call(name, function, *args).hex()
     raw = await call("eth_call", {"to": to_checksum_address(contract), "data": data}, "latest")
     return decode_result(name, function, bytes.fromhex(raw[2:]))

@@ -33,6 +33,10 @@ from p2p.frost.transcript import CeremonyTerms, Recovery
 from p2p.types import Committee, Member
 
 _DOMAIN = b"flowkeeper/committee/card/1"
+LOST_IDENTITY_REMEDY = (
+    "restore a backup of the home that posted the bond; without one, run `keeper network bond"
+    " leave`, and join with a new operator key"
+)
 
 
 def digest_of(text: str, source: str) -> bytes:

@@ -43,7 +43,7 @@ from keeper.network.epoch.ceremony import (
     recover_share,
     save_share,
 )
-from keeper.network.epoch.committee_files import KeyFiles
+from keeper.network.epoch.committee_files import LOST_IDENTITY_REMEDY, KeyFiles
 from keeper.network.epoch.follower import FollowerWork
 from keeper.network.epoch.member import MemberWork, rules
 from keeper.network.epoch.next_committee import NextCommitteeKeygen
@@ -51,6 +51,7 @@ from keeper.network.epoch.registry import CommitteeRegistry
 from keeper.network.epoch.unbonding import UnbondingEnd
 from keeper.network.objects import GeneratedKeyStatus
 from keeper.network.status.snapshots import SnapshotRoutes
+from keeper.node.earlier_home import mark_imported, mark_restored_if_imported
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.rules import RULE_SETS
@@ -288,29 +289,44 @@ class EpochManager:
         Raises:
             ConfigError: the share is lost.
         """
-        share = await self._load_share(committee)
-        for _ in range(MAX_RECORD_ATTEMPTS if share is None else 0):
-            generated = await recover_share(committee, self._keys, self.parts.p2p)
-            if generated is not None:
-                await self._save_share(committee, generated)
-                share = generated[0]
-                break
-            await trio.sleep(POLL_S)
+        if not self._is_seated(committee):
+            raise ConfigError(
+                f"this keeper's seat in epoch {epoch.number} belongs to another peer id",
+                where=str(self._config.keys),
+                remedy=LOST_IDENTITY_REMEDY,
+            )
+        if not any(KeyFiles.all(self._config.keys)):  # the keys may have been copied by hand
+            mark_imported(self._config.keys)
+        share = await self._load_share(committee) or await self._recover_share(committee)
         if share is None or int.from_bytes(share.group.x_only, "big") != epoch.group_key:
             raise ConfigError(
                 f"this keeper has no key share for epoch {epoch.number}",
                 where=str(self._config.keys),
-                remedy="restore it from a backup, or reshare the key: keeper network committee"
-                " reshare",
+                remedy="start it again when another member is reachable, or give that member's"
+                f" recovery-{epoch.number}.bin to: keeper network committee recover",
             )
         return share
+
+    def _is_seated(self, committee: Committee) -> bool:
+        return Member(self._keys.address, self._keys.peer_id) in committee.members
+
+    async def _recover_share(self, committee: Committee) -> KeyShare | None:
+        for _ in range(MAX_RECORD_ATTEMPTS):
+            generated = await recover_share(committee, self._keys, self.parts.p2p)
+            if generated is not None:
+                await self._save_share(committee, generated)
+                return generated[0]
+            await trio.sleep(POLL_S)
+        return None
 
     async def _previous_shares(self, number: int) -> tuple[tuple[Committee, KeyShare], ...]:
         """Return the previous committee and this keeper's share, if UTXOs may be under its key."""
         epoch = self.registry.epoch(number - 1) if self.parts.network.has_bitcoin_chain else None
         committee = None if epoch is None else self.registry.committee(epoch)
-        share = None if committee is None else await self._load_share(committee)
-        return () if committee is None or share is None else ((committee, share),)
+        if committee is None or not self._is_seated(committee):
+            return ()
+        share = await self._load_share(committee) or await self._recover_share(committee)
+        return () if share is None else ((committee, share),)
 
     # one epoch
 
@@ -343,6 +359,7 @@ class EpochManager:
         if self._keys.address in epoch.members:
             share = await self._share_of(committee, epoch)
             earlier = await self._previous_shares(epoch.number)
+            mark_restored_if_imported(self._config.keys)
             self.phase = "member"
             self.work = MemberWork(
                 self.parts, self._config, committee, share, self.registry, self.keygen, earlier

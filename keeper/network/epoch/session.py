@@ -34,7 +34,7 @@ from keeper.network.epoch.member_clock import MemberClock
 from keeper.network.epoch.missing_votes import missing_vote_text
 from keeper.network.epoch.observer import BidSource, ChainObserver
 from keeper.network.epoch.resume_request import take_request
-from keeper.node.backup import RESTORED_FILE
+from keeper.node.earlier_home import RESTORED_FILE
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import CutBlock, DecisionRule

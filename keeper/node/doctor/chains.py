@@ -53,7 +53,7 @@ class NetworkChecks(Protocol):
         chain: ChainSpec,
         url: str,
         head: dict[str, Any],
-        operator: bytes | None,
+        keys: Keys | None,
         call: EndpointCall,
     ) -> list[Finding]:
         """Check the network's contracts through the endpoint at `url`."""
@@ -137,8 +137,7 @@ async def _check_chain(
         findings.findings += await endpoints.check_log_history(chain, responding, rpc)
         head = dict(await call("eth_getBlockByNumber", "latest", False))
         if network is not None:
-            operator = None if keys is None else keys.address
-            findings.findings += await network.contracts(chain, best, head, operator, call)
+            findings.findings += await network.contracts(chain, best, head, keys, call)
         if keys is not None:
             estimates = stored_gas_estimates(settings.store_file)
             estimates.observe(chain.id, codec.is_amsterdam(head))  # that fork changes gas costs

@@ -8,8 +8,10 @@ from eth_account import Account
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
+from keeper.common.encrypted_file import TEST_KDF_COST
 from keeper.common.errors import KeyFileError
 from keeper.settings import keys
+from p2p.identity import peer_id_text
 
 SECRET = bytes(range(1, 33))
 
@@ -63,3 +65,8 @@ def test_a_keystore_that_would_take_all_memory_is_refused(tmp_path: Path) -> Non
     (tmp_path / "key").write_text(json.dumps(store))
     with pytest.raises(KeyFileError):
         keys.read_secret(tmp_path / "key", lambda: "x")
+
+
+def test_an_operator_key_always_gives_the_same_peer_id(tmp_path: Path) -> None:
+    created = keys.create(tmp_path, "password", TEST_KDF_COST, SECRET)
+    assert peer_id_text(created.peer_id) == "12D3KooWRdCBNaGaMTWmGn4NJmnUTsjevp8dfi6EKUdtPsPRzsJk"

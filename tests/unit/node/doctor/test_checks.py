@@ -385,6 +385,7 @@ class Endpoint:
             encode_call("Committee", "config", 1)[:4]: abi_words(0),
             encode_call("Bonds", "peer", own_keys.address)[:4]: abi_words(32, 0),
             encode_call("Committee", "members", 1)[:4]: abi_words(32, 4, 1, 2, 3, 4),
+            encode_call("Committee", "is_member", 1, own_keys.address)[:4]: abi_words(0),
             encode_call("Breaker", "level", bytes(32), 0)[:4]: abi_words(0),
             encode_call("Breaker", "paused", bytes(32))[:4]: abi_words(0),
         }
@@ -413,7 +414,9 @@ async def worst_findings(
     async def ask(url: str, method: str, params: Sequence[Any]) -> Any:
         return endpoint.answer(method, params)
 
-    seen = await chains.examine(settings, spec, own_keys, False, ask, NetworkChainChecks(spec))
+    seen = await chains.examine(
+        settings, spec, own_keys, False, ask, NetworkChainChecks(spec, settings)
+    )
     worst: dict[str, Finding] = {}
     for finding in seen.findings:
         known = worst.get(finding.check)
@@ -481,7 +484,9 @@ async def test_a_lasting_rate_limit_is_not_reported_as_missing_logs(folder, spec
             raise RpcError(url, 429, "HTTP status", status=429)
         return endpoint.answer(method, params)
 
-    seen = await chains.examine(settings, spec, None, False, ask, NetworkChainChecks(spec))
+    seen = await chains.examine(
+        settings, spec, None, False, ask, NetworkChainChecks(spec, settings)
+    )
     (failed,) = [finding for finding in seen.findings if finding.grade is BAD]
     assert "checks were skipped" in failed.message
     assert "too many requests" in failed.message
