@@ -24,7 +24,6 @@ import trio
 import trio_websocket
 
 from keeper.chain import rpc
-from keeper.chain.http import dial
 from keeper.chain.provider_limits import NEEDS_COOLDOWN
 from keeper.chain.rpc import Poke, Request
 from keeper.common import endpoint_url
@@ -33,6 +32,7 @@ from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.schedule import Backoff, Schedule
 from keeper.common.text import printable
+from keeper.web.dial import dial
 from keeper.web.pause import Pause, retry_after_s
 
 _RECONNECT = Backoff(0.2, 5)
@@ -183,8 +183,7 @@ class SocketRpc:
         if scheme in ("ws", "wss"):
             at = endpoint_url.parse(url, ("ws", "wss"))
             self.name, self._redact = at.name, at.redact
-            context = (tls or ssl.create_default_context()) if scheme == "wss" else None
-            self._open = transport or partial(_websocket, at, context)
+            self._open = transport or partial(_websocket, at, tls)
         elif scheme in ("", "ipc"):
             path = url.removeprefix("ipc://")
             self.name = f"ipc://{endpoint_url.redact_url(path)}"

@@ -7,10 +7,9 @@ caller what to do. `Remote` waits for nothing but the response, and never repeat
 
 import json as jsonlib
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Mapping
+from collections.abc import AsyncIterator, Callable, Hashable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import urlencode
 
@@ -139,7 +138,7 @@ class Remote:
     @asynccontextmanager
     async def stream(
         self, headers: Mapping[str, str], idle_timeout_s: float
-    ) -> AsyncIterator[Callable[[Callable[[bytes], None]], Awaitable[None]]]:
+    ) -> AsyncIterator[http.BodyReader]:
         """Request a body without end. Yield a function that passes each chunk to its argument.
 
         Raises:
@@ -148,12 +147,11 @@ class Remote:
         self.admit()
         headers = {**dict(self.url.headers), **headers}
         request = HttpRequest("GET", self.url, self.url.target, headers, tls=self._tls)
-        async with http.stream(request, idle_timeout_s) as opened:
-            if opened.status != 200:
-                head = HttpResponse(opened.status, http.headers_of(opened), b"", self.name)
+        async with http.stream(request, idle_timeout_s) as (head, read_body):
+            if head.status != 200:
                 self._obey(head)
                 raise head.fault()
-            yield partial(http.read_body, opened)
+            yield read_body
 
     def rate_limited(self, response: HttpResponse) -> None:
         """Begin the pause for a rate limit. A client calls this if only the body reports one."""

@@ -138,7 +138,8 @@ def test_only_the_web_package_reads_a_retry_after_and_carries_http() -> None:
     libraries = (
         r"(?m)^ *(import|from) (httpx|httpcore|requests|urllib3|urllib.request|http.client)\b"
     )
-    assert modules_with(libraries) == {"keeper.web.transport"}
+    assert modules_with(libraries) == set()
+    assert modules_with(r"h11\.CLIENT") == {"keeper.web.connections", "keeper.web.dial"}
     assert modules_with(r"\bHttpRequest\(") == {"keeper.web.remote"}
 
 

@@ -48,7 +48,7 @@ _MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None
 _Trace = tuple[list[Sent], frozenset[int]]
 """A run's requests, and the seconds at which its incident was not handled."""
 _NO_TRACE: _Trace = [], frozenset()
-_IMPORTED_LATE = "httpcore", "keeper.chain.trio_web3", "keeper.cli.guard.app"
+_IMPORTED_LATE = "keeper.chain.trio_web3", "keeper.cli.guard.app"
 
 
 class Case(NamedTuple):

@@ -161,8 +161,6 @@ class Network:
 
         vars(trio).update(open_tcp_stream=self._connect, open_tcp_listeners=self._listen)
         patch("requests.adapters.HTTPAdapter.send", send).start()
-        # httpcore asks for the socket, to see whether the far end has closed an idle connection.
-        patch("httpcore._backends.trio.TrioStream.get_extra_info", lambda *_: None).start()
 
     def uninstall(self) -> None:
         """Restore trio's functions."""

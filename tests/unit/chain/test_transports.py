@@ -1,9 +1,7 @@
 """HTTP, websocket and IPC against servers that fragment, disconnect, send junk or flood."""
 
-import datetime
 import json
-import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from pathlib import Path
@@ -13,10 +11,6 @@ import pytest
 import trio
 import trio.testing
 import trio_websocket
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
 
 from keeper.chain import rpc as frames
 from keeper.chain import socket_rpc
@@ -26,35 +20,11 @@ from keeper.chain.http import HttpRpc
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import RpcError
 from keeper.chain.socket_rpc import SocketRpc
+from keeper.common.endpoint_url import parse
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
-
-Handler = Callable[[trio.abc.Stream], Awaitable[None]]
-
-
-@asynccontextmanager
-async def served(handler: Handler, tls: ssl.SSLContext | None = None) -> AsyncIterator[int]:
-    """Serve connections on a loopback port."""
-
-    async def guarded(stream: trio.abc.Stream) -> None:
-        try:
-            await handler(stream)
-        except trio.BrokenResourceError:
-            return
-        finally:
-            with trio.CancelScope(shield=True):
-                await trio.aclose_forcefully(stream)
-
-    async with trio.open_nursery() as nursery:
-        if tls is None:
-            serve = partial(trio.serve_tcp, guarded, 0, host="127.0.0.1")
-        else:
-            serve = partial(trio.serve_ssl_over_tcp, guarded, 0, tls, host="127.0.0.1")
-        (listener, *_) = await nursery.start(serve)
-        socket = (listener.transport_listener if tls else listener).socket
-        with trio.fail_after(10):
-            yield socket.getsockname()[1]
-        nursery.cancel_scope.cancel()
+from keeper.web.connections import request_head
+from tests.support.stream_server import Handler, self_signed, served
 
 
 async def read_request(stream: trio.abc.Stream) -> Any:
@@ -118,9 +88,9 @@ async def test_calls_and_batches_in_any_order_of_answers() -> None:
     ],
 )
 def test_the_host_is_named_as_in_the_address(url: str, host: str) -> None:
-    rpc = HttpRpc(url)
-    assert dict(rpc._headers)["Host"] == host
-    assert "secret" not in rpc.name + host
+    head = request_head("POST", parse(url), "/", (), 0)
+    assert dict(head.headers)[b"host"] == host.encode()
+    assert "secret" not in HttpRpc(url).name + host
 
 
 async def test_a_key_is_sent_to_its_provider_and_never_shown() -> None:
@@ -214,7 +184,7 @@ async def test_silently_dropped_connections_cost_one_timeout(autojump_clock, mon
         nursery.start_soon(serve, far, servers[-1])
         return near
 
-    monkeypatch.setattr("keeper.chain.http.dial", dial)
+    monkeypatch.setattr("keeper.web.connections.dial", dial)
     endpoint = HttpRpc("http://127.0.0.1:9")
     await gather([lambda: endpoint.call("eth_x")] * 8)
     for server in servers:
@@ -234,6 +204,7 @@ async def test_a_kept_connection_that_died_is_replaced_once() -> None:
         if request is not None:
             seen.append(request["method"])
             await stream.send_all(response(answer(request)))
+            await read_request(stream)
 
     async with served(once) as port, client(port) as rpc:
         for _ in range(3):
@@ -309,36 +280,6 @@ async def test_a_refused_connection_is_an_endpoint_fault() -> None:
     with pytest.raises(ConfigError):
         SocketRpc("ftp://x")
     assert "secret" not in HttpRpc("https://user:secret@host/key").name
-
-
-def self_signed(folder: Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """Return (server, client) contexts for a certificate of localhost."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "localhost")])
-    now = datetime.datetime.now(datetime.UTC)
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(1)
-        .not_valid_before(now - datetime.timedelta(days=1))
-        .not_valid_after(now + datetime.timedelta(days=1))
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), critical=False)
-        .sign(key, hashes.SHA256())
-    )
-    chain, secret = folder / "c.pem", folder / "k.pem"
-    chain.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
-    secret.write_bytes(
-        key.private_bytes(
-            serialization.Encoding.PEM,
-            serialization.PrivateFormat.PKCS8,
-            serialization.NoEncryption(),
-        )
-    )
-    server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    server.load_cert_chain(chain, secret)
-    return server, ssl.create_default_context(cafile=str(chain))
 
 
 async def test_https_checks_the_certificate(tmp_path: Path) -> None:

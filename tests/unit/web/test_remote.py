@@ -24,8 +24,8 @@ from keeper.venues.morpho_api import find_morpho_markets
 from keeper.venues.network_accounts import read_network
 from keeper.venues.public_api import PublicApi
 from keeper.venues.routes.zerox import ZeroExRoute, ZeroExSettings
+from keeper.web.connections import WRITE_IDLE_S
 from keeper.web.remote import Remote, Service
-from keeper.web.transport import WRITE_IDLE_S
 from tests.support.cached_packages import CCXT, installed
 from tests.support.transport import json_response, replace_transport
 
