@@ -34,6 +34,7 @@ _NETWORK = {
     ),
     "peers": Command("network.peers", "Show peers, their latency and dropped messages."),
     "parameters": Command("network.parameters", "Show and propose governance parameters."),
+    "governor": Command("network.governor", "Pause, resume, lift a curse or hand over the role."),
     "vault": Command("network.vault", "Inspect a vault and migrate to its successor."),
     "auction": Command("network.auction", "Inspect auction tasks, rounds and awards."),
     "hedge": Command("network.hedge", "Inspect the hedging policy's exposure and trades."),
@@ -88,10 +89,12 @@ SECTIONS: dict[str, dict[str, Command]] = {
 }
 COMMANDS = {name: command for section in SECTIONS.values() for name, command in section.items()}
 _RELEASED_AS = {"pool": "house", "bitcoin": "coins", "solvency": "standing", "view": "explain"}
+_NEVER_TOP_LEVEL = {"governor"}
 ALIASES = {
     _RELEASED_AS.get(name, name): (f"{group} {name}", command)
     for group, parent in SECTIONS["Networks"].items()
     for name, command in parent.members.items()
+    if name not in _NEVER_TOP_LEVEL
 }
 """Up to 0.2.0, each member of these groups was a top-level command, some under another name.
 These names still work, and the help omits them. The value is the present path, and the command."""

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 import trio
+from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.identity import WrongChain, served_chain
@@ -89,6 +90,11 @@ class Session:
         fails, and does not answer from an older state.
         """
         return _StepRpc(self, chain, block)
+
+    async def call(self, chain: ChainId, to: bytes, data: bytes) -> bytes:
+        """Return the result of a contract call at the latest block."""
+        params = {"to": to_checksum_address(to), "data": "0x" + data.hex()}, "latest"
+        return bytes.fromhex((await self.rpc(chain).call("eth_call", params))[2:])
 
     def sender(self, chain: ChainId, key: bytes | Sender) -> SessionSender:
         """Return a key's sender on a chain. It remembers what it has sent in this session."""

@@ -14,7 +14,7 @@ from typing import Any, Union, get_args, get_origin
 import msgspec
 import typer
 
-from keeper.cli.commands import ALIASES, HIDDEN_OPTIONS
+from keeper.cli.commands import HIDDEN_OPTIONS, SECTIONS
 from keeper.cli.main import app
 from keeper.common.json_object import ApiObject, Json
 from keeper.common.reasons import TEXTS
@@ -38,7 +38,11 @@ def commands() -> str:
     by_name = dict(below(typer.main.get_command(app), "keeper"))
     options = {name: _options(command) for name, command in by_name.items()}
     shared = _shared(options.values())
-    members = {path for path, _ in ALIASES.values()}
+    members = {
+        f"{group} {name}"
+        for group, parent in SECTIONS["Networks"].items()
+        for name in parent.members
+    }
     lines = [
         "# Commands",
         "",

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import typer
-from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm import codec
 from keeper.cli.common.loop import running_command
@@ -77,12 +76,6 @@ async def send(
     return [codec.to_hex(receipt.transaction) for receipt in receipts]
 
 
-async def _call(settings: config.Config, chain: ChainId, to: bytes, data: bytes) -> bytes:
-    params = {"to": to_checksum_address(to), "data": codec.to_hex(data)}, "latest"
-    raw = await session_of(settings).rpc(chain).call("eth_call", params)
-    return bytes.fromhex(raw[2:])
-
-
 async def call_view(
     settings: config.Config, chain: ChainId, to: bytes, contract: str, function: str, *args: object
 ) -> tuple[Any, ...]:
@@ -91,7 +84,7 @@ async def call_view(
     Raises:
         RemoteFault: no endpoint answers.
     """
-    raw = await _call(settings, chain, to, encode_call(contract, function, *args))
+    raw = await session_of(settings).call(chain, to, encode_call(contract, function, *args))
     return decode_result(contract, function, raw)
 
 
@@ -101,4 +94,4 @@ async def token_balance(settings: config.Config, chain: ChainId, token: bytes, o
     Raises:
         RemoteFault: no endpoint answers.
     """
-    return int.from_bytes((await _call(settings, chain, token, balance_of(owner)))[:32])
+    return int.from_bytes((await session_of(settings).call(chain, token, balance_of(owner)))[:32])

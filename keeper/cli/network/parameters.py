@@ -11,14 +11,22 @@ from typing import Annotated, Any
 import typer
 
 from keeper.cli.common.loop import asynchronous
-from keeper.cli.common.onchain import read_secret, send
+from keeper.cli.common.onchain import read_secret, send, session_of
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
 from keeper.cli.common.state import home_state
+from keeper.cli.network.unsigned import (
+    CallFormat,
+    GovernorKey,
+    Print,
+    require_key_or_print,
+    unsigned,
+)
 from keeper.common.errors import ConfigError
 from keeper.common.files import finite_number, parse_json, read_text
 from keeper.common.formatting import utc_time
 from keeper.contracts import encode_call
 from keeper.flows.certified_state import CertifiedState
+from keeper.network.governor import Governor
 from keeper.settings import config
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -122,7 +130,8 @@ async def show(
 @asynchronous
 async def propose(
     file: Annotated[Path, typer.Argument(help="The set as JSON, from `show --json`.")],
-    key: Annotated[Path, typer.Option(help="File with the governor's key, 64 hex digits.")],
+    key: GovernorKey = None,
+    call_format: Print = None,
     home: Home = Path(),
     dry: Annotated[
         bool, typer.Option(help="Validate and show the changes without sending.")
@@ -133,6 +142,8 @@ async def propose(
 
     It replaces a pending proposal. A set that keepers would reject is not sent.
     """
+    if not dry:
+        require_key_or_print(key, call_format)
     state = await home_state(home)
     try:
         value = parse_json(read_text(file), finite_number)
@@ -146,7 +157,11 @@ async def propose(
     if refused is not None:
         raise ConfigError(f"keepers would refuse it: {refused}", where=str(file))
     changes = list(differences(state.parameters, new))
-    sent = [] if dry else await _propose(config.load(home.resolve()), state.spec, key, new.encode())
+    settings = config.load(home.resolve())
+    if call_format is not None:
+        await _print_proposal(settings, state.spec, new.encode(), call_format)
+        return
+    sent = [] if dry else await _propose(settings, state.spec, key, new.encode())
     if as_json:
         print_json({"digest": new.digest, "changes": changes, "sent": sent})
         return
@@ -170,7 +185,8 @@ async def announce(
             formats=["%Y-%m-%d", "%Y-%m-%dT%H:%M", "%Y-%m-%d %H:%M"],
         ),
     ],
-    key: Annotated[Path, typer.Option(help="File with the governor's key, 64 hex digits.")],
+    key: GovernorKey = None,
+    call_format: Print = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -180,23 +196,38 @@ async def announce(
     postponed. Announcing the active rule set cancels the change. An announcement replaces a pending
     parameter proposal.
     """
+    require_key_or_print(key, call_format)
     if rules not in RULE_SETS:
         known = ", ".join(map(str, RULE_SETS))
         remedy = "announce them with a release that has them"
         raise ConfigError(f"this release has rules {known}, not {rules}", remedy=remedy)
     state = await home_state(home)
     due = int(date.replace(tzinfo=UTC).timestamp())
-    (sent,) = await _propose(
-        config.load(home.resolve()), state.spec, key, governance.announcement(rules, due)
-    )
+    settings = config.load(home.resolve())
+    announcement = governance.announcement(rules, due)
+    if call_format is not None:
+        await _print_proposal(settings, state.spec, announcement, call_format)
+        return
+    (sent,) = await _propose(settings, state.spec, key, announcement)
     if as_json:
         print_json({"rules": rules, "from": due, "sent": [sent]})
     else:
         typer.echo(f"announced in {sent}; `keeper network parameters show` shows the date")
 
 
-async def _propose(settings: config.Config, spec: NetworkSpec, key: Path, raw: bytes) -> list[str]:
+async def _print_proposal(
+    settings: config.Config, spec: NetworkSpec, raw: bytes, call_format: CallFormat
+) -> None:
+    session = session_of(settings)
+    calls = await Governor(session, spec, spec.hub).propose(raw)
+    print_json(await unsigned(session, calls, call_format, "propose"))
+
+
+async def _propose(
+    settings: config.Config, spec: NetworkSpec, key: Path | None, raw: bytes
+) -> list[str]:
     """Send a proposal to the hub's breaker; return its transaction."""
+    assert key is not None
     breaker = spec.chain(spec.hub).contract("Breaker")
     if breaker is None:
         raise ConfigError("the hub has no Breaker contract", where="network.json")

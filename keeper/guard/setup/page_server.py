@@ -28,9 +28,9 @@ import trio
 
 from keeper.bridges.port import BridgeCall
 from keeper.common.background import background_tasks
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, LocalError, RemoteFault
 from keeper.common.formatting import chain_name, sentence
+from keeper.common.safe_batch import safe_batch
 from keeper.common.units import ChainId
 from keeper.guard.setup.wallet import (
     Check,
@@ -59,12 +59,9 @@ def poll_interval_s(answered_at: float) -> float:
 def safe_batches(page: WalletPage) -> dict[str, Any]:
     """Return a contract wallet's transactions as files for Safe's Transaction Builder, by chain."""
     batches: dict[str, Any] = {}
-    now_ms = CLOCK.unix_ms()
     for request in page.requests if page.queued else ():
         if isinstance(call := request.content, BridgeCall):
-            meta = {"name": page.title, "createdFromSafeAddress": page.account}
-            header = {"version": "1.0", "chainId": str(call.chain), "createdAt": now_ms}
-            empty = {**header, "meta": meta, "transactions": []}
+            empty = safe_batch(call.chain, page.account, page.title, [])
             batches.setdefault(chain_name(call.chain), empty)["transactions"].append(
                 request.json()["transaction"] | {"value": str(call.value)}
             )

@@ -200,7 +200,7 @@ def grade_breaker(
     if text:
         remedy = "see why: keeper audit breaker list HOME/tick"
         if any(level == BreakerLevel.CURSED for _, _, level in found):
-            remedy += "; a curse lasts until the governor lifts it"
+            remedy += "; a curse lasts until the governor lifts it: keeper network governor lift"
         return warning(f"chain_{chain}_breaker", text, remedy)
     return ok(f"chain_{chain}_breaker", "no action is restricted")
 

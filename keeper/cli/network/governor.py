@@ -1,0 +1,225 @@
+"""`keeper network governor`: pause, resume, lift a curse, and hand over the role.
+
+These commands read only the chains, so they also work while consensus is halted.
+"""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Any
+
+import trio
+import typer
+
+from keeper.cli.common.loop import run_async
+from keeper.cli.common.onchain import new_session
+from keeper.cli.common.options import chain_option
+from keeper.cli.common.output import Home, JsonFlag, print_json, print_table
+from keeper.cli.common.trader import NetworkFile, Rpc, connect
+from keeper.cli.network.unsigned import (
+    CallFormat,
+    GovernorKey,
+    Print,
+    require_key_or_print,
+    unsigned,
+)
+from keeper.common.errors import ConfigError, FlowkeeperError, LocalError
+from keeper.common.hex_input import parse_address_option
+from keeper.common.units import ChainId
+from keeper.flows.client.connection import Connection
+from keeper.network.governor import NOBODY, Action, Governor
+from keeper.transactions.session import Session
+
+app = typer.Typer(no_args_is_help=True, help="Pause, resume, lift a curse or hand over the role.")
+
+OneChain = Annotated[
+    int | None, chain_option("Only this chain; by default, every chain with contracts.", "--chain")
+]
+
+
+@app.command()
+def show(
+    network: NetworkFile = None, rpc: Rpc = None, home: Home = Path(), as_json: JsonFlag = False
+) -> None:
+    """Show each chain's governor and nominee, its pause, and its cursed actions."""
+    connection = connect(network, home, rpc, None)
+    chains = [chain.id for chain in connection.spec.chains]
+    results, errors = run_async(_on_chains, connection, chains, lambda _, role: role.status())
+    if as_json:
+        print_json([{"chain": chain, **status} for chain, status in results.items()])
+    else:
+        rows = [
+            (
+                chain,
+                status["governor"],
+                status["nominee"] or "-",
+                "yes" if status["paused"] else "no",
+                ", ".join(status["cursed"]) or "no",
+            )
+            for chain, status in results.items()
+        ]
+        print_table(("chain", "governor", "nominee", "paused", "cursed"), rows)
+    _raise_errors(errors)
+
+
+@app.command()
+def pause(
+    chain: OneChain = None,
+    key: GovernorKey = None,
+    call_format: Print = None,
+    network: NetworkFile = None,
+    rpc: Rpc = None,
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Stop new positions, withdrawals and liquidations. Traders can still reduce positions.
+
+    Keepers extend a pause of the hub to all chains once it is final.
+    """
+    require_key_or_print(key, call_format)
+    _perform(Governor.pause, "pause", connect(network, home, rpc, key), chain, call_format, as_json)
+
+
+@app.command()
+def resume(
+    chain: OneChain = None,
+    key: GovernorKey = None,
+    call_format: Print = None,
+    network: NetworkFile = None,
+    rpc: Rpc = None,
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """End a pause. Liquidations resume after a grace period, so that traders can add margin."""
+    require_key_or_print(key, call_format)
+    _perform(
+        Governor.resume, "resume", connect(network, home, rpc, key), chain, call_format, as_json
+    )
+
+
+@app.command()
+def lift(
+    chain: Annotated[int, chain_option("The cursed chain.", "--chain")],
+    key: GovernorKey = None,
+    call_format: Print = None,
+    network: NetworkFile = None,
+    rpc: Rpc = None,
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """End the curse of a chain that has reverted a final block.
+
+    The network then trusts the chain's present state. Payments that relied on the reverted blocks
+    are not undone.
+    """
+    require_key_or_print(key, call_format)
+    _perform(Governor.lift, "lift", connect(network, home, rpc, key), chain, call_format, as_json)
+
+
+@app.command()
+def hand_over(
+    to: Annotated[
+        str, typer.Argument(help="The nominee's address; `none` withdraws a nomination.")
+    ],
+    chain: OneChain = None,
+    key: GovernorKey = None,
+    call_format: Print = None,
+    network: NetworkFile = None,
+    rpc: Rpc = None,
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Nominate the next governor. The present one keeps the role until the nominee accepts."""
+    require_key_or_print(key, call_format)
+    nominee = NOBODY if to == "none" else parse_address_option(to, "TO")
+    action = partial(Governor.hand_over, nominee=nominee)
+    _perform(action, "hand over", connect(network, home, rpc, key), chain, call_format, as_json)
+
+
+@app.command()
+def accept(
+    chain: OneChain = None,
+    key: Annotated[Path | None, typer.Option(help="The nominee's keystore or key file.")] = None,
+    call_format: Print = None,
+    network: NetworkFile = None,
+    rpc: Rpc = None,
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Become the governor after a nomination."""
+    require_key_or_print(key, call_format)
+    _perform(
+        Governor.accept, "accept", connect(network, home, rpc, key), chain, call_format, as_json
+    )
+
+
+def _perform(
+    action: Action,
+    title: str,
+    connection: Connection,
+    chain: int | None,
+    call_format: CallFormat | None,
+    as_json: bool,
+) -> None:
+    """Send or print an action's calls. Each printed chain takes one line."""
+    chains = _chosen_chains(connection, chain)
+    if call_format is CallFormat.SAFE and len(chains) > 1:
+        remedy = f"repeat the command with --chain for each of {', '.join(map(str, chains))}"
+        raise ConfigError("a Safe's file covers one chain", remedy=remedy)
+
+    async def perform(session: Session, role: Governor) -> Any:
+        if call_format is None:
+            assert connection.signer is not None
+            return await role.send(action, connection.signer)
+        calls = await action(role)
+        return await unsigned(session, calls, call_format, title) if calls.data else None
+
+    results, errors = run_async(_on_chains, connection, chains, perform)
+    for chain_id, result in results.items():
+        if not result:
+            typer.echo(f"chain {chain_id}: nothing to {title}", err=True)
+        elif call_format is not None:
+            print_json(result)
+        elif not as_json:
+            typer.echo(f"chain {chain_id}: done in {', '.join(result)}")
+    if as_json and call_format is None:
+        print_json([{"chain": chain_id, "sent": sent} for chain_id, sent in results.items()])
+    _raise_errors(errors)
+
+
+def _chosen_chains(connection: Connection, chain: int | None) -> list[ChainId]:
+    if chain is None:
+        return [spec.id for spec in connection.spec.chains if not spec.ledger]
+    if chain not in (known := [spec.id for spec in connection.spec.chains]):
+        remedy = f"choose one of {', '.join(map(str, known))}"
+        raise ConfigError(f"the network has no chain {chain}", where="--chain", remedy=remedy)
+    return [ChainId(chain)]
+
+
+async def _on_chains(
+    connection: Connection,
+    chains: list[ChainId],
+    work: Callable[[Session, Governor], Awaitable[Any]],
+) -> tuple[dict[ChainId, Any], list[str]]:
+    """Return each chain's result, and the errors. A chain that fails delays no other."""
+    network, results, errors = connection.spec, {}, []
+
+    async def attempt(chain: ChainId) -> None:
+        session = new_session(connection.endpoints, connection.pending)
+        try:
+            role = Governor(session, network, chain)
+            if not connection.endpoints.get(role.chain):
+                raise ConfigError("it has no endpoint", remedy=f"add --rpc {role.chain}=URL")
+            results[chain] = await work(session, role)
+        except FlowkeeperError as error:
+            errors.append(f"chain {chain}: {error}")
+
+    async with trio.open_nursery() as nursery:
+        for chain in chains:
+            nursery.start_soon(attempt, chain)
+    return dict(sorted(results.items())), sorted(errors)
+
+
+def _raise_errors(errors: list[str]) -> None:
+    if errors:
+        raise LocalError("; ".join(errors))

@@ -1,0 +1,148 @@
+"""Choose the governor's calls from the state of a chain's `Breaker` contract, and send them.
+
+Each chain's contract has its own governor. A Bitcoin-family chain has no contract, so the hub's
+records its pause and its curse, in that chain's scope. An action that is already done has no calls.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from eth_utils.address import to_checksum_address
+
+from keeper.chain.evm import codec
+from keeper.common.abi import address
+from keeper.common.errors import ConfigError
+from keeper.common.units import ChainId
+from keeper.contracts import decode_result, encode_call
+from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction, chain_scope
+from keeper.settings.network import NetworkSpec
+from keeper.transactions.calls import BatchCall
+from keeper.transactions.session import Session
+from keeper.transactions.signer import Sender
+
+NOBODY = bytes(20)
+
+
+@dataclass(frozen=True, slots=True)
+class GovernorCalls:
+    """Calls to a `Breaker`, in order. It accepts them only from `sender`."""
+
+    chain: ChainId
+    sender: bytes
+    breaker: bytes
+    data: tuple[bytes, ...]
+
+
+Action = Callable[["Governor"], Awaitable[GovernorCalls]]
+
+
+class Governor:
+    """The governor's role on one chain of a network."""
+
+    def __init__(self, session: Session, network: NetworkSpec, chain: ChainId) -> None:
+        """Find the contract. Raises ConfigError if the network has none for this chain."""
+        is_on_hub = bool(network.chain(chain).ledger)
+        self._session = session
+        self.chain = network.hub if is_on_hub else chain
+        """The chain that has the contract."""
+        self._scope = chain_scope(chain) if is_on_hub else GLOBAL_SCOPE
+        breaker = network.chain(self.chain).contract("Breaker")
+        if breaker is None:
+            raise ConfigError(f"chain {self.chain} has no Breaker contract", where="network.json")
+        self._breaker = breaker
+
+    async def status(self) -> dict[str, Any]:
+        """Return who has the role, and what is paused or cursed."""
+        nominee = await self._nominee()
+        return {
+            "governor": to_checksum_address(await self._read("governor")),
+            "nominee": None if nominee == NOBODY else to_checksum_address(nominee),
+            "paused": await self._read("paused", self._scope),
+            "cursed": [action.name.lower() for action in await self._cursed_actions()],
+        }
+
+    async def pause(self) -> GovernorCalls:
+        """Return the call that pauses the chain."""
+        is_paused = await self._read("paused", self._scope)
+        return await self._calls("pause", [] if is_paused else [(self._scope,)])
+
+    async def resume(self) -> GovernorCalls:
+        """Return the call that ends a pause."""
+        is_paused = await self._read("paused", self._scope)
+        return await self._calls("unpause", [(self._scope,)] if is_paused else [])
+
+    async def lift(self) -> GovernorCalls:
+        """Return the calls that end a curse. `SIGN` is first, or keepers could renew the others."""
+        actions = reversed(await self._cursed_actions())
+        return await self._calls("lift", [(self._scope, int(action)) for action in actions])
+
+    async def propose(self, proposal: bytes) -> GovernorCalls:
+        """Return the call that proposes parameters or announces a rule set."""
+        return await self._calls("propose_parameters", [(proposal,)])
+
+    async def hand_over(self, nominee: bytes) -> GovernorCalls:
+        """Return the call that nominates the next governor, or `NOBODY`."""
+        self._require_own_contract()
+        is_nominated = await self._nominee() == nominee
+        return await self._calls("hand_over", [] if is_nominated else [(nominee,)])
+
+    async def accept(self) -> GovernorCalls:
+        """Return the call by which the nominee takes the role."""
+        self._require_own_contract()
+        if (nominee := await self._nominee()) == NOBODY:
+            return await self._calls("accept", [])
+        call = encode_call("Breaker", "accept")
+        return GovernorCalls(self.chain, nominee, self._breaker, (call,))
+
+    async def send(self, action: Action, key: Sender) -> list[str]:
+        """Send an action's calls, and return the hashes of their mined transactions.
+
+        Raises:
+            ConfigError: the contract does not accept them from this key.
+        """
+        head = await self._session.read(self.chain, lambda chain: chain.head())
+        calls = await action(self)
+        if calls.sender != key.address:
+            raise ConfigError(
+                f"only {to_checksum_address(calls.sender)} can do this, and the key is that of"
+                f" {to_checksum_address(key.address)}",
+                remedy="give that account's key, or use --print if it is a contract",
+            )
+        batch = [BatchCall(self._breaker, data) for data in calls.data]
+        receipts = await self._session.send(self.chain, key, batch) if batch else []
+        hashes = [codec.to_hex(receipt.transaction) for receipt in receipts]
+        if any(receipt.block.number <= head.ref.number for receipt in receipts):
+            # The session has resumed an interrupted command, whose effect may be undone by now.
+            return await self.send(action, key) or hashes
+        return hashes
+
+    def _require_own_contract(self) -> None:
+        if self._scope != GLOBAL_SCOPE:
+            remedy = f"give --chain {self.chain}"
+            raise ConfigError("this chain has the hub's governor", remedy=remedy)
+
+    async def _nominee(self) -> bytes:
+        return address(await self._read("next_governor"))
+
+    async def _cursed_actions(self) -> list[RestrictedAction]:
+        return [
+            action
+            for action in RestrictedAction
+            if (await self._read("grades", self._scope, int(action)))[0] == BreakerLevel.CURSED
+        ]
+
+    async def _calls(self, function: str, arguments: Sequence[Sequence[object]]) -> GovernorCalls:
+        data = tuple(encode_call("Breaker", function, *values) for values in arguments)
+        governor = address(await self._read("governor"))
+        return GovernorCalls(self.chain, governor, self._breaker, data)
+
+    async def _read(self, function: str, *arguments: object) -> Any:
+        data = encode_call("Breaker", function, *arguments)
+        result = await self._session.call(self.chain, self._breaker, data)
+        if not result:
+            raise ConfigError(
+                f"there is no Breaker at {to_checksum_address(self._breaker)}",
+                remedy="check network.json and the chain's endpoint",
+            )
+        return decode_result("Breaker", function, result)[0]
