@@ -28,6 +28,8 @@ MODE_HELP = (
 )
 
 
+_LAST_DATE_S = 253_402_300_799
+"""The end of the year 9999. A decision that never expires has a later time."""
 PIPED_WIDTH = 10_000
 """Console width when the output is piped, so that lines are not wrapped."""
 MIN_WRAP_WIDTH = 12
@@ -72,6 +74,8 @@ def print_json(value: Any) -> None:
 
 def format_expiry(at: int) -> str:
     """Format a decision's expiry: a time, or a block number if its contracts count blocks."""
+    if at > _LAST_DATE_S:
+        return "never"
     return f"block {at}" if at < MIN_TIMESTAMP else datetime.fromtimestamp(at, UTC).isoformat(" ")
 
 

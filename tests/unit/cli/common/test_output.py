@@ -2,7 +2,8 @@
 
 import pytest
 
-from keeper.cli.common.output import print_rows, print_table
+from keeper.cli.common.output import format_expiry, print_rows, print_table
+from keeper.snapshot.clock import NEVER
 
 ADDRESS, HASH = "0x" + "ab" * 20, "0x" + "cd" * 32
 WHY = "the health factor is 1.180, below the trigger 1.250, so the guard repays from local funds"
@@ -52,3 +53,8 @@ def test_a_block_omits_empty_fields_and_keeps_a_zero(monkeypatch, capsys):
         " amount  1",
         " error   no gas",
     ]
+
+
+def test_an_expiry_is_a_block_a_date_or_never():
+    texts = [format_expiry(expiry) for expiry in (7, 2 * 10**9, NEVER, 2**64 - 1)]
+    assert texts == ["block 7", "2033-05-18 03:33:20+00:00", "never", "never"]
