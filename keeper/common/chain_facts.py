@@ -68,6 +68,8 @@ FACTS: dict[int, ChainTraits] = {
     59144: ChainTraits(2_000, 7, 50 * _MWEI, 5 * GWEI, on_demand=True),  # Linea
 }
 """By chain id."""
+BEACON_CHAINS = frozenset({1, 560_048, 11_155_111})
+"""The public chains whose finality the light client can verify: Ethereum, Hoodi and Sepolia."""
 
 
 def crash_fee(chain: int, current_fee: int) -> int:

@@ -25,6 +25,7 @@ from keeper.chain.head_age import HeadClock
 from keeper.chain.identity import WrongChain
 from keeper.chain.provider_limits import NEEDS_COOLDOWN
 from keeper.chain.rpc import RpcError
+from keeper.common.chain_facts import BEACON_CHAINS
 from keeper.common.endpoint_url import redact_url
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
@@ -135,12 +136,10 @@ def compare_endpoints(
     if len(hashes) < 2 and proven:
         return ok(check, "there is one endpoint, and the light client verifies its finality")
     if len(hashes) < 2:
-        return warning(
-            check,
-            "finality depends on a single endpoint",
-            f"add two endpoints of other providers to [chains.{chain}], or a"
-            f" [light_client.{chain}]",
-        )
+        remedy = f"add two endpoints of other providers to [chains.{chain}]"
+        if chain in BEACON_CHAINS:
+            remedy += f", or a [light_client.{chain}]"
+        return warning(check, "finality depends on a single endpoint", remedy)
     if len(set(hashes.values())) > 1:
         rows = "; ".join(
             f"{redact_url(url)}: {block_hash[:12]}…" for url, block_hash in hashes.items()

@@ -590,3 +590,8 @@ def test_unreachable_endpoints_make_the_command_fail(folder: Path) -> None:
 def test_a_light_client_makes_one_endpoint_enough() -> None:
     findings = [endpoints.compare_endpoints(A, {}, [sample()], proven) for proven in (False, True)]
     assert [finding.grade for finding in findings] == [ODD, FINE]
+
+
+@pytest.mark.parametrize(("chain", "is_advised"), [(1, True), (8453, False), (421614, False)])
+def test_a_light_client_is_advised_only_for_a_chain_that_has_one(chain, is_advised):
+    assert ("light_client" in endpoints.compare_endpoints(chain, {}, []).remedy) == is_advised
