@@ -34,6 +34,8 @@ class TickFile:
     marks: Marks
     book: Positions
     board: Board = ()
+    usual_ages: Mapping[ChainId, int] = field(default_factory=dict)
+    """The seconds of a Bitcoin-family chain's age that its breaker does not count."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +53,7 @@ class _DumpFile:
     board: Board
     fixed_latency: OmitDefault[bool] = False
     payable: OmitDefault[Mapping[ChainId, int]] = field(default_factory=dict)
+    usual_ages: OmitDefault[Mapping[ChainId, int]] = field(default_factory=dict)
 
 
 _CODEC = Codec[_DumpFile](_DumpFile)
@@ -62,7 +65,13 @@ def dump(tick: TickFile) -> bytes:
     contents = marks.prices, marks.funding, marks.ages, positions.dump(tick.book), tick.board
     return _CODEC.encode(
         _DumpFile(
-            MAGIC, VERSION, tick.parameters.encode(), *contents, marks.fixed_latency, marks.payable
+            MAGIC,
+            VERSION,
+            tick.parameters.encode(),
+            *contents,
+            marks.fixed_latency,
+            marks.payable,
+            tick.usual_ages,
         )
     )
 
@@ -90,7 +99,7 @@ def load(raw: bytes, where: str = "") -> TickFile:
             file.fixed_latency,
             file.payable,
         )
-        return TickFile(parameters, marks, positions.load(file.book), file.board)
+        return TickFile(parameters, marks, positions.load(file.book), file.board, file.usual_ages)
     except ValueError as error:
         raise LocalError(
             f"not a tick file: {error}",

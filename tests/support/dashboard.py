@@ -232,7 +232,7 @@ class DashboardFixture:
 
     def report(self) -> None:
         """Make the risk report of the newest view."""
-        tick = tick_of(self.parts.parameters, self.env.snapshot)
+        tick = tick_of(self.parts.network, self.parts.parameters, self.env.snapshot)
         risk_report = report.report(tick.book, tick.marks, tick.parameters.breakers, engine="numpy")
         self.work.risk = SimpleNamespace(tick=tick, report=risk_report, imbalances=())
 

@@ -29,7 +29,9 @@ def evaluate_breakers(tick: dump.TickFile, depth: int | None, insurance: int | N
     """
     limits = tick.parameters.breakers
     report = report_of_tick(tick, depth)
-    readings: list[Reading] = [AgeReading(chain, age) for chain, age in report.ages]
+    readings: list[Reading] = [
+        AgeReading(chain, max(0, age - tick.usual_ages.get(chain, 0))) for chain, age in report.ages
+    ]
     readings.append(ExposureReading(report.exposure))  # collateral by the trust model of its bridge
     if insurance is not None:
         readings.append(cascade_reading(report, insurance))

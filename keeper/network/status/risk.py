@@ -24,8 +24,10 @@ from keeper.margin.marks import Unpriced
 from keeper.margin.report import Report, export, report
 from keeper.network.components import NodeComponents
 from keeper.network.status.invariants import ConservationMonitor
+from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import governance
+from keeper.snapshot.bitcoin import usual_age_s
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.derive import Snapshot
 
@@ -105,7 +107,7 @@ class RiskReporter:
         return tables
 
     def _report(self, snapshot: Snapshot) -> None:
-        tick = tick_of(self._parts.parameters, snapshot)
+        tick = tick_of(self._parts.network, self._parts.parameters, snapshot)
         if self.tick is None or not gives_same_report(tick, self.tick):
             try:
                 engine = PYTHON if snapshot.book.mismatch else NUMPY
@@ -120,11 +122,12 @@ class RiskReporter:
             log.warning("tick_not_written", error=str(error))
 
 
-def tick_of(initial: Parameters, snapshot: Snapshot) -> TickFile:
+def tick_of(network: NetworkSpec, initial: Parameters, snapshot: Snapshot) -> TickFile:
     """Return a derived snapshot as a tick file. `initial` are the network's first parameters."""
     parameters = governance.in_force(initial, snapshot.state.rules.get(governance.STATE_KEY, b""))
     board = breakers.decode(snapshot.state.rules["breakers"]).board
-    return TickFile(parameters, snapshot.book.marks, snapshot.book.positions, board)
+    usual_ages = {chain.id: usual_age_s(chain) for chain in network.chains if chain.ledger}
+    return TickFile(parameters, snapshot.book.marks, snapshot.book.positions, board, usual_ages)
 
 
 def gives_same_report(tick: TickFile, other: TickFile) -> bool:

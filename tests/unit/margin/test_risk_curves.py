@@ -213,6 +213,13 @@ def test_keeper_breaker_lists_and_explains(file: Path, tmp_path: Path) -> None:
     assert len(every) == 8
 
 
+@pytest.mark.parametrize(("usual_s", "is_stale"), [(13_200, False), (1, True)])
+def test_a_coin_chains_usual_age_trips_no_breaker(file: Path, usual_s: int, is_stale: bool) -> None:
+    file.write_bytes(dump.dump(replace(dump.read(file), usual_ages={A: usual_s})))
+    listed = runner.invoke(breaker_cli.app, ["list", str(file), "--json"]).stdout
+    assert any(row["rule"] == "state_age" for row in json.loads(listed)) == is_stale
+
+
 # --- untrusted files ---
 
 ODD_VALUES = [0, -1, 2**63 - 1, -(2**63), 2**64 - 1, b"", bytes(32), None, True, 1.5, "x", [], {}]
