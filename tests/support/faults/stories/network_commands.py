@@ -6,6 +6,7 @@ traceback, call the genuine contracts false, or vote twice.
 
 import io
 import json
+import os
 import re
 from abc import abstractmethod
 from collections.abc import Sequence
@@ -29,6 +30,7 @@ from keeper.network.verify.deployed import STALE_ROW, is_unfit
 from keeper.settings import home, network
 from keeper.settings.parameters import Parameters
 from keeper.transactions.calls import BatchCall
+from p2p.frost.keyfile import save_key_share
 from p2p.identity import peer_id_of
 from p2p.types import Member
 from tests.support.anvil import pinned_anvil
@@ -37,6 +39,7 @@ from tests.support.faults.stories.member import RULES, _hex
 from tests.support.faults.stories.owner_commands import REPEAT_S, invoke
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
+from tests.support.frost_ceremony import Ceremonies
 
 HUB, ANVIL_FINAL_BLOCKS = ChainId(FIRST_CHAIN), 64
 _DENIAL = re.compile(
@@ -110,11 +113,14 @@ class NetworkCommand(Story):
             await BatchSender(anvil.rpc, HUB, key).send(join)
             members.append(Member(BatchSender.account(key), peer))
         members.sort(key=lambda member: member.address)
+        share = Ceremonies(1, 1).run().shares()[0]
+        path = machine.home / "keys" / "share-1.key"
+        save_key_share(path, share, b"faults", os.urandom, TEST_KDF_COST)
         await install_committee(
             {HUB: founder},
             spec.chains,
             epoch=1,
-            group_key=1,
+            group_key=int.from_bytes(share.group.x_only),
             config=committee_of(spec, 1, tuple(members), spec.rule_set).config,
             members=[member.address for member in members],
         )
