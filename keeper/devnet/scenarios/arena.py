@@ -33,7 +33,7 @@ from keeper.devnet.traders import venue_chain
 from keeper.settings import config
 from policies.sandbox.process import PolicySpec
 
-JOIN = "keeper network join . --policy keen.py:Keen"
+JOIN = "keeper network join . --policy keen.py:Keen --policy keen.py:KeenFiller"
 STEP_PAUSE_S = 1.0
 """The pause after a price is mined. A step of the replay therefore takes about two seconds."""
 TICK_S = 1.0

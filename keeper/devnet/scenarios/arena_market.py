@@ -41,23 +41,24 @@ MIN_PROFIT = 100_000
 REPLAY = "replay.json"
 
 
-def _strategy(policy: str, share_ppm: int, volume_usd: int, margin_ppm: int) -> Strategy:
+def _strategy(policy: str, share_ppm: int, min_profit: int, margin_ppm: int) -> Strategy:
     return Strategy(
         policy,
-        f"\n[policy.liquidation]\nbid_share_ppm = {share_ppm}\nmax_volume = {volume_usd * 10**6}\n"
-        f"min_profit = {MIN_PROFIT}\ntarget_ppm = {TARGET_HEALTH_PPM}\n"
+        f"\n[policy.liquidation]\nbid_share_ppm = {share_ppm}\n"
+        f"min_profit = {min_profit}\ntarget_ppm = {TARGET_HEALTH_PPM}\n"
         f"\n[policy.filling]\nleast_profit_ppm = {margin_ppm}\n",
     )
 
 
 STRATEGIES = (
-    _strategy("closer", 970_000, 30_000, 400),
-    _strategy("closer", 880_000, 60_000, 300),
-    _strategy("liquidation", 800_000, 0, 200),
-    _strategy("closer", 500_000, 0, 100),
+    _strategy("closer", 880_000, MIN_PROFIT, 400),
+    _strategy("closer", 970_000, 5_000_000, 300),
+    _strategy("liquidation", 930_000, 2_000_000, 200),
+    _strategy("closer", 500_000, MIN_PROFIT, 100),
 )
-"""The keepers' policies. A high bidder has a small volume per minute, so the others win too. None
-bids as much as the policy that `keeper policy new` writes.
+"""The keepers' policies. None limits its volume, so all keep bidding through a crash. A higher
+share comes with a higher minimum profit, so the best bidder depends on a task's size. The last
+keeper wins the orders. None bids as much as the policy that `keeper policy new` writes.
 """
 
 

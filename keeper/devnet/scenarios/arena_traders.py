@@ -148,8 +148,7 @@ class ArenaTraders:
         account = self._cluster.spec.account(wallet.address)
         await self._close(wallet, account)
         equity = await self._equity(account)
-        deposit = self._rng.randrange(500, 1_500) * USD if equity < MIN_EQUITY else 0
-        if deposit:
+        if deposit := deposit_for(equity, self._rng):
             await self._deposit(at, deposit)
         limit = (equity + deposit) * CREDIT_PPM // PPM
         _, granted, *_ = await self._view("credit", account)
@@ -202,6 +201,11 @@ class ArenaTraders:
             *_mint_and_approve(token, wallet.address, settler, paid),
             transaction("Intents", settler, "open", fields, gas=GAS),
         )
+
+
+def deposit_for(equity: int, rng: random.Random) -> int:
+    """Return what a trader deposits before its turn. A bankrupt one also covers its debt."""
+    return rng.randrange(500, 1_500) * USD + max(0, -equity) if equity < MIN_EQUITY else 0
 
 
 def _mint_and_approve(token: bytes, owner: bytes, spender: bytes, amount: int) -> list[BatchCall]:

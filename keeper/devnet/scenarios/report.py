@@ -31,8 +31,10 @@ from keeper.devnet.results import (
 from keeper.devnet.sizing import usual_age_s
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks, Unpriced
+from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import ArchivedView
 from keeper.snapshot.clearing.conservation import clearing_sums
+from p2p.consensus.quorum import quorum
 
 HEADED_TOPIC = topic("Snapshots", "Headed")  # a view's header was recorded with its seal
 _VOID_SELECTOR = selector("Awards", "void")  # cancels the award of an account that recovered
@@ -112,7 +114,7 @@ def make_report(
         "tasks_executed": len(by_task),
         "double_executions": sum(len(logs) > 1 for logs in by_task.values()),
         "keeper_restarts": record.restarts,
-        "tick_to_final_ms": percentiles(_tick_to_final(cluster, stores)),
+        "tick_to_final_ms": percentiles(tick_to_final(cluster.spec, stores)),
         "shock_to_award_s": percentiles(_shock_to_award(best.views, record)),
         "shock_to_claim_s": percentiles(shock_to_claim(facts, best.views, record)),
         "gas": _gas(facts, venue),
@@ -190,13 +192,17 @@ def conserved(cluster: Cluster, facts: Mapping[ChainId, ChainFacts], store: Stor
     return tokens and zero and sums.unsettled == 0
 
 
-def _tick_to_final(cluster: Cluster, stores: Sequence[StoreFacts]) -> list[float]:
-    spec = cluster.spec
-    return [
-        float(view.final_ms - spec.genesis_time_ms - view.header.tick * spec.tick_ms)
-        for store in stores
-        for view in store.views
-    ]
+def tick_to_final(spec: NetworkSpec, stores: Sequence[StoreFacts]) -> list[float]:
+    """Return the milliseconds from each view's tick until it was final at a quorum of members.
+
+    A member that was down stores the views that it missed only after its restart.
+    """
+    delays: dict[int, list[float]] = {}
+    for view in (view for store in stores for view in store.views):
+        tick_ms = spec.genesis_time_ms + view.header.tick * spec.tick_ms
+        delays.setdefault(view.header.view, []).append(float(view.final_ms - tick_ms))
+    needed = quorum(len(stores))
+    return [sorted(times)[needed - 1] for times in delays.values() if len(times) >= needed]
 
 
 def _first_time(views: Sequence[ArchivedView], kind: str) -> dict[bytes, float]:

@@ -3,12 +3,13 @@
 import io
 import json
 import os
+import shlex
 import shutil
 import signal
 import time
 import traceback
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import chdir, contextmanager
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
@@ -21,6 +22,7 @@ import trio
 
 from keeper.cli.main import app
 from keeper.devnet.cluster import KeeperProcess, keeper_command
+from keeper.devnet.operators import Operator
 from keeper.node import supervisor
 from keeper.settings import config, keys
 from tests.support.faults.machine import node_of
@@ -112,8 +114,17 @@ def keepers_as_tasks() -> Iterator[None]:
             command, status, output.getvalue().encode(), notes.getvalue().encode()
         )
 
+    async def join(operator: Operator, line: str) -> None:
+        """Run `keeper network join` up to the start of its node, which then becomes a task."""
+        with chdir(operator.home.parent), patch("keeper.cli.network.join.run") as run_node:
+            result = await run([*program, *shlex.split(line)[1:]])
+            assert not result.returncode, result.stderr
+            home = run_node.call_args.kwargs["home"].resolve()
+        operator.process = cast(trio.Process, _NodeTask(home))
+
     with (
         patch.object(KeeperProcess, "start", _start),
+        patch.object(Operator, "launch", join),
         patch("trio.run_process", run),
         patch("os.getloadavg", lambda: (0.0, 0.0, 0.0)),
     ):

@@ -10,6 +10,7 @@ from keeper.devnet.scenarios.report import (
     RunRecord,
     extra_transactions,
     shock_to_claim,
+    tick_to_final,
 )
 from tests.support.clearing_model import NETWORK, B
 
@@ -43,3 +44,13 @@ def test_a_transfer_before_the_liquidation_does_not_count_as_its_payment():
     ]
     facts = {B: ChainFacts(spec, logs, times={1: 102, 2: 183, 3: 190})}
     assert shock_to_claim(facts, views, RunRecord(100, frozenset({account}), 0, (0, 0))) == [90]
+
+
+def test_the_time_to_finality_leaves_out_the_downtime_of_a_restarted_member():
+    header = SimpleNamespace(view=7, tick=9)
+    tick_ms = NETWORK.genesis_time_ms + 9 * NETWORK.tick_ms
+    stores = [
+        SimpleNamespace(views=[SimpleNamespace(header=header, final_ms=tick_ms + delay_ms)])
+        for delay_ms in (90, 17_800, 70, 80)
+    ]
+    assert tick_to_final(NETWORK, stores) == [90]
