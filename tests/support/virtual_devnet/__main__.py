@@ -11,7 +11,7 @@ from keeper.cli.main import main
 from tests.support.faults.inline_policy import instant_policies
 from tests.support.virtual_devnet.anvils import virtual_anvils
 from tests.support.virtual_devnet.keepers import keepers_as_tasks
-from tests.support.virtual_devnet.socket_clock import SocketClock
+from tests.support.virtual_devnet.socket_clock import SocketClock, instant_exits
 
 if __name__ == "__main__":
     virtual = clock.go_virtual(clock.now(), SocketClock())
@@ -20,5 +20,6 @@ if __name__ == "__main__":
         virtual_anvils(),
         keepers_as_tasks(),
         instant_policies(),
+        instant_exits(),
     ):
         main()

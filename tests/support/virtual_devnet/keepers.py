@@ -116,7 +116,10 @@ def keepers_as_tasks() -> Iterator[None]:
 
     async def join(operator: Operator, line: str) -> None:
         """Run `keeper network join` up to the start of its node, which then becomes a task."""
-        with chdir(operator.home.parent), patch("keeper.cli.network.join.run") as run_node:
+        with (
+            chdir(operator.home.parent),
+            patch("keeper.cli.network.join.run") as run_node,
+        ):
             result = await run([*program, *shlex.split(line)[1:]])
             assert not result.returncode, result.stderr
             home = run_node.call_args.kwargs["home"].resolve()

@@ -1,8 +1,13 @@
 """The virtual clock of an event loop whose tasks talk over real sockets."""
 
+import os
+import select
 import signal
 import sys
 import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from unittest.mock import patch
 
 import trio
 
@@ -10,6 +15,7 @@ from tests.support.faults.clock import CLOCKS, VirtualClock
 
 MAX_STEPS = 300_000
 """More steps of tasks between two jumps come from a loop that never waits."""
+EXIT_POLL_S, MAX_EXIT_POLLS = 0.005, 12_000
 
 
 class SocketClock(VirtualClock, trio.abc.Instrument):
@@ -41,3 +47,31 @@ class SocketClock(VirtualClock, trio.abc.Instrument):
             return super().deadline_to_sleep_time(deadline)
         self._has_polled = True
         return 0
+
+
+@contextmanager
+def instant_exits() -> Iterator[None]:
+    """Let a signalled process end in no virtual time, so that anvil can save its chain."""
+    terminate, kill_group = trio.Process.terminate, os.killpg
+
+    def terminate_and_wait(process: trio.Process) -> None:
+        terminate(process)
+        _wait_for_exit(process.pid)
+
+    def kill_and_wait(pid: int, number: int) -> None:
+        kill_group(pid, number)
+        _wait_for_exit(pid)
+
+    with (
+        patch.object(trio.Process, "terminate", terminate_and_wait),
+        patch("os.killpg", kill_and_wait),
+    ):
+        yield
+
+
+def _wait_for_exit(pid: int) -> None:
+    with suppress(ChildProcessError):  # it has been reaped
+        for _ in range(MAX_EXIT_POLLS):
+            if os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+                return
+            select.select([], [], [], EXIT_POLL_S)  # `time.sleep` is virtual
