@@ -3,6 +3,7 @@
 every `REPUBLISH_S`: set_answer(price) on every feed      shock: the next answer is lower
 """
 
+import re
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -116,7 +117,16 @@ def read_series(path: Path) -> list[int]:
     try:
         all_series = read(path, ReadOptions(timed=False))
     except (OSError, ValueError) as error:
-        raise ConfigError(f"cannot read the prices: {error}", where=str(path)) from error
+        # The reader's last clause may advise an option that only `keeper policy` has.
+        cause, advice = re.subn(r"; [^;]* --[a-z][^;]*$", "", str(error))
+        raise ConfigError(
+            f"cannot read the prices: {cause}",
+            where=str(path),
+            remedy="correct the file: it needs dollar prices like 1234.50, and any dates like"
+            " 2024-08-05"
+            if advice
+            else "",
+        ) from error
     if len(all_series) > 1:
         names = ", ".join(series.market for series in all_series)
         raise ConfigError(f"prices of several markets: {names}", where=str(path))

@@ -16,6 +16,7 @@ from keeper.devnet.scenarios.arena_market import (
     read_steps,
     steps_of,
 )
+from keeper.devnet.scenarios.arena_traders import deposit_for
 from policies.filling import FillingConfig
 from policies.liquidation import LiquidationConfig
 
@@ -57,3 +58,16 @@ def test_a_keepers_settings_are_valid_and_bid_less_than_the_template(strategy):
     settings = tomllib.loads(strategy.sections)["policy"]
     assert msgspec.convert(settings["liquidation"], LiquidationConfig).bid_share_ppm <= 970_000
     assert msgspec.convert(settings["filling"], FillingConfig).least_profit_ppm >= 100
+
+
+@pytest.mark.parametrize("equity_usd", [-50_000, -600, 0, 999, 5_000])
+def test_even_a_bankrupt_trader_begins_its_turn_with_equity(equity_usd):
+    equity = equity_usd * PPM
+    assert equity + deposit_for(equity, random.Random(1)) >= 500 * PPM
+
+
+def test_a_bad_row_is_named_without_an_option_that_the_devnet_lacks(tmp_path):
+    (tmp_path / "day.csv").write_text("close\n100\n101\nnone\n90\n")
+    with pytest.raises(ConfigError, match=r"row 4.*correct the file") as refusal:
+        read_steps(tmp_path / "day.csv")
+    assert "--skip-bad" not in str(refusal.value)
