@@ -36,6 +36,8 @@ else:
 
     def __getattr__(name):
         """Import the helpers for authors on first use, because they are built on this module."""
+        if name == "__all__":
+            return [*(public for public in globals() if not public.startswith("_")), *_HELPERS]
         if name not in _HELPERS:
             raise AttributeError(f"module 'policies.api' has no attribute {name!r}")
         from policies import base
@@ -66,6 +68,8 @@ MAX_NAMES = 12
 """Limit of the named numbers, and of the named byte strings, in one step."""
 MAX_HISTORY = 1_440
 """Past prices per market in one view: a day of minutes."""
+MAX_AUCTIONS = 64
+"""Past auctions in one view: more than one view can award."""
 LEG_BYTES = 109
 
 
@@ -367,6 +371,23 @@ class PastPrices(msgspec.Struct, frozen=True, array_like=True, gc=False):
     prices: tuple[int, ...]
 
 
+class PastAuction(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """An awarded auction of a task or an order, with its revealed bids. Money is in µUSD."""
+
+    task: bytes
+    view: int
+    """The view of the award."""
+    max_bid: int
+    """The awarded bonus of a liquidation, or the fee of an order."""
+    price: int
+    """What the winner pays."""
+    won: bool
+    """Whether this keeper won."""
+    own_bid: int | None = None
+    rival_bids: tuple[tuple[bytes, int], ...] = ()
+    """(address, bid) of the other keepers whose bids counted, highest first."""
+
+
 class MarketView(msgspec.Struct, frozen=True, array_like=True):
     """Everything that a policy may know: the sealed snapshot and this keeper's own funds."""
 
@@ -394,6 +415,8 @@ class MarketView(msgspec.Struct, frozen=True, array_like=True):
     """Past prices, if the manifest asks for them."""
     duties: tuple[Duty, ...] = ()
     """One entry for each standby order whose duty is in auction or held by this keeper."""
+    auctions: tuple[PastAuction, ...] = ()
+    """The latest auctions of this kind of policy since the keeper's start, oldest first."""
 
 
 StepName = Literal[

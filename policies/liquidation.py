@@ -19,10 +19,11 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from keeper.common.units import PPM, ceil_div
-from policies.api import Account, Act, Decision, Kind, Manifest, MarketView, Skip, Task, Wide
+from policies.api import USD, Account, Act, Decision, Kind, Manifest, MarketView, Skip, Task, Wide
 from policies.lib.bids import Bid, price_of
 from policies.lib.offers import CloseOffer, OfferLimits, best_offer, in_any_order, sale_of
 from policies.lib.view_index import ViewIndex, is_lending, own_funds_needed
+from policies.lib.volume import VolumeWindow
 
 _UPDATABLE = {"updatable": True}
 
@@ -93,29 +94,13 @@ class TaskQuote(msgspec.Struct, frozen=True):
 class Spending:
     """The funds and volume that earlier decisions in this view and time window have claimed."""
 
-    def __init__(self, state: bytes, since_ms: int, bond: int) -> None:
-        rows: list[tuple[bytes, int, int]] = (
-            msgspec.msgpack.decode(state, type=list[tuple[bytes, int, int]]) if state else []
-        )
+    def __init__(self, volume: VolumeWindow, bond: int) -> None:
+        self.volume = volume
         self.bond = bond
         """µUSD of the bond that is still unlocked."""
         self.funds: dict[tuple[int, bytes], int] = {}
         self.sold: dict[tuple[int, bytes, bytes], int] = {}
         """By chain, sold asset and bought asset: the collateral that this view's acts sell."""
-        self._rows = [row for row in rows if row[1] > since_ms]
-        """(market, time, µUSD) of each bid in the window."""
-
-    def volume(self, market: bytes) -> int:
-        """Return µUSD already committed in a market within the window."""
-        return sum(value for name, _, value in self._rows if name == market)
-
-    def remember(self, market: bytes, now_ms: int, value: int) -> None:
-        """Count a bid towards its market's volume."""
-        self._rows.append((market, now_ms, value))
-
-    def pack(self) -> bytes:
-        """Return the state for the next view; empty when nothing is remembered."""
-        return msgspec.msgpack.encode(self._rows) if self._rows else b""
 
 
 class Liquidation:
@@ -163,7 +148,7 @@ def bid_on_tasks(
     if not view.tasks:
         return (), state
     config, index = limits or LiquidationConfig(close_most=True), ViewIndex(view)
-    spending = Spending(state, view.now_ms - config.window_ms, view.bond_free)
+    spending = Spending(VolumeWindow(state, view, config.window_ms), view.bond_free)
     tasks = {task.task: task for task in view.tasks}
     decisions = [
         _decide(index, task, spending, config, bid)
@@ -173,7 +158,7 @@ def bid_on_tasks(
         if isinstance(act, Act) and not tasks[act.task].lock:
             steps = in_any_order(index, tasks[act.task], act.steps, spending.sold)
             decisions[at] = msgspec.structs.replace(act, steps=steps)
-    return decisions, spending.pack()
+    return decisions, spending.volume.pack()
 
 
 def _decide(
@@ -197,7 +182,7 @@ def _decide(
         return Skip(task.task, price)
     spending.bond -= task.lock
     if config.max_volume:
-        spending.remember(task.market, index.view.now_ms, offer.value)
+        spending.volume.add(task, offer.value)
     if own_funds := own_funds_needed(task, offer.size):
         key = (task.chain, task.market)
         spending.funds[key] = spending.funds.get(key, 0) + own_funds
@@ -206,7 +191,7 @@ def _decide(
         key_sold, amount = sale
         if any(curve.shared for curve in index.sale_curves(task, key_sold[1])):
             spending.sold[key_sold] = spending.sold.get(key_sold, 0) + amount
-    reason = f"{offer.description}; profit {profit} µUSD before the price"
+    reason = f"{offer.description}; profit {profit / USD:,.2f} USD before the price"
     return Act(
         task.task,
         price,
@@ -236,7 +221,7 @@ def _offer(
         return refusal
     volume_left = None
     if config.max_volume:
-        volume_left = config.max_volume - spending.volume(task.market)
+        volume_left = config.max_volume - spending.volume.used_beside(task)
     funds = None
     if is_lending(task):
         spent = spending.funds.get((task.chain, task.market), 0)

@@ -45,14 +45,16 @@ class ViewDefinition(msgspec.Struct, frozen=True):
 DEFINITIONS: Mapping[Kind, ViewDefinition] = MappingProxyType(
     {
         Kind.LIQUIDATION: ViewDefinition(
-            _COMMON | {"tasks", "accounts", "inventory", "depth", "bond_free"}, ""
+            _COMMON | {"tasks", "accounts", "inventory", "depth", "bond_free", "auctions"}, ""
         ),
         Kind.DELEVERAGE: ViewDefinition(_COMMON | {"accounts", "inventory"}, "own"),
         # A round reads every bridge, and a transfer takes longer than this.
         Kind.ROUTING: ViewDefinition(
             _COMMON | {"inventory", "bridges", "orders", "accounts", "duties"}, "funds", 5_000
         ),
-        Kind.FILLING: ViewDefinition(_COMMON | {"orders", "inventory", "bridges"}, "orders"),
+        Kind.FILLING: ViewDefinition(
+            _COMMON | {"orders", "inventory", "bridges", "auctions"}, "orders"
+        ),
         # A round reads the credit and the funding of every venue.
         Kind.HEDGING: ViewDefinition(
             _COMMON | {"venues", "accounts", "inventory"}, "hedging", 2_000
@@ -65,8 +67,8 @@ DEFINITIONS: Mapping[Kind, ViewDefinition] = MappingProxyType(
 )
 NOT_IN_NETWORK = frozenset({"depth"})
 """The network's own venues trade at the oracle's price, so they have no price impact."""
-NOT_ON_VENUES = frozenset({"bond_free", "breakers"})
-"""A third-party venue has neither bonds nor the network's circuit breakers."""
+NOT_ON_VENUES = frozenset({"bond_free", "breakers", "auctions"})
+"""A third-party venue has none of the network's bonds, circuit breakers and auctions."""
 
 
 def unfilled(kind: Kind, names: Iterable[str], absent: Collection[str] = ()) -> str:

@@ -163,6 +163,7 @@ class Node(BaseNode):
             self.chains,
             self.metrics,
         )
+        self.recorder.mode_of = config.mode_of
         account = account_of(keys, SenderRole.SETTLEMENT)
         standby = StandbyService(
             network, config, self.watchers, self.executor, self.store, keys.address, account

@@ -4,6 +4,8 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from keeper.chain.port import Chain, Receipt
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
@@ -18,7 +20,7 @@ from keeper.snapshot.header import HEADER_CODEC
 from keeper.transactions.request import TaskOutcome
 from policies.api import Act
 from policies.records.auction import AuctionRecord
-from policies.records.format import Decided, Entry, ReceiptEntry, Sealed, Sent
+from policies.records.format import KIND_OF_DESK, Decided, Entry, ReceiptEntry, Sealed, Sent
 
 MAX_REMEMBERED = 4_096
 """Expected profits remembered: more than a keeper can bid for before it executes the first."""
@@ -43,6 +45,8 @@ class CompetitionRecorder(Recorder):
         """The latest auctions since the node's start, oldest first."""
         self.on_auctions: Callable[[Snapshot, Sequence[AuctionRecord]], None] = lambda *_: None
         """Receives every final view, with the auctions that it awarded."""
+        self.mode_of: Callable[[str], str] = lambda _: ""
+        """Returns the mode of this keeper's policy of a kind."""
         stored = archive.state()
         self._previous = None if stored is None else stored[1]
         self._expected: OrderedDict[bytes, int] = OrderedDict()
@@ -75,7 +79,7 @@ class CompetitionRecorder(Recorder):
         auctions = auctions_of(setting, previous, snapshot, payloads)
         for auction in auctions:
             self.auctions.append(auction)
-            self.put(auction)
+            self.put(replace(auction, mode=self.mode_of(KIND_OF_DESK[auction.desk])))
         self.on_auctions(snapshot, auctions)
 
     async def on_award_run(

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from keeper.common.formatting import count
 from keeper.common.standby import MIN_PENALTY_PPM
 from policies.api import Kind, MarketView
 from policies.backtest.costs import CRASH_PPM, GWEI, STRESS_MINUTES, ChainCosts
@@ -13,6 +14,10 @@ from policies.records.format import PATH_SEED, head_of
 
 WITH_GAS = (Kind.LIQUIDATION, Kind.OBSERVER, Kind.FILLING, Kind.PROTECTION)
 """The kinds of policy whose simulator takes its gas price from the chosen chain."""
+ONE_RIVAL = (
+    "Only one rival policy bids here, but the tutorials' devnet has two keepers and the arena four."
+    " More rivals take more of the ties. Repeat --against for each keeper that you will meet."
+)
 
 
 def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:
@@ -36,6 +41,12 @@ def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:
             else "Sales of collateral consume depth, half of which recovers each minute. A crash"
             " halves the depth. A liquidation whose sale would lose money reverts and pays gas."
         )
+    if settings.against:
+        sentences.append(
+            f"The auctions have {count(len(settings.against), 'rival policy', 'rival policies')}"
+            " and the ranking of rule set 5, in which the highest bid always wins. Under an older"
+            " rule set, a keeper with most of the recent wins yields to a close bid."
+        )
     if settings.kind is Kind.PROTECTION:
         sentences += _duties(load_with_settings(record, settings)[0])
     seed = head_of(record).get(PATH_SEED)
@@ -58,7 +69,7 @@ def caveats_of(settings: Settings) -> tuple[str, ...]:
     if settings.kind is not Kind.LIQUIDATION:
         return ()
     if any(rival.target == BUILT_IN_RIVAL for rival in settings.against):
-        return ()
+        return () if len(settings.against) > 1 else (ONE_RIVAL,)
     return (
         "Expect these rivals to be weaker than a real network's, where every new keeper runs"
         " `closer` and bids 95 % of its profit. --against closer adds it to the auctions.",

@@ -5,21 +5,27 @@
     the other keepers' revealed bids ──────────────────┘
 
 The tested policy has the keeper's delays and funds. If the keeper's bid was late, left out, lowered
-or set aside, so is the tested policy's. On a keeper that never bids, it bids in every round.
+or set aside, so is the tested policy's. On a keeper that is not live, it bids in every round.
+Where bids are shares, a bid grows or shrinks with the bonus between its view and the award.
 """
 
 from collections import Counter, deque
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from keeper.common.second_price import AuctionOutcome
-from policies.api import Act
+from keeper.common.units import PPM
+from policies.api import MAX_AUCTIONS, Act, MarketView, PastAuction
 from policies.records.auction import AuctionBid, AuctionRecord, OwnBids
 from policies.records.format import Decided, Entry, UncertifiedBid
 from policies.records.older_auctions import LACKS_WINNING_BID
 
 MAX_VIEWS = 64
 """Views and rounds that are remembered. A round concludes within eight views."""
+ROUNDING_PPM = 100
+"""A share that is computed from a view differs from the node's by less than this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +34,10 @@ class ReplayedAuction:
 
     auction: AuctionRecord
     act: Act | None = None
-    """The policy's act on the task, whether or not its bid entered the auction."""
+    """The policy's act on the task, whether or not its bid entered the auction.
+
+    If it entered as a share, its price and profit are those at the awarded bonus.
+    """
     outcome: AuctionOutcome | None = None
     """None if no valid bid remains."""
     won: bool = False
@@ -45,9 +54,16 @@ class _ViewActs:
     number: int
     acts: dict[bytes, Act | None]
     """The tested policy's, for each task that the view offered."""
+    bonuses: Mapping[bytes, int]
     recorded: dict[bytes, int] = field(default_factory=dict)
     """The prices of the keeper's."""
     by_fallback: bool = False
+
+    def at_award(self, auction: AuctionRecord, price: int) -> int:
+        """Return what a bid on this view comes to in an auction."""
+        if auction.bids_are_shares and (bonus := self.bonuses.get(auction.task)):
+            price = price * PPM // bonus * auction.max_bid // PPM
+        return min(price, auction.max_bid)
 
 
 class AuctionReplay:
@@ -63,10 +79,21 @@ class AuctionReplay:
         self._is_bidder = False
         self._winners = deque[tuple[bytes, bytes]]()
         """The recorded and the replayed winner of the last auctions."""
+        self._past: dict[tuple[bytes, int], PastAuction] = {}
 
-    def on_acts(self, view: int, acts: Mapping[bytes, Act | None]) -> None:
-        """Take the tested policy's act, or None, for each task that a view offered."""
-        self._views.append(_ViewActs(view, dict(acts)))
+    def with_replayed_auctions(self, view: MarketView) -> MarketView:
+        """Return a view whose past auctions have the tested policy's bids and results."""
+        auctions = (self._past.get((past.task, past.view), past) for past in view.auctions)
+        return replace(view, auctions=tuple(auctions))
+
+    def on_acts(
+        self,
+        view: int,
+        acts: Mapping[bytes, Act | None],
+        bonuses: Mapping[bytes, int] | None = None,
+    ) -> None:
+        """Take the tested policy's act, or None, and the bonus of each task that a view offered."""
+        self._views.append(_ViewActs(view, dict(acts), bonuses or {}))
 
     def on_entry(self, entry: Entry) -> None:
         """Take what the keeper itself decided and sent."""
@@ -105,10 +132,15 @@ class AuctionReplay:
 
     def _decide(self, auction: AuctionRecord, act: Act | None) -> ReplayedAuction:
         bids = [bid for bid in auction.bids if bid.bidder != self.keeper]
+        own_bid = None
         for round_ in reversed(auction.rounds):  # a later bid replaces an earlier one
             if entered := self._bid_in(auction, round_):
                 act, bid = entered
                 bids.append(bid)
+                own_bid = bid.price
+                if auction.bids_are_shares and (seen := self._view_of(round_)):
+                    growth = auction.max_bid - seen.bonuses.get(auction.task, auction.max_bid)
+                    act = replace(act, price=bid.price, profit=act.profit + growth)
                 break
         wins = Counter(dict(auction.recent))
         if not auction.desk:  # only liquidations limit a keeper's share of the awards
@@ -121,9 +153,17 @@ class AuctionReplay:
         live = auction.bid_of(self.keeper)
         view = self._view_of(live.round) if live else None
         won = outcome is not None and outcome.ranks[0] == self.keeper
-        return ReplayedAuction(
-            auction, act, outcome, won, by_fallback=bool(view and view.by_fallback)
+        price = outcome.price if outcome else auction.price
+        self._remember(
+            replace(auction.shown_to(self.keeper), price=price, won=won, own_bid=own_bid)
         )
+        by_fallback = bool(view and view.by_fallback)
+        return ReplayedAuction(auction, act, outcome, won, by_fallback=by_fallback)
+
+    def _remember(self, past: PastAuction) -> None:
+        self._past[past.task, past.view] = past
+        if len(self._past) > 2 * MAX_AUCTIONS:  # a view is recorded after later auctions
+            del self._past[next(iter(self._past))]
 
     def _view_of(self, round_: int) -> _ViewActs | None:
         """Return the view on which the keeper bid in a round, or else the newest before it."""
@@ -138,17 +178,23 @@ class AuctionReplay:
             return None
         if auction.task in self._left_out.get(round_, ()):
             return None
-        price, wanted = min(act.price, auction.max_bid), view.recorded.get(auction.task)
-        if wanted is None or not self._is_bidder:
+        price, wanted = view.at_award(auction, act.price), view.recorded.get(auction.task)
+        is_bidder = auction.mode == "live" if auction.mode else self._is_bidder
+        if wanted is None or not is_bidder:
             is_late = round_ in self._commitments and self.keeper not in auction.committed
             return None if is_late else (act, AuctionBid(self.keeper, price, round_))
         live = auction.bid_of(self.keeper)
         sent = self._commitments.get(round_, (None, {}))[1].get(auction.task)
         if sent is None or live is None or live.round < round_:
             return None
+        was_lowered = sent < wanted
+        if auction.bids_are_shares:
+            sent = live.price
+            rounding = 1 + auction.max_bid * ROUNDING_PPM // PPM
+            was_lowered = sent + rounding < view.at_award(auction, wanted)
         if act.price == wanted:
             price = sent
-        elif sent < wanted:
+        elif was_lowered:
             price = min(price, sent)
         return act, AuctionBid(self.keeper, price, round_, live.counted)
 

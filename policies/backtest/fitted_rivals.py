@@ -6,6 +6,7 @@ from statistics import pstdev
 from keeper.common.units import PPM
 from policies.backtest.recorded_score import max_profit_of
 from policies.backtest.rivals import MAX_RIVALS, Rival
+from policies.lib.view_index import ViewIndex
 from policies.records.auction import AuctionRecord
 from policies.records.format import Viewed
 from policies.records.older_auctions import entries_with_auctions, keeper_of
@@ -21,26 +22,31 @@ def fit(path: Path) -> tuple[tuple[Rival, ...], tuple[str, ...]]:
     keeper, auctions, lacks = keeper_of(path), 0, set[str]()
     shown: dict[bytes, dict[int, int]] = {}
     """The profit of each task in the views since its last auction."""
+    gas_costs: dict[bytes, int] = {}
     bids: dict[str, list[tuple[int, int]]] = {}
     for entry in entries_with_auctions(path):
         if isinstance(entry, Viewed) and not entry.desk:
-            view = entry.view
+            view, index = entry.view, ViewIndex(entry.view)
             accounts = {account.account: account for account in view.accounts}
             for task in view.tasks:
                 profit = max_profit_of(view, accounts.get(task.account), task)
                 shown.setdefault(task.task, {})[view.view] = profit
+                if (gas_cost := index.gas_cost(task.chain, task.gas_units)) is not None:
+                    gas_costs[task.task] = gas_cost
         elif isinstance(entry, AuctionRecord) and not entry.desk:
             profits = {view: gain for view, gain in shown.pop(entry.task, {}).items() if gain}
             if not profits:
                 continue
             auctions += 1
             lacks.add(entry.lacks)
+            awarded_profit = max(1, entry.max_bid - gas_costs.pop(entry.task, 0))
             first_round = min(entry.rounds or profits)
             for bid in entry.bids:
                 if bid.counted and bid.bidder != keeper:
-                    # The task's size changes with the price, so the bid's own view matters.
+                    # The task's size changes with the price, and a bid in dollars does not.
                     nearest = min((abs(view - bid.round), view) for view in profits)[1]
-                    share = min(PPM, bid.price * PPM // profits[nearest])
+                    profit = awarded_profit if entry.bids_are_shares else profits[nearest]
+                    share = min(PPM, bid.price * PPM // profit)
                     wait = max(0, bid.round - first_round)
                     bids.setdefault(bid.bidder.hex()[:12], []).append((share, wait))
     lacking = tuple(sorted(lacks - {""}))

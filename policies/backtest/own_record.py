@@ -1,6 +1,6 @@
-"""Compare a policy with a keeper's live auctions: a shadow run, and a check of the backtest.
+"""Compare a policy with a keeper's live auctions: a shadow run, and checks of the backtest.
 
-Both play the record as a backtest does, and only count its auctions differently.
+All play the record as a backtest does, and only count its auctions differently.
 """
 
 from collections.abc import Iterable
@@ -8,9 +8,17 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from policies.backtest.auction_replay import ReplayedAuction
-from policies.backtest.recorded import missing_views, play, require_decisions
+from policies.backtest.executions import Executions
+from policies.backtest.recorded import (
+    length_of,
+    missing_views,
+    play,
+    require_decisions,
+    rerun_policy,
+)
 from policies.backtest.recorded_score import score_for
 from policies.records.format import Entry, RecordError, entries_in
+from policies.records.income import income_in
 from policies.records.older_auctions import keeper_of
 from policies.sandbox.process import PolicySpec
 from policies.sandbox.session import open_session
@@ -93,3 +101,19 @@ async def count_mismatches(spec: PolicySpec, record: Path) -> tuple[int, int]:
         accounting.on_replayed = compare
         await play(session, entries_in(record), accounting)
     return len(matches), matches.count(False)
+
+
+async def profit_ratio(spec: PolicySpec, record: Path, desk: str) -> float | None:
+    """Return a backtest's net profit relative to the keeper's by its ledger; None if that is 0.
+
+    Both are after prices and gas, and without rewards and penalties.
+
+    Raises:
+        PolicyFault: the policy crashed, timed out or gave an invalid answer.
+        RecordError: the record is damaged.
+    """
+    earned = Executions(income_in(entries_in(record)), keeper_of(record), desk).own_net
+    if not earned:
+        return None
+    views, _ = length_of(record, desk)
+    return (await rerun_policy(spec, record, views, desk)).net / earned

@@ -21,8 +21,7 @@ from policies.backtest.score import MAX_POINTS, Score
 from policies.backtest.worker import PolicyCaller
 from policies.records.auction import AuctionRecord, OwnBids
 from policies.records.format import (
-    DUTIES,
-    ORDERS,
+    KIND_OF_DESK,
     Decided,
     Entry,
     ReceiptEntry,
@@ -33,6 +32,7 @@ from policies.records.format import (
     decisions_bytes,
     entries_in,
 )
+from policies.records.income import income_in
 from policies.records.older_auctions import keeper_of, with_auctions
 from policies.sandbox.diagnosis import missing_size
 from policies.sandbox.process import PolicyFault, PolicySpec
@@ -93,7 +93,7 @@ def length_of(path: Path | str, venue: str) -> tuple[int, int]:
 
 def missing_views(desk: str) -> str:
     """Return why a record has no views of orders or of duties; nothing for another desk."""
-    if kind := {ORDERS: "filling", DUTIES: "protection"}.get(desk):
+    if desk and (kind := KIND_OF_DESK.get(desk)):
         return (
             f"has no views of {desk}, because only a keeper with a {kind} policy records them;"
             f" run `keeper policy promote {kind} --to shadow --home HOME`, and restart the keeper"
@@ -138,7 +138,7 @@ async def play(
                 if not between[0] <= view.now_ms < between[1]:
                     session.feed.next(view)
                     continue
-                answer = await session.decide(view)
+                answer = await session.decide(accounting.replay.with_replayed_auctions(view))
                 if problem := missing_size(view.view, answer.decisions):
                     raise PolicyFault("schema", problem)
                 accounting.on_view(view, answer.decisions)
@@ -181,7 +181,8 @@ async def rerun_policy(
         PolicyFault: the policy crashed, timed out or gave an invalid answer.
         RecordError: the record is damaged.
     """
-    accounting = score_for(spec.name, keeper_of(path), venue)
+    ledger = income_in(islice(entries_in(path), entries))
+    accounting = score_for(spec.name, keeper_of(path), venue, ledger)
     score, digest = accounting.score, hashlib.blake2b(digest_size=16)
     times: list[int] = []
     sample_interval = max(1, views // MAX_POINTS)

@@ -103,6 +103,11 @@ class _Bid(msgspec.Struct, frozen=True):
     name: str
     act: Act | None = None
 
+    @property
+    def address(self) -> bytes:
+        """What stands for the bidder's address in a view."""
+        return repr(self.bidder).encode()
+
 
 class _Pending(msgspec.Struct, frozen=True):
     """An award that is executed at tick `due`, for `price`."""
@@ -188,6 +193,8 @@ class LiquidationSimulator:
         self._rivals = settings.rival_bidders()
         self._against, self._inventory = against, start.inventory
         self._recent = deque[bytes](maxlen=RULES.recent_awards)
+        self._past: list[tuple[api.PastAuction, ...]] = [()] * (1 + len(against))
+        """The latest auctions, as the tested policy and each rival policy receive them."""
         self._rewards = RewardPool()
         self._rng = random.Random(settings.seed)
         self._pending: dict[bytes, _Pending] = {}
@@ -214,6 +221,7 @@ class LiquidationSimulator:
         for task in view.tasks:
             self._track_task(task, self._max_profit[task.task] - task.reserve)
         score.worst_bad_debt = max(score.worst_bad_debt, self.simulator.bad_debt)
+        view = msgspec.structs.replace(view, auctions=self._past[0])
         if not self._pending:
             return view
         open_tasks = tuple(task for task in view.tasks if task.task not in self._pending)
@@ -338,7 +346,9 @@ class LiquidationSimulator:
         self.score.refused += refused
         policies = [(self.score.policy, acts)]
         for bidder, rival in enumerate(self._against, 1):
-            shown = msgspec.structs.replace(view, inventory=self._inventory_of(bidder))
+            shown = msgspec.structs.replace(
+                view, inventory=self._inventory_of(bidder), auctions=self._past[bidder]
+            )
             policies.append((f"rival {rival.name}", executable_acts(shown, rival.decide(shown))[0]))
         ticks = self.score.ticks
         for task in view.tasks:
@@ -355,6 +365,7 @@ class LiquidationSimulator:
             if not bids:
                 continue
             winner, price = self._auction(task, bids)
+            self._reveal(task, bids, winner, price)
             executes = winner.bidder != 0 or self._rng.randrange(PPM) >= self.settings.no_show_ppm
             due = ticks + self.settings.delay
             self._pending[task.task] = _Pending(due, task, winner, price, own_bid, executes)
@@ -364,13 +375,28 @@ class LiquidationSimulator:
         if not self._against:
             first, *others = sorted(bids, key=lambda bid: -bid.price)
             return first, others[0].price if others else task.reserve
-        by_bidder = {repr(bid.bidder).encode(): bid for bid in bids}
-        offers = [EligibleBid(bidder, bid.price) for bidder, bid in by_bidder.items()]
+        by_bidder = {bid.address: bid for bid in bids}
+        # A node lowers a bid to the bonus. A loan's is known only after the collateral's sale.
+        limit = max(bid.price for bid in bids) if is_lending(task) else self._bonus(task)
+        offers = [EligibleBid(bidder, min(bid.price, limit)) for bidder, bid in by_bidder.items()]
         tie_break = task.task + b"%d %d" % (self.settings.seed, self.score.ticks)
         outcome = settle(tie_break, offers, task.reserve, self._recent, RULES)
         assert outcome is not None, "every bid reaches the reserve"
         self._recent.append(outcome.ranks[0])
         return by_bidder[outcome.ranks[0]], outcome.price
+
+    def _bonus(self, task: Task) -> int:
+        return max(task.reserve, self._max_profit[task.task] + self.simulator.gas_cost(task))
+
+    def _reveal(self, task: Task, bids: list[_Bid], winner: _Bid, price: int) -> None:
+        """Add an auction to those that each policy receives from the next view on."""
+        facts = task.task, self.simulator.view_number + 1, self._bonus(task), price
+        ranked = sorted(bids, key=lambda bid: -bid.price)
+        for bidder, past in enumerate(self._past):
+            own_bid = next((bid.price for bid in bids if bid.bidder == bidder), None)
+            rivals = tuple((bid.address, bid.price) for bid in ranked if bid.bidder != bidder)
+            auction = api.PastAuction(*facts, winner.bidder == bidder, own_bid, rivals)
+            self._past[bidder] = (*past[1 - api.MAX_AUCTIONS :], auction)
 
     def sample(self) -> None:
         """Add a point to the score's time series, in the order of `score.CURVES`."""

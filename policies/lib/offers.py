@@ -153,8 +153,9 @@ def _perp(
         size=size,
         gross=value * term.bonus_ppm // PPM,
         steps=(_liquidate(task, size),),
-        description=f"close {size} of {position_size} {symbol_text(task.market)}"
-        f" at health {account.health_ppm} ppm",
+        description=f"close {size / 10**price.decimals:,.6g} of"
+        f" {position_size / 10**price.decimals:,.6g} {symbol_text(task.market)}"
+        f" at a health factor of {account.health_ppm // 1_000 / 1_000:.3f}",
     )
 
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from keeper.common.second_price import AuctionOutcome, EligibleBid, settle
+from policies.api import MAX_AUCTIONS, PastAuction
 
 
 class AuctionRules(msgspec.Struct, frozen=True, array_like=True):
@@ -22,7 +23,7 @@ class AuctionRules(msgspec.Struct, frozen=True, array_like=True):
     ranks: int = 4
     recent_awards: int = 32
     share_ppm: int = 600_000
-    rival_ppm: int = 50_000
+    rival_ppm: int = 0
     reward_ppm: int = 150_000
 
 
@@ -65,6 +66,9 @@ class AuctionRecord(msgspec.Struct, frozen=True, tag="auction", omit_defaults=Tr
         in_cooldown: the keepers that ranked last because they had missed a turn.
         rules: the parameters in force.
         lacks: why `bids` may be incomplete or unverified, or empty.
+        mode: that of the recording keeper's policy for the desk; empty in records up to 0.4.0.
+        bids_are_shares: whether the bids were sent as shares of the bonus. `bids` then holds what
+            each came to at the awarded bonus, which is `max_bid`.
     """
 
     id: bytes
@@ -89,6 +93,8 @@ class AuctionRecord(msgspec.Struct, frozen=True, tag="auction", omit_defaults=Tr
     in_cooldown: tuple[bytes, ...] = ()
     rules: AuctionRules = AuctionRules()
     lacks: str = ""
+    mode: str = ""
+    bids_are_shares: bool = False
 
     @property
     def winner(self) -> bytes:
@@ -98,6 +104,14 @@ class AuctionRecord(msgspec.Struct, frozen=True, tag="auction", omit_defaults=Tr
     def bid_of(self, keeper: bytes) -> AuctionBid | None:
         """Return a keeper's bid, or None."""
         return next((bid for bid in self.bids if bid.bidder == keeper), None)
+
+    def shown_to(self, keeper: bytes) -> PastAuction:
+        """Return the auction as a keeper's policy receives it."""
+        bids = {bid.bidder: bid.price for bid in self.bids if bid.counted or bid.bidder == keeper}
+        own_bid, won = bids.pop(keeper, None), self.winner == keeper
+        return PastAuction(
+            self.task, self.view, self.max_bid, self.price, won, own_bid, tuple(bids.items())
+        )
 
     def outcome(
         self, bids: Iterable[AuctionBid], recent: Mapping[bytes, int] | None = None
@@ -113,6 +127,14 @@ class AuctionRecord(msgspec.Struct, frozen=True, tag="auction", omit_defaults=Tr
         ]
         wins = dict(self.recent) if recent is None else recent
         return settle(self.tie_break or self.id, offers, self.reserve, wins, self.rules)
+
+
+def past_auctions(
+    auctions: Iterable[AuctionRecord], desk: str, keeper: bytes
+) -> tuple[PastAuction, ...]:
+    """Return the last auctions of a desk, for the view of a keeper's policy."""
+    of_desk = [auction for auction in auctions if auction.desk == desk]
+    return tuple(auction.shown_to(keeper) for auction in of_desk[-MAX_AUCTIONS:])
 
 
 class OwnBids(msgspec.Struct, frozen=True, tag="own_bids"):

@@ -26,6 +26,7 @@ from policies.api import (
     Decision,
     Depth,
     MarketView,
+    PastAuction,
     PastPrices,
     Price,
     Task,
@@ -47,6 +48,8 @@ PATH_SEED = "path_seed"
 """In the header of a converted record: the seed of the random walk within each candle, if any."""
 ORDERS, DUTIES = "orders", "duties"
 """In place of a venue's name: the entry is about cross-chain orders."""
+KIND_OF_DESK = {"": "liquidation", ORDERS: "filling", DUTIES: "protection"}
+"""The kind of policy that bids in the auctions of each of the network's desks."""
 NO_GAS_MESSAGE = "it was not sent, because the sending account cannot pay the gas of a win"
 UNFUNDED_MESSAGE = "it was not sent, because the free bond does not cover its lock"
 """A cause of an `UncertifiedBid`."""
@@ -81,6 +84,17 @@ class Viewed(msgspec.Struct, frozen=True, tag="viewed"):
     view: MarketView
     desk: str = ""
     state: bytes | None = None
+
+
+class _ViewedWithAuctions(msgspec.Struct, frozen=True, tag="viewed_with_auctions"):
+    """The stored form of a view with past auctions, which holds only the new ones.
+
+    They follow the last `kept` auctions of the desk's previous such view in the file.
+    """
+
+    viewed: Viewed
+    kept: int
+    added: tuple[PastAuction, ...]
 
 
 class Decided(msgspec.Struct, frozen=True, tag="decided"):
@@ -200,6 +214,18 @@ def _without_defaults(entry: Entry) -> Entry:
     return msgspec.structs.replace(entry, view=_view_without_defaults(entry.view))
 
 
+def _with_auctions(entry: Viewed, auctions: tuple[PastAuction, ...]) -> Viewed:
+    return Viewed(msgspec.structs.replace(entry.view, auctions=auctions), entry.desk, entry.state)
+
+
+def _only_new_auctions(entry: Viewed, before: tuple[PastAuction, ...]) -> _ViewedWithAuctions:
+    auctions = entry.view.auctions
+    overlaps = (size for size in range(len(before), 0, -1) if before[-size:] == auctions[:size])
+    kept, bare = next(overlaps, 0), _without_defaults(_with_auctions(entry, ()))
+    assert isinstance(bare, Viewed)
+    return _ViewedWithAuctions(bare, kept, auctions[kept:])
+
+
 def _view_without_defaults(view: MarketView) -> tuple[Any, ...]:
     tasks = tuple(
         _trimmed_fields(
@@ -300,7 +326,7 @@ class RecordReader:
             self._file.close()
             raise
         self.end = self._file.tell()
-        self._decode = decoder(Entry)
+        self._decode = decoder(Entry | _ViewedWithAuctions)
 
     def bodies(self) -> Iterator[bytes]:
         """Yield the bytes of each entry.
@@ -330,11 +356,17 @@ class RecordReader:
         Raises:
             RecordError: an entry is damaged.
         """
+        shown: dict[str, tuple[PastAuction, ...]] = {}
         for body in self.bodies():
             try:
-                entry: Entry = self._decode(body)
+                entry: Entry | _ViewedWithAuctions = self._decode(body)
             except (msgspec.DecodeError, ValueError) as error:
                 raise RecordError(f"{self.path}: byte {self.end}: {error}") from error
+            if isinstance(entry, _ViewedWithAuctions):
+                desk = entry.viewed.desk
+                before = shown.get(desk, ())
+                shown[desk] = before[len(before) - entry.kept :] + entry.added
+                entry = _with_auctions(entry.viewed, shown[desk])
             yield entry
 
     def close(self) -> None:
@@ -357,6 +389,7 @@ class RecordWriter:
         """
         self.path = Path(path)
         self._encode = encoder().encode
+        self._shown: dict[str, tuple[PastAuction, ...]] = {}
         if self.path.exists() and self.path.stat().st_size:
             reader = RecordReader(self.path)
             for _ in reader.bodies():
@@ -374,7 +407,11 @@ class RecordWriter:
 
     def append(self, entry: Entry) -> None:
         """Write one entry and hand it to the operating system."""
-        body = self._encode(_without_defaults(entry))
+        if isinstance(entry, Viewed) and entry.view.auctions:
+            body = self._encode(_only_new_auctions(entry, self._shown.get(entry.desk, ())))
+            self._shown[entry.desk] = entry.view.auctions
+        else:
+            body = self._encode(_without_defaults(entry))
         self._link = _link(self._link, body)
         self._file.write(_checked_length(len(body)) + body + self._link)
         self._file.flush()
@@ -396,7 +433,7 @@ class RecordWriter:
 
 
 def files_in(path: Path | str) -> list[Path]:
-    """Return the records of a node's folder in order, or the record itself.
+    """Return the records of a node's folder or home in order, or the record itself.
 
     Raises:
         RecordError: the folder holds none.
@@ -404,7 +441,7 @@ def files_in(path: Path | str) -> list[Path]:
     path = Path(path)
     if not path.is_dir():
         return [path]
-    files = sorted(path.glob("*.fkrec"))
+    files = sorted(path.glob("*.fkrec")) or sorted(path.glob("records/*.fkrec"))
     if not files:
         raise RecordError(f"{path}: holds no records")
     return files

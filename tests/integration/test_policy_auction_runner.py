@@ -45,6 +45,7 @@ class FakeNetwork:
 
     frames: list[bytes] = field(default_factory=list)
     entries: list[Entry] = field(default_factory=list)
+    auctions = ()
 
     def publish(self, topic: Topic, frame: bytes) -> None:
         assert topic is Topic.BIDS

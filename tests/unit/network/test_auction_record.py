@@ -63,7 +63,7 @@ def test_an_auction_is_recorded_once_with_every_revealed_bid() -> None:
     assert {bid.bidder: bid.price for bid in auction.bids if bid.counted} == prices
     assert (auction.task, auction.view, auction.account) == (task, view, trader(1))
     assert (auction.winner, auction.price, auction.committed) == (KEEPERS[5], 24 * USD, KEEPERS)
-    assert (auction.rules, auction.lacks) == (AuctionRules(), "")
+    assert (auction.rules, auction.lacks) == (AuctionRules(rival_ppm=50_000), "")
     assert_reproduces(auction)
 
 

@@ -170,3 +170,9 @@ def test_recent_prices_end_with_the_current_one_within_a_step_of_the_history():
         for second, price in ((0, 2_000), (1, 1_760))
     ]
     assert seen == [(2_000 * 10**8,), (2_000 * 10**8, 1_760 * 10**8)]
+
+
+def test_a_star_import_has_the_base_classes() -> None:
+    names: dict[str, object] = {}
+    exec("from policies.api import *", names)
+    assert {"LiquidationPolicy", "setting", "Act", "USD"} <= names.keys()

@@ -16,6 +16,7 @@ from policies.api import (
     Holding,
     Leg,
     MarketView,
+    PastAuction,
     Price,
     Skip,
     Task,
@@ -351,3 +352,18 @@ def test_sales_of_one_view_share_the_depth_curve_and_succeed_in_any_order() -> N
     for sale in sales:
         as_last = proceeds(total) - proceeds(total - sale["amount"] / 10**18)
         assert 0.99 * as_last < sale["least_out"] < as_last
+
+
+@pytest.mark.parametrize(
+    ("result", "bids_again"), [("open", True), ("lost", True), ("won", False), ("unknown", False)]
+)
+def test_a_repeated_or_lost_bid_uses_no_volume(result: str, bids_again: bool) -> None:
+    older = PastAuction(b"other", 1, 0, 0, won=False)
+    view = change(perp_view(), view=5, auctions=(older,))
+    policy = Liquidation(LiquidationConfig(max_volume=700_000_000, close_most=True))
+    (first,), state = policy.decide(view, b"")
+    ended = PastAuction(first.task, 7, 0, 0, won=result == "won")
+    auctions = {"open": (older,), "unknown": (change(older, view=8),)}.get(result, (older, ended))
+    (second,), _ = policy.decide(change(view, view=9, auctions=auctions), state)
+    assert isinstance(first, Act)
+    assert (second == first) == bids_again

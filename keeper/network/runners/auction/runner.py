@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
+import msgspec
 import structlog
 import trio
 
@@ -50,7 +51,7 @@ from p2p.port import Topic
 from p2p.scoring import ACCEPT, Verdict
 from p2p.service import verdict_of
 from policies import api
-from policies.records.auction import OwnBids
+from policies.records.auction import OwnBids, past_auctions
 from policies.records.format import NO_GAS_MESSAGE, UNFUNDED_MESSAGE, UncertifiedBid
 from policies.sandbox.host import PolicySpec
 
@@ -259,7 +260,7 @@ class AuctionRunner:
         return [*confirmed, *(task for task in near if task.target not in taken)]
 
     def _market_view(self, snapshot: Snapshot, *, needs_gas: bool = True) -> api.MarketView:
-        return market_view(
+        view = market_view(
             self._setting,
             snapshot,
             self.costs.gas(snapshot, keep_fresh=needs_gas),
@@ -269,6 +270,8 @@ class AuctionRunner:
             margin_account=self._node.network.account(self._node.keys.address),
             estimates=self._node.executor.gas,
         )
+        auctions = past_auctions(self._node.recorder.auctions, "", self._node.keys.address)
+        return msgspec.structs.replace(view, auctions=auctions)
 
     def free_bond(self) -> int:
         """Return the bond that no bid or award needs, in its smallest unit."""

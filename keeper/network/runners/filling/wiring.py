@@ -17,6 +17,7 @@ from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.accounts import account_of
 from keeper.transactions.request import Mode, SenderRole
 from policies import api
+from policies.records.auction import past_auctions
 from policies.records.format import ORDERS
 
 KIND = "filling"
@@ -48,7 +49,8 @@ def build_filler(
         if len(costs.gas(snapshot)) < len(node.watchers):
             await costs.refresh()
         view = market_view(setting, snapshot, costs.gas(snapshot), costs.bonuses)
-        return msgspec.structs.replace(view, accounts=())
+        auctions = past_auctions(node.recorder.auctions, ORDERS, node.keys.address)
+        return msgspec.structs.replace(view, accounts=(), auctions=auctions)
 
     auction.filler = Filler(
         node.network,

@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from policies.api import Act, Wide
+from policies.api import Act, MarketView, Wide
 from policies.backtest.auction_replay import AuctionReplay
 from policies.backtest.rewards import RewardPool
-from policies.records.auction import AuctionBid, AuctionRecord, OwnBids
+from policies.records.auction import AuctionBid, AuctionRecord, AuctionRules, OwnBids
 from policies.records.format import Decided, UncertifiedBid
 
 ME, STRONG, WEAK, TASK = b"m" * 20, b"s" * 20, b"w" * 20, b"t" * 32
@@ -78,7 +78,12 @@ def test_a_policy_that_would_have_won_most_awards_yields_to_a_close_rival():
     replay, wins = AuctionReplay(ME), []
     for number in range(1, 26):
         replay.on_acts(10 * number, {TASK: act(91)})
-        auction = replace(AUCTION, view=10 * number + 2, rounds=(10 * number,))
+        auction = replace(
+            AUCTION,
+            view=10 * number + 2,
+            rounds=(10 * number,),
+            rules=AuctionRules(rival_ppm=50_000),
+        )
         wins.append(replay.decide(replace(auction, recent=((STRONG, number - 1),))).won)
     assert wins == [True] * 20 + [False] * 5
 
@@ -91,3 +96,25 @@ def test_a_missed_award_lowers_a_keepers_share_of_the_rewards():
     pool.on_missed(ME)
     pool.on_missed(ME)
     assert (pool.reward_of(ME), pool.reward_of(STRONG)) == (200, 400)
+
+
+@pytest.mark.parametrize(("mode", "won"), [("live", False), ("shadow", True)])
+def test_a_live_keeper_can_be_late_before_its_first_bid(mode, won):
+    assert replay_of(95, 95).decide(replace(AUCTION, mode=mode)).won == won
+
+
+@pytest.mark.parametrize(("bonus", "bid", "won"), [(40, 38, True), (400, 200, False)])
+def test_a_share_follows_the_awarded_bonus(bonus, bid, won):
+    replay = AuctionReplay(ME)
+    replay.on_acts(1, {TASK: act(bid)}, {TASK: bonus})
+    verdict = replay.decide(replace(AUCTION, bids_are_shares=True))
+    assert (verdict.won, verdict.act.price) == (won, 100 * bid // bonus)
+
+
+def test_the_tested_policy_sees_its_own_results_in_past_auctions():
+    replay = replay_of(95)
+    replay.decide(AUCTION)
+    view = MarketView(4, 0, 0, auctions=(AUCTION.shown_to(ME),))
+    (past,) = replay.with_replayed_auctions(view).auctions
+    assert (past.won, past.own_bid, past.price) == (True, 95, 90)
+    assert past.rival_bids == ((STRONG, 90), (WEAK, 20))

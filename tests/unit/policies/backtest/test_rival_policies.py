@@ -9,6 +9,8 @@ from typer.testing import CliRunner
 
 import policies
 from keeper.cli.policy.app import app
+from policies.api import LiquidationPolicy
+from policies.backtest.assumptions import ONE_RIVAL
 from policies.closer import Closer
 from policies.data.sources import Opening
 from policies.sandbox.process import PolicyFault
@@ -47,7 +49,7 @@ def test_a_policy_earns_far_less_against_the_built_in_one_and_is_told_so() -> No
     assert "rival closer" in contested.closes["by"]
     assert 0 < hard.rewards == hard.total - hard.net
     assert "weaker than a real network's" in str(alone)
-    assert (alone.as_json()["caveats"], contested.caveats) == ([alone.caveats[0]], ())
+    assert (alone.as_json()["caveats"], contested.caveats) == ([alone.caveats[0]], (ONE_RIVAL,))
 
 
 @pytest.mark.parametrize("in_process", [False, True])
@@ -125,3 +127,24 @@ def test_an_exception_of_a_class_is_a_row_and_leaves_the_walk_forward_test() -> 
         (7, "exception: KeyError: 'fragile'")
     ]
     assert [row["min_profit"] for row in found.forward()] == [0, 0]
+
+
+@pytest.mark.parametrize("rivals", [1, 2])
+def test_a_bid_just_below_the_rivals_does_not_pay(rivals) -> None:
+    shares = {"bid_share_ppm": [910_000, 990_000]}
+    day = Opening(accounts=200, step_s=300)
+    found = policies.sweep("sample", Closer, shares, against=["closer"] * rivals, opening=day)
+    assert found.best()[0]["bid_share_ppm"] == 990_000
+    assert (ONE_RIVAL in found.caveats) == (rivals == 1)
+
+
+def test_a_policy_learns_its_rivals_bids_from_past_auctions() -> None:
+    class Learner(LiquidationPolicy):
+        def bid(self, quote, view):
+            lost = [past for past in view.auctions if past.own_bid and not past.won]
+            assert all(past.rival_bids[0][1] >= past.price >= past.own_bid for past in lost)
+            return quote.profit if lost else quote.profit // 2
+
+    closes = policies.run("sample", Learner, against="closer", **SHORT).closes
+    assert closes["by"][0] == "rival closer"
+    assert closes["result"].count("executed") > closes["result"].count("lost")

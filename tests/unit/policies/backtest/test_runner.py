@@ -52,7 +52,7 @@ from tests.support import price_records
 from tests.support.policy_views import market_view
 from tests.support.shared_data import shared_path
 
-GOLDEN = "20dea6d709fb1a499c757688a4f3bb44"
+GOLDEN = "c6e5e6fab90fb3a84087dd8be0fb5c5d"
 """Changes only with the policy's behaviour, in a commit that says so."""
 
 

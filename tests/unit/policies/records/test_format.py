@@ -5,7 +5,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from policies.api import MarketView, Task, Term, Wide
+from policies.api import MarketView, PastAuction, Task, Term, Wide
 from policies.records.folder import RecordFolder
 from policies.records.format import (
     Decided,
@@ -18,6 +18,7 @@ from policies.records.format import (
     RecordWriter,
     StartingBook,
     Viewed,
+    entries_in,
     state_hash,
     views_of,
 )
@@ -145,3 +146,17 @@ def test_another_version_is_refused(tmp_path: Path) -> None:
     (tmp_path / "c.fkrec").write_bytes(b"hello")
     with pytest.raises(RecordError, match="not a record"):
         RecordReader(tmp_path / "c.fkrec")
+
+
+def test_past_auctions_are_stored_once_and_read_back_from_a_home(tmp_path: Path) -> None:
+    past = tuple(PastAuction(b"task %d;" % number, number, 9, 5, won=True) for number in range(8))
+    windows = past[:2], past[:2], past[1:4], (), past[2:5], past[7:]
+    entries = [Viewed(MarketView(1, 0, 0, auctions=window)) for window in windows]
+    path = tmp_path / "records" / "record-000001.fkrec"
+    path.parent.mkdir()
+    for _ in range(2):
+        with RecordWriter(path) as record:
+            for entry in entries:
+                record.append(entry)
+    assert list(entries_in(tmp_path)) == 2 * entries
+    assert path.read_bytes().count(b"task 1;") == 2

@@ -275,7 +275,8 @@ def auction_of(node, tmp_path, liquidation_mode):
     node.newest = SimpleNamespace(table=env.chains[A].table)
     parts = SimpleNamespace(
         home=tmp_path, network=env.network, parameters=env.parameters, store=Store(":memory:"),
-        keys=SimpleNamespace(operator=secret, address=me), metrics=Metrics(), recorder=Mock(),
+        keys=SimpleNamespace(operator=secret, address=me), metrics=Metrics(),
+        recorder=Mock(auctions=()),
         p2p=SimpleNamespace(publish=lambda _, frame: (frames.append(frame), published.set())),
         watchers={A: node, B: node}, executor=node, random_bytes=bytes,
     )  # fmt: skip
