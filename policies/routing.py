@@ -200,8 +200,12 @@ def refill(
     stocks, uncovered = _stocks(view, config)
     wanted = {key: targets.get(key, 0) for key in stocks}
     by_key = {key: Levels(amount * refill_ppm // PPM, amount) for key, amount in wanted.items()}
+    assets = ", ".join(sorted({symbol_text(asset) for _, asset in stocks})) or "unknown"
     unknown = [
-        Skip(_task_id(key), f"this keeper has no balance of {_name(key)} to refill")
+        Skip(
+            _task_id(key),
+            f"this keeper has no balance of {_name(key)} to refill; its assets are {assets}",
+        )
         for key in sorted(targets.keys() - stocks.keys())
     ]
     lasts_ms = dict.fromkeys(uncovered, 0)

@@ -21,11 +21,12 @@ from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.text import printable
 
 ABOUT = (
-    "Flowkeeper protects loans from liquidation with funds from other chains, liquidates on Aave"
-    " and Morpho, and runs keeper networks for cross-chain derivatives.\n\n"
-    "Start with 'keeper portfolio ADDRESS' to see a wallet's loans, 'keeper init --standalone' to"
-    " set up a keeper, or 'keeper devnet up' to watch a network on local chains. After 'init',"
-    " 'keeper guard' protects a loan, and 'keeper venue add' adds a market to liquidate on."
+    "Flowkeeper is an open keeper network for cross-chain derivatives. It has three uses.\n\n"
+    "Compete in a network: 'keeper devnet up --scenario arena --keep --dir net' starts the arena on"
+    " local chains. 'keeper policy new' writes a policy, and 'keeper network join' runs it.\n\n"
+    "Guard a loan or a hedge: 'keeper portfolio ADDRESS' shows a wallet's loans. After"
+    " 'keeper init --standalone', 'keeper guard' protects them with funds from any chain.\n\n"
+    "Liquidate on Aave or Morpho: after the same 'init', 'keeper venue add' adds a market."
 )
 RECURSION_LIMIT = 1_000
 """Python's default limit. py_ecc, which eth-account imports, raises it to 100,000, and a deeply

@@ -29,6 +29,7 @@ import trio
 from keeper.common.quantile import P50, P99, quantile
 from policies import api
 from policies.authoring.sample_views import calm_past
+from policies.authoring.warnings import warning_of
 from policies.records.format import decisions_bytes
 from policies.sandbox.diagnosis import missing_number
 from policies.sandbox.discovery import body_of, source_of
@@ -47,7 +48,10 @@ NONDETERMINISTIC_CALLS = frozenset(
         "os.urandom", "uuid.uuid4", "uuid.uuid1", "secrets.token_bytes", "secrets.randbelow",
     }
 )  # fmt: skip
-NO_ACTS = "the policy never acted, so its steps are untested; try another --config or --record"
+HIDDEN_STATE_REMEDY = (
+    "; a restart loses what the policy stores on `self`. Read `view.auctions` and `view.history`"
+    " instead, or override `decide` and return the memory as its `state`"
+)
 Progress = Callable[[str, int, int], None]
 
 
@@ -72,6 +76,8 @@ class CheckReport:
     boot_ms: float
     prints: str = ""
     """The policy's printed output in the reference run."""
+    warnings: tuple[str, ...] = ()
+    """The details of the findings that pass, but show a likely mistake."""
 
     @property
     def ok(self) -> bool:
@@ -170,6 +176,9 @@ def shifted(view: api.MarketView) -> api.MarketView:
             )
             for duty in view.duties
         ),
+        auctions=tuple(
+            msgspec.structs.replace(past, view=past.view + SHIFT_VIEWS) for past in view.auctions
+        ),
     )
 
 
@@ -233,7 +242,7 @@ def extreme_views(view: api.MarketView) -> list[api.MarketView]:
         replace_fields(view, prices=()),
         replace_fields(view, prices=tuple(replace_fields(price, price=0) for price in view.prices)),
         replace_fields(view, accounts=()),
-        replace_fields(view, history=()),
+        replace_fields(view, history=(), auctions=()),
         replace_fields(view, gas=(), inventory=(), bond_free=0),
         replace_fields(view, accounts=huge),
         replace_fields(view, accounts=zero, duties=unread),
@@ -398,9 +407,8 @@ async def check_policy(
             _ignore_progress,
             as_given=True,
         )
-        return _difference_message(
-            views, first_difference(reference[0].answers, first + rest.answers)
-        )
+        index = first_difference(reference[0].answers, first + rest.answers)
+        return "" if index is None else _difference_message(views, index) + HIDDEN_STATE_REMEDY
 
     async def looks_ahead() -> str:
         other = await checker.run("shifted", [shifted(view) for view in views])
@@ -445,13 +453,11 @@ async def check_policy(
         "schema", undocumented_settings, "every field has a default and a description"
     )
     await checker.judge("budget", exceeds_budget, "p99 is within the budget")
-    answers = reference[0].answers if reference else ()
-    acted = any(
-        isinstance(decision, api.Act) for answer in answers for decision in answer.decisions
-    )
-    await checker.judge(
-        "acts", unexecutable_act, "every act could be carried out" if acted else NO_ACTS
-    )
+    warning = ""
+    if reference and (ready := reference[0].ready):
+        decisions = [decision for answer in reference[0].answers for decision in answer.decisions]
+        warning = warning_of(ready.kind, decisions)
+    await checker.judge("acts", unexecutable_act, warning or "every act could be carried out")
     boot_ms = reference[0].boot_ms if reference else 0.0
     return CheckReport(
         spec.name,
@@ -461,6 +467,7 @@ async def check_policy(
         quantile(_min_times(times), P99),
         boot_ms,
         checker.fault_output or (reference[0].prints if reference else ""),
+        (warning,) if warning and checker.all_passed else (),
     )
 
 

@@ -22,6 +22,7 @@ from policies.api import (
     Kind,
     MarketView,
     Order,
+    PastAuction,
     Ready,
     Venue,
     Wide,
@@ -54,8 +55,28 @@ def crash_views(
 
 
 def views_of_kind(kind: Kind) -> list[MarketView]:
-    """Return the crash on the schedule of a kind of policy."""
-    return crash_views(step_ms=DEFINITIONS[kind].min_interval_ms or 1_000)
+    """Return the crash on the schedule of a kind of policy, with auctions."""
+    views = crash_views(step_ms=DEFINITIONS[kind].min_interval_ms or 1_000)
+    past = tuple(_past_auction(view.view) for view in views)
+    return [
+        msgspec.structs.replace(
+            view, auctions=past[:step], orders=(*view.orders[:1], *map(_auctioned, view.orders[1:]))
+        )
+        for step, view in enumerate(views)
+    ]
+
+
+def _auctioned(order: Order) -> Order:
+    fee = order.given_amount - order.asked_amount
+    return msgspec.structs.replace(order, auctioned=True, max_rebate=fee)
+
+
+def _past_auction(view: int) -> PastAuction:
+    """Return in turn a win without a rival, a loss, and an auction without this keeper's bid."""
+    rivals = ((b"\x01" * 20, 95 * USD), (b"\x02" * 20, 80 * USD))[: view % 3]
+    own_bid, price = ((90 * USD, USD), (90 * USD, 90 * USD), (None, 80 * USD))[view % 3]
+    task = view.to_bytes(32, "big")
+    return PastAuction(task, view, 100 * USD, price, not rivals, own_bid, rivals)
 
 
 def calm_past(first: MarketView, ready: Ready) -> list[Sample]:

@@ -12,7 +12,9 @@ def price_of(bid: Bid, profit: int, minimum: int = 0) -> int | str:
     Raises:
         TypeError: the bid is neither a number, a text nor None.
     """
-    if bid is None or isinstance(bid, str):
+    if bid is None:
+        return "the policy declines it: `bid` returned None"
+    if isinstance(bid, str):
         return bid or "the policy declines it"
     # `Real` includes numpy's numbers. Type checkers do not know that it includes int and float.
     returned: object = bid

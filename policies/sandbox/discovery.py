@@ -120,6 +120,18 @@ def spec_of(
     return PolicySpec(label, target, {**inline_settings, **(config or {})}, budget_ms, mem_mb)
 
 
+def absolute_name(name: str) -> str:
+    """Return a policy's name and settings in a form that resolves from any directory.
+
+    It raises like `spec_of`.
+    """
+    bare_name, _ = split_settings(name)
+    settings, (_, target) = name[len(bare_name) :], resolve(bare_name)
+    if settings.endswith((".json", ".toml")):
+        settings = f"@{Path(settings[1:]).resolve()}"
+    return (target if ".py:" in bare_name else bare_name) + settings
+
+
 def split_settings(name: str) -> tuple[str, dict[str, Any]]:
     """Split `name@settings` into the policy's name and its settings.
 

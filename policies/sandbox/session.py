@@ -3,6 +3,7 @@
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 from typing import TypeVar
 
 import trio
@@ -43,7 +44,7 @@ class PolicySession:
             PolicyFault: the policy crashed, timed out or gave an invalid answer.
         """
         body = self._encode(api.Request(view, self.state))
-        _, waited_s = self.child.cpu_times()
+        waited_here_s, (ran_s, waited_s) = _own_cpu_wait_s(), self.child.cpu_times()
         before = trio.current_time()
         try:
             answer = await self.child.decide(body, view.view, TIMEOUT_S)
@@ -51,10 +52,21 @@ class PolicySession:
             if fault.cause != "slow":
                 raise
             raise PolicyFault("slow", f"no answer to view {view.view} in {TIMEOUT_S:g} s") from None
-        elapsed_s = trio.current_time() - before - max(0, self.child.cpu_times()[1] - waited_s)
+        wall_s, (has_run_s, has_waited_s) = trio.current_time() - before, self.child.cpu_times()
+        waits_s = max(0, has_waited_s - waited_s) + _own_cpu_wait_s() - waited_here_s
+        # This process may have waited while the policy computed.
+        elapsed_s = max(wall_s - waits_s, min(wall_s, has_run_s - ran_s))
         self.elapsed_us = 0 if self.child.imported else max(1, int(elapsed_s * 1e6))
         self.state = answer.state
         return answer
+
+
+def _own_cpu_wait_s() -> float:
+    """Return how long this thread has waited for a CPU, or 0 if that is unknown."""
+    try:
+        return int(Path("/proc/thread-self/schedstat").read_bytes().split()[1]) / 1e9
+    except (OSError, IndexError):
+        return 0.0
 
 
 @asynccontextmanager

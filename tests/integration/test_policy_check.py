@@ -9,13 +9,13 @@ import trio
 
 from policies.api import Act, Answer, Kind, PlanStep, Wide
 from policies.authoring.check import (
-    NO_ACTS,
     _run_views,
     check_policy,
     find_unexecutable_act,
     nondeterministic_calls,
 )
 from policies.authoring.sample_views import crash_views
+from policies.authoring.warnings import NO_ACTS
 from policies.sandbox.audit import IMPORT_RULE
 from policies.sandbox.data_files import RULE
 from policies.sandbox.discovery import describe, installed
@@ -137,7 +137,8 @@ def test_a_transfer_needs_time_to_arrive() -> None:
 async def test_a_policy_that_never_acts_is_reported() -> None:
     spec = PolicySpec("it", "policies.observer:Observer", budget_ms=5_000)
     report = await check_policy(spec, VIEWS[:2])
-    assert (report.ok, report.findings[-1].detail) == (True, NO_ACTS)
+    assert (report.ok, report.warnings) == (True, (report.findings[-1].detail,))
+    assert report.warnings[0].startswith(NO_ACTS)
 
 
 @pytest.mark.parametrize(

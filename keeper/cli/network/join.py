@@ -220,9 +220,8 @@ def _set_live(home: Path, policy: str) -> None:
     from keeper.settings.promotion import promote_home
 
     with user_errors():
-        _, target = discovery.resolve(policy)
-        name = target if ".py:" in policy else policy
-        kind = discovery.describe(target)["kind"]
+        name = discovery.absolute_name(policy)
+        kind = discovery.describe(discovery.spec_of(name).target)["kind"]
         if failure := failed_check(name, home, kind):
             raise ConfigError(
                 f"{policy} does not pass its checks: {failure}",

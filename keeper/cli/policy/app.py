@@ -10,11 +10,12 @@ from dataclasses import asdict
 from functools import partial
 from itertools import dropwhile, islice
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 import typer
 from rich.text import Text
+from typer.core import TyperGroup
 
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
@@ -46,7 +47,30 @@ from policies.records.pretty import views_in
 from policies.sandbox import discovery
 from policies.views import DEFINITIONS, has_work
 
+SECTIONS = {
+    "Write a policy": ("new", "check", "schema", "list"),
+    "Test it on prices or on a fork": ("backtest", "sweep", "days", "convert", "drill"),
+    "Study a keeper's record": ("tasks", "explain", "rivals", "shadow", "replay", "view"),
+    "Run it on a keeper": ("promote", "swap", "rollback", "pause", "resume", "versions"),
+}
+
+
+class _SectionedGroup(TyperGroup):
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        """List the commands in the order of an author's work."""
+        width = max(map(len, self.commands))
+        for section, names in SECTIONS.items():
+            with formatter.section(section):
+                formatter.write_dl(
+                    [
+                        (name.ljust(width), self.commands[name].get_short_help_str())
+                        for name in names
+                    ]
+                )
+
+
 app = typer.Typer(
+    cls=_SectionedGroup,
     no_args_is_help=True,
     help="Write, check, backtest and promote policies.",
     context_settings={"help_option_names": ["-h", "--help"]},
@@ -125,8 +149,7 @@ def list_policies(as_json: JsonFlag = False) -> None:
 def schema(policy: PolicyName, as_json: JsonFlag = False) -> None:
     """Show a policy's manifest and settings."""
     with user_errors():
-        _, target = discovery.resolve(policy)
-        manifest = discovery.describe(target)
+        manifest = discovery.describe(discovery.spec_of(policy).target)
     if as_json:
         print_json(manifest)
         return
@@ -189,9 +212,13 @@ def check(
         print_json({**asdict(report), "ok": report.ok, "isolation": sandbox})
     else:
         marks = {True: Text("ok", "green"), False: Text("FAILED", "red"), None: "-"}
+        warned = dict.fromkeys(report.warnings, Text("WARNING", "yellow"))
         print_table(
             ("check", "", "finding"),
-            [(finding.name, marks[finding.ok], finding.detail) for finding in report.findings],
+            [
+                (finding.name, warned.get(finding.detail, marks[finding.ok]), finding.detail)
+                for finding in report.findings
+            ],
         )
         console().print(
             f"{report.views} views, boot {report.boot_ms:.0f} ms,"
@@ -233,10 +260,8 @@ def promote(
     is always allowed. The keeper reads its modes when it starts, and runs the checked code.
     """
     with user_errors():
-        _, target = discovery.resolve(policy)
-        if ".py:" in policy:
-            policy = target  # the node runs in another directory
-        kind = discovery.describe(target)["kind"]
+        policy = discovery.absolute_name(policy)
+        kind = discovery.describe(discovery.spec_of(policy).target)["kind"]
         change = promote_home(home, kind, policy, to, partial(failed_check, policy, home, kind))
     print_json(change) if as_json else print_rows(f"{policy} at {home}", list(change.items()))
 

@@ -46,6 +46,8 @@ def checked_copy(settings: Config, name: str) -> tuple[str, CodeVersion, str]:
     kind = description["kind"]
     spec = replace(spec, config={**spec.config, **settings.settings_of(kind)})
     report = run_async(check_policy, spec, views_of_kind(Kind(kind)), description["schema"])
+    for warning in report.warnings:
+        typer.echo(f"warning: {warning}", err=True)
     failure = next((f"{one.name}: {one.detail}" for one in report.findings if not one.ok), "")
     return kind, msgspec.structs.replace(version, checked=not failure), failure
 
@@ -95,7 +97,7 @@ def swap(
         settings = load(home)
         names = _names(settings)
         if ".py:" in policy:
-            policy = discovery.resolve(policy)[1]  # the node runs in another directory
+            policy = discovery.absolute_name(policy)
         if not policy:
             own = _kind_of(settings, kind, lambda one: not is_built_in(_target_of(names[one])))
             policy = names[own]
