@@ -177,7 +177,16 @@ class NonceReleased:
     detail: str
 
 
-Change = NewTask | SignedTransaction | StateChange | NonceReleased
+@dataclass(frozen=True, slots=True)
+class NonceLost:
+    """The chain no longer has a transaction with this nonce, so a closed task gives it up."""
+
+    chain: ChainId
+    sender: bytes
+    nonce: int
+
+
+Change = NewTask | SignedTransaction | StateChange | NonceReleased | NonceLost
 
 
 @dataclass(frozen=True, slots=True)
@@ -269,6 +278,8 @@ class TransactionLedger:
                         self._change_state(rows, change, at)
                     case NonceReleased():
                         self._release(rows, change, at)
+                    case NonceLost():
+                        self._lose(rows, change, at)
         if self._gas_changed:
             self._gas_used, self._gas_changed = gas_history.recent(self._store), False
 
@@ -357,6 +368,22 @@ class TransactionLedger:
             rows, StateChange(change.key, TaskState.SENT, Reason.REVERTED, detail), at
         )
         rows.execute("UPDATE tx_task SET sender = NULL WHERE key = ?", (change.key,))
+
+    def _lose(self, rows: sqlite3.Connection, change: NonceLost, at: int) -> None:
+        closed = rows.execute(
+            "SELECT key, state FROM tx_task WHERE chain = ? AND sender = ? AND nonce = ?"
+            " AND state IN ('final', 'superseded')",
+            (change.chain, change.sender, change.nonce),
+        )
+        for key, state in closed.fetchall():
+            rows.execute("UPDATE tx_task SET sender = NULL WHERE key = ?", (key,))
+            # A new self-transfer can have the hash of a lost one.
+            rows.execute(
+                "DELETE FROM tx_attempt WHERE key = ?1 AND (cancels"
+                " OR (SELECT recipient FROM tx_task WHERE key = ?1) = ?2)",
+                (key, change.sender),
+            )
+            self._record_event(rows, key, at, TaskState(state), "the chain has lost its nonce")
 
     def _change_state(self, rows: sqlite3.Connection, change: StateChange, at: int) -> None:
         self._check_transition(rows, change.key, change.state)

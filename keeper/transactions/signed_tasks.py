@@ -4,20 +4,29 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+import structlog
+
 from keeper.chain.port import Call, Header
 from keeper.chain.rejections import Rejection, rejection_of
 from keeper.common.errors import RemoteFault
+from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.schedule import Schedule
 from keeper.common.units import Wei, ppm_ceil
 from keeper.transactions import admission, fees, lifecycle
 from keeper.transactions.broadcaster import TaskBroadcaster
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.ledger import LedgerTask
+from keeper.transactions.ledger import LedgerTask, NewTask, NonceLost
+from keeper.transactions.nonce_gaps import NonceGaps
 from keeper.transactions.progress import ROUND_BACKOFF
-from keeper.transactions.request import TaskState, deadline_passed
+from keeper.transactions.request import TaskState, TransactionRequest, deadline_passed
+
+log = structlog.get_logger(__name__)
 
 _PLAIN_TRANSFER_GAS = 21_000
+_FILLER_LIFETIME_S, _FILLER_CAP_FACTOR = 120, 4
+"""A self-transfer that fills a lost nonce may cost this many times its first offer. After its
+lifetime it becomes a cancellation, which pays the market fee and bypasses private relays."""
 _OVERDUE_BLOCKS = 3
 """A transaction is overdue if this many blocks have not included it."""
 
@@ -29,6 +38,7 @@ class SignedTasks:
         self._broadcaster, self._progress = broadcaster, broadcaster.progress
         self._chain, self._journal = broadcaster.chain, broadcaster.journal
         self._address = broadcaster.signer.address
+        self._gaps = NonceGaps()
         self.awaits_finality = False
         """Whether every open task is mined."""
         self.lookups = Schedule(ROUND_BACKOFF)
@@ -87,6 +97,35 @@ class SignedTasks:
             else:  # no node would take it, so nothing is sent
                 self._progress.too_expensive(task, reason, observed.market)
                 self._progress.has_faulted = True
+        if lost := self._gaps.confirmed(pairs):
+            await self._fill(lost, *pairs[-1], head)
+
+    async def _fill(
+        self,
+        nonces: Sequence[int],
+        blocked: LedgerTask,
+        observed: lifecycle.ChainObservation,
+        head: Header,
+    ) -> None:
+        """Store a self-transfer for each lost nonce. The next round sends them."""
+        chain, address = self._chain.id, self._address
+        log.warning("nonces_lost", chain=chain, account=address.hex(), nonces=list(nonces))
+        gas = await self._cancel_gas()
+        offer = fees.first_offer(self._broadcaster.schedule, observed.market)
+        for nonce in nonces:
+            request = TransactionRequest(
+                keccak(b"lost nonce" + head.ref.hash + address + nonce.to_bytes(8)),
+                chain,
+                blocked.request.role,
+                address,
+                b"",
+                head.timestamp + _FILLER_LIFETIME_S,
+                Wei(_FILLER_CAP_FACTOR * fees.cost(offer, gas, observed.market)),
+                why=f"use nonce {nonce} again, whose transaction the chain has lost",
+            )
+            signed = await self._broadcaster.sign(request, nonce, offer, gas, head.ref.number)
+            await self._journal.write(NonceLost(chain, address, nonce), NewTask(request), signed)
+        self.lookups.succeed()
 
     def _undelivered(self, action: lifecycle.Action) -> RemoteFault | None:
         """Return the fault of a resend's last broadcast, if the endpoints were down for it."""

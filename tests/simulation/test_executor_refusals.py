@@ -410,3 +410,20 @@ async def test_an_underpriced_transaction_costs_no_second_read_of_the_head(monke
         assert blocks
         assert None not in blocks
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("lost", [1, MAX_IN_FLIGHT + 2])
+async def test_the_nonces_of_reverted_final_blocks_are_used_again(lost):
+    async with rig(limit_s=120) as at:
+        fork = (await at.chain.head()).ref.number
+        at.ledger.apply([NewTask(make_request(number)) for number in range(lost)], 0)
+        await at.block(7)
+        assert at.state(make_request(lost - 1)) is TaskState.FINAL
+        for number in (lost, lost + 1):  # the second time, the self-transfers are lost too
+            at.chain.reorg((await at.chain.head()).ref.number - fork)
+            at.ledger.apply([NewTask(request := make_request(number))], 0)
+            while at.state(request) is not TaskState.FINAL:
+                await at.block()
+            assert at.ledger.task(request.key).outcome.succeeded
+            assert await at.chain.nonce(URGENT.address) == number + 1
+        assert await at.chain.receipt(at.ledger.task(bytes(32)).outcome.transaction) is None
