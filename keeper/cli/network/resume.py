@@ -31,7 +31,7 @@ def resume(
     if not status["stalled"]:
         raise ConfigError(
             "consensus has not halted on this keeper",
-            remedy="wait until `keeper status` says that the network has halted",
+            remedy="wait until `keeper status` says that consensus has halted",
         )
     if not view:
         raise ConfigError(

@@ -279,7 +279,11 @@ class ConsensusSession:
             if view
             else "this keeper lost its vote log"
         )
-        return f"{cause}. It stays passive until the others have finalized new views without it"
+        advice = "; if they are too few, see `keeper network committee resume`"
+        return (
+            f"{cause}. It stays passive until the others have finalized new views without it"
+            + advice * self.core.is_stalled
+        )
 
     @property
     def lost_logs(self) -> set[int]:

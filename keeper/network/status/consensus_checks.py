@@ -108,6 +108,8 @@ class ConsensusConditions:
         late = self._late("final", state.final_at)
         if not late or self._is_catching_up:
             return check("no_final_view", "", late)
+        if kind == "halted":
+            late += ", because consensus has halted without a quorum"
         return bad(kind, "", "; ".join((late, *missing.values())), *audit, CHECK_PEERS)
 
     def _sealed(self, state: FinalState, final: Condition) -> Condition:

@@ -34,3 +34,22 @@ def test_no_member_is_missing_after_a_pause_of_all():
     cast(participation, 1, 0, range(4))
     cast(participation, 2, 600, (0, 9))
     assert participation.missing() == ()
+
+
+def test_members_that_do_not_help_to_end_a_view_are_missing():
+    participation = Participation(4, 0)
+    cast(participation, 1, 0, range(4))
+    for now in range(60, 71):
+        assert participation.missing() == ()
+        cast(participation, 1, now, (0, 1), Kind.NULLIFY)
+    assert participation.missing() == (2, 3)
+
+
+def test_a_keeper_notices_that_only_the_others_vote_for_blocks():
+    participation = Participation(4, 0)
+    for view in range(1, 12):
+        assert not participation.is_left_out
+        cast(participation, view, view, (1, 2))
+    assert participation.is_left_out
+    cast(participation, 12, 12, (0,))
+    assert not participation.is_left_out

@@ -210,3 +210,17 @@ async def test_slow_endpoints_are_reported_until_they_are_clearly_faster(tmp_pat
         for level in (Level.UNSAFE, Level.FINAL) * 3:
             await chain.head(level)
         assert ("slow_endpoints" in kinds(page, 0)) is is_slow
+
+
+def test_a_halt_names_unreachable_members_and_advises_the_command_after_a_lost_log(
+    tmp_path: Path,
+) -> None:
+    page = DashboardFixture(tmp_path)
+    page.parts.p2p.peers = list
+    kinds(page, 0)
+    for lost_logs in ((), (0,)):
+        page.work.session.lost_logs = lost_logs
+        assert "halted" in kinds(page, CATCH_UP_S)
+        (halted,) = (alert for alert in alerts(page.monitor) if alert.kind == "halted")
+        assert halted.cause.count("cannot be reached") == 3
+        assert ("committee resume" in repr(halted)) is bool(lost_logs)
