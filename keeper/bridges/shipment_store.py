@@ -41,7 +41,7 @@ class ShipmentStore:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        store.table("shipments", _VERSION, *_TABLES)
+        store.table("shipments", _VERSION, *_TABLES, added=True)
 
     def all(self) -> list[Shipment]:
         """Return every shipment that is kept."""

@@ -20,6 +20,7 @@ import trio
 import typer
 from msgspec.structs import replace
 
+from keeper.cli.common.plain_log import plain_renderer
 from keeper.cli.main import GC_THRESHOLD
 from keeper.common.encrypted_file import PRODUCTION_KDF_COST, TEST_KDF_COST
 from keeper.common.errors import ConfigError
@@ -77,7 +78,7 @@ def log_threshold(level: str) -> int:
     return threshold
 
 
-def start_logging(level: str, *, as_json: bool, into: LogWriter) -> None:
+def start_logging(level: str, *, as_json: bool, into: LogWriter, plain: bool = False) -> None:
     """Write structured log lines to stderr.
 
     Raises:
@@ -94,7 +95,7 @@ def start_logging(level: str, *, as_json: bool, into: LogWriter) -> None:
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso"),
             structlog.processors.format_exc_info,
-            renderer,
+            plain_renderer(renderer) if plain and not as_json else renderer,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(threshold),
         logger_factory=structlog.WriteLoggerFactory(file=into),  # type: ignore[arg-type]  # it has write and flush
@@ -106,6 +107,9 @@ def run(
     home: Annotated[Path, typer.Option(help="The keeper's home.")] = Path(),
     log_level: Annotated[str, typer.Option(help="debug, info, warning or error.")] = "info",
     log_json: Annotated[bool, typer.Option(help="Log JSON lines.")] = False,
+    log_plain: Annotated[
+        bool, typer.Option(help="Log wins, losses and income as sentences.")
+    ] = False,
     follow: Annotated[
         bool,
         typer.Option(
@@ -128,7 +132,7 @@ def run(
     limit_malloc_arenas()
     with contextlib.ExitStack() as stack:
         log_writer = stack.enter_context(LogWriter(sys.stderr.fileno()))
-        start_logging(log_level, as_json=log_json, into=log_writer)
+        start_logging(log_level, as_json=log_json, into=log_writer, plain=log_plain)
         settings = config.load(home.resolve())
         own_keys = keys.load_from_config(settings)
         spec = None if settings.standalone else network.load(settings.network_file)

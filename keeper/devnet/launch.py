@@ -54,6 +54,7 @@ from keeper.network.deploy.contracts import (
 )
 from keeper.network.deploy.creation import HOURLY_LIMIT_UUSD
 from keeper.network.deploy.ledger_plan import LTC
+from keeper.network.live import policy_names
 from keeper.settings import home as home_folder
 from keeper.settings import network as descriptor
 from keeper.settings.network import GENERATION_2, ChainSpec, Feed, NetworkSpec
@@ -342,6 +343,7 @@ def make_home(cluster: Cluster, keeper: KeeperProcess, bootstrap: tuple[str, ...
         password_file=cluster.folder / "password",
         work=TEST_KDF_COST,
     )
+    (cluster.folder / policy_names.FOLDER).mkdir(exist_ok=True)
     path = keeper.home / "keeper.toml"
     named = tomllib.loads(text := path.read_text())["policies"] | dict(cluster.policies)
     sections = cluster.sections if keeper.index == 0 else ""

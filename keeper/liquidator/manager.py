@@ -191,7 +191,9 @@ class VenueManager:
             services.metrics,
         )
         bids = BidStore(services.store, spec.name)
-        return OracleAuctionBidder(venue, auction, policy, self._signers[spec.name], bids)
+        bidder = OracleAuctionBidder(venue, auction, policy, self._signers[spec.name], bids)
+        bidder.on_receipt = services.record
+        return bidder
 
     def conditions(self) -> Iterator[Condition]:
         """Report each liquidator. It is starting until it has examined a block or has failed."""

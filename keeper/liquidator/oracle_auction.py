@@ -13,6 +13,7 @@ flash-loan helper contract, and a `Whole` is all steps of an act as one call.
 """
 
 from collections import Counter
+from collections.abc import Callable
 from functools import partial
 
 import structlog
@@ -43,6 +44,7 @@ from keeper.transactions.signer import Signer, UnsignedTransaction
 from keeper.venues.aave_v3.venue import AaveVenue
 from keeper.venues.port import Whole
 from keeper.venues.price_auction import Auction, PriceUpdate, decode_price_update
+from policies.records.format import ReceiptEntry
 
 log = structlog.get_logger(__name__)
 
@@ -134,6 +136,8 @@ class OracleAuctionBidder:
         """The attempts to bid. A failure does not delay the bid on the next update."""
         self.ended: Counter[str] = Counter()
         self.updates = self.realised = 0
+        self.on_receipt: Callable[[ReceiptEntry], None] = lambda _: None
+        """Receives the result of each mined bid, for the income ledger."""
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -283,6 +287,9 @@ class OracleAuctionBidder:
         status = "won" if receipt.succeeded else "reverted"
         self.ended[status] += 1
         self.realised += earned
+        place = bid.transaction, "bid", int(receipt.block.chain), bid.transaction
+        gas = receipt.gas_used, receipt.gas_price
+        self.on_receipt(ReceiptEntry(*place, int(receipt.succeeded), *gas, 0, earned))
         log.info("auction_bid_ended", status=status, tx=bid.transaction.hex(), realised=earned)
 
     def status(self) -> Json[OracleAuctionStatus]:

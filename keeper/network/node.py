@@ -162,6 +162,7 @@ class Node(BaseNode):
             self.archive,
             self.chains,
             self.metrics,
+            self._events.income,
         )
         self.recorder.mode_of = config.mode_of
         account = account_of(keys, SenderRole.SETTLEMENT)

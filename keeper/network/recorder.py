@@ -1,9 +1,10 @@
-"""Add a network's seals, its auctions and the receipts of awards to the node's record."""
+"""Add a network's seals, auctions, receipts of awards and income to the node's record."""
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
+import structlog
 from msgspec.structs import replace
 
 from keeper.chain.port import Chain, Receipt
@@ -12,6 +13,8 @@ from keeper.common.metrics import Metrics
 from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
 from keeper.contracts.records.awards import EXECUTED_TOPIC
 from keeper.network.auction_record import auctions_of
+from keeper.network.live.income import liquidation_entry
+from keeper.node.income.ledger import IncomeLedger
 from keeper.policy_runtime.recorder import Recorder
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.state import OpenAward
@@ -21,6 +24,9 @@ from keeper.transactions.request import TaskOutcome
 from policies.api import Act
 from policies.records.auction import AuctionRecord
 from policies.records.format import KIND_OF_DESK, Decided, Entry, ReceiptEntry, Sealed, Sent
+from policies.records.income import OWN, Booked, IncomeEntry, IncomeKind
+
+log = structlog.get_logger(__name__)
 
 MAX_REMEMBERED = 4_096
 """Expected profits remembered: more than a keeper can bid for before it executes the first."""
@@ -38,9 +44,11 @@ class CompetitionRecorder(Recorder):
         archive: Archive,
         chains: Mapping[ChainId, Chain],
         metrics: Metrics,
+        income: IncomeLedger,
     ) -> None:
         super().__init__(folder, head, metrics)
         self._archive, self._chains = archive, chains
+        self.income, self._income_id = income, income.last_id()
         self.auctions = deque[AuctionRecord](maxlen=MAX_RECENT)
         """The latest auctions since the node's start, oldest first."""
         self.on_auctions: Callable[[Snapshot, Sequence[AuctionRecord]], None] = lambda *_: None
@@ -81,6 +89,26 @@ class CompetitionRecorder(Recorder):
             self.auctions.append(auction)
             self.put(replace(auction, mode=self.mode_of(KIND_OF_DESK[auction.desk])))
         self.on_auctions(snapshot, auctions)
+        self._record_income()
+
+    def _record_income(self) -> None:
+        """Write the income ledger's new entries, and log those of the own account."""
+        booked = self.income.after(self._income_id)
+        self._income_id = max(booked, default=self._income_id)
+        if valued := tuple(entry for entry in booked.values() if entry.uusd is not None):
+            self.put(Booked(valued))
+        for entry in valued:
+            if entry.keeper == OWN and entry.kind is not IncomeKind.GAS:
+                log.info(
+                    "income_booked",
+                    kind=entry.kind.value,
+                    chain=entry.chain,
+                    uusd=entry.uusd,
+                    gwei=entry.gwei,
+                    price_uusd=entry.price,
+                    cancelled=not entry.count,
+                    net_uusd=self.income.net(),
+                )
 
     async def on_award_run(
         self, award: OpenAward, rank: int, outcome: TaskOutcome, native_price: int
@@ -102,6 +130,8 @@ class CompetitionRecorder(Recorder):
             receipt = None
         place = (target.subject, "execute", int(target.chain), outcome.transaction)
         self.put(Sent(*place))
+        if receipt is not None and receipt.succeeded:
+            self.income.book(_income_of(award, rank, receipt))
         if receipt is None or not native_price:
             return  # without a price, the gas would be recorded as free
         price = award.price if rank == 0 else 0
@@ -120,14 +150,16 @@ class CompetitionRecorder(Recorder):
 def earned(award: OpenAward, rank: int, receipt: Receipt, native_price: int) -> int:
     """Return an execution's profit in µUSD: the bonus, less gas and (for rank 0) the price."""
     gas = ceil_div(receipt.fee * native_price, WEI_PRICE_PER_MICRO_USD)
-    if not receipt.succeeded:
-        return -gas
+    return (_income_of(award, rank, receipt).uusd or 0) - gas
+
+
+def _income_of(award: OpenAward, rank: int, receipt: Receipt) -> IncomeEntry:
     bonus = sum(
-        int.from_bytes(log.data[96:128], "big")  # the field `bonus` of the event `Executed`
-        for log in receipt.logs
-        if log.topics and log.topics[0] == EXECUTED_TOPIC and log.topics[1] == award.task.id
+        int.from_bytes(event.data[96:128], "big")  # the field `bonus` of the event `Executed`
+        for event in receipt.logs
+        if receipt.succeeded and event.topics[:2] == (EXECUTED_TOPIC, award.task.id)
     )
-    return bonus - (award.price if rank == 0 else 0) - gas
+    return liquidation_entry(award.task.id, award.task.target.chain, bonus, award.price, rank)
 
 
 def _remember(cache: OrderedDict[bytes, int], key: bytes, value: int) -> None:

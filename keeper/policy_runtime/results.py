@@ -1,4 +1,4 @@
-"""Count the bids of this keeper's policies, how each ended, and the profit against the prediction.
+"""Count the bids of this keeper's policies, how each ended, and the profit that they predict.
 
 The counts come from the entries of the node's record. A task counts once, however many rounds its
 auction takes. Decisions in a mode below live, or during a pause, are not bids.
@@ -30,7 +30,7 @@ log = structlog.get_logger(__name__)
 MAX_OPEN = 25_000
 """Tasks whose outcome is awaited: as many as one view can hold."""
 HOUR_S, KEPT_HOURS = 3_600, 30 * 24
-BIDS, WON, PREDICTED, REALISED = "bids", "won", "predicted", "realised"
+BIDS, WON, PREDICTED = "bids", "won", "predicted"
 _BIDDING_KINDS = Kind.LIQUIDATION, Kind.FILLING, Kind.PROTECTION
 _KIND_OF_LABEL = {view.label: kind for kind, view in DEFINITIONS.items() if kind != Kind.OBSERVER}
 
@@ -67,6 +67,8 @@ class PolicyResults:
         self._unsaved: set[tuple[int, str, str]] = set()
         self._open: OrderedDict[bytes, tuple[Loss, bool]] = OrderedDict()
         """By task, the cause if it were lost now, and whether its bid was counted."""
+        self._profits: dict[bytes, int] = {}
+        """The predicted profit of each open order or duty, before its rebate."""
         self._on_venue: set[bytes] = set()
         self._won = metrics.counter(
             "keeper_policy_won_total", "Tasks and orders that a policy won.", ("kind",)
@@ -100,6 +102,8 @@ class PolicyResults:
         for decision in entry.decisions:
             task = decision.task
             counted = self._open.get(task, (Loss.LATE, False))[1]
+            if isinstance(decision, Act) and kind != Kind.LIQUIDATION:
+                self._profits[task] = decision.profit
             if isinstance(decision, Act) and not counted:
                 self._add(kind, BIDS)
                 self._open[task] = Loss.LATE, True  # until the bid is seen in its auction
@@ -111,7 +115,9 @@ class PolicyResults:
             elif not counted:
                 self._open.pop(task, None)
         while len(self._open) > MAX_OPEN:
-            self._on_venue.discard(self._open.popitem(last=False)[0])
+            oldest, _ = self._open.popitem(last=False)
+            self._on_venue.discard(oldest)
+            self._profits.pop(oldest, None)
 
     def _set_cause(self, task: bytes, cause: Loss) -> None:
         if task in self._open:
@@ -119,19 +125,27 @@ class PolicyResults:
 
     def _on_award(self, award: AuctionRecord) -> None:
         kind = _KIND_OF_LABEL.get(award.desk, Kind.LIQUIDATION)
-        pending = self._open.pop(award.task, None)
+        pending, profit = self._open.pop(award.task, None), self._profits.pop(award.task, None)
         if award.winner == self._me:
             self._end(kind, None)
             price = f"{award.price / 10**6:.2f}"
             log.info("auction_won", kind=str(kind), task=award.task.hex()[:12], price_usd=price)
-        elif loss := loss_in(award, self._me):
+            if kind != Kind.LIQUIDATION and profit is not None:  # a liquidation's is in its receipt
+                self._add(kind, PREDICTED, profit - award.price)
+        elif loss := loss_in(award, self._me) or (pending[0] if pending else None):
             self._end(kind, loss)
-        elif pending is not None:
-            self._end(kind, pending[0])
+            own, best = award.bid_of(self._me), award.bid_of(award.winner)
+            log.info(
+                "auction_lost",
+                kind=str(kind),
+                task=award.task.hex()[:12],
+                cause=loss.value,
+                bid_usd=f"{own.price / 10**6:.2f}" if own else None,
+                winning_bid_usd=f"{best.price / 10**6:.2f}" if best else None,
+            )
 
     def _on_receipt(self, receipt: ReceiptEntry) -> None:
         self._add(Kind.LIQUIDATION, PREDICTED, receipt.predicted)
-        self._add(Kind.LIQUIDATION, REALISED, receipt.realised)
         is_last = not receipt.status or receipt.predicted or receipt.realised
         if is_last and receipt.task in self._on_venue:  # a third-party venue has no auction
             self._on_venue.remove(receipt.task)
@@ -163,19 +177,17 @@ class PolicyResults:
                 del self._values[key]
 
     def totals(self, kind: str) -> Counter[str]:
-        """Return the bids, wins, each cause of a loss, and the profits in µUSD."""
+        """Return the bids, wins, each cause of a loss, and the predicted profit in µUSD."""
         totals, oldest = Counter[str](), int(self._clock()) // HOUR_S - KEPT_HOURS
         for (hour, of_kind, name), value in self._values.items():
             if of_kind == kind and hour >= oldest:
                 totals[name] += value
         return totals
 
-    def profit(self) -> list[tuple[int, int, int]]:
-        """Return (start in ms, predicted, realised) of each hour with a receipt, accumulated."""
-        hours = sorted({hour for hour, _, name in self._values if name in (PREDICTED, REALISED)})
-        rows, predicted, realised = [], 0, 0
-        for hour in hours:
-            predicted += self._values[hour, Kind.LIQUIDATION, PREDICTED]
-            realised += self._values[hour, Kind.LIQUIDATION, REALISED]
-            rows.append((hour * HOUR_S * 1000, predicted, realised))
-        return rows
+    def hourly(self, name: str) -> Counter[int]:
+        """Return one of the `totals` of all policies, by hours since 1970."""
+        hours = Counter[int]()
+        for (hour, _, counted), value in self._values.items():
+            if counted == name:
+                hours[hour] += value
+        return hours

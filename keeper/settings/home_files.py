@@ -25,6 +25,7 @@ HOME_FILES = {
     "keeper.toml": Backup.COPY,
     "network.json": Backup.COPY,
     "under-way.json": Backup.COPY,  # the unmined transactions that commands have sent
+    "margin-requests.json": Backup.COPY,  # the open withdrawals from the margin account
     "orders-*.json": Backup.COPY,  # orders of an unfinished set-up
     "unwind-order-*.json": Backup.COPY,
     "bridge-test-*.json": Backup.COPY,  # a test transfer in flight

@@ -78,6 +78,14 @@ _OPTIONS_TABLE = """CREATE TABLE tx_options (
     key BLOB PRIMARY KEY, urgent INTEGER NOT NULL, min_gas INTEGER NOT NULL,
     is_exclusive INTEGER NOT NULL) WITHOUT ROWID"""
 """A task has a row only if its request sets one of these."""
+_POLICY_TABLE = "CREATE TABLE tx_policy (key BLOB PRIMARY KEY, policy TEXT NOT NULL) WITHOUT ROWID"
+_PAYMENTS = """
+    SELECT hash, chain, COALESCE(policy, ''), CASE WHEN hash = transaction_hash THEN fee END,
+        CASE WHEN hash = transaction_hash AND success AND NOT cancels THEN value END
+    FROM tx_task JOIN tx_attempt USING (key) LEFT JOIN tx_policy USING (key) WHERE key IN (
+        SELECT key FROM tx_event WHERE id > ? AND id <= ?
+        AND state IN ('sent', 'mined', 'superseded'))"""
+"""The attempts of the tasks whose receipt may have changed between two events."""
 
 RETENTION_S = 2 * 24 * 3600
 """How long a closed task can be looked up: long enough to investigate after a weekend."""
@@ -222,6 +230,17 @@ class Event:
     text: str
 
 
+@dataclass(frozen=True, slots=True)
+class TransactionPayment:
+    """The wei that a signed transaction has paid as its fee and as its value; 0 unless mined."""
+
+    transaction: bytes
+    chain: ChainId
+    policy: str
+    fee: int
+    value: int
+
+
 _COLUMNS = (
     "key, chain, lane, recipient, data, value, deadline, fee_cap, why, effect_to, effect_data,"
     " effect_expect, state, sender, nonce, reason, detail, transaction_hash, block, block_hash,"
@@ -251,6 +270,7 @@ class TransactionLedger:
         }
         store.table("execution", _VERSION, *_TABLES, migrations=steps)
         store.table("execution_options", 1, _OPTIONS_TABLE, added=True)
+        store.table("execution_policies", 1, _POLICY_TABLE, added=True)
         self._gas_used, self._gas_changed = gas_history.recent(store), False
         self.gas = GasEstimates(lambda: self._gas_used)
         """Follows the receipts that are stored, without reading the database."""
@@ -300,6 +320,8 @@ class TransactionLedger:
             if request.urgent or request.min_gas or request.exclusive:
                 options = request.key, request.urgent, request.min_gas, request.exclusive
                 rows.execute("INSERT OR REPLACE INTO tx_options VALUES (?,?,?,?)", options)
+            if request.policy:
+                rows.execute("REPLACE INTO tx_policy VALUES (?,?)", (request.key, request.policy))
             if change.gas_label:
                 gas_history.expect(rows, request.key, request.chain, change.gas_label, at)
             self._record_event(rows, request.key, at, TaskState.PLANNED, request.why)
@@ -331,7 +353,7 @@ class TransactionLedger:
             " SET times = times + 1, gwei = gwei + excluded.gwei",
             keys,
         )
-        for table in ("tx_event", "tx_attempt", "tx_options", "tx_task"):
+        for table in ("tx_event", "tx_attempt", "tx_options", "tx_policy", "tx_task"):
             rows.executemany(f"DELETE FROM {table} WHERE key = ?", keys)  # noqa: S608 - our own table names
 
     def _sign(self, rows: sqlite3.Connection, change: SignedTransaction, at: int) -> None:
@@ -493,6 +515,15 @@ class TransactionLedger:
             " GROUP BY chain"
         )
         return {ChainId(chain): (count, gwei) for chain, count, gwei in rows}
+
+    def payments_after(self, event: int, limit: int) -> tuple[int, list[TransactionPayment]]:
+        """Return the last of up to `limit` later events, and the payments that they changed."""
+        query = "SELECT id FROM tx_event WHERE id > ? ORDER BY id LIMIT ?"
+        (last,) = max(self._store.read(query, (event, limit)), default=(event,))
+        return last, [
+            TransactionPayment(transaction, chain, policy, int(fee or 0), int(value or 0))
+            for transaction, chain, policy, fee, value in self._store.read(_PAYMENTS, (event, last))
+        ]
 
     def history(self, key: bytes) -> list[Event]:
         """Return a task's history, oldest first."""

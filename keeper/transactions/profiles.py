@@ -46,12 +46,14 @@ class TransactionProfile:
         lifetime_s: seconds within which it must be mined.
         cap_usd: the maximum gas cost in dollars.
         kind: the gas estimate that its receipts update.
+        policy: the kind of policy that the income ledger charges with its gas.
     """
 
     role: SenderRole
     lifetime_s: int
     cap_usd: int
     kind: CallKind | None = None
+    policy: str = ""
 
     def earning(self, uusd: int) -> Self:
         """Return the profile of an award that pays this much, which its gas may cost in addition.
@@ -93,13 +95,14 @@ class TransactionProfile:
             cap_usd=self.cap_usd,
             kind=self.kind,
             bridge=bridge,
+            policy=self.policy,
         )
 
 
 SETTLEMENT_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, lifetime_s=600, cap_usd=150)
 """Submits a sealed decision. The lifetime applies only to decisions without an expiry."""
 LIQUIDATION_PROFILE = TransactionProfile(
-    SenderRole.URGENT, lifetime_s=60, cap_usd=150, kind=CallKind.AWARD
+    SenderRole.URGENT, lifetime_s=60, cap_usd=150, kind=CallKind.AWARD, policy="liquidation"
 )
 """Liquidates. An award expires with its window instead, and then passes to another keeper."""
 ACTIVATION_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, lifetime_s=600, cap_usd=300)
@@ -111,20 +114,28 @@ BRIDGE_DELIVERY_PROFILE = TransactionProfile(
 )
 """Delivers a bridge message: 140,000 gas, or 250,000 for CCIP tokens. Costly at 400 gwei."""
 ORDER_FILL_PROFILE = TransactionProfile(
-    SenderRole.SETTLEMENT, lifetime_s=600, cap_usd=150, kind=CallKind.FILL_ORDER
+    SenderRole.SETTLEMENT, lifetime_s=600, cap_usd=150, kind=CallKind.FILL_ORDER, policy="filling"
 )
 """Delivers an order."""
-STANDBY_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, lifetime_s=120, cap_usd=1_000)
+STANDBY_PROFILE = TransactionProfile(
+    SenderRole.SETTLEMENT, lifetime_s=120, cap_usd=1_000, policy="protection"
+)
 """Requests or fills a standby order. The cap is for the gas limit, of which a fill uses a third."""
 TRADE_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, lifetime_s=120, cap_usd=20)
 """Fills a trader's order at a venue, for its fee."""
 VAULT_UPKEEP_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, lifetime_s=600, cap_usd=50)
 """Completes a large payment after its delay, or moves a balance to the next vault: 110,000 gas."""
 SHIPMENT_PROFILE = TransactionProfile(
-    SenderRole.SETTLEMENT, lifetime_s=1_200, cap_usd=150, kind=CallKind.BRIDGE_SEND
+    SenderRole.SETTLEMENT,
+    lifetime_s=1_200,
+    cap_usd=150,
+    kind=CallKind.BRIDGE_SEND,
+    policy="routing",
 )
 """Bridges the keeper's own funds. The lifetime is a hundred blocks of the slowest chain."""
-DELEVERAGE_PROFILE = TransactionProfile(SenderRole.URGENT, lifetime_s=300, cap_usd=150)
+DELEVERAGE_PROFILE = TransactionProfile(
+    SenderRole.URGENT, lifetime_s=300, cap_usd=150, policy="deleverage"
+)
 """Reduces one of the keeper's positions. If it expires, the next view requests it again."""
-HEDGE_PROFILE = TransactionProfile(SenderRole.URGENT, lifetime_s=120, cap_usd=20)
+HEDGE_PROFILE = TransactionProfile(SenderRole.URGENT, lifetime_s=120, cap_usd=20, policy="hedging")
 """Opens or closes a hedge. The lifetime is short because the required trade changes."""

@@ -88,6 +88,7 @@ class TransactionRequest:
             its submitter must try again.
         exclusive: no other keeper may send it now, so its position within a block is irrelevant.
         min_gas: the least gas limit, for a call that can need more than its estimate when mined.
+        policy: the kind of policy that the income ledger charges with its gas.
     """
 
     key: bytes
@@ -108,6 +109,7 @@ class TransactionRequest:
     urgent: bool = False
     exclusive: bool = False
     min_gas: int = 0
+    policy: str = ""
 
     def __post_init__(self) -> None:
         if not 1 <= len(self.key) <= 64:

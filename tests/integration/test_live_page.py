@@ -172,13 +172,18 @@ class ScriptedNode:
             for stage in AuctionStage
         ]  # fmt: skip
         view = LiveView(1, ViewOutcome.FINAL, keepers[0], keepers[:21], keepers, 1, 80, 150)
-        scores = [LiveScore(one, 12_345, amount, 10**20, 10**21).json() for one in keepers]
+        scores = [
+            LiveScore(
+                one, MARKUP, 12_345, amount, 10**20, amount, amount, [0, -amount], 10**21
+            ).json()
+            for one in keepers
+        ]
         rows = [peer.json() for peer in peers]
         return {
             "node": LiveNode(60_000, keepers[0], 1, 21, 500, self.final_ms, rows).json(),
             "views": [view.json()],
             "auctions": [auction.json() for auction in auctions],
-            "ranking": LiveRanking(1, "ETH", scores).json(),
+            "ranking": LiveRanking(1, "ETH", scores, [0, 30_000]).json(),
         }
 
     async def stream(self, send: Send) -> None:
@@ -213,6 +218,8 @@ async def test_the_page_keeps_text_as_text_and_is_live_only_with_fresh_views(tmp
             until_state(browser, "live")
             assert browser.text("#voting").startswith("30")
             assert MARKUP in browser.text("#auctions")
+            assert MARKUP in browser.text("#ranking .policy")
+            until_present(browser, "#ranking polyline", 8)
             until_present(browser, "img", 0)
             pointer = "new PointerEvent('pointerdown', { bubbles: true })"
             browser.run(f"document.querySelector('.column').dispatchEvent({pointer})")

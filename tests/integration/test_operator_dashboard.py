@@ -11,8 +11,8 @@ import trio
 
 from keeper.common.formatting import short
 from keeper.margin.book import Book
-from keeper.node.dashboard.event_log import EarningKind
 from keeper.node.monitoring.alerts import Urgency
+from policies.records.income import IncomeEntry, IncomeKind
 from tests.support.browser import Browser
 from tests.support.clearing_model import A
 from tests.support.dashboard import DashboardFixture, served
@@ -79,7 +79,7 @@ def visit(browser: Browser, url: str, shop: DashboardFixture) -> None:
     browser.look(1440)
     shown = "document.querySelectorAll('section:not([hidden]) h2')"
     heads = browser.run(f"return Array.from({shown}, (h) => h.innerText)")
-    assert heads == ["Accounts of the network", "What happened", "Money", "Network", "Risk"]
+    assert heads == ["What happened", "Money", "Accounts of the network", "Network", "Risk"]
     assert [ask for ask, answered in questions(browser, shop).items() if not answered] == []
     browser.run("document.querySelector('#find').value = '<img src=x>'")
     browser.run("document.querySelector('#find').dispatchEvent(new Event('input'))")
@@ -164,7 +164,7 @@ async def test_a_table_and_its_summary_show_the_same_cents(
     tmp_path: Path, browser: Browser
 ) -> None:
     shop = DashboardFixture(tmp_path)
-    shop.event_log.record_earning(b"fees", EarningKind.FILL_FEES, 1_958_367_000)
+    shop.event_log.income.book(IncomeEntry(IncomeKind.FILL_FEES, b"fees", 1_958_367_000))
     shop.poll()
 
     def read(url: str) -> str:

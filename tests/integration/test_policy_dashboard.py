@@ -7,11 +7,13 @@ import trio
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.node.dashboard.policies import PolicyDashboard
+from keeper.node.income.ledger import IncomeLedger
 from keeper.policy_runtime.control import control_of
 from keeper.policy_runtime.versions import CodeVersion
 from policies.api import Act, Wide
 from policies.records.auction import AuctionRecord
 from policies.records.format import Decided, ReceiptEntry, UncertifiedBid
+from policies.records.income import IncomeEntry, IncomeKind
 from policies.sandbox.host import Outcome, PolicyHost, PolicySpec
 from policies.testing import make_view
 from tests.integration.test_operator_dashboard import READY, DashboardFixture, served
@@ -37,6 +39,7 @@ async def test_it_shows_the_code_the_losses_the_inventory_and_the_profit(tmp_pat
         ReceiptEntry(WON, "execute", 1, b"h", 1, 1, 1, 60_000_000, 55_030_000),
     ):
         page.results.on_entry(entry)
+    IncomeLedger(store).book(IncomeEntry(IncomeKind.LIQUIDATIONS, WON, 55_030_000, "liquidation"))
     shop = DashboardFixture(tmp_path)
     shop.overview.sources.append(page)
     shop.poll()

@@ -23,6 +23,7 @@ from keeper.devnet.chains import free_port
 from keeper.margin import report
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.member import MemberWork
+from keeper.network.live.income import liquidation_entry
 from keeper.network.status.breaker_text import history_subject
 from keeper.network.status.consensus_checks import ConsensusConditions
 from keeper.network.status.dashboard import NetworkDashboard
@@ -256,6 +257,7 @@ class DashboardFixture:
         self.parts.recorder.on_entry(
             ReceiptEntry(subject, "execute", B, b"\xab" * 32, 1, 210_000, 10**9, 30_000_000, earned)
         )
+        self.event_log.income.book(liquidation_entry(subject, B, earned, 0, 0))
         env.close(account, bonus=earned)
         self.view()
         self.poll()

@@ -177,7 +177,7 @@ def join(
     page = dashboard_url(http.host, http.port)
     typer.echo(f"dashboard of {name}: {page}\nwatch the network: {page}network", err=True)
     # `quick_keys` selects weak, fast key encryption, which is for devnets only.
-    run(home=home, log_level=log_level, quick_keys=True)
+    run(home=home, log_level=log_level, log_plain=log_level.lower() != "debug", quick_keys=True)
 
 
 def _check_repeated_options(

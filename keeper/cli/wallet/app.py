@@ -18,6 +18,7 @@ from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import session_of
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table, print_value
 from keeper.cli.common.passwords import ask_password
+from keeper.cli.wallet.income import income
 from keeper.cli.wallet.withdraw import withdraw
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_password
@@ -124,6 +125,7 @@ def _print(holdings: list[AccountBalances]) -> None:
         out.print(unread_text(chain, error), markup=False, soft_wrap=True)
 
 
+app.command()(income)
 app.command()(withdraw)
 
 

@@ -42,7 +42,6 @@ from keeper.network.runners.routing.runner import build_routing_runner
 from keeper.network.runners.standby.wiring import add_standby
 from keeper.network.status.risk import RiskReporter
 from keeper.network.status.snapshots import SnapshotRoutes
-from keeper.node.dashboard.event_log import EarningKind, EventLog
 from keeper.policy_runtime.control import control_of
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
@@ -67,6 +66,7 @@ from p2p.frost.keys import KeyShare
 from p2p.port import Topic
 from p2p.service import Channel
 from p2p.types import Committee
+from policies.records.income import IncomeEntry, IncomeKind
 
 if TYPE_CHECKING:
     from keeper.network.duties.bitcoin_payments import BitcoinPayer
@@ -211,7 +211,9 @@ class MemberWork:
             self.session.me,
             parts.decided_flows,
             parts.metrics,
-            earned=partial(EventLog(parts.store).record_earning, kind=EarningKind.FILL_FEES),
+            earned=lambda key, uusd: parts.recorder.income.book(
+                IncomeEntry(IncomeKind.FILL_FEES, key, uusd)
+            ),
         )
         self.award_runner = AwardRunner(
             parts.network,

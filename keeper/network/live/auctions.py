@@ -1,25 +1,22 @@
-"""Make the live page's rows of auctions and of the keepers' results.
+"""Make the live page's rows of auctions.
 
 An open auction comes from the newest final view, which holds commitments and no amounts. Bids come
 only from the record of an award, so the page cannot show a bid before its reveal.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from itertools import islice
 
-from keeper.common.formatting import CHAINS, chain_name
+from keeper.common.formatting import chain_name
 from keeper.common.json_object import Json
 from keeper.common.units import symbol_text
-from keeper.contracts.records.bonds import BondRecord
 from keeper.network.live.objects import (
     AuctionStage,
     AuctionSubject,
     LiveAuction,
     LiveBid,
-    LiveRanking,
-    LiveScore,
 )
-from keeper.network.live.scoreboard import FollowedAuction, KeeperResults, StoredScoreboard
+from keeper.network.live.scoreboard import FollowedAuction, StoredScoreboard
 from keeper.snapshot.competition.state import AwardState
 
 MAX_ROWS = 6
@@ -101,21 +98,6 @@ def _awarded_row(auction: FollowedAuction) -> Json[LiveAuction]:
         payment_chain=_name(auction.payment_chain),
         paid_view=auction.paid_view,
     ).json()
-
-
-def ranking(
-    state: StoredScoreboard, bonds: Mapping[bytes, BondRecord], hub: int
-) -> Json[LiveRanking]:
-    """Return every keeper with a bond or a result."""
-    bonded = {keeper: bond.amount for keeper, bond in bonds.items() if bond.amount}
-    results = dict.fromkeys(bonded, KeeperResults()) | state.results
-    scores = [
-        LiveScore(keeper, one.wins, one.earned, one.slashed, bonded.get(keeper, 0))
-        for keeper, one in results.items()
-    ]
-    scores.sort(key=lambda score: (-score.wins, -score.earned_uusd, score.keeper))
-    token = CHAINS[hub][1] if hub in CHAINS else ""
-    return LiveRanking(state.since_view, token, [score.json() for score in scores]).json()
 
 
 def _row_id(kind: AuctionSubject, subject: bytes, view: int) -> str:

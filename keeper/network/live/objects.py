@@ -119,9 +119,13 @@ class LiveScore(ApiObject):
     """One keeper's results in the views that this node has seen."""
 
     keeper: bytes  # its address
+    policy: str  # the names of its bidding policies; empty if this node does not know them
     wins: int  # the auctions that it won
     earned_uusd: int  # bonuses and spreads less prices and rebates, plus rewards; before gas
     slashed_wei: int  # the penalties that were taken from its bond
+    slashed_uusd: int  # their value when they were taken
+    net_uusd: int  # `earned_uusd` less the penalties and the gas of its liquidations
+    curve_uusd: list[int]  # `net_uusd` at each of `curve_ms`, for the leaders and this keeper
     bond_wei: int  # its bond
 
 
@@ -130,4 +134,5 @@ class LiveRanking(ApiObject):
 
     since_view: int | None  # the first view that this node counted
     bond_token: str  # the symbol of the hub's native token
-    keepers: list[Json[LiveScore]]  # by wins, then by earnings
+    keepers: list[Json[LiveScore]]  # by `net_uusd`, then by wins
+    curve_ms: list[int]  # the times of the curves' points

@@ -14,11 +14,13 @@ from keeper.network.epoch.manager import EpochManager
 from keeper.network.epoch.member import MemberWork
 from keeper.network.epoch.session import IndexTables
 from keeper.network.live import auctions
-from keeper.network.live.objects import LiveAuction, LiveNode, LiveRanking
+from keeper.network.live.objects import LiveAuction, LiveNode
 from keeper.network.live.peers import peer_rows
+from keeper.network.live.policy_names import PolicyNames
 from keeper.network.live.scoreboard import LiveScoreboard
 from keeper.network.live.views import ViewTimeline
 from keeper.node.api.status import json_response
+from keeper.policy_runtime.control import control_of
 from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.derive import Snapshot
 from keeper.web.assets import static_file_route
@@ -53,14 +55,16 @@ class LivePage:
             parts.store,
             IndexTables(parts.watchers).at,
             parts.parameters.clearing.transfer_minimum,
+            parts.keys.address,
         )
+        self._policies = PolicyNames(parts.home, parts.keys.address, control_of(parts.store))
         self._views = ViewTimeline(
             parts.network, parts.archive, StoreLog(parts.store), self._committee_of
         )
         self._bond_records: object = None
         self._bonds: Mapping[bytes, bonds.BondRecord] = {}
         self._bonded_peers: Mapping[bytes, bytes] = {}
-        self._results: tuple[int, list[Json[LiveAuction]], Json[LiveRanking]] | None = None
+        self._results: tuple[int, list[Json[LiveAuction]]] | None = None
         """The scoreboard's revision, and its rows."""
         self._latest: dict[str, Any] = {}
         self._readings = Schedule()
@@ -69,6 +73,7 @@ class LivePage:
     def _on_auctions(self, snapshot: Snapshot, recorded: Sequence[AuctionRecord]) -> None:
         update = partial(self._scoreboard.on_final, recorded=recorded)
         self._parts.restarter.call("scoreboard", update, snapshot)
+        self._policies.share()
 
     def routes(self) -> dict[str, Route]:
         """Return the handler of each path of the page."""
@@ -85,8 +90,7 @@ class LivePage:
         self._read_bonds()
         scoreboard = self._scoreboard
         if self._results is None or self._results[0] != scoreboard.revision:
-            ranking = auctions.ranking(scoreboard.state, self._bonds, self._parts.network.hub)
-            self._results = scoreboard.revision, auctions.awarded_rows(scoreboard.state), ranking
+            self._results = scoreboard.revision, auctions.awarded_rows(scoreboard.state)
         opened = []
         if snapshots is not None and snapshots.newest is not None:
             opened = auctions.open_rows(award_state.decode(snapshots.newest.state.rules["award"]))
@@ -94,7 +98,7 @@ class LivePage:
             "node": self._node(),
             "views": list(self._views.rows.values()),
             "auctions": [*opened, *self._results[1]],
-            "ranking": self._results[2],
+            "ranking": scoreboard.ranking(self._bonds, self._policies.known()),
         }
 
     async def _stream(self, send: Send) -> None:
@@ -151,7 +155,7 @@ class LivePage:
         contract = hub.contract("Bonds") or b""
         records = [table.events.get(contract + one) for one in (bonds.BOND_TOPIC, bonds.PEER_TOPIC)]
         if records != self._bond_records:
-            self._bond_records, self._bonds, self._results = records, bonds.bonds(hub, table), None
+            self._bond_records, self._bonds = records, bonds.bonds(hub, table)
             self._bonded_peers = {
                 keeper: peer
                 for keeper, peer in bonds.peers(hub, table).items()

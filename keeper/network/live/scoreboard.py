@@ -1,4 +1,4 @@
-"""Follow each recorded auction to its execution and payment, and sum the keepers' results.
+"""Follow each recorded auction to its execution and payment, and book its income.
 
     liquidation   awarded ─▶ executed at the venue ─▶ the account's loss is paid from its collateral
     order         awarded ─▶ filled at the destination ─▶ the filler is paid at the origin
@@ -15,15 +15,19 @@ from functools import cache
 import msgspec
 
 from keeper.chain.index.table import Table
+from keeper.common.formatting import CHAINS
+from keeper.common.json_object import Json
 from keeper.common.store import Store
-from keeper.common.units import PPM, ChainId
+from keeper.common.units import ChainId
 from keeper.contracts.records import bonds, ledger
 from keeper.contracts.records.awards import VOIDED_TOPIC, Execution, executions
-from keeper.contracts.records.events import address, leaf_used, rows, unsigned
+from keeper.contracts.records.events import leaf_used
 from keeper.contracts.records.intents import find_order
-from keeper.contracts.records.positions import LEDGER_STATE, system_account, unsettled
-from keeper.network.live.objects import AuctionStage, AuctionSubject
-from keeper.network.status.network_income import POOLS
+from keeper.contracts.records.positions import LEDGER_STATE, unsettled
+from keeper.network.live.income import IncomeProgress, PublicIncome, Tables, delivery_entry
+from keeper.network.live.objects import AuctionStage, AuctionSubject, LiveRanking
+from keeper.network.live.ranking import NetHistory, scores
+from keeper.node.income.ledger import IncomeLedger, native_cost
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.competition.bids import MAX_PRICE
@@ -31,8 +35,10 @@ from keeper.snapshot.competition.order_state import AwardOutcome, OrderAuctions
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.derive import Snapshot
+from policies.api import Kind
 from policies.records.auction import AuctionRecord
 from policies.records.format import DUTIES, ORDERS
+from policies.records.income import IncomeEntry, IncomeKind
 
 MAX_KEPT = 32
 """The ended auctions that are kept: more than the page shows."""
@@ -40,15 +46,14 @@ MAX_UNPAID = 256
 """The executed auctions whose payment is awaited. Each costs a table lookup in every view."""
 KINDS = {ORDERS: AuctionSubject.ORDER, DUTIES: AuctionSubject.DUTY}
 
-Tables = Mapping[ChainId, Table]
-
 
 class FollowedAuction(msgspec.Struct):
     """An awarded auction. Its fields are stored by name, and `LiveAuction` describes most.
 
     `subject` is the position's hash or the order's ID, and `margin` what the executor of an order
     earns once it is paid. `seen_block` is its chain's block in the last cut at which it was open.
-    `transfers` are the decisions that pay the loss, as (chain, contract, leaf).
+    `transfers` are the decisions that pay the loss, as (chain, contract, leaf). `is_older` marks an
+    award from a release up to 0.4.0, which has booked its own receipt under another key.
     """
 
     id: bytes
@@ -73,6 +78,7 @@ class FollowedAuction(msgspec.Struct):
     transfers: tuple[tuple[int, bytes, bytes], ...] = ()
     payment_chain: int | None = None
     paid_view: int | None = None
+    is_older: bool = True
 
     @property
     def is_running(self) -> bool:
@@ -81,7 +87,7 @@ class FollowedAuction(msgspec.Struct):
 
 
 class KeeperResults(msgspec.Struct):
-    """One keeper's wins, its earnings in µUSD, and its penalties in wei."""
+    """One keeper's wins. Releases up to 0.4.0 also summed its µUSD and its slashed wei here."""
 
     wins: int = 0
     earned: int = 0
@@ -89,14 +95,15 @@ class KeeperResults(msgspec.Struct):
 
 
 class StoredScoreboard(msgspec.Struct):
-    """The stored state. `rewards` are the payouts in flight: (chain, vault, leaf, keeper, µUSD)."""
+    """The stored state. Releases up to 0.4.0 counted the penalties up to `hub_block`."""
 
     since_view: int | None = None
     view: int = 0
     hub_block: int = -1
     results: dict[bytes, KeeperResults] = {}
     auctions: list[FollowedAuction] = []
-    rewards: list[tuple[int, bytes, bytes, bytes, int]] = []
+    income: IncomeProgress = msgspec.field(default_factory=IncomeProgress)
+    history: NetHistory = msgspec.field(default_factory=NetHistory)
 
 
 class LiveScoreboard:
@@ -107,6 +114,7 @@ class LiveScoreboard:
         store: the node's database.
         table_at: returns a chain's table at its block of a cut, or None if the index lacks it.
         transfer_minimum: the smallest loss in µUSD that the network collects.
+        me: this keeper's address.
     """
 
     def __init__(
@@ -115,10 +123,11 @@ class LiveScoreboard:
         store: Store,
         table_at: Callable[[CutBlock], Table | None],
         transfer_minimum: int,
+        me: bytes,
     ) -> None:
         self._network, self._store, self._table_at = network, store, table_at
         self._transfer_minimum = transfer_minimum
-        self._pools = {system_account(network, pool) for pool in POOLS}
+        self._me, self._ledger = me, IncomeLedger(store)
         create = "CREATE TABLE scoreboard (one INTEGER PRIMARY KEY CHECK (one = 1), state BLOB)"
         store.table("scoreboard", 1, create, added=True)
         stored = store.read("SELECT state FROM scoreboard")
@@ -129,6 +138,39 @@ class LiveScoreboard:
         )
         self.revision = 0
         """Counts the changes of `state`'s auctions and results."""
+        self._income = PublicIncome(network, self._ledger, me, self.state.income)
+        if self.state.hub_block >= 0:
+            self._book_older_sums()
+
+    def _book_older_sums(self) -> None:
+        state, hub = self.state, self._network.hub
+        for keeper, results in state.results.items():
+            penalties = native_cost(IncomeKind.PENALTIES, b"", "", hub, results.slashed)
+            self._ledger.book(
+                IncomeEntry(IncomeKind.OTHER_WORK, b"", results.earned, keeper=keeper),
+                msgspec.structs.replace(penalties, keeper=keeper),
+            )
+            state.income.slashed[keeper] = results.slashed
+            state.results[keeper] = KeeperResults(results.wins)
+        state.income.blocks[hub], state.hub_block = state.hub_block, -1
+
+    def ranking(
+        self, records: Mapping[bytes, bonds.BondRecord], policies: Mapping[bytes, str]
+    ) -> Json[LiveRanking]:
+        """Return the ranking, given the keepers' bonds and the known names of their policies."""
+        state, hub = self.state, self._network.hub
+        keepers = scores(
+            self._ledger.totals(public=True),
+            state.history,
+            wins={keeper: results.wins for keeper, results in state.results.items()},
+            slashed=state.income.slashed,
+            bonds={keeper: bond.amount for keeper, bond in records.items() if bond.amount},
+            policies=policies,
+            me=self._me,
+        )
+        times = [at_ms for at_ms, _ in state.history.samples]
+        token = CHAINS[hub][1] if hub in CHAINS else ""
+        return LiveRanking(state.since_view, token, keepers, times).json()
 
     def on_final(self, snapshot: Snapshot, recorded: Iterable[AuctionRecord]) -> None:
         """Apply a final view, with the auctions that the record has taken from it."""
@@ -148,15 +190,12 @@ class LiveScoreboard:
                 self._add(auction, tables)
         self._follow_liquidations(snapshot, awards, tables)
         self._follow_orders(awards.orders, tables)
-        self._follow_rewards(snapshot, tables)
-        self._count_penalties(snapshot, tables)
+        self.revision += self._income.finish(snapshot, tables)
+        now_ms = self._network.genesis_time_ms + snapshot.header.tick * self._network.tick_ms
+        if state.history.is_due(now_ms):
+            state.history.add(now_ms, self._ledger.totals(public=True))
         if self.revision != revision:
             self._save()
-
-    def _results(self, keeper: bytes) -> KeeperResults:
-        """Return a keeper's results, for the caller to change."""
-        self.revision += 1
-        return self.state.results.setdefault(keeper, KeeperResults())
 
     def _advance(self, auction: FollowedAuction, stage: AuctionStage) -> None:
         auction.stage = stage
@@ -196,13 +235,15 @@ class LiveScoreboard:
             market=recorded.market,
             account=recorded.account,
             chain=recorded.chain,
+            is_older=False,
         )
         if auction.kind is AuctionSubject.ORDER:
             auction.payment_chain = _origin_of(self._network, tables, auction.subject)
         elif auction.kind is AuctionSubject.DUTY:
             auction.stage = AuctionStage.ON_DUTY
         self.state.auctions.append(auction)
-        self._results(auction.winner).wins += 1
+        self.state.results.setdefault(auction.winner, KeeperResults()).wins += 1
+        self.revision += 1
 
     # liquidations
 
@@ -221,6 +262,10 @@ class LiveScoreboard:
             else:
                 execution = executions_on(ChainId(auction.chain)).get(auction.id)
                 self._advance(auction, self._end_award(auction, execution, tables))
+                if auction.stage is not AuctionStage.UNKNOWN:
+                    self._income.confirm(IncomeKind.LIQUIDATIONS, auction.id, auction.executor)
+                if auction.stage is not AuctionStage.VOIDED and auction.executor != auction.winner:
+                    self._income.expect_penalty(auction.id, Kind.LIQUIDATION)
         if executed := self._at(AuctionSubject.LIQUIDATION, AuctionStage.EXECUTED):
             losses = ledger.decode(snapshot.state.rules.get(LEDGER_STATE, b""))
             decided = {decision.leaf for decision in snapshot.decisions}
@@ -238,8 +283,7 @@ class LiveScoreboard:
         spec, table = self._network.chain(ChainId(auction.chain)), tables[ChainId(auction.chain)]
         if execution is not None:
             auction.executor = execution.keeper
-            price = min(auction.price, execution.bonus) if execution.rank == 0 else 0
-            self._results(execution.keeper).earned += execution.bonus - price
+            self._income.add_execution(execution, auction.price, only_public=auction.is_older)
             return AuctionStage.EXECUTED
         if table.get(spec.contract("Awards") or b"", VOIDED_TOPIC, auction.id) is not None:
             return AuctionStage.VOIDED
@@ -294,6 +338,10 @@ class LiveScoreboard:
                     auction.executor = result.keeper or None
                     auction.margin = auction.most - result.rebate
                     self._advance(auction, AuctionStage.EXECUTED)
+                    if result.keeper:
+                        self._income.confirm(IncomeKind.DELIVERIES, result.order, result.keeper)
+                if auction.executor != auction.winner:
+                    self._income.expect_penalty(auction.id, Kind.FILLING)
         for auction in self._at(AuctionSubject.ORDER, AuctionStage.EXECUTED):
             if auction.payment_chain is None:
                 auction.payment_chain = _origin_of(self._network, tables, auction.subject)
@@ -304,55 +352,9 @@ class LiveScoreboard:
             if order is None or order.closed:  # a table drops a closed order
                 self._advance(auction, AuctionStage.PAID)
                 if auction.executor is not None:
-                    self._results(auction.executor).earned += auction.margin
-
-    # rewards and penalties
-
-    def _follow_rewards(self, snapshot: Snapshot, tables: Tables) -> None:
-        """Credit each payout from a reward pool once its vault has executed it."""
-        state = self.state
-        if state.rewards:
-            outstanding = {decision.leaf for decision in snapshot.state.outstanding}
-            for chain, vault, leaf, keeper, value in state.rewards:
-                table = None if leaf in outstanding else tables.get(ChainId(chain))
-                if table is not None and leaf_used(table, vault, leaf):
-                    self._results(keeper).earned += value
-            state.rewards = [reward for reward in state.rewards if reward[2] in outstanding]
-        hub = self._network.chain(self._network.hub)
-        payouts = [
-            decision
-            for decision in snapshot.decisions
-            if decision.kind == "Transfer" and decision.fields[0] in self._pools
-        ]
-        if not payouts or hub.id not in tables:
-            return
-        keepers = {self._network.account(one): one for one in bonds.bonds(hub, tables[hub.id])}
-        for payout in payouts:
-            _, account, token, amount = payout.fields[:4]
-            assert isinstance(account, bytes), "the fields of a Transfer"
-            assert isinstance(amount, int)
-            if account in keepers:
-                listed = self._network.chain(payout.chain).tokens
-                unit = 10 ** next(one.decimals for one in listed if one.address == token)
-                place = (payout.chain, payout.contract, payout.leaf)
-                state.rewards.append((*place, keepers[account], amount * PPM // unit))
-                self.revision += 1
-
-    def _count_penalties(self, snapshot: Snapshot, tables: Tables) -> None:
-        hub = self._network.chain(self._network.hub)
-        block = next(at.number for at in snapshot.header.cut if at.chain == hub.id)
-        if hub.id not in tables or block == self.state.hub_block:
-            return
-        # A table that folds has the penalties of the latest blocks, and any other has all.
-        table = tables[hub.id].since(self.state.hub_block)
-        self.state.hub_block = block
-        slashed: dict[bytes, int] = {}
-        for (keeper, _), data in rows(table, hub.contract("Bonds"), bonds.SLASHED_TOPIC, 2, 1):
-            slashed[address(keeper)] = slashed.get(address(keeper), 0) + unsigned(data, 0)
-        for keeper, amount in slashed.items():
-            before = self.state.results.get(keeper, KeeperResults()).slashed
-            if (total := before + amount if hub.folds else amount) != before:
-                self._results(keeper).slashed = total
+                    rebate = auction.most - auction.margin
+                    entry = delivery_entry(auction.subject, origin, auction.most, rebate)
+                    self._income.add(auction.executor, entry)
 
 
 def _by_debtor(

@@ -34,9 +34,9 @@ from keeper.network.epoch.member import MemberWork
 from keeper.network.status.accounts import NetworkAccounts
 from keeper.network.status.breaker_text import cause_text
 from keeper.network.status.network_events import NetworkEvents
-from keeper.network.status.network_income import NetworkIncome
 from keeper.network.status.network_status import NetworkStatus
 from keeper.network.status.pools import pool_statuses
+from keeper.network.status.rpc_costs import RpcCosts
 from keeper.node.dashboard.earnings import Earnings
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.objects import (
@@ -106,21 +106,16 @@ class NetworkDashboard:
         self._consensus_log = StoreLog(parts.store)
         self._view_samples: deque[tuple[float, int]] = deque(maxlen=VIEW_SAMPLES)
         self._earnings = Earnings(
-            event_log, TransactionLedger(parts.store), gas, self._native_price
+            event_log.income, TransactionLedger(parts.store), gas, self._native_price
         )
         self.accounts = NetworkAccounts(
             parts.network, parts.parameters, lambda: epochs.snapshots, self._marks, event_log
         )
-        self._income = NetworkIncome(parts, config, event_log, lambda: epochs.snapshots, clock)
+        self._rpc_costs = RpcCosts(parts, config, event_log.income, clock)
         self._routing = RoutingHistory(ShipmentStore(parts.store), event_log)
         me = parts.keys.address
         self._events = NetworkEvents(
-            me,
-            parts.archive,
-            self.accounts,
-            event_log,
-            self._native_price,
-            self._income.on_transfer,
+            me, parts.archive, self.accounts, event_log, self._native_price
         )
         parts.recorder.on_entry = self._events.on_record_entry
 
@@ -128,8 +123,9 @@ class NetworkDashboard:
         """Sample the accounts, the new decisions and the current view."""
         self.accounts.poll(now)
         self._events.poll()
-        self._income.poll()
+        self._rpc_costs.poll()
         self._routing.poll()
+        self._earnings.poll()
         if (work := self._epochs.work) is not None:
             self._view_samples.append((now, work.state.view))
             if work.auction.unfunded > self._unfunded:
@@ -182,7 +178,7 @@ class NetworkDashboard:
     def sections(self, now: float) -> dict[str, dict[str, Any]]:
         """Return the dashboard sections of a network keeper."""
         earnings = self._earnings.section()
-        earnings["say"] += self._income.rpc_text()
+        earnings["say"] += self._rpc_costs.rpc_text()
         by_name: dict[str, dict[str, Any]] = {"network": self._network(now), "money": earnings}
         if isinstance(self._epochs.work, MemberWork):
             by_name["risk"] = self._risk(self._epochs.work.risk.report)

@@ -9,7 +9,6 @@ The archive stores the finalized views. The recorder logs this keeper's bids and
 """
 
 from collections import OrderedDict
-from collections.abc import Callable
 
 from keeper.common.clock import CLOCK
 from keeper.common.formatting import (
@@ -21,10 +20,11 @@ from keeper.common.formatting import (
     title,
     truncated_dollars,
 )
-from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
+from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ceil_div
 from keeper.network.status.accounts import NetworkAccounts
-from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
-from keeper.node.dashboard.receipts import record_liquidation, record_receipt
+from keeper.node.dashboard.event_log import DashboardEvent, EventLog
+from keeper.node.dashboard.receipts import record_liquidation
+from keeper.node.income.ledger import NativePrice
 from keeper.node.monitoring.alerts import Urgency
 from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.competition.task import Target
@@ -36,9 +36,6 @@ LOOK_BACK_VIEWS = 500
 MAX_TARGETS = 4_096
 """Award targets to remember: as many as the recorder keeps awards."""
 
-NativePrice = Callable[[ChainId], int]
-"""Returns the agreed price of a chain's native token in 10**-8 USD, or 0."""
-
 
 class NetworkEvents:
     """Logs the awards, penalties and receipts that concern this keeper.
@@ -49,7 +46,6 @@ class NetworkEvents:
         accounts: provides the accounts' health history.
         event_log: stores the events.
         native_price: prices gas and bonds.
-        on_transfer: receives every transfer that a finalized view decided.
     """
 
     def __init__(
@@ -59,9 +55,7 @@ class NetworkEvents:
         accounts: NetworkAccounts,
         event_log: EventLog,
         native_price: NativePrice,
-        on_transfer: Callable[[Decision], None] = lambda _: None,
     ) -> None:
-        self._on_transfer = on_transfer
         self._me, self._archive, self._accounts = me, archive, accounts
         self._event_log, self._native_price = event_log, native_price
         self._view: int | None = None
@@ -78,8 +72,6 @@ class NetworkEvents:
                     self._award(archived, decision)
                 elif decision.kind == "Penalty":
                     self._penalty(archived, decision)
-                elif decision.kind == "Transfer":
-                    self._on_transfer(decision)
             self._view = archived.header.view
 
     def _award(self, archived: ArchivedView, decision: Decision) -> None:
@@ -127,8 +119,6 @@ class NetworkEvents:
         cost = ceil_div(
             amount * self._native_price(decision.chain), WEI_PRICE_PER_MICRO_USD
         )  # in µUSD
-        if cost:
-            self._event_log.record_earning(decision.leaf, EarningKind.PENALTIES, -cost)
         self._event_log.add(
             DashboardEvent(
                 f"penalty {decision.leaf.hex()}",
@@ -151,14 +141,12 @@ class NetworkEvents:
         )
 
     def on_record_entry(self, entry: Entry) -> None:
-        """Log a record entry if it is a receipt, and record its earnings."""
+        """Log a record entry if it is a receipt."""
         if not isinstance(entry, ReceiptEntry):
             return
         if entry.step != "execute":  # not the execution of an award
-            record_receipt(self._event_log, entry, EarningKind.OTHER_WORK)
             record_liquidation(self._event_log, entry)
             return
-        record_receipt(self._event_log, entry)
         target = self._targets.get(entry.task)
         target_name = short(target.account) if target else "an account"
         succeeded = bool(entry.status)

@@ -30,10 +30,12 @@ from keeper.network.runners.standby.capacity import max_fills
 from keeper.network.runners.standby.loan_chain import LoanChain
 from keeper.network.runners.standby.orders import KnownOrder
 from keeper.network.runners.standby.service import StandbyService
-from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
+from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.monitoring.alerts import Urgency
 from keeper.snapshot.competition.duty_state import DutyAward, DutyOutcome, DutyResult
 from keeper.transactions.request import Mode, TaskOutcome
+from policies.api import Kind
+from policies.records.income import IncomeEntry, IncomeKind
 
 log = structlog.get_logger(__name__)
 
@@ -233,7 +235,7 @@ class StandbyReport:
                 self._service.known.uusd(order.token, units)
                 for units in (amount, order.terms.fee(amount))
             )
-            self._event_log.record_earning(outcome.transaction, EarningKind.STANDBY_FEES, fee)
+            self._book(IncomeKind.STANDBY_FEES, outcome.transaction, fee)
             text = f"Your keeper filled {truncated_dollars(value)} for the loan of {borrower}"
             why = "The owner's lock repays it with the fee once the fill is final."
         details = (
@@ -254,8 +256,15 @@ class StandbyReport:
                 self._penalties.inc(result.penalty / 1e6)
         elif result.premium and (order := self._service.known.book.get(result.order)):
             premium = self._service.known.uusd(order.asset, result.premium)
-            if self._event_log.record_earning(key.encode(), EarningKind.PREMIUMS, premium):
+            if self._book(IncomeKind.PREMIUMS, key.encode(), premium):
                 self._premiums.inc(premium / 1e6)
+
+    def _book(self, kind: IncomeKind, key: bytes, uusd: int) -> bool:
+        """Book an income at the price of its first report, and return whether it is new."""
+        income = self._event_log.income
+        return not income.find(kind, key) and income.book(
+            IncomeEntry(kind, key, uusd, Kind.PROTECTION)
+        )
 
     def _add(self, event: DashboardEvent) -> bool:
         return self._event_log.add(event, CLOCK.unix_ms())
@@ -271,7 +280,6 @@ class StandbyReport:
             for order, duty in service.duties(at)
         ]
         duties.sort(key=lambda row: (row[1].id not in row[0].due, row[0].health_ppm(row[1])))
-        earned = {kind: uusd for kind, _, uusd in self._event_log.earned()}
         return StandbyStatus(
             account=f"0x{service.account.hex()}",
             watched=sum(len(chain.orders) for chain in service.chains.values()),
@@ -281,8 +289,8 @@ class StandbyReport:
             problems=[one.cause for one in self._duty_conditions() if one.cause],
             fills=self._fills,
             requests=self._requests,
-            fees_uusd=earned.get(EarningKind.STANDBY_FEES, 0),
-            premiums_uusd=earned.get(EarningKind.PREMIUMS, 0),
+            fees_uusd=self._event_log.income.net(IncomeKind.STANDBY_FEES),
+            premiums_uusd=self._event_log.income.net(IncomeKind.PREMIUMS),
         ).json()
 
     def _duty_row(self, chain: LoanChain, order: KnownOrder, duty: DutyAward) -> Json[OwnDutyRow]:

@@ -80,7 +80,7 @@ class PolicyRow(ApiObject):
     won: int  # the tasks that it won
     lost: dict[str, int]  # the tasks that it lost, by cause
     predicted_uusd: int  # the expected profit
-    realised_uusd: int  # the profit made
+    realised_uusd: int  # its income and rewards, less its gas, fees and penalties
 
 
 class PoliciesStatus(ApiObject):
@@ -88,3 +88,4 @@ class PoliciesStatus(ApiObject):
 
     policies: dict[str, dict[str, str]]  # the `policy` and the `mode` of each kind
     policy_status: list[Json[PolicyRow]]  # the running policies
+    net_uusd: int  # all income less all costs, since the keeper was set up

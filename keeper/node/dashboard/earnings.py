@@ -1,10 +1,10 @@
-"""The dashboard's earnings and costs, computed from receipts, and the gas balances.
+"""The dashboard's earnings and costs, from the income ledger, and the gas balances.
 
 In the JSON, `say` is the summary sentence, `flow` the income and cost rows, `times` a count, `uusd`
 millionths of a dollar, `coins` a native token balance, and `pays` the transactions it pays for.
 """
 
-from collections.abc import Callable
+from collections import Counter
 
 from keeper.common.chain_facts import GWEI
 from keeper.common.formatting import (
@@ -15,35 +15,46 @@ from keeper.common.formatting import (
     truncated_dollars,
 )
 from keeper.common.json_object import Json
-from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
-from keeper.node.dashboard.event_log import VERSION_2_LABELS, EarningKind, EventLog
+from keeper.common.units import ChainId
 from keeper.node.dashboard.objects import EarningsRow, EarningsSection, GasFundsRow
+from keeper.node.income.ledger import IncomeLedger, NativePrice
+from keeper.node.income.older_tables import OLDER_LABELS
+from keeper.node.income.transactions import book_gas
 from keeper.node.monitoring.gas_balance import GasBalanceMonitor
 from keeper.transactions.ledger import TransactionLedger
+from policies.api import Kind
+from policies.records.income import IncomeKind
 
 MAX_SHOWN_COUNT = 1_000
 """Above this number of affordable transactions, the exact count is not shown."""
 LABELS: dict[str, str] = {
-    EarningKind.LIQUIDATIONS: "Liquidations, net of gas",
-    EarningKind.OTHER_WORK: "Other transactions",
-    EarningKind.PENALTIES: "Penalties",
-    EarningKind.FILL_FEES: "Fees for filling orders",
-    EarningKind.MEMBER_REWARDS: "Member rewards",
-    EarningKind.AWARD_REWARDS: "Rewards for executed awards",
-    EarningKind.GAS_REFUNDS: "Gas refunds",
-    EarningKind.GUARD_BRIDGE_FEES: "Guard bridge fees (upper bound)",
-    EarningKind.ROUTING_BRIDGE_FEES: "Routing bridge fees, as quoted",
-    EarningKind.RPC_CALLS: "RPC calls, at the configured price",
-    EarningKind.STANDBY_FEES: "Fees for filling standby orders",
-    EarningKind.PREMIUMS: "Premiums for standby duties",
+    IncomeKind.LIQUIDATIONS: "Liquidations, net of gas",
+    IncomeKind.OTHER_WORK: "Other transactions",
+    IncomeKind.PENALTIES: "Penalties",
+    IncomeKind.FILL_FEES: "Fees for filling perpetual orders",
+    IncomeKind.DELIVERIES: "Cross-chain orders, net of gas",
+    IncomeKind.GAS: "Gas for everything else",
+    IncomeKind.MEMBER_REWARDS: "Member rewards",
+    IncomeKind.AWARD_REWARDS: "Rewards for executed awards",
+    IncomeKind.GAS_REFUNDS: "Gas refunds",
+    IncomeKind.GUARD_BRIDGE_FEES: "Guard bridge fees (upper bound)",
+    IncomeKind.ROUTING_BRIDGE_FEES: "Routing bridge fees",
+    IncomeKind.RPC_CALLS: "RPC calls, at the configured price",
+    IncomeKind.STANDBY_FEES: "Fees for filling standby orders",
+    IncomeKind.PREMIUMS: "Premiums for standby duties",
 }
+_ROW_OF_GAS: dict[str, str] = {
+    Kind.LIQUIDATION: IncomeKind.LIQUIDATIONS,
+    Kind.FILLING: IncomeKind.DELIVERIES,
+}
+"""The policies whose row is net of their gas."""
 
 
 class Earnings:
     """The earnings, costs and gas balances of one keeper.
 
     Args:
-        event_log: the recorded earnings, each with the gas that it paid.
+        income: the income ledger.
         ledger: all gas payments.
         balances: the accounts that pay for gas.
         native_price: returns a chain's native token price in 10**-8 USD, or 0 if it is unknown.
@@ -51,30 +62,21 @@ class Earnings:
 
     def __init__(
         self,
-        event_log: EventLog,
+        income: IncomeLedger,
         ledger: TransactionLedger,
         balances: GasBalanceMonitor,
-        native_price: Callable[[ChainId], int],
+        native_price: NativePrice,
     ) -> None:
-        self._event_log, self._ledger, self._balances, self._native_price = (
-            event_log,
-            ledger,
-            balances,
-            native_price,
-        )
+        self._income, self._ledger = income, ledger
+        self._balances, self._native_price = balances, native_price
+
+    def poll(self) -> None:
+        """Book the gas of new transactions."""
+        book_gas(self._income, self._ledger, self._native_price)
 
     def section(self) -> Json[EarningsSection]:
         """Return this section of the dashboard."""
-        rows = [
-            EarningsRow(
-                id=VERSION_2_LABELS.get(code, code),  # released ids, which clients rely on
-                what=LABELS.get(code, code),
-                times=times,
-                uusd=uusd,
-            ).json()
-            for code, times, uusd in self._event_log.earned()
-        ]
-        rows += self._other_gas_rows()
+        rows = self._income_rows()
         total = sum(row["uusd"] or 0 for row in rows)
         summary = "Nothing earned or spent yet."
         if rows:
@@ -85,29 +87,28 @@ class Earnings:
             )
         return EarningsSection(caption=summary, flow=rows, funds=self._gas_balance_rows()).json()
 
-    def _other_gas_rows(self) -> list[Json[EarningsRow]]:
-        """Return the gas costs that no other row includes; in native tokens if unpriced."""
-        recorded, times, cost, rows = self._event_log.gas_recorded(), 0, 0, []
-        for chain, (sent, gwei) in self._ledger.fees().items():
-            recorded_count, recorded_gwei = recorded.get(chain, (0, 0))
-            count, wei, price = (
-                sent - recorded_count,
-                max(0, gwei - recorded_gwei) * GWEI,
-                self._native_price(chain),
-            )
-            if price:
-                times, cost = times + count, cost + ceil_div(wei * price, WEI_PRICE_PER_MICRO_USD)
-            elif count > 0:
-                label = f"Gas on {chain_name(chain)}: {gas(wei, chain)}"
-                rows.append(
-                    EarningsRow(id=f"gas {chain}", what=label, times=count, uusd=None).json()
-                )
-        if times > 0:
-            row = EarningsRow(
-                id="gas", what="Gas for everything else", times=times, uusd=-cost
-            ).json()
-            rows.append(row)
-        return rows
+    def _income_rows(self) -> list[Json[EarningsRow]]:
+        """Return a row for each kind, the largest first, and then the costs without a price."""
+        counts, uusd = Counter[str](), Counter[str]()
+        unpriced, gwei = Counter[tuple[str, ChainId]](), Counter[tuple[str, ChainId]]()
+        for total in self._income.totals():
+            if not total.is_priced:
+                unpriced[total.kind, total.chain] += total.count
+                gwei[total.kind, total.chain] -= total.gwei
+            elif total.kind == IncomeKind.GAS and total.policy in _ROW_OF_GAS:
+                uusd[_ROW_OF_GAS[total.policy]] += total.uusd
+            else:
+                counts[total.kind] += total.count
+                uusd[total.kind] += total.uusd
+        rows = [
+            EarningsRow(OLDER_LABELS.get(kind, str(kind)), LABELS[kind], counts[kind], amount)
+            for kind, amount in uusd.most_common()
+        ]
+        for (kind, chain), count in unpriced.items():
+            name = "Gas" if kind == IncomeKind.GAS else LABELS[kind]
+            label = f"{name} on {chain_name(chain)}: {gas(gwei[kind, chain] * GWEI, chain)}"
+            rows.append(EarningsRow(f"{kind} {chain}", label, count, None))
+        return [row.json() for row in rows]
 
     def _gas_balance_rows(self) -> list[Json[GasFundsRow]]:
         """Return the sending account with the lowest balance on each chain."""

@@ -37,7 +37,7 @@ from keeper.guard.protection import ProtectionState, coverage_text, rise_of, ris
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.guard.service import Guard
 from keeper.guard.status import FALLS_PPM, AccountStatus
-from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
+from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.guard_alerts import AccountConditions, gas_remedy
 from keeper.node.dashboard.objects import (
     GuardFundsSection,
@@ -53,6 +53,7 @@ from keeper.node.dashboard.overview import SPARKLINE_POINTS
 from keeper.node.dashboard.portfolio import carry_conditions, portfolio_section
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.gas_balance import GAS_GRADES
+from policies.records.income import IncomeEntry, IncomeKind
 
 URGENCY = {
     ProtectionState.PROTECTED: Urgency.FINE,
@@ -209,7 +210,8 @@ class GuardDashboard:
         if self._events.add(event, int(at_s * 1000)) and notify:
             self._announce(text, f"{explanation}\n{self._summary(rescue.account)}", Urgency.SOON)
         if phase in (Phase.APPLIED, Phase.DONE) and rescue.fee and not rescue.order:
-            self._events.record_earning(rescue.id, EarningKind.GUARD_BRIDGE_FEES, -rescue.fee)
+            fee = IncomeEntry(IncomeKind.GUARD_BRIDGE_FEES, rescue.id, -rescue.fee, "guard")
+            self._events.income.book(fee)
 
     def _summary(self, key: bytes) -> str:
         status = self._guard.status_of(key)

@@ -227,6 +227,7 @@ class PolicyStateRow(ApiObject, rename=_KEYS):
     bids: int  # the tasks that it tried to win
     won: int  # the tasks that it won
     lost: int  # the tasks that it lost
+    uusd: int  # its income less its costs
 
 
 class LossRow(ApiObject):

@@ -4,6 +4,7 @@ All of them read the state of the running policies, so an alert ends only when a
 again.
 """
 
+from collections import Counter
 from collections.abc import Iterator
 from shlex import quote
 from typing import Any
@@ -17,11 +18,13 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol_text
 from keeper.node.api.objects import PoliciesStatus, PolicyRow
 from keeper.node.dashboard.objects import InventoryRow, LossRow, PoliciesSection, PolicyStateRow
+from keeper.node.income.ledger import HOUR_MS, IncomeLedger
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.reload import refusal
 from keeper.policy_runtime.control import KindControl, control_of
-from keeper.policy_runtime.results import BIDS, PREDICTED, REALISED, WON, PolicyResults
+from keeper.policy_runtime.results import BIDS, PREDICTED, WON, PolicyResults
 from keeper.settings.config import Config
+from policies.api import Kind
 from policies.records.losses import LOSS_LABELS, Loss
 from policies.sandbox.host import PolicyHost
 
@@ -45,6 +48,7 @@ class PolicyDashboard:
         clock: Clock = CLOCK,
     ) -> None:
         self._config, self._control = config, control_of(store)
+        self._income = IncomeLedger(store, clock)
         self.results = PolicyResults(store, address, metrics, self._is_bidding, clock.unix)
         self._up = metrics.gauge(
             "keeper_policy_up", "1 if a policy is loaded and answers, otherwise 0.", ("kind",)
@@ -53,6 +57,11 @@ class PolicyDashboard:
             "keeper_policy_profit_usd",
             "Predicted and realised profit of liquidations in the last 30 days.",
             ("source",),
+        )
+        self._income_usd = metrics.gauge(
+            "keeper_income_usd",
+            "Income over all time, by kind of policy and of income. Costs are negative.",
+            ("policy", "kind"),
         )
         self._starved: dict[PolicyHost, int] = {}
         self._starved_at, self._clock = NEVER, clock
@@ -75,9 +84,17 @@ class PolicyDashboard:
                 self._starved[host] = host.starved
                 if host.starved > before.get(host, 0):
                     self._starved_at = self._clock.now()
-        totals = self.results.totals("liquidation")
-        for name in (PREDICTED, REALISED):
-            self._profit.labels(name).set(totals[name] / 10**6)
+        self._export_income()
+
+    def _export_income(self) -> None:
+        self._profit.labels(PREDICTED).set(self.results.totals(Kind.LIQUIDATION)[PREDICTED] / 10**6)
+        self._profit.labels("realised").set(self._income.recent_net(Kind.LIQUIDATION) / 10**6)
+        sums = Counter[tuple[str, str]]()
+        for total in self._income.totals():
+            sums[total.policy, total.kind] += total.uusd
+        self._income_usd.clear()
+        for labels, uusd in sums.items():
+            self._income_usd.labels(*labels).set(uusd / 10**6)
 
     def conditions(self) -> Iterator[Condition]:
         """Report each running policy, refused settings, a slow machine and an orderly stop."""
@@ -126,13 +143,15 @@ class PolicyDashboard:
         return "".join(f" {title(remark)}." for remark in remarks)
 
     def status(self) -> Json[PoliciesStatus]:
-        """Return the policies' part of /status. Counts and µUSD cover the last 30 days."""
+        """Return the policies' part of /status."""
         modes = self._config.policy_modes
         for kind, control in self._control.kinds.items():
             if control.swapped and kind in modes:
                 modes[kind]["policy"] = control.version.name
         return PoliciesStatus(
-            policies=modes, policy_status=[self._row(one) for one in self._running()]
+            policies=modes,
+            policy_status=[self._row(one) for one in self._running()],
+            net_uusd=self._income.net(),
         ).json()
 
     def _row(self, control: KindControl) -> Json[PolicyRow]:
@@ -154,7 +173,7 @@ class PolicyDashboard:
             won=totals[WON],
             lost={loss.value: totals[loss] for loss in Loss},
             predicted_uusd=totals[PREDICTED],
-            realised_uusd=totals[REALISED],
+            realised_uusd=self._income.recent_net(control.kind),
         ).json()
 
     def sections(self, now: float) -> dict[str, dict[str, Any]]:
@@ -185,9 +204,21 @@ class PolicyDashboard:
                 if (times := row["lost"][loss])
             ],
             inventory=[row for control in running for row in _holdings(control)][:MAX_HOLDINGS],
-            profit=self.results.profit(),
+            profit=self._profit_curve(running),
         ).json()
         return {"policies": section}
+
+    def _profit_curve(self, running: list[KindControl]) -> list[tuple[int, int, int]]:
+        """Return (start in ms, predicted, realised) of each hour with a result, accumulated."""
+        predicted, realised = self.results.hourly(PREDICTED), Counter[int]()
+        for control in running:
+            realised.update(self._income.hourly(control.kind))
+        rows = [(0, 0, 0)]
+        for hour in sorted({*predicted, *realised}):
+            rows.append(
+                (hour * HOUR_MS, rows[-1][1] + predicted[hour], rows[-1][2] + realised[hour])
+            )
+        return rows[1:]
 
 
 def _failing_host(control: KindControl) -> PolicyHost | None:
@@ -237,6 +268,7 @@ def _table_row(row: dict[str, Any]) -> Json[PolicyStateRow]:
         bids=row["bids"],
         won=row["won"],
         lost=sum(row["lost"].values()),
+        uusd=row["realised_uusd"],
     ).json()
 
 

@@ -4,8 +4,10 @@ from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.common.formatting import chain_name, truncated_dollars
 from keeper.common.units import ceil_div, symbol_text
-from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
+from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.monitoring.alerts import Urgency
+from policies.api import Kind
+from policies.records.income import IncomeEntry, IncomeKind
 
 
 class RoutingHistory:
@@ -31,7 +33,7 @@ class RoutingHistory:
             f"{truncated_dollars(shipment.value)} of {symbol_text(lane.asset)}"
             f" from {chain_name(lane.origin)} to {chain_name(lane.destination)}"
         )
-        fee = ceil_div(shipment.value * (shipment.amount - shipment.quoted_out), shipment.amount)
+        fee = ceil_div(shipment.value * (shipment.amount - shipment.expected_out), shipment.amount)
         event = DashboardEvent(
             f"shipment {shipment.id.hex()}",
             Urgency.FINE if arrived else Urgency.INFO,
@@ -40,4 +42,7 @@ class RoutingHistory:
             -fee if arrived else None,
         )
         if self._events.add(event, shipment.ended_ms) and arrived and fee:
-            self._events.record_earning(shipment.id, EarningKind.ROUTING_BRIDGE_FEES, -fee)
+            kind = IncomeKind.ROUTING_BRIDGE_FEES
+            self._events.income.book(
+                IncomeEntry(kind, shipment.id, -fee, Kind.ROUTING, lane.origin)
+            )

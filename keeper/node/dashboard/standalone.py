@@ -21,7 +21,7 @@ from keeper.liquidator.services import NOT_SENT
 from keeper.node.dashboard.earnings import Earnings
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.objects import ChainStateRow, NetworkSection
-from keeper.node.dashboard.receipts import record_liquidation, record_receipt
+from keeper.node.dashboard.receipts import record_liquidation
 from keeper.node.dashboard.venues import bids_summary, venue_rows
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.gas_balance import GasBalanceMonitor
@@ -58,13 +58,12 @@ class StandaloneDashboard:
     ) -> None:
         self._config, self._address = config, address
         self._chains, self._status, self._venue_statuses = tuple(chains), status, venue_statuses
-        self._earnings = Earnings(event_log, ledger, gas, native_price)
+        self._earnings = Earnings(event_log.income, ledger, gas, native_price)
         self._event_log = event_log
 
     def on_record_entry(self, entry: Entry) -> None:
         """Log an entry of the node's policy record if it is a receipt, and record its earnings."""
         if isinstance(entry, ReceiptEntry):
-            record_receipt(self._event_log, entry)
             record_liquidation(self._event_log, entry)
 
     def name(self) -> str:
@@ -103,7 +102,8 @@ class StandaloneDashboard:
         return " ".join(sentences)
 
     def poll(self, now: float) -> None:
-        """Do nothing, because the sections read the current status."""
+        """Book the gas of new transactions."""
+        self._earnings.poll()
 
     def sections(self, now: float) -> dict[str, dict[str, Any]]:
         """Return the dashboard sections."""

@@ -33,6 +33,9 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
                 yield "policies", policy_modes_text(item)
             case "policy_status":
                 yield from ((f"{row['kind']} policy", policy_text(row)) for row in item)
+            case "net_uusd":
+                if item:
+                    yield "net result", f"{truncated_dollars(item)}; see `keeper wallet income`"
             case "guards":
                 yield from (
                     ("guards", f"{account['account']} at {guard_text(account)}") for account in item

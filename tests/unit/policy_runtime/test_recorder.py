@@ -10,6 +10,7 @@ import trio
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.network.recorder import CompetitionRecorder
+from keeper.node.income.ledger import IncomeLedger
 from keeper.policy_runtime.recorder import MAX_QUEUED
 from keeper.snapshot.archive import Archive
 from policies.records.folder import RecordFolder
@@ -24,7 +25,9 @@ from tests.support.policy_views import market_view
 
 def recorder(folder: Path, metrics: Metrics | None = None) -> CompetitionRecorder:
     store = Store(":memory:")
-    return CompetitionRecorder(folder, {"keeper": "aa"}, Archive(store), {}, metrics or Metrics())
+    return CompetitionRecorder(
+        folder, {"keeper": "aa"}, Archive(store), {}, metrics or Metrics(), IncomeLedger(store)
+    )
 
 
 def lost(metrics: Metrics) -> float:

@@ -55,9 +55,9 @@ def receipt(status, predicted, realised):
         ([decided(Skip(TASK, "")), LOST], {}),
         (
             [decided(), AuctionRecord(b"a", TASK, 3, 0, (ME, RIVAL), 5), receipt(1, 9, 7)],
-            {"bids": 1, "won": 1, "predicted": 9, "realised": 7},
+            {"bids": 1, "won": 1, "predicted": 9},
         ),
-        ([decided(desk="aave"), receipt(0, 0, -2)], {"bids": 1, "reverted": 1, "realised": -2}),
+        ([decided(desk="aave"), receipt(0, 0, -2)], {"bids": 1, "reverted": 1}),
     ],
 )
 def test_a_task_is_counted_by_how_it_ended_and_is_remembered(entries, totals):
@@ -68,5 +68,4 @@ def test_a_task_is_counted_by_how_it_ended_and_is_remembered(entries, totals):
         results.save()
         restarted = PolicyResults(store, ME, Metrics(), lambda _: True, lambda: 9_000)
     assert restarted.totals("liquidation") == totals
-    profit = [(7_200_000, totals.get("predicted", 0), totals.get("realised"))]
-    assert restarted.profit() == (profit if "realised" in totals else [])
+    assert restarted.hourly("predicted")[2] == totals.get("predicted", 0)

@@ -48,4 +48,6 @@ def test_the_documented_lifetimes_and_fee_caps_are_in_force():
         for n, profile in vars(profiles).items()
         if isinstance(profile, TransactionProfile)
     }
-    assert documented == {name: replace(profile, kind=None) for name, profile in in_force.items()}
+    assert documented == {
+        name: replace(profile, kind=None, policy="") for name, profile in in_force.items()
+    }

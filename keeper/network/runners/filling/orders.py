@@ -1,4 +1,4 @@
-"""Show open orders to a filling policy.
+"""Show open orders to a filling policy, and value their deliveries.
 
 deliverable orders ─▶ api.Order
 order auctions ─────▶ whether it is auctioned, and the highest rebate
@@ -11,16 +11,19 @@ an auctioned order is a rebate to the user. A delivery may be a deposit that sav
 
 from collections.abc import Mapping
 
-from keeper.common.units import PPM
+from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ceil_div
 from keeper.contracts.records.events import address
 from keeper.flows.deadline import RequiredDeposit, covers_deposit
 from keeper.flows.health import seconds_above
 from keeper.flows.migration import collateral_shortfall, token_amount_for
+from keeper.network.live.income import delivery_entry
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
+from keeper.snapshot.competition.order_state import OrderAuctions
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.deliverable import Deliverable
 from policies import api
+from policies.records.income import IncomeEntry
 
 MAX_ORDERS = 256
 """Orders per view. Those with the largest input come first, so spam must lock more than they do."""
@@ -122,3 +125,20 @@ def needed_ms(
         if covers_deposit(deliverable.order, now, deposit, now + seconds)
         else 0
     )
+
+
+def delivery_income(
+    deliverable: Deliverable, auctions: OrderAuctions, prices: Mapping[bytes, int]
+) -> IncomeEntry:
+    """Return a delivery's income at the prices of its award, or else at `prices`."""
+    order, origin = deliverable.open.id, deliverable.open.origin
+    for award in auctions.awards:
+        if award.task.order == order:
+            return delivery_entry(order, origin, award.task.spread, award.ranks[award.turn].rebate)
+    input_unit, output_unit = (
+        10 ** (decimals + PRICE_DECIMALS - QUOTE_DECIMALS) for decimals in deliverable.decimals
+    )
+    received = deliverable.order.input_amount * prices.get(deliverable.input_asset, 0)
+    paid = deliverable.order.output_amount * prices.get(deliverable.output_asset, 0)
+    spread = received // input_unit - ceil_div(paid, output_unit) if received and paid else 0
+    return delivery_entry(order, origin, spread, 0)

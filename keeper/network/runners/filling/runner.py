@@ -50,7 +50,7 @@ from keeper.network.runners.filling.funds import (
     rebate_funds,
     transfer_refusal,
 )
-from keeper.network.runners.filling.orders import orders_of
+from keeper.network.runners.filling.orders import delivery_income, orders_of
 from keeper.network.runners.loop import Decider, PolicyLoop
 from keeper.settings.network import NetworkSpec, Token
 from keeper.settings.parameters import Parameters
@@ -66,6 +66,7 @@ from keeper.transactions.profiles import ORDER_FILL_PROFILE
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from keeper.transactions.reservations import Reservation, TokenUse
 from policies import api
+from policies.records.income import IncomeEntry
 
 log = structlog.get_logger(__name__)
 
@@ -142,6 +143,8 @@ class Filler(PolicyLoop):
         executor.reservations.register(TokenUse.ORDER_FILL, self._reservations)
         self.lanes: Callable[[], tuple[api.BridgeQuote, ...]] = tuple
         """Returns the bridge routes that the routing policy may use."""
+        self.on_income: Callable[[IncomeEntry], object] = lambda _: None
+        """Receives the income of each mined delivery."""
         self._attempts = metrics.counter(
             "keeper_orders_delivered_total", "Orders this keeper tried to deliver.", ("status",)
         )
@@ -443,6 +446,9 @@ class Filler(PolicyLoop):
         order, chain = deliverable.open.id, deliverable.open.destination
         deadline = self._watchers[chain].time + ORDER_FILL_PROFILE.lifetime_s
         approve, fill = deliverable.calls(self._account)
+        prices = {} if self._newest is None else self._newest.state.prices
+        prices_e8 = {asset: price.price_e8 for asset, price in prices.items()}
+        income = delivery_income(deliverable, self._auctions, prices_e8)
         try:
             async with self._in_sequence(deliverable):
                 if await is_filled(self._watchers[chain].chain, self._account, deliverable):
@@ -462,6 +468,7 @@ class Filler(PolicyLoop):
             self._delivered.add(order)
             table, row = self._executor.reservations, _reservation(deliverable)
             table.record_payment(TokenUse.ORDER_FILL, chain, row, outcome.block)
+            self.on_income(income)
         else:
             self._failures[order] += 1
         self._attempts.labels(outcome.status.value).inc()

@@ -65,6 +65,7 @@ def build_filler(
         node.metrics,
         auction.bidder,
     )
+    auction.filler.on_income = node.recorder.income.book
     return auction.filler
 
 

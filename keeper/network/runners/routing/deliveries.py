@@ -6,6 +6,7 @@ fails in its simulation and is not sent.
 """
 
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 
 import structlog
@@ -62,12 +63,13 @@ class ShipmentDeliveries:
     async def _send(self, shipment: Shipment, call: BridgeCall) -> str | None:
         head = await self._chains[call.chain].head()
         # A profile sets the sender, lifetime and fee cap of one kind of transaction.
-        deadline = head.timestamp + BRIDGE_DELIVERY_PROFILE.lifetime_s
+        profile = replace(BRIDGE_DELIVERY_PROFILE, policy="routing")
+        deadline = head.timestamp + profile.lifetime_s
         why = "deliver an own transfer"
         outcome = await submit_attempt(
             self._executor,
             b"attested" + shipment.id,
-            lambda key: BRIDGE_DELIVERY_PROFILE.request(
+            lambda key: profile.request(
                 key, call, deadline, why, value=call.value, bridge=shipment.bridge
             ),
         )

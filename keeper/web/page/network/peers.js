@@ -9,7 +9,7 @@ const MAX_LABELLED = 12;   // more labels would overlap; every peer has a toolti
 const RATE_MS = 5_000;     // the rates in the legend are averages over this time
 const TOPICS = ["consensus", "bids", "certificates", "seals", "messages", "observations"];
 const TOPIC_LABELS = { messages: "bridge messages", observations: "reports" };
-const PRESENCE_LABELS = { self: "you", silent: "silent", "not voting": "not voting", indirect: "no link", unknown: "no link" };
+const PRESENCE_LABELS = { self: "this node", silent: "silent", "not voting": "not voting", indirect: "no link", unknown: "no link" };
 
 const panel = $("#peers");
 let previous = null;  // the time of the previous event, and each peer's counts in it
@@ -20,7 +20,7 @@ const isLinked = (peer) => ["linked", "not voting"].includes(peer.presence);
 
 function label(peer) {
   if (peer.standing !== "good") return peer.standing === "refused" ? "banned" : peer.standing;
-  if (peer.late && ["linked", "self"].includes(peer.presence)) return peer.presence === "self" ? "you · late" : "late";
+  if (peer.late && ["linked", "self"].includes(peer.presence)) return peer.presence === "self" ? "this node · late" : "late";
   return PRESENCE_LABELS[peer.presence] ?? (peer.round_trip_ms === null ? "" : `${count(peer.round_trip_ms)} ms`);
 }
 

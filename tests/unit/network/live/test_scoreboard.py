@@ -6,13 +6,30 @@ import pytest
 
 from keeper.common.store import Store
 from keeper.contracts.records import bonds
+from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.network.auction_record import auctions_of
 from keeper.network.live import auctions
+from keeper.network.live.income import IncomeProgress, PublicIncome, liquidation_entry
+from keeper.network.live.ranking import MAX_SAMPLES, NetHistory
 from keeper.network.live.scoreboard import MAX_KEPT, LiveScoreboard
 from keeper.node.api.status import json_response
+from keeper.node.income.ledger import IncomeLedger
+from keeper.snapshot.competition.payout import PayoutRule
 from keeper.snapshot.competition.task import Target
 from keeper.snapshot.derive import Snapshot, payload_bytes
-from tests.support.clearing_model import BOND, ETH, UNIT, USD, A, B, address, fields, trader
+from tests.support.clearing_model import (
+    BOND,
+    ETH,
+    NETWORK,
+    UNIT,
+    USD,
+    A,
+    B,
+    ClearingEnv,
+    address,
+    fields,
+    trader,
+)
 from tests.support.order_model import KEEPERS, OUTSIDER, OrderEnv, payee
 
 FIRST, SECOND, THIRD = KEEPERS
@@ -26,7 +43,8 @@ class WatchedEnv(OrderEnv):
     def start(self, store: Store) -> None:
         self.store = store
         minimum = self.parameters.clearing.transfer_minimum
-        self.board = LiveScoreboard(self.network, store, self.at, minimum)
+        self.board = LiveScoreboard(self.network, store, self.at, minimum, FIRST)
+        self.income = IncomeLedger(store)
 
     def view(self, mine: bool = True, skip: int = 0) -> Snapshot:
         previous, snapshot = self.snapshot, super().view(mine, skip)
@@ -43,7 +61,7 @@ class WatchedEnv(OrderEnv):
         bonded = bonds.bonds(self.network.chain(A), self.chains[A].table)
         return {
             row["keeper"]: (row["wins"], row["earned_uusd"], row["slashed_wei"])
-            for row in auctions.ranking(self.board.state, bonded, A)["keepers"]
+            for row in self.board.ranking(bonded, {})["keepers"]
         }
 
     def fall(self, accounts: int = 1) -> list[bytes]:
@@ -133,6 +151,10 @@ def test_a_missed_award_counts_its_penalty_once_it_is_taken(env):
     env.view()
     assert env.scores()[FIRST] == (1, 0, BOND - env.chains[A].stakes[FIRST])
     assert env.scores()[FIRST][2] == fields(env.made("Penalty")[0])[2] > 0
+    env.income.value(lambda _: 2_000 * 10**8)
+    cost = env.scores()[FIRST][2] * 2_000 * USD // 10**18
+    assert env.income.recent_net("liquidation") == pytest.approx(-cost, abs=3)
+    assert list(env.scores()) == [SECOND, THIRD, FIRST], "the only winner has the worst result"
 
 
 def test_the_award_of_a_recovered_account_is_voided(env):
@@ -161,6 +183,7 @@ def test_a_filler_earns_the_spread_less_its_rebate_when_the_origin_pays(env, fil
     (row,) = env.rows()
     assert (row["stage"], row["payment_chain"]) == ("paid", f"chain {A}")
     assert env.scores()[FIRST] == (1, earned, 0)
+    assert env.income.recent_net("filling") == earned
 
 
 def test_a_restart_keeps_the_results_and_follows_every_running_auction(env):
@@ -194,3 +217,60 @@ def test_a_transfer_pays_only_the_liquidation_of_its_own_account(env):
     env.view()
     stages = {auction.account: auction.stage for auction in env.board.state.auctions}
     assert stages == {trader(1): "executed", trader(2): "paid", trader(3): "executed"}
+
+
+@pytest.mark.parametrize("is_final", [True, False])
+def test_an_own_receipt_counts_once_and_not_at_all_after_a_reorg(env, is_final):
+    (task,) = env.fall()
+    env.auction({FIRST: {task: 20 * USD}})
+    (award,) = env.competition.awards
+    env.income.book(liquidation_entry(award.task.id, B, 99 * USD, award.price, 0))
+    if is_final:
+        env.execute_awards()
+    while env.competition.awards:
+        env.view()
+    assert env.income.net() == env.chains[B].realised.get(env.network.account(FIRST), 0)
+
+
+def test_a_penalty_that_was_taken_while_the_keeper_was_stopped_is_booked(env):
+    (task,) = env.fall()
+    env.auction({FIRST: {task: 20 * USD}})
+    env.board = None
+    while not env.made("Penalty"):
+        env.view()
+    env.relay("Penalty")
+    env.view()
+    env.start(env.store)
+    env.view()
+    (penalty,) = env.income.own_entries()
+    assert penalty.gwei == (env.chains[A].stakes[FIRST] - BOND) // 10**9
+
+
+def test_a_payout_is_booked_when_it_arrives_and_not_when_it_expires():
+    env, income = ClearingEnv(rules=(PayoutRule(),)), IncomeLedger(Store(":memory:"))
+    public = PublicIncome(NETWORK, income, env.addresses[0], IncomeProgress())
+
+    def view(skip: int = 0) -> Snapshot:
+        snapshot = env.view(skip=skip)
+        public.finish(snapshot, {block.chain: env.at(block) for block in snapshot.header.cut})
+        return snapshot
+
+    env.deposit(system_account(NETWORK, SystemAccount.COMMITTEE), A, 40 * USD)
+    ticks = env.parameters.competition.reward_ticks
+    view(ticks)
+    env.chains[A].elapse(2 * env.parameters.clearing.transfer_blocks)
+    for decision in view(ticks).decisions:
+        assert income.net() == 0
+        env.bring(decision)
+    view()
+    assert [(row.kind, row.uusd) for row in income.totals()] == [("member_rewards", 10 * USD)]
+
+
+def test_the_plot_covers_a_year_with_a_bounded_number_of_samples():
+    history, hour_ms = NetHistory(), 3_600_000
+    for now_ms in range(0, 365 * 24 * hour_ms, hour_ms):
+        if history.is_due(now_ms):
+            history.add(now_ms, [])
+    assert MAX_SAMPLES // 2 <= len(history.samples) <= MAX_SAMPLES
+    assert history.samples[0][0] == 0
+    assert history.samples[-1][0] > 350 * 24 * hour_ms

@@ -24,11 +24,11 @@ def test_only_an_arrived_transfer_costs_its_fee_and_a_restart_does_not_repeat_it
         history = RoutingHistory(shipments, events)
         shipments.put(SENT, replace(SENT, id=b"b" * 32, state=ShipmentState.DROPPED, ended_ms=2))
         history.poll()
-        assert events.earned() == []
+        assert events.income.totals() == []
         shipments.put(replace(SENT, state=ShipmentState.ARRIVED, ended_ms=3))
         history.poll()
         RoutingHistory(shipments, events).poll()
-        assert events.earned() == [("routing_bridge_fees", 1, -2 * USD)]
+        assert events.income.recent_net("routing") == events.income.net() == -2 * USD
         moved, dropped = (event["text"] for event in events.newest(9))
     assert moved.startswith("Moved $10,000")
     assert dropped.endswith("of USDC from Ethereum to Base was dropped")

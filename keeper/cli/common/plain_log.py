@@ -1,0 +1,72 @@
+"""Write a keeper's wins, losses and income as sentences, for a person who watches its terminal."""
+
+from collections.abc import Mapping
+from typing import Any
+
+import structlog
+from structlog.typing import EventDict, Processor, WrappedLogger
+
+from keeper.common.chain_facts import GWEI
+from keeper.common.formatting import CHAINS, native_amount, sentence, truncated_dollars
+from keeper.common.text import printable
+from policies.records.income import IncomeKind
+from policies.records.losses import LOSS_LABELS, Loss
+
+_SUBJECTS = {"liquidation": "liquidation", "filling": "order", "protection": "duty"}
+_ATTEMPTS = {"award_run": "The liquidation", "order_delivery": "The delivery"}
+
+
+def plain_renderer(other: Processor) -> Processor:
+    """Return a renderer that leaves the events without a sentence to another."""
+
+    def render(logger: WrappedLogger, level: str, event: EventDict) -> Any:
+        if _is_routine(event):
+            raise structlog.DropEvent
+        text = _sentence(event)
+        return (
+            printable(f"{event['timestamp'][11:19]} {text}")
+            if text
+            else other(logger, level, event)
+        )
+
+    return render
+
+
+def _is_routine(event: Mapping[str, Any]) -> bool:
+    """Return whether an event is a step that the line of its result makes redundant."""
+    if event["event"] == "lane_waits":  # a repeated broadcast of a transaction that is mined
+        return "nonce too low" in event["error"]
+    return event["event"] in (*_ATTEMPTS, "task_closed") and event["status"] == "succeeded"
+
+
+def _sentence(event: Mapping[str, Any]) -> str:
+    match event:
+        case {"event": "auction_won", "kind": kind, "task": task, "price_usd": price}:
+            return f"Won {_SUBJECTS.get(kind, kind)} {task} at a price of ${price}."
+        case {"event": "auction_lost", "kind": kind, "task": task, "cause": cause}:
+            own, best = event["bid_usd"], event["winning_bid_usd"]
+            bids = f" with ${own} against ${best}" if own and best else ""
+            return f"Lost {_SUBJECTS.get(kind, kind)} {task}{bids}. {LOSS_LABELS[Loss(cause)]}."
+        case {"event": "income_booked"}:
+            return f"{_income_text(event)} Net so far: {truncated_dollars(event['net_uusd'])}."
+        case {"event": name, "status": status, "detail": detail} if name in _ATTEMPTS:
+            return sentence(f"{_ATTEMPTS[name]} did not succeed: {detail or status}")
+    return ""
+
+
+def _income_text(event: Mapping[str, Any]) -> str:
+    amount, price = truncated_dollars(abs(event["uusd"])), truncated_dollars(event["price_uusd"])
+    if event["gwei"]:
+        token = CHAINS[event["chain"]][1] if event["chain"] in CHAINS else "ETH"
+        amount = f"{native_amount(abs(event['gwei']) * GWEI)} {token} ({amount})"
+    verb, name = "Paid" if event["uusd"] < 0 else "Earned", event["kind"].replace("_", " ")
+    if event["cancelled"]:
+        return f"A reorg has undone one of the {name}."
+    match event["kind"]:
+        case IncomeKind.LIQUIDATIONS:
+            return f"{verb} {amount} for a liquidation, after a price of {price}."
+        case IncomeKind.DELIVERIES:
+            return f"{verb} {amount} for an order, after a rebate of {price}."
+        case IncomeKind.PENALTIES:
+            return f"A penalty took {amount} from the bond."
+    return f"{verb} {amount} in {name}."

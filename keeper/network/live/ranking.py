@@ -1,0 +1,74 @@
+"""Rank the keepers by the net result of their public accounts, and sample it for the plot."""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+
+import msgspec
+
+from keeper.common.json_object import Json
+from keeper.network.live.objects import LiveScore
+from keeper.node.income.ledger import IncomeTotal
+from policies.records.income import IncomeKind
+
+MAX_SAMPLES = 64
+"""The points of a keeper's curve. Beyond that, every second one is dropped."""
+MAX_CURVES = 8
+"""The leading keepers whose curves are sent, besides this keeper's: as many as stay legible."""
+
+
+class NetHistory(msgspec.Struct):
+    """Samples of the keepers' net results as (unix ms, µUSD by keeper), `step_ms` or more apart."""
+
+    step_ms: int = 5_000
+    samples: list[tuple[int, dict[bytes, int]]] = []
+
+    def is_due(self, now_ms: int) -> bool:
+        """Return whether the next sample is due."""
+        return not self.samples or now_ms >= self.samples[-1][0] + self.step_ms
+
+    def add(self, now_ms: int, totals: Iterable[IncomeTotal]) -> None:
+        """Add a sample. A full history halves its resolution, so it always covers all time."""
+        self.samples.append((now_ms, dict(_sums(totals))))
+        if len(self.samples) > MAX_SAMPLES:
+            self.samples, self.step_ms = self.samples[::2], 2 * self.step_ms
+
+
+def scores(
+    totals: list[IncomeTotal],
+    history: NetHistory,
+    *,
+    wins: Mapping[bytes, int],
+    slashed: Mapping[bytes, int],
+    bonds: Mapping[bytes, int],
+    policies: Mapping[bytes, str],
+    me: bytes,
+) -> list[Json[LiveScore]]:
+    """Return every keeper with a bond or a result, the best first."""
+    net = _sums(totals)
+    gas = _sums(total for total in totals if total.kind == IncomeKind.GAS)
+    penalties = _sums(total for total in totals if total.kind == IncomeKind.PENALTIES)
+    keepers = sorted(
+        {*bonds, *wins, *net}, key=lambda keeper: (-net[keeper], -wins.get(keeper, 0), keeper)
+    )
+    plotted = {*keepers[:MAX_CURVES], me}
+    return [
+        LiveScore(
+            keeper=keeper,
+            policy=policies.get(keeper, ""),
+            wins=wins.get(keeper, 0),
+            earned_uusd=net[keeper] - gas[keeper] - penalties[keeper],
+            slashed_wei=slashed.get(keeper, 0),
+            slashed_uusd=-penalties[keeper],
+            net_uusd=net[keeper],
+            curve_uusd=[sums.get(keeper, 0) for _, sums in history.samples if keeper in plotted],
+            bond_wei=bonds.get(keeper, 0),
+        ).json()
+        for keeper in keepers
+    ]
+
+
+def _sums(totals: Iterable[IncomeTotal]) -> Counter[bytes]:
+    sums = Counter[bytes]()
+    for total in totals:
+        sums[total.keeper] += total.uusd
+    return sums
