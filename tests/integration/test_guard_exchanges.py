@@ -56,6 +56,23 @@ def desk(tmp_path, monkeypatch):
         yield SimpleNamespace(hyperliquid=hyperliquid, **exchanges)
 
 
+def test_a_terminal_is_asked_for_the_grace_period_unless_it_is_stated(desk, monkeypatch):
+    desk.bybit.open("ETH", -50)
+    desk.binance.open("ETH", 50)
+    guard("binance", "bybit")
+    terminal = SimpleNamespace(isatty=lambda: True)
+    monkeypatch.setattr(
+        "keeper.cli.guard.groups.sys", SimpleNamespace(stdin=terminal, stderr=terminal)
+    )
+    words = "guard", "pair", "binance:ETH", "bybit:ETH"
+    asked = run(*words, typed="soon\nnever\n").stderr
+    for text in ("experimental", "stop order", "cannot read it", "not a duration"):
+        assert text in asked
+    assert answer("guard", "pairs")[0]["grace_s"] is None
+    assert "stop order" not in run(*words, "--grace", "15m").stderr
+    assert answer("guard", "pairs")[0]["grace_s"] == 900
+
+
 def test_a_second_pair_joins_the_first_and_unequal_sides_get_a_warning(desk):
     desk.hyperliquid.open(OWNER, "ETH", -100)
     desk.binance.open("ETH", 50)

@@ -2,6 +2,7 @@
 
 import re
 import secrets
+import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
@@ -42,6 +43,17 @@ from keeper.venues.underlyings import traded_asset
 
 BAND_DIVISOR = 200
 """The default band is a side's value divided by this: 0.5 %."""
+EXPERIMENTAL = (
+    "the hedge guard is experimental, and was never tried on a live account. In a model of crashes,"
+    " it gives a smaller worst loss at leverage 5 and 10, and none at 3. It costs fees in ordinary"
+    " weeks."
+)
+GRACE_CASES = """\
+The guard cannot tell why you close a part of one leg:
+- A stop order at the exchange counts as your own trade. The other leg stays open until the guard
+  follows, so answer 0 if you use stop orders.
+- A leg that you reopen where the guard cannot read it looks closed. Following would remove your
+  hedge, so answer never if you move legs."""
 _LEG = re.compile(
     r"(?P<venue>[^:]+):(?P<symbol>[^=]+?)(:(?P<owner>0x[0-9a-fA-F]{40}))?(=(?P<ratio>.+))?"
 )
@@ -215,6 +227,16 @@ def _grace_s(text: str) -> int | None:
         raise ConfigError(f"{text!r} is not a duration", where="--grace", remedy=remedy) from error
 
 
+def _ask_grace_s(default: str) -> int | None:
+    """Ask at the terminal until the answer is a duration or `never`."""
+    typer.echo(GRACE_CASES, err=True)
+    while True:
+        try:
+            return _grace_s(typer.prompt("Follow your own trades after", default, err=True))
+        except ConfigError as error:
+            typer.echo(str(error), err=True)
+
+
 def _options(group: HedgeGroup) -> list[str]:
     """Return the options of a group that are not the defaults, as `pair` takes them."""
     grace = "never" if group.grace_s is None else f"{group.grace_s}s"
@@ -238,6 +260,7 @@ def drop_groups(
 
 @asynchronous
 async def pair(
+    context: typer.Context,
     first: LegArgument,
     second: LegArgument,
     more: Annotated[list[str] | None, typer.Argument(help="Further legs.")] = None,
@@ -270,7 +293,8 @@ async def pair(
         str,
         typer.Option(
             metavar="DURATION",
-            help="How long a side that you shrink yourself is not followed, or `never`.",
+            help="How long your own trade is not followed: 0 if you use stop orders, `never` if you"
+            " move legs out of the guard's sight. A terminal asks.",
         ),
     ] = "15m",
     carry_alert: Annotated[
@@ -279,11 +303,11 @@ async def pair(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Declare that long and short legs hedge each other, in the ratio of their current sizes.
+    """Declare that long and short legs hedge each other at their current sizes (experimental).
 
     The guard then reduces both sides as a last resort. If a venue closes a part of one side, it
     reduces the other to match at once. If you do, it raises an alert and follows after --grace,
-    unless your other holdings offset the change.
+    unless your other holdings offset the change. It never follows coins that left without a trade.
     Legs that share a leg with an existing group join that group, whose options are replaced.
     """
     guard, limit = (
@@ -324,6 +348,10 @@ async def pair(
         counted_s=CLOCK.unix_s(),
     )  # fmt: skip
     _check_loans(group, found)
+    typer.echo(f"note: {EXPERIMENTAL}", err=True)
+    is_default = getattr(context.get_parameter_source("grace"), "name", "") == "DEFAULT"
+    if is_default and not as_json and all(io and io.isatty() for io in (sys.stdin, sys.stderr)):
+        group = structs.replace(group, grace_s=_ask_grace_s(grace))
     with guard.open_database() as store:
         closing = MarginStore(store.database).slices()
         drop_groups(store, lambda old: old.id in {each.id for each in replaced}, group)
