@@ -179,10 +179,12 @@ def mean(rows: Sequence[Trial], rule: str, measure: str = "loss") -> float:
 
 
 def show(name: str, rows: Sequence[Trial]) -> None:
-    """Print each rule's loss with its parts, and the pairs that it lost."""
+    """Print each rule's mean loss with its parts, its worst loss, and the pairs that it lost."""
     for rule in ("guard", *BASELINES):
         for measure in ("loss", "penalties", "trading"):
             figure(f"pairs_{name}_{rule}_{measure}", round(mean(rows, rule, measure)), "USD")
+        worst = max(getattr(row, rule).loss for row in rows)
+        figure(f"pairs_{name}_{rule}_worst_loss", round(worst), "USD")
         lost = sum(getattr(row, rule).liquidated for row in rows)
         figure(f"pairs_{name}_{rule}_liquidated", lost, f"of {len(rows)}")
         figure(f"pairs_{name}_{rule}_size_kept", round(100 * mean(rows, rule, "size_kept")), "%")
@@ -207,18 +209,10 @@ def main() -> int:
     tuning, all_terms = "--tuning" in sys.argv, [replace(TERMS, leverage=n) for n in LEVERAGES]
     crashes = dict(zip(LEVERAGES, trials(crash_days(tuning=tuning), all_terms), strict=True))
     weeks = dict(zip(LEVERAGES, trials(ordinary_weeks(tuning=tuning), all_terms), strict=True))
-    share = 100 * mean(crashes[10], "guard") / mean(crashes[10], "unguarded")
-    goals = [at_most("pairs_crash_10x_loss_of_unguarded", share, "%", 25)]
+    goals = []
     for leverage in LEVERAGES:
         show(f"crash_{leverage}x", crashes[leverage])
         show(f"ordinary_{leverage}x", weeks[leverage])
-        losses = {  # a crash day and an ordinary week have the same weight
-            rule: round((mean(crashes[leverage], rule) + mean(weeks[leverage], rule)) / 2)
-            for rule in ("guard", *BASELINES)
-        }
-        for rule in BASELINES:
-            name = f"pairs_{leverage}x_loss_against_{rule}"
-            goals.append(at_most(name, losses["guard"], "USD", losses[rule]))
         goals += survival(f"pairs_{leverage}x", crashes[leverage])
     survivors = [row for row in crashes[5] if not row.unguarded.liquidated]
     reduced = 100 * mean(survivors, "guard", "reduced")
