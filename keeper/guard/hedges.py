@@ -91,12 +91,12 @@ class Hedges:
         fresh = {key for key in readings if records[key].read_at >= oldest}
         rescues = journal.rescues.values()
         if not (groups := self.monitor.groups):
-            self._wallets.watch((), (), {}, {})
+            self._wallets.watch((), {}, {})
             return HedgeInputs(now_s, readings, fresh, rescues)
         accounts = {key: record.account for key, record in records.items()}
         owners = {key: account.owner for key, account in accounts.items()}
         states = {key: reading.state for key, reading in readings.items()}
-        self._wallets.watch(groups, self.monitor.statuses, owners, states)
+        self._wallets.watch(groups, owners, states)
         holders = {
             key: f"{account.venue.partition('/')[0]} {account.owner.hex()}"
             for key, account in accounts.items()

@@ -272,6 +272,7 @@ class AccountReading:
             sources decide that.
         books: by the id of a reduction, its market's order book, if that is current.
         forced: the recent fills that the venue has forced.
+        traded: by the asset of a spot leg, the running sum of its fills, if that is current.
         notices: by the id of a reduction, a risk to that holding, such as a delisting.
         warnings: the clauses that degrade it, and that concern no single source.
         debt_history: reads a loan's events, if its market can decode them.
@@ -289,6 +290,7 @@ class AccountReading:
     notices: Mapping[str, str] = field(default_factory=dict)
     warnings: tuple[str, ...] = ()
     debt_history: DebtHistory | None = field(default=None, compare=False)
+    traded: Mapping[str, Decimal] = field(default_factory=dict)
 
 
 class Phase(StrEnum):

@@ -38,7 +38,7 @@ def sale_cover(state: AccountState, sources: Sequence[FundingSource], timely_ppm
         if source.method is RescueMethod.UNWIND and source.capacity > 0 and not source.unusable
     ]
     if not (sales and isinstance(state, Position) and state.debt):
-        return SaleCover(PPM if sales else 0)
+        return SaleCover(PPM if any(not sale.limitation for sale in sales) else 0)
     if _covered(state, [sale for sale in sales if sale.below_ppm >= timely_ppm])[0] >= PPM:
         return SaleCover(PPM)
     ppm, amount = _covered(state, sales)

@@ -1,4 +1,4 @@
-"""The guard's orders in the lives of an owner who moves, adds and rebuilds legs.
+"""The guard's orders in the lives of an owner who moves, withdraws, adds and rebuilds legs.
 
 `tests/support/owner_lives.py` describes a life and its judge. The baseline is a guard without a
 grace period, on the first tenth of the lives.
@@ -83,14 +83,13 @@ def main() -> int:
     seeds = range(*map(int, options.seeds.split(":"))) if options.seeds else range(options.lives)
     count, verdicts = len(seeds), lives(seeds)
     for seed, verdict in zip(seeds, verdicts, strict=True):
-        for text in verdict.uncalled[:1]:
-            print(f"life {seed}: not called for: {text}", file=sys.stderr)
-        for text in verdict.missed[:1]:
-            print(f"life {seed}: missed: {text}", file=sys.stderr)
+        for kind in ("uncalled", "silent", "advice_failed", "missed"):
+            for text in getattr(verdict, kind)[:1]:
+                print(f"life {seed}: {kind}: {text}", file=sys.stderr)
     baseline = lives(range(count // 10), 0)
     figure("hedge_lives", count, "lives")
     figure("hedge_orders_missed", sum(len(one.missed) for one in verdicts), "orders")
-    figure("hedge_orders_missed_silently", sum(one.missed_silently for one in verdicts), "orders")
+    figure("hedge_advice_followed", sum(life.advice_followed for life in verdicts), "alerts")
     figure("hedge_uncalled_without_grace", sum(len(one.uncalled) for one in baseline), "orders")
     clock = trio.testing.MockClock
     closings = [
@@ -105,6 +104,10 @@ def main() -> int:
         at_most("hedge_closings_unmatched_or_unexplained", unexplained, "closings", 0),
         at_least("hedge_orders", sum(one.orders for one in verdicts), "orders", 1),
         at_most("hedge_orders_uncalled", sum(len(one.uncalled) for one in verdicts), "orders", 0),
+        at_most("hedge_silent_deltas", sum(len(life.silent) for life in verdicts), "deltas", 0),
+        at_most(
+            "hedge_advice_failed", sum(len(life.advice_failed) for life in verdicts), "alerts", 0
+        ),
     ]
     return int(not all(goals))
 

@@ -603,6 +603,7 @@ async def test_coins_in_earn_do_not_shrink_with_another_leg_of_their_side(
     account = env.guard(SHORT, "binance/spot")
     await hedge(env, long, GroupLeg(account.key, account.venue, Decimal(50), spot=True))
     async with env.running():
+        await trio.sleep(4)
         exchange.wallet["ETH"], exchange.wallet["LDETH"] = Decimal(50 - moved), Decimal(moved)
         exchange.close("ETH", 50)
         await trio.sleep(35)

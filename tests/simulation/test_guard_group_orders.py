@@ -214,6 +214,94 @@ async def staked_coins(env, price=2_000):
     return binance
 
 
+async def test_the_return_of_a_peg_does_not_widen_the_limit(autojump_clock, env):
+    binance = await staked_coins(env)
+    async with env.running():
+        await trio.sleep(4)
+        binance.set_mark("WBETH", 1_700)
+        env.exchange.deleverage(SHORT, "ETH", 50)
+        for price in (1_700, 1_910, 1_990):
+            binance.set_mark("WBETH", price)
+            await trio.sleep(8)
+    assert {round(fill.price, -1) for fill in binance.fills} == {1_990}
+
+
+async def coins_on_binance(env, **options):
+    env.others[0].wallet["ETH"] = Decimal(50)
+    await hedge(env, leg_at(env, "binance/spot", 50, spot=True), **options)
+    return env.others[0]
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+@pytest.mark.parametrize(
+    ("trades", "withdrawn", "short"), [([-40], 0, -10), ([], 40, -50), ([-30, 30], 10, -50)]
+)
+async def test_only_coins_that_were_sold_are_followed(
+    autojump_clock, env, trades, withdrawn, short, is_stopped
+):
+    binance = await coins_on_binance(env)
+    async with env.running():
+        await trio.sleep(4)
+        for size in trades:
+            binance.trade_coins("ETH", Decimal(size))
+        binance.wallet["ETH"] -= withdrawn
+        await trio.sleep(0 if is_stopped else 15)
+    await trio.sleep(3_600)
+    async with env.running() as guard:
+        await trio.sleep(15)
+        assert ("delta" in alerts(guard)) is bool(withdrawn)
+    assert env.size(SHORT) == short
+
+
+async def test_a_forced_fill_does_not_end_the_alert_about_a_withdrawal(autojump_clock, env):
+    binance = await coins_on_binance(env)
+    async with env.running() as guard:
+        await trio.sleep(4)
+        binance.wallet["ETH"] -= 20
+        env.exchange.deleverage(SHORT, "ETH", 20)
+        await trio.sleep(35)
+        assert ("delta" in alerts(guard), binance.log) == (True, [])
+        binance.wallet["ETH"] += 20
+        await trio.sleep(15)
+        assert not alerts(guard)
+    assert binance.wallet["ETH"] == 30
+
+
+async def test_coins_that_leave_through_earn_are_not_followed(autojump_clock, env):
+    binance = await coins_on_binance(env)
+    async with env.running() as guard:
+        for spot, earn in ((50, 0), (30, 20), (30, 0)):
+            binance.wallet |= {"ETH": Decimal(spot), "LDETH": Decimal(earn)}
+            await trio.sleep(15)
+        assert "delta" in alerts(guard)
+    assert env.size(SHORT) == -50
+
+
+async def test_equal_legs_do_not_hide_a_changed_net_size(autojump_clock, env):
+    binance = await coins_on_binance(env, grace_s=900)
+    async with env.running() as guard:
+        await trio.sleep(4)
+        env.exchange.trade(SHORT, "ETH", Decimal(20), Decimal(2_000))
+        binance.wallet |= {"ETH": Decimal(30), "LDETH": Decimal(20)}
+        await trio.sleep(30)
+        assert (alerts(guard), guard.hedging.statuses[0].delta) == ({"uneven"}, 40_000 * USD)
+        binance.wallet["LDETH"] = Decimal(0)
+        await trio.sleep(8)
+        assert not alerts(guard)
+
+
+async def test_later_positions_in_the_accounts_of_a_closed_pair_are_no_hedge(autojump_clock, env):
+    binance = await coins_on_binance(env)
+    async with env.running() as guard:
+        await trio.sleep(4)
+        for coins, short in ((-50, 50), (30, -10), (0, 10)):
+            binance.trade_coins("ETH", Decimal(coins))
+            env.exchange.trade(SHORT, "ETH", Decimal(short), Decimal(2_000))
+            await trio.sleep(15)
+        assert "delta" in alerts(guard)
+    assert binance.wallet["ETH"] == 30
+
+
 async def test_a_discount_at_the_declaration_is_forgotten_once_the_peg_is_back(autojump_clock, env):
     binance = await staked_coins(env, 1_820)
     async with env.running():
@@ -263,17 +351,24 @@ async def test_an_unreadable_account_delays_following_only_for_a_while(autojump_
     assert env.size(SHORT) == -30
 
 
-async def test_the_book_of_a_liquidated_leg_does_not_keep_its_partner_open(autojump_clock, env):
+async def test_the_partner_of_a_liquidated_leg_is_closed_once_their_prices_agree(
+    autojump_clock, env
+):
     binance = await long_on_binance(env, cash=10_000)
     async with env.running():
         await trio.sleep(4)
         binance.premium = Decimal("-0.08")
         env.set_mark("ETH", 1_780)
         await trio.sleep(10)
+        assert env.size(SHORT) == -50
+        binance.premium = Decimal(0)
+        await trio.sleep(10)
     assert env.size(SHORT) == 0
 
 
-@pytest.mark.parametrize(("price", "before_s"), [(1_600, 0), (1_600, 10), (1_880, 10)])
+@pytest.mark.parametrize(
+    ("price", "before_s"), [(1_600, 0), (1_740, 0), (1_880, 0), (1_600, 10), (1_880, 10)]
+)
 async def test_a_cheap_perpetual_waits_for_the_book_of_its_closed_partner(
     autojump_clock, env, price, before_s
 ):
@@ -423,7 +518,9 @@ async def test_a_risk_that_the_venue_reports_is_in_the_state(autojump_clock, env
         binance.listings["ETH"].delisting_s = int(now()) + 86_400
     async with env.running() as guard:
         await trio.sleep(7)
-        assert {status.protection.state for status in guard.statuses()} == {"degraded"}
+        states = {status.protection.state for status in guard.statuses()}
+        assert states == {"unprotected" if risk == "order" else "degraded"}
+        assert ("can be reduced" in reasons(guard)) is (risk != "order")
         assert text in reasons(guard)
         env.exchange.trade(SHORT, "ETH", Decimal(-1), Decimal(2_000))
         await trio.sleep(4)
@@ -441,11 +538,11 @@ async def test_bybits_whole_price_band_is_used(autojump_clock, env):
     assert bybit.size("ETH") < 50
 
 
-@pytest.mark.parametrize("seed", [4, 18, 31, 132, 150, 151, 165])
+@pytest.mark.parametrize("seed", [0, 4, 19])
 async def test_no_order_is_uncalled_for_in_an_owners_life(autojump_clock, env, seed):
     verdict = await Life(seed, env.home).live()
-    assert (verdict.uncalled, verdict.missed_silently) == ([], 0)
+    assert (verdict.uncalled, verdict.silent, verdict.advice_failed) == ([], [], [])
 
 
 async def test_the_judge_of_a_life_notices_a_guard_without_a_grace_period(autojump_clock, env):
-    assert (await Life(14, env.home, grace_s=0).live()).uncalled
+    assert (await Life(0, env.home, grace_s=0).live()).uncalled

@@ -119,6 +119,8 @@ async def test_a_group_still_follows_after_a_change_of_mode(autojump_clock, env)
 
 async def test_the_partner_of_a_liquidated_leg_is_closed_even_after_a_restart(autojump_clock, env):
     await env.open_pair()
+    async with env.running():
+        await trio.sleep(2)
     env.exchange.set_mark("ETH", 2_400)
     async with env.running():
         await trio.sleep(20)
@@ -127,6 +129,8 @@ async def test_the_partner_of_a_liquidated_leg_is_closed_even_after_a_restart(au
 
 async def test_a_delta_from_before_a_restart_is_overdue_until_it_is_closed(autojump_clock, env):
     await env.open_pair()
+    async with env.running():
+        await trio.sleep(2)
     env.exchange.deleverage(SHORT, "ETH", 30)
     env.exchange.fill_fraction = Decimal(0)
     async with env.running() as guard:
@@ -138,7 +142,7 @@ async def test_a_delta_from_before_a_restart_is_overdue_until_it_is_closed(autoj
     assert env.size(LONG) == 20
 
 
-@pytest.mark.parametrize(("stopped_s", "is_reduced"), [(60, True), (600, False)])
+@pytest.mark.parametrize(("stopped_s", "is_reduced"), [(40, True), (90, False)])
 async def test_a_move_during_a_short_stop_counts_as_a_swing(
     autojump_clock, env, stopped_s, is_reduced
 ):
@@ -165,10 +169,8 @@ async def test_the_premium_of_a_dated_future_is_no_swing(env):
     assert swing_of(venue, {"ETH": 2_040, "ETH-270625": 2_142}) == pytest.approx(0.02)
 
 
-@pytest.mark.parametrize(("gap_s", "swing"), [(600, 0.1), (86_400, 0)])
-async def test_the_last_price_of_a_position_that_was_closed_long_ago_is_no_swing(
-    autojump_clock, env, gap_s, swing
-):
+@pytest.mark.parametrize(("gap_s", "swing"), [(50, 0.1), (70, 0), (360, 0), (86_400, 0)])
+async def test_a_move_across_a_gap_in_the_readings_is_no_swing(autojump_clock, env, gap_s, swing):
     venue = HyperliquidVenue(env.context())
     swing_of(venue, {"ETH": 2_000})
     await trio.sleep(gap_s)

@@ -1,16 +1,19 @@
-"""Seeded lives of an owner who moves, adds and rebuilds the legs of a guarded pair.
+"""Seeded lives of an owner who moves, withdraws, adds and rebuilds the legs of a guarded pair.
 
 The whole guard runs against the stand-ins on virtual time. The judge reads only their ledgers, and
 knows the owner's intent. An order is *called for* if a venue or the owner has closed a part of one
 side for good, and the order brings the true net delta back towards its earlier value without
 passing zero. After a sale by the owner, that holds only from the end of the grace period.
+
+The keeper is stopped twice, for minutes to days, while the life goes on. The stand-ins enforce the
+rate limits of a free account. The owner sees only the notifications. An open delta is *silent* if
+the keeper has run for `NOTICE_S` with it, and no notification about it is outstanding.
 """
 
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from decimal import Decimal
-from functools import partial
 from pathlib import Path
 
 import trio
@@ -18,12 +21,17 @@ import trio
 from keeper.guard.formatting import USD
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.guard.service import Guard
-from tests.support.guard_pairs import LONG, SHORT, PairEnv, alerts
+from keeper.node.dashboard.guard_alerts import AccountConditions
+from keeper.node.monitoring.alert_tracker import AlertRaised, AlertTracker
+from keeper.node.monitoring.conditions import Alert
+from tests.support.guard_pairs import KEEPER, LONG, SHORT, PairEnv
 from tests.support.hyperliquid import now
 from tests.support.stand_in_binance import StandInBinance
 
 GRACE_S, SETTLE_S, EVENTS = 15, 10, 6
 """The owner finishes each change in two steps within the grace period."""
+KINDS = "delta", "uneven"
+NOTICE_S, STOPS_S = 30, (180, 3_600, 6 * 3_600, 3 * 86_400)
 BAND, PRICE, ZERO = Decimal("0.25"), Decimal(2_000), Decimal(0)
 
 
@@ -34,12 +42,10 @@ class Verdict:
     orders: int = 0
     uncalled: list[str] = field(default_factory=list)
     missed: list[str] = field(default_factory=list)
-    missed_silently: int = 0
-    """The missed orders after which no alert named an open delta."""
-
-
-def _has_alert(guard: Guard) -> bool:
-    return bool(alerts(guard) & {"delta", "uneven"})
+    silent: list[str] = field(default_factory=list)
+    advice_followed: int = 0
+    advice_failed: list[str] = field(default_factory=list)
+    """The histories in which an alert outlasted its advice."""
 
 
 class Life:
@@ -52,8 +58,12 @@ class Life:
         self._binance.cash, self._binance.pooled = Decimal(10**7), True
         self._long = self._rng.choice(("coins", "binance"))
         self._history: list[str] = []
-        self._due, self._due_at = ZERO, 0.0
-        self._has_alert: Callable[[], bool] = bool
+        self._due, self._due_at, self._settle_s = ZERO, 0.0, 0
+        self._guard: Guard | None = None
+        self._conditions, self._tracker = AccountConditions(), AlertTracker()
+        self._notified: dict[str, Alert] = {}
+        self._has_alert, self._silent_s = False, 0
+        self._cold = ZERO
         self._known: dict[str, Decimal] = {}
 
     def _sizes(self) -> dict[str, Decimal]:
@@ -61,7 +71,7 @@ class Life:
         return {
             "coins": binance.wallet["ETH"], "earn": binance.wallet["LDETH"],
             "margin": binance.coins["ETH"], "binance": binance.size("ETH"),
-            "short": env.size(SHORT), "other address": env.size(LONG),
+            "short": env.size(SHORT), "other address": env.size(LONG), "cold": self._cold,
         }  # fmt: skip
 
     def _judge(self) -> None:
@@ -75,12 +85,30 @@ class Life:
                 self._due -= change if is_due else 0
         self._known = self._sizes()
 
+    def _delta(self) -> Decimal:
+        return sum(self._known.values(), ZERO)
+
+    def _notify(self, guard: Guard) -> None:
+        """Deliver one second's notifications, and count the time of a silent delta."""
+        conditions = self._conditions.step(now(), guard.statuses(), KEEPER, live=True)
+        self._has_alert = any(row.kind in KINDS and row.cause for row in conditions)
+        for message in self._tracker.step(now(), conditions):
+            self._notified.pop(message.alert.key, None)
+            if isinstance(message, AlertRaised) and message.alert.kind in KINDS:
+                self._notified[message.alert.key] = message.alert
+        is_silent = abs(self._delta()) > 2 * BAND and not (self._notified and self._has_alert)
+        self._silent_s = self._silent_s + 1 if is_silent else 0
+        if self._silent_s == NOTICE_S:
+            self.verdict.silent.append(f"{self._delta():+} after {self._history}")
+
     async def _wait(self, seconds: float) -> None:
         for _ in range(int(seconds)):
             await trio.sleep(1)
             self._judge()
+            if self._guard:
+                self._notify(self._guard)
 
-    def _change(self, place: str, size: Decimal) -> None:
+    def _change(self, place: str, size: Decimal, *, is_trade: bool = True) -> None:
         binance = self._binance
         if place in ("short", "other address"):
             self._env.exchange.trade(SHORT if place == "short" else LONG, "ETH", size, PRICE)
@@ -88,17 +116,21 @@ class Life:
             binance.close("ETH", -size)
         elif place == "binance":
             binance.open("ETH", binance.size("ETH") + size)
+        elif place == "cold":
+            self._cold += size
+        elif place == "coins" and is_trade:
+            binance.trade_coins("ETH", size)
         else:
             balances = binance.coins if place == "margin" else binance.wallet
             balances["LDETH" if place == "earn" else "ETH"] += size
         self._history.append(f"{size:+} {place}")
         self._known = self._sizes()
 
-    async def _in_two_steps(self, *steps: tuple[str, Decimal]) -> None:
+    async def _in_two_steps(self, *steps: tuple[str, Decimal], is_trade: bool = True) -> None:
         first, second = self._rng.sample(steps, 2)
-        self._change(*first)
+        self._change(*first, is_trade=is_trade)
         await self._wait(self._rng.randrange(GRACE_S - 2))
-        self._change(*second)
+        self._change(*second, is_trade=is_trade)
 
     def _part(self, size: Decimal, most: str = "1") -> Decimal:
         return round(size * Decimal(self._rng.choice(("0.1", "0.3", "0.6", most))), 1)
@@ -112,7 +144,46 @@ class Life:
         back = self._known[to] * self._known[place] > 0 and self._rng.random() < 0.5
         size = -self._known[to] if back else self._part(self._known[place])
         if size and self._known[to] * self._known[place] >= 0:
-            await self._in_two_steps((place, -size), (to, size))
+            await self._in_two_steps((place, -size), (to, size), is_trade=False)
+
+    async def _withdraw(self) -> None:
+        """Send coins to a wallet that the guard does not know."""
+        if places := [place for place in ("coins", "earn", "margin") if self._known[place]]:
+            size = self._part(self._known[place := self._rng.choice(places)])
+            self._change(place, -size, is_trade=False)
+            if abs(self._delta()) > BAND:  # otherwise the owner has removed a surplus
+                self._change("cold", size)
+
+    async def _change_outside(self) -> None:
+        """Trade at another guarded address."""
+        if self._known[place := "other address"]:
+            await self._lose(place, lambda size: self._change(place, -size), GRACE_S)
+        else:
+            self._change(place, self._part(Decimal(20)))
+
+    async def _follow_advice(self) -> None:
+        """Restore the sizes, or declare the pair again, as far as a notification advises that."""
+        advice = " ".join(step.text for alert in self._notified.values() for step in alert.steps)
+        if not advice:
+            return
+        self._history.append("advice")
+        declares = "declare the pair again" in advice and self._rng.random() < 0.5
+        for place in ("cold", "earn", "margin", "other address"):
+            if size := self._known[place]:
+                self._change(place, -size)
+                if place != "other address" and not declares:
+                    self._change("coins", size, is_trade=False)
+        size = max(self._known[self._long], -self._known["short"], Decimal(10))
+        for place, wanted in ((self._long, size), ("short", -size)):
+            if change := wanted - self._known[place]:
+                self._change(place, change)
+        if declares:
+            await self._wait(4)
+            self._declare(size)
+        await self._wait(SETTLE_S + GRACE_S)
+        self.verdict.advice_followed += 1
+        if self._has_alert:
+            self.verdict.advice_failed.append(str(self._history))
 
     async def _add_to_one_side(self) -> None:
         place, sign = self._side()
@@ -136,18 +207,31 @@ class Life:
     async def _lose(self, place: str, close: Callable[[Decimal], None], wait_s: int) -> None:
         if not (size := self._part(self._known[place], "0.8")):
             return
-        before = sum(self._known.values(), ZERO)
+        before = self._delta()
         close(size)
         self._known = self._sizes()
         after = before - size
         target = ZERO if before * after < 0 else min(before, after, key=abs)
         self._due, self._due_at = target - after, trio.current_time() + wait_s
-        await self._wait(wait_s + SETTLE_S + 4 * bool(wait_s))
-        follower = self._known["short" if place == self._long else self._long]
+        self._settle_s = wait_s + SETTLE_S + 4 * bool(wait_s)
+
+    async def _settle(self) -> None:
+        """Wait for the order that is due."""
+        await self._wait(self._settle_s)
+        follower = self._known["short" if self._due > 0 else self._long]
         if min(abs(self._due), abs(follower)) > 2 * BAND:
             self.verdict.missed.append(f"{self._due:+} after {self._history}")
-            self.verdict.missed_silently += not self._has_alert()
-        self._due = ZERO
+        self._due, self._settle_s = ZERO, 0
+        await self._wait(self._rng.choice((SETTLE_S, NOTICE_S)))
+
+    async def _after_event(self) -> None:
+        await self._settle()
+        if self._cold:
+            await self._wait(GRACE_S)
+            await self._be_deleveraged()
+            await self._settle()
+        if self._cold or self._rng.random() < 0.2:
+            await self._follow_advice()
 
     async def _sell(self) -> None:
         place, _ = self._side()
@@ -165,13 +249,17 @@ class Life:
 
         await self._lose(place, close, 0)
 
-    async def _declare(self) -> None:
+    async def _open(self) -> None:
         env, size = self._env, Decimal(50)
         for user in (SHORT, LONG):
             env.exchange.deposit(user, 10**7)
         await env.approve(SHORT)
         self._change(self._long, size)
         self._change("short", -size)
+        self._declare(size)
+
+    def _declare(self, size: Decimal) -> None:
+        env = self._env
         spot, perps = env.guard(SHORT, "binance/spot"), env.guard(SHORT, "binance")
         account, _ = spot if self._long == "coins" else perps, env.guard(LONG)
         legs = (
@@ -179,23 +267,34 @@ class Life:
             GroupLeg(env.guard(SHORT).key, "hyperliquid", -size),
         )
         band = int(BAND * PRICE) * USD
-        group = HedgeGroup(b"g", "ETH", legs, band, one_sided=False, grace_s=self._grace_s)
-        env.margin.replace_groups([group], ())
+        group = HedgeGroup(
+            self._rng.randbytes(8), "ETH", legs, band, one_sided=False, grace_s=self._grace_s,
+            counted_s=int(now()),
+        )  # fmt: skip
+        env.margin.replace_groups([group], env.margin.groups())
 
     async def live(self) -> Verdict:
-        """Play the events, with one restart of the guard between two of them."""
-        await self._declare()
+        """Play the events, two of them while the keeper is stopped."""
+        await self._open()
         events: list[Callable[[], Awaitable[None]]] = [
             self._move, self._move, self._add_to_one_side, self._resize, self._rebuild, self._sell,
-            self._be_deleveraged,
+            self._be_deleveraged, self._withdraw, self._change_outside,
         ]  # fmt: skip
-        first = self._rng.randrange(1, EVENTS)
-        for count in (first, EVENTS - first):
-            async with self._env.running() as guard:
-                self._has_alert = partial(_has_alert, guard)
-                await self._wait(4)
+        first = self._rng.randrange(EVENTS - 1)
+        for run, count in enumerate((first, EVENTS - 2 - first, 0)):
+            if run:
+                self._history.append(f"stop for {(stop_s := self._rng.choice(STOPS_S))} s")
+                await trio.sleep(stop_s / 2)
+                await self._rng.choice(events)()
+                await trio.sleep(stop_s / 2)
+                self._history.append("start")
+                self._settle_s = NOTICE_S  # an old forced fill is no longer listed, and has to wait
+            self._tracker = AlertTracker(self._notified.values(), now())
+            async with self._env.running() as self._guard:
+                await (self._after_event() if run else self._wait(4))
                 for _ in range(count):
                     await self._rng.choice(events)()
-                    await self._wait(self._rng.choice((SETTLE_S, SETTLE_S + GRACE_S)))
+                    await self._after_event()
+            self._guard, self._silent_s = None, 0
         self._env.store.database.close()
         return self.verdict

@@ -37,6 +37,11 @@ class StandInBinance(StandInAccount):
         "reduce only": (400, -2022), "position side": (400, -4061), "no order": (400, -2013),
     }  # fmt: skip
 
+    def trade_coins(self, coin: str, size: Decimal) -> None:
+        """Buy or sell coins of the spot wallet at the mark price, as an order of its owner."""
+        self.wallet[coin] += size
+        self._record(coin, None, size, self.price(coin))
+
     def _error(self, code: object, rule: str) -> Any:
         return {"code": code, "msg": f"Refused by the rule: {rule}."}
 

@@ -85,17 +85,18 @@ def allowed_reduction(
         headroom = side.scale - sum(leg.size for leg, _ in stuck) / other.declared
         headrooms.append((headroom, f"{WAITING}: {causes}"))
     untested = [leg for leg in other.legs if leg.size and _is_untested(leg, inputs)]
+    band = group.band_at([*side.legs, *other.legs], state.price)
     if untested and not group.one_sided and (value := side.value(ONE, state.price)):
-        band = group.band_at([*side.legs, *other.legs], state.price)
         # The other side would not follow a slice that ends inside the band.
         one_slice = max(min(side.scale, other.scale) / SLICES, (GROWTH_BANDS + ONE) * band / value)
         doubted = untested + [leg for leg, _ in stuck if leg not in untested]
         kept = sum(leg.size for leg in doubted) / other.declared - group.excess(other, side, band)
         causes = "; ".join(follow_problem(leg, inputs.fresh) for leg in untested)
         headrooms.append((side.scale - kept + one_slice, f"{WAITING}: {causes}"))
+        if all(leg.source and leg.source.limitation for leg in other.legs if leg.size):
+            source = replace(source, limitation=causes)
     loans = [leg for leg in other.legs if leg.loan_limit and not obstacle_of(leg, inputs.fresh)]
     if loans and not group.one_sided:
-        band = group.band_at([*side.legs, *other.legs], state.price)
         sizes = {leg.leg: leg.unsellable for leg in loans} | {leg.leg: leg.size for leg, _ in stuck}
         kept = sum(sizes.values(), ZERO) / other.declared - group.excess(other, side, band)
         causes = "; ".join(follow_problem(leg, inputs.fresh) for leg in loans)

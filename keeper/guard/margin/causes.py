@@ -4,6 +4,7 @@ A *cause* is an order of the guard or a forced fill. Each explains its size once
 scale includes it, the group notes it as *counted*. A side's loss beyond its causes is the owner's
 change. The part of a loss that is not followed is *held*, and counts towards the side's scale.
 A loss that equals new holdings outside the group is a *move*, and is held while those are there.
+Coins that have left without a trade are *withdrawn*, and are held for ever.
 """
 
 from collections.abc import Mapping
@@ -15,8 +16,8 @@ from msgspec import structs
 from keeper.common.units import PPM
 from keeper.guard.formatting import duration
 from keeper.guard.margin.group_status import HedgeInputs
-from keeper.guard.margin.groups import GRACE_S, GroupSide, HedgeGroup, LegState
-from keeper.guard.margin.net_delta import Offset, offset_of, outside_size
+from keeper.guard.margin.groups import GroupSide, HedgeGroup, LegState
+from keeper.guard.margin.net_delta import DRIFT, net_size, outside_change
 from keeper.guard.margin.rule import CONFIRM_S, MOVED_SHARE, RECENT_S, SHRUNK_PPM
 from keeper.guard.planner import PlannedAccount
 from keeper.guard.portfolio.view import micro, size_text
@@ -29,6 +30,9 @@ ESTIMATE_TOLERANCE = Decimal("1.25")
 _EFFECTIVE = RescueState.OPEN, RescueState.DONE, RescueState.SUPERSEDED
 """The states of an order that has filled or may fill, or whose sale another keeper has made."""
 AFTER_A_MOVE = "move it back, or add it to the group as a leg if a guarded account can trade it"
+WITHDRAWN = "coins have left without a trade that the guard can read, which it never follows"
+COIN_STEPS = 20
+"""Interest changes the coins in every block, so they are stored in steps of the band over this."""
 SETTLED_S = 20
 """A fill that has changed no scale is counted after this time, unless its leg has an obstacle."""
 
@@ -77,7 +81,8 @@ class Causes:
     """The causes of one group in one plan.
 
     `group` has the time of the owner's last change, and `sides` include what is held. `reason` says
-    why something is held, and `is_offset` that no order will follow for it.
+    why something is held, and `is_offset` that no order will follow for it. `added` is the change
+    of the net size outside the group. With `keeps_record`, the present scales are not recorded.
     """
 
     def __init__(
@@ -89,52 +94,88 @@ class Causes:
     ) -> None:
         self.group, self.sides, self._accounts, self._inputs = group, sides, accounts, inputs
         long, short = sides
-        legs = [*long.legs, *short.legs]
-        self._price, self._keys = (
-            long.price or short.price or group.last_price,
-            long.keys | short.keys,
-        )
-        self._band = group.band_at(legs, self._price)
-        self._fresh = all(key in inputs.fresh for key in self._keys)
+        legs = self.legs = [*long.legs, *short.legs]
+        self.price = long.price or short.price or group.last_price
+        self.keys = long.keys | short.keys
+        self.band = group.band_at(legs, self.price)
+        self._fresh = all(key in inputs.fresh for key in self.keys)
         self._closing = group.id in inputs.slices
         self._recent = [cause for state in legs for cause in self._causes_of(state)]
-        self.uncounted = [cause for cause in self._recent if cause.id not in group.counted]
-        self.reason, self.is_offset = "", False
-        self._outside = self._inexact = self._net = ZERO
-        is_new = group.outside is None and self._fresh and self._price and not inputs.unread
-        if is_new or group.moved_ppm or self._is_open():
-            self._outside, self._inexact = outside_size(group, accounts, inputs, self._price)
-            self._hold()
-        elif self._fresh:
-            self._note_change(None)
-        if is_new and not self.group.changed_s:
-            self.group = structs.replace(self.group, outside=self._outside)
+        if not group.counted_s:  # the scale that an earlier release stored includes its orders
+            ended = [cause for cause in self._recent if cause.is_own and cause.ended_s]
+            at_s = max((cause.at_s for cause in ended), default=1)
+            self._store(counted_s=at_s, counted=tuple(cause.id for cause in ended))
+        self.uncounted = [cause for cause in self._recent if cause.id not in self.group.counted]
+        self.reason, self.is_offset, self.keeps_record = "", False, False
+        size = net_size(group, accounts, inputs, self.price)
+        self._outside, self._inexact = size.outside, size.inexact
+        added = outside_change(group, size.outside, ZERO)
+        self.added = added if abs(added) > size.inexact * DRIFT else ZERO
+        self._withdrawn = self._measure_withdrawn(size.coins)
+        self._hold()
+        is_read = self._fresh and self.price and not inputs.unread
+        if group.outside is None and is_read and not self.group.changed_s:
+            self._store(outside=self._outside)
 
-    def _losses(self) -> tuple[Decimal, Decimal]:
-        long, short = map(self._owners_change, self.sides)
-        return long, short
+    def _store(self, **changes: object) -> None:
+        self.group = structs.replace(self.group, **changes)
 
-    def _is_open(self) -> bool:
-        (long, short), losses = self.sides, self._losses()
-        gaps = long.scale - short.scale, losses[0] - losses[1]
-        return any(self._exceeds_band(long, gap) for gap in gaps)
+    def _measure_withdrawn(self, coins: Decimal | None) -> Decimal | None:
+        """Return the size withdrawn since the long side was last whole; None if it is unknown."""
+        long, known = self.sides[0], self.group.coins
+        is_whole = self._fresh and not self._owners_change(long)
+        if coins is None or known is None:
+            self._store(coins=coins if is_whole else known)
+            return None
+        is_current = coins > known or (is_whole and not self._inputs.unread)
+        if is_current and self._exceeds_band(long, (coins - known) * COIN_STEPS / long.declared):
+            self._store(coins=coins)
+        return known - coins
+
+    def _has_withdrawal(self, side: GroupSide) -> bool:
+        """Return whether the owner's change of a side may include withdrawn coins."""
+        if self._withdrawn is None or side.declared < 0:
+            states = (self._accounts[key].state for key in side.keys & self._accounts.keys())
+            has_loan = any(isinstance(state, Position) for state in states)
+            return has_loan or any(state.leg.spot for state in side.legs)
+        twice = max(2 * self._withdrawn / side.declared, ZERO)  # less can be a fee or rounding
+        return twice > self._owners_change(side) or self._exceeds_band(side, twice)
 
     def _hold(self) -> None:
         """Add to each side what it holds, and note the owner's change."""
-        self.sides = self._with_move(self.sides[0]), self._with_move(self.sides[1])
-        if self._fresh:
-            self._resume_resizing()
-        (long, short), losses, is_open = self.sides, self._losses(), self._is_open()
-        net = self._net = losses[0] - losses[1]  # what is closed of both sides leaves no delta
+        long, short = self.sides = self._with_move(self.sides[0]), self._with_move(self.sides[1])
+        excess, net = self.group.excess_ppm, self._owners_change(long) - self._owners_change(short)
+        if self._fresh and self.uncounted and net * excess > 0:  # a follower keeps what is left
+            self._store(excess_ppm=excess - min(excess, micro(net), key=abs))
+        losses = self._owners_change(long), self._owners_change(short)
+        net = losses[0] - losses[1]  # what is closed of both sides leaves no delta
+        is_changed = self._exceeds_band(long, net)
+        is_open = is_changed or self._exceeds_band(long, long.scale - short.scale)
+        if not (is_open or self.group.moved_ppm or self.group.changed_s):
+            return
         gaps = self._gap(long, short, max(net, ZERO)), self._gap(short, long, max(-net, ZERO))
         if self._fresh:
             unoffset = net - gaps[0].offset + gaps[1].offset if net else ZERO
             self._note_change(micro(unoffset) if is_open and any(losses) else None)
             moved = micro(long.held - short.held + (net if any(gap.is_move for gap in gaps) else 0))
             if not self._inputs.unread and abs(moved - self.group.moved_ppm) >= SHRUNK_PPM:
-                self.group = structs.replace(self.group, moved_ppm=moved)
+                self._store(moved_ppm=moved)
         if is_open:
             self.sides = self._with_hold(long, gaps[0]), self._with_hold(short, gaps[1])
+        if not is_changed or self._closing:
+            return
+        if net > gaps[0].moved and self._caused(short) and self._has_withdrawal(long):
+            # Only the owner ends a withdrawal, also if a fill makes the legs equal.
+            self.keeps_record, self.reason, self.is_offset = True, WITHDRAWN, False
+        elif net * self.group.excess_ppm > 0:  # the owner may yet close as much of the other side
+            age_s = self._inputs.now_s - self.group.changed_s
+            self.keeps_record = age_s <= (self.group.grace_s or 0)
+
+    def _offsets(self, side: GroupSide) -> tuple[Decimal, Decimal, Decimal]:
+        """Return the scale that all outside holdings offset, that new ones do, and that both do."""
+        changes = (outside_change(self.group, self._outside, drift) for drift in (ZERO, DRIFT))
+        held, added, clear = (max(size / side.declared, ZERO) for size in (self._outside, *changes))
+        return held, added, min(held, clear)
 
     def _covered(self, side: GroupSide, scale: Decimal, cover: Decimal) -> Decimal:
         """Return the part of a scale that some outside holdings cover."""
@@ -152,7 +193,7 @@ class Causes:
         moved = Decimal(self.group.moved_ppm if side.declared > 0 else -self.group.moved_ppm) / PPM
         if moved <= 0:
             return side
-        there = offset_of(self.group, side, self._outside).certain
+        there = self._offsets(side)[2]
         if not (self._inputs.unread and self.group.outside is not None):
             moved = self._covered(side, moved, there)
         if not self._exceeds_band(side, moved):
@@ -161,36 +202,8 @@ class Causes:
         self.reason, self.is_offset = self._offset_text(moved * side.declared), True
         return GroupSide(side.legs, moved, moved)
 
-    def _resume_resizing(self) -> None:
-        """Take a loss on one side for the second step of a resizing that began on the other.
-
-        The first step closed only an excess, so the record has already taken it in.
-        """
-        group, losses = self.group, self._losses()
-        net, age_s = micro(losses[0] - losses[1]), self._inputs.now_s - group.trimmed_s
-        grace_s = GRACE_S if group.grace_s is None else group.grace_s
-        if net * group.trimmed_ppm >= 0 or not 0 <= age_s <= grace_s + CONFIRM_S:
-            return
-        step = min(abs(net), abs(group.trimmed_ppm))
-        long, short = (micro(group.recorded_scale(side)) for side in self.sides)
-        long, short = (long - step, short) if net > 0 else (long, short - step)
-        self.group = structs.replace(
-            group, matched_ppm=min(long, short), excess_ppm=long - short,
-            trimmed_ppm=group.trimmed_ppm + (step if net > 0 else -step),
-        )  # fmt: skip
-
-    def with_trim(self, group: HedgeGroup) -> HedgeGroup:
-        """Note the excess that the owner has closed, if a new record takes that in."""
-        trimmed, now_s = self.group.excess_ppm - group.excess_ppm, self._inputs.now_s
-        if trimmed * self._net <= 0 or not self._exceeds_band(self.sides[0], self._net):
-            return group
-        trimmed = min(trimmed, micro(self._net), key=abs)
-        if trimmed * group.trimmed_ppm > 0 and now_s - group.trimmed_s <= (group.grace_s or 0):
-            trimmed += group.trimmed_ppm
-        return structs.replace(group, trimmed_s=now_s, trimmed_ppm=trimmed)
-
     def _exceeds_band(self, side: GroupSide, scale: Decimal) -> bool:
-        return abs(side.value(scale, self._price)) > self._band
+        return abs(side.value(scale, self.price)) > self.band
 
     def _causes_of(self, state: LegState) -> list[Cause]:
         group, leg, inputs, causes = self.group, state.leg, self._inputs, []
@@ -202,7 +215,7 @@ class Causes:
             is_recent = rescue.began_s >= since_s or rescue.id in inputs.recent
             if not (is_recent and may_have_filled and is_order_for(group, state, rescue)):
                 continue
-            price = rescue.price / leg.ratio or state.price or self._price
+            price = rescue.price / leg.ratio or state.price or self.price
             size = Decimal(rescue.amount) / PPM / price if price else ZERO
             size *= 1 if rescue.price and not state.is_loan else ESTIMATE_TOLERANCE
             ended_s: int | None = rescue.ended_s or rescue.began_s
@@ -235,15 +248,12 @@ class Causes:
     def _note_change(self, net_ppm: int | None) -> None:
         """Start the grace period again whenever the owner changes what nothing offsets."""
         group, now_s = self.group, self._inputs.now_s
-        since_s, known = group.changed_s, group.changed_ppm
         if net_ppm is None:
-            since_s = known = 0
-        elif not 0 < since_s <= now_s or self._exceeds_band(
-            self.sides[0], Decimal(net_ppm - known) / PPM
+            self._store(changed_s=0, changed_ppm=0)
+        elif not 0 < group.changed_s <= now_s or self._exceeds_band(
+            self.sides[0], Decimal(net_ppm - group.changed_ppm) / PPM
         ):
-            since_s, known = now_s, net_ppm
-        if (since_s, known) != (group.changed_s, group.changed_ppm):
-            self.group = structs.replace(group, changed_s=since_s, changed_ppm=known)
+            self._store(changed_s=now_s, changed_ppm=net_ppm)
 
     def _wait(self, side: GroupSide) -> str:
         """Return why the owner's change of a side is not followed yet, or an empty string."""
@@ -252,12 +262,14 @@ class Causes:
             return "a spot leg's venue lists no balance at all; check that account"
         if not self._fresh:
             return "a leg has no current reading"
+        if self._has_withdrawal(side) and not self._closing:
+            return WITHDRAWN
         change = "no order of the guard and no forced fill explains it"
         grace_s = 0 if self._closing else group.grace_s
         if grace_s is None:
             return f"{change}; match the sides yourself"
         due_s = (group.changed_s or inputs.now_s) + max(grace_s, CONFIRM_S)
-        if any(inputs.read_at_s.get(key, inputs.now_s) < due_s for key in self._keys):
+        if any(inputs.read_at_s.get(key, inputs.now_s) < due_s for key in self.keys):
             left = duration(max(due_s - inputs.now_s, 1))
             return f"{change}, so the guard follows in {left}; `keeper guard unpair` prevents that"
         if inputs.unread and (left_s := due_s + max(grace_s, RECENT_S) - inputs.now_s) > 0:
@@ -271,14 +283,14 @@ class Causes:
 
     def _gap(self, side: GroupSide, other: GroupSide, change: Decimal) -> _Gap:
         group = self.group
-        gap = other.scale - group.excess(other, side, self._band) - side.scale
+        gap = other.scale - group.excess(other, side, self.band) - side.scale
         gap = max(min(gap, group.recorded_scale(side) - side.scale), ZERO)
-        offset = offset_of(group, side, self._outside)
+        held, added, certain = self._offsets(side)
         if self._closing and group.outside is not None:  # it is meant to leave the other holdings
-            offset = Offset(offset.added, offset.added, offset.certain)
+            held = added
         certain, possible = (
             scale if self._exceeds_band(side, scale) else ZERO
-            for scale in (offset.certain, max(offset.held, offset.added))
+            for scale in (certain, max(held, added))
         )
         if self._inputs.unread and not change:  # an account that is missing looks like a change
             certain = ZERO
@@ -292,7 +304,7 @@ class Causes:
             change, gap - max(self._caused(side) - self._caused(other), ZERO)
         )
         offsets = max(moved, self._covered(side, unmatched, possible), ZERO)
-        outside = self._outside if offset.held else offset.added * side.declared
+        outside = self._outside if held else added * side.declared
         return _Gap(moved, offsets, max(unmatched - offsets, ZERO), outside, is_move)
 
     def _with_hold(self, side: GroupSide, gap: _Gap) -> GroupSide:
@@ -319,7 +331,7 @@ class Causes:
             return recorded or (self._fresh and abs(now_s - cause.ended_s) > wait_s)
 
         rest = [cause for cause in self.uncounted if not is_included(cause)]
-        if len(rest) == len(self.uncounted) and (group.counted_s or not self._fresh):
+        if len(rest) == len(self.uncounted):
             return group
         at_s = max(min([now_s, *(cause.at_s for cause in rest)]), min(group.counted_s, now_s))
         ids = {cause.id for cause in self._recent} - {cause.id for cause in rest}

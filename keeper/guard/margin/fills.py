@@ -1,10 +1,10 @@
 """Find out why an exchange account's holdings have shrunk, from the venue's list of fills.
 
-The list is requested only after a loss of size, until it accounts for that loss. The last sizes and
-the forced fills are stored, so that a restarted keeper and a command know them too.
+The list is requested after a loss of size or any change of a leg's coins, until it accounts for
+that. The results are stored, so that a restarted keeper and a command know them too.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
 
@@ -13,12 +13,11 @@ import msgspec
 from keeper.common.clock import CLOCK, Instant
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Schedule
-from keeper.guard.history import DAY_S
 from keeper.guard.margin.rule import RECENT_S
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.port import ForcedFill, LiquidationEvent
-from keeper.venues.margin_account import TOLERANCE, ZERO, MarginHolding, price_text
+from keeper.venues.margin_account import ZERO, MarginHolding, price_text
 from keeper.venues.trading import Fill, FillCause, TradingReader
 
 STORED_S = 3_600
@@ -33,19 +32,8 @@ _CAUSES = {
     FillCause.DELISTING: "the settlement of its market",
 }
 _PRESUMED = "presumed "
-
-
-@dataclass(frozen=True, slots=True)
-class Expected:
-    """A leg, with the size that its group's record gives it."""
-
-    underlying: str
-    kind: str
-    size: Decimal
-
-    def includes(self, holding: MarginHolding) -> bool:
-        """Return whether a holding is a part of the leg."""
-        return (holding.underlying, holding.kind) == (self.underlying, self.kind)
+LegMarket = tuple[str, str]
+"""The underlying and the kind of a leg's holdings."""
 
 
 class _Record(msgspec.Struct):
@@ -53,6 +41,8 @@ class _Record(msgspec.Struct):
 
     holdings: dict[str, MarginHolding] = {}
     forced: list[ForcedFill] = []
+    traded: dict[str, tuple[Decimal, int]] = {}
+    """By the name of a coin, the sum of its fills, and the millisecond up to which they count."""
 
 
 @dataclass(slots=True)
@@ -63,6 +53,7 @@ class _Loss:
     since_s: float
     seen: Instant
     was_endangered: bool = False
+    is_listed: bool = False
     look_ups: Schedule = field(default_factory=Schedule)
 
 
@@ -93,51 +84,47 @@ class AccountFills:
         """The newest forced fills."""
         return tuple(self._record.forced)
 
-    def holding(self, leg: Expected) -> MarginHolding | None:
+    @property
+    def traded(self) -> dict[str, Decimal]:
+        """By underlying, the sum of the coins' fills, if they were listed since the last change."""
+        return {
+            self._now[name].underlying: size
+            for name, (size, _) in self._record.traded.items()
+            if name in self._now and (name not in self._losses or self._losses[name].is_listed)
+        }
+
+    def holding(self, leg: LegMarket) -> MarginHolding | None:
         """Return a leg's largest holding, which may have been closed."""
-        return max(
-            filter(leg.includes, self._now.values()), key=lambda one: abs(one.value), default=None
-        )
+        found = (held for held in self._now.values() if (held.underlying, held.kind) == leg)
+        return max(found, key=lambda held: abs(held.value), default=None)
 
-    def _assume(self, held: Mapping[str, MarginHolding], legs: Collection[Expected]) -> None:
-        """Without a record, take the sizes of the legs from their groups."""
-        for leg in legs:
-            found = list(filter(leg.includes, held.values()))
-            size = sum((one.size for one in found), ZERO)
-            if leg.kind == "perp" and leg.size and size / leg.size < 1 - TOLERANCE:
-                # Only some venues name a market after its asset. Others refuse the request.
-                one = (
-                    found[0] if found else MarginHolding(leg.underlying, leg.underlying, ZERO, ZERO)
-                )
-                self._now[_name(one)] = replace(one, size=one.size + leg.size - size)
-                self._read_s = self._clock() - DAY_S
-
-    def observe(self, state: MarginState, legs: Collection[Expected], *, ordered: bool) -> bool:
+    def observe(self, state: MarginState, legs: Collection[LegMarket], *, ordered: bool) -> bool:
         """Take a reading; return whether it shows a new loss of size without an order of the guard.
 
         Coins are watched only if they are one of the account's `legs`.
         """
-
-        def is_leg(holding: MarginHolding) -> bool:
-            return any(leg.includes(holding) for leg in legs)
-
-        holdings = state.account.holdings
-        held = {_name(one): one for one in holdings if one.kind == "perp" or is_leg(one)}
-        if not (self._has_read or self._is_stored):
-            self._assume(held, legs)
+        held = {
+            _name(holding): holding
+            for holding in state.account.holdings
+            if holding.kind == "perp" or (holding.underlying, holding.kind) in legs
+        }
         is_new, now_s = False, self._clock()
+        for name in (name for name in held if held[name].kind == "spot"):
+            self._record.traded.setdefault(name, (ZERO, int(now_s * 1000) - 1))
         for name, before in self._now.items():
             size = held[name].size if name in held else ZERO
-            # While the keeper was stopped, growth may have hidden a loss.
+            # While the keeper was stopped, growth may have hidden a loss. Cents are interest.
             has_changed = not self._has_read and size != before.size
-            if before.size and (has_changed or size / before.size < 1):
+            has_changed |= before.kind == "spot" and (size - before.size) * before.price >= 1
+            if has_changed or (before.size and size / before.size < 1):
                 is_new |= not ordered
                 loss = self._losses.setdefault(name, _Loss(before, self._read_s, CLOCK.now()))
                 loss.seen, loss.was_endangered = CLOCK.now(), self._was_endangered and not ordered
+                loss.is_listed = False
                 if not ordered:
                     loss.look_ups = Schedule()
-            if name not in held and (name in self._losses or is_leg(before)):
-                held[name] = replace(before, size=ZERO)
+            if name in self._losses or (before.underlying, before.kind) in legs:
+                held.setdefault(name, replace(before, size=ZERO))
         self._now, self._read_s, self._has_read = held, now_s, True
         self._was_endangered = state.health_ppm < state.rule.unwind_below_ppm
         self._save()
@@ -146,10 +133,8 @@ class AccountFills:
     def _save(self, *, changed: bool = False) -> None:
         held = self._now | {name: loss.before for name, loss in self._losses.items()}
         old = self._record.holdings
-        changed |= {n: one.size for n, one in held.items()} != {
-            n: one.size for n, one in old.items()
-        }
-        changed |= self._saves.is_due(STORED_S)
+        sizes = [{name: holding.size for name, holding in side.items()} for side in (held, old)]
+        changed |= sizes[0] != sizes[1] or self._saves.is_due(STORED_S)
         if changed and (self.stores or not self._is_stored):
             self._record.holdings, self._is_stored = held, True
             self._saves.start()
@@ -173,23 +158,24 @@ class AccountFills:
             except RemoteFault:
                 fills = None
             lost = loss.before.size - (self._now[name].size if name in self._now else ZERO)
-            known = self.forced
+            known = self.forced, self.traded
             if fills is None:
                 self._presume(loss, lost)
                 is_done = reader is None or CLOCK.age_s(loss.seen) > GIVE_UP_S
             else:
                 self._take(loss, fills)
                 new = (fill.size for fill in fills if fill.time_ms >= (loss.since_s - 1) * 1000)
-                is_done = (lost + sum(new, ZERO)) / loss.before.size <= 0
+                rest = lost + sum(new, ZERO)
+                is_done = not rest if loss.before.kind == "spot" else rest * loss.before.size <= 0
                 is_done |= CLOCK.age_s(loss.seen) > RECENT_S
             if is_done:
                 del self._losses[name]
-            self._save(changed=self.forced != known)
+            self._save(changed=(self.forced, self.traded) != known)
 
     def _presume(self, loss: _Loss, lost: Decimal) -> None:
         """Without a list of fills, take a loss of size near liquidation for a liquidation."""
         held = loss.before
-        if loss.was_endangered and held.kind == "perp" and lost / held.size > 0:
+        if loss.was_endangered and held.kind == "perp" and lost * held.size > 0:
             loss.was_endangered, name = False, f"{_PRESUMED}{held.symbol} {loss.since_s:.0f}"
             seen_s = int(self._clock() - CLOCK.age_s(loss.seen))
             self._add([ForcedFill(name, held.underlying, abs(lost), seen_s)], name)
@@ -202,6 +188,11 @@ class AccountFills:
 
     def _take(self, loss: _Loss, fills: list[Fill]) -> None:
         held, known = loss.before, {fill.id for fill in self._record.forced}
+        if held.kind == "spot":
+            total, until_ms = self._record.traded.get(_name(held), (ZERO, 0))
+            total += sum(fill.size for fill in fills if fill.time_ms > until_ms)
+            until_ms = max([until_ms, *(fill.time_ms for fill in fills)])
+            self._record.traded[_name(held)], loss.is_listed = (total, until_ms), True
         for client_id in {fill.client_id for fill in fills if fill.client_id}:
             own = [fill for fill in fills if fill.client_id == client_id]
             if size := sum(fill.size for fill in own):

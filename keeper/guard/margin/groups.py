@@ -98,11 +98,11 @@ class HedgeGroup(msgspec.Struct, frozen=True):
         changed_s, changed_ppm: when the owner last changed a side, or 0; and the scale by which the
             owner has shrunk the long side more than the short one, as far as nothing offsets it.
         moved_ppm: the scale that the owner has moved out of one side; positive if that is long.
-        trimmed_s, trimmed_ppm: when the owner last closed a side's excess, and its signed scale.
         counted_s, counted: the fills that the recorded scale includes: those from long before this
             time, and those with these ids.
         last_price: its asset's rough price, which values an open delta once no leg is left.
-        reduced_ppm: unused; releases up to 0.3.0 stored it.
+        coins: the highest `NetSize.coins` since the long side was last whole; None if unknown.
+        reduced_ppm, trimmed_s, trimmed_ppm: unused; earlier releases stored them.
     """
 
     id: bytes
@@ -127,6 +127,7 @@ class HedgeGroup(msgspec.Struct, frozen=True):
     counted: tuple[str, ...] = ()
     last_price: Decimal = ZERO
     reduced_ppm: int = 0
+    coins: Decimal | None = None
 
     @property
     def name(self) -> str:
@@ -372,26 +373,9 @@ def leg_state(
     )  # fmt: skip
 
 
-def _position_price(group: HedgeGroup, accounts: Mapping[bytes, PlannedAccount]) -> Decimal:
-    """Return the price of a group's asset by its perpetuals and loans; 0 if it has none."""
-    states = (
-        leg_state(group, leg, accounts.get(leg.account)) for leg in group.legs if not leg.spot
-    )
-    return next((state.price for state in states if state.price), ZERO)
-
-
-def _side(
-    group: HedgeGroup, legs: Sequence[GroupLeg], accounts: Mapping[bytes, PlannedAccount]
-) -> GroupSide:
-    price = _position_price(group, accounts) if any(leg.spot for leg in legs) else ZERO
-    return GroupSide([leg_state(group, leg, accounts.get(leg.account), price) for leg in legs])
-
-
-def sides_of(
-    group: HedgeGroup, accounts: Mapping[bytes, PlannedAccount]
-) -> tuple[GroupSide, GroupSide]:
-    """Return the long and the short side."""
-    return (
-        _side(group, [leg for leg in group.legs if leg.size > 0], accounts),
-        _side(group, [leg for leg in group.legs if leg.size < 0], accounts),
-    )
+def leg_states(group: HedgeGroup, accounts: Mapping[bytes, PlannedAccount]) -> list[LegState]:
+    """Measure all legs. Coins are compared with the price of the group's perpetuals and loans."""
+    positions = [leg for leg in group.legs if not leg.spot]
+    states = (leg_state(group, leg, accounts.get(leg.account)) for leg in positions)
+    price = next((state.price for state in states if state.price), ZERO)
+    return [leg_state(group, leg, accounts.get(leg.account), price) for leg in group.legs]

@@ -186,26 +186,18 @@ class HedgeMonitor:
             protection = replace(protection, state=ProtectionState.DEGRADED, reason=reason)
         for status in self.groups_of(key):
             state = protection.state
+            lowered = ProtectionState.DEGRADED if state is ProtectionState.PROTECTED else state
             if status.open_since_s is not None:
                 since_s = min(status.open_since_s, status.matched_at_s or status.open_since_s)
                 late = now_s - since_s > REBALANCE_TIMEOUT_S or not live
                 # A delta from before the start can have any age. A stored time would miss one
                 # that opened while the keeper was stopped or its disk was full.
                 late |= self.running and not status.matched_at_s
-                late &= not status.is_warning
                 if status.is_warning:
-                    is_green = state is ProtectionState.PROTECTED
-                    state = ProtectionState.DEGRADED if is_green else state
-                elif state in (
-                    ProtectionState.PROTECTED,
-                    ProtectionState.DEGRADED,
-                    ProtectionState.RESCUING,
-                ):
-                    state = (
-                        ProtectionState.RESCUING
-                        if status.is_rebalancing
-                        else ProtectionState.DEGRADED
-                    )
+                    state = lowered
+                elif lowered in (ProtectionState.DEGRADED, ProtectionState.RESCUING):
+                    acts = status.is_rebalancing
+                    state = ProtectionState.RESCUING if acts else ProtectionState.DEGRADED
                     state = ProtectionState.OVERDUE if late else state
                 elif late and live and state is ProtectionState.UNPROTECTED:
                     state = ProtectionState.OVERDUE
@@ -222,9 +214,8 @@ class HedgeMonitor:
                     is_uneven=is_uneven,
                 )
             elif status.cannot_reduce_reason and state is not ProtectionState.UNKNOWN:
-                state = ProtectionState.DEGRADED if state is ProtectionState.PROTECTED else state
                 reason = f"{protection.reason}; {status.cannot_reduce_reason}"
-                protection = replace(protection, state=state, reason=reason)
+                protection = replace(protection, state=lowered, reason=reason)
         if protection.endangered and key in self._waiting:
             state = ProtectionState.OVERDUE if live else protection.state
             # The notice comes first, because an alert's text is cut.

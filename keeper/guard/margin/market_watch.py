@@ -18,11 +18,10 @@ import trio
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import utc_time
 from keeper.common.schedule import Schedule
-from keeper.common.units import PPM
-from keeper.guard.margin.fills import AccountFills, Expected
+from keeper.guard.margin.fills import AccountFills, LegMarket
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.store import MarginStore
-from keeper.guard.port import AccountReading, VenueReading
+from keeper.guard.port import AccountReading, FundingSource, VenueReading
 from keeper.guard.rescue import GuardedAccount
 from keeper.venues.margin_account import ZERO, MarginHolding
 from keeper.venues.trading import MarketBook, TradingReader
@@ -115,6 +114,7 @@ class MarketWatch:
                 f"open orders hold {size.normalize():f} {holding.underlying} of it, so the venue"
                 " may refuse the guard's order; cancel them"
             ) * bool(size)
+            risks["blocked"] = risks["orders"] * (size * 2 > abs(holding.size))
         with suppress(RemoteFault):
             risk, texts = await reader.closure_risk(holding), []
             if risk.delisting_s and risk.delisting_s < self._clock() + DELISTING_S:
@@ -141,13 +141,11 @@ class MarketWatch:
         ordered: Collection[bytes],
     ) -> VenueReading:
         """Return a reading with what is known. The guard has recent orders for `ordered`."""
-        legs: dict[bytes, dict[str, Expected]] = {account.key: {} for account in accounts}
+        legs: dict[bytes, dict[str, LegMarket]] = {account.key: {} for account in accounts}
         for group in self._store.groups():
-            for one in group.legs:
-                kind = "spot" if one.spot else "perp"
-                legs.get(one.account, {})[group.source_id(one)] = Expected(
-                    group.asset_of(one), kind, one.size * group.matched_ppm / PPM
-                )
+            for leg in group.legs:
+                market = group.asset_of(leg), "spot" if leg.spot else "perp"
+                legs.get(leg.account, {})[group.source_id(leg)] = market
         self._fills = {key: fills for key, fills in self._fills.items() if key in legs}
         self._legs, shrunk = {}, set()
         for account in accounts:
@@ -197,14 +195,19 @@ class MarketWatch:
         }
         risks = {source_id: self._risks.get((key, source_id), {}) for source_id in legs}
         reductions = tuple(
-            replace(source, warning=source.warning or risks.get(source.id, {}).get("orders", ""))
-            for source in reading.reductions
+            _with_orders(source, risks.get(source.id, {})) for source in reading.reductions
         )
         notices = {source_id: risk.get("closure", "") for source_id, risk in risks.items()}
         return replace(
             reading, reductions=reductions, books=books, forced=self._fills[key].forced,
-            notices=notices,
+            notices=notices, traded=self._fills[key].traded,
         )  # fmt: skip
+
+
+def _with_orders(source: FundingSource, risks: Mapping[str, str]) -> FundingSource:
+    """Mark a reduction that resting orders hinder. It is still tried, as they may be gone."""
+    warning = source.warning or risks.get("orders", "")
+    return replace(source, warning=warning, limitation=risks.get("blocked", ""))
 
 
 def _risks_key(leg: Leg) -> str:

@@ -22,7 +22,7 @@ from keeper.common.units import PPM
 from keeper.guard.formatting import approx_dollars
 from keeper.guard.history import due_s
 from keeper.guard.margin.allowance import allowed_reduction, follow_problem, obstacle_of
-from keeper.guard.margin.causes import Causes, is_order_for
+from keeper.guard.margin.causes import WITHDRAWN, Causes, is_order_for
 from keeper.guard.margin.closing import RAISE_LIMIT, Closing
 from keeper.guard.margin.group_status import GroupStatus, HedgeInputs
 from keeper.guard.margin.groups import HedgeGroup, LegState
@@ -137,14 +137,12 @@ class _Match:
     ) -> None:
         self.accounts, self.decisions, self.inputs = accounts, decisions, inputs
         self.causes, group, sides = causes, causes.group, causes.sides
-        self.group, self.legs = group, [state for side in sides for state in side.legs]
+        self.group, self.legs = group, causes.legs
         self.small, self.large = sorted(sides, key=lambda side: side.scale)
-        self.price = self.large.price or self.small.price or group.last_price
-        self.keys = self.small.keys | self.large.keys
+        self.price, self.keys, self.band = causes.price, causes.keys, causes.band
         self.loop = self.small.loop or self.large.loop
         self.fresh = not self.loop and all(key in inputs.fresh for key in self.keys)
         self.previous = inputs.previous.get(group.id, GroupStatus(group)).until(inputs.now_s)
-        self.band = group.band_at(self.legs, self.price)
         self.closing = Closing(group, self.legs, inputs) if group.id in inputs.slices else None
         self.is_held = any(side.held for side in sides)
         low, high = sorted(sides, key=lambda side: side.scale - side.held)
@@ -152,16 +150,36 @@ class _Match:
         """The signed size by which the legs are unmatched, or else the sides with what moved."""
         if abs(micro(self.net * self.price)) <= self.band and self.is_held:
             self.net = (self.large.scale - self.small.scale) * self.large.declared or self.net
+        if abs(micro(self.net * self.price)) <= self.band and causes.reason == WITHDRAWN:
+            self.net = group.changed_ppm * sides[0].declared / PPM
 
     def status(self) -> GroupStatus:
         self._price_rescues()
         gap = self.large.value(self.large.scale - self.small.scale, self.price)
         status = self._matched() if gap <= self.band else self._open()
-        if gap <= self.band or self._has_only_grown() or self._is_stranded():
+        is_trading = self._plans_reduction(self.legs) and self.causes.reason != WITHDRAWN
+        if self.causes.keeps_record and not is_trading:
+            status = replace(status, group=self.group)
+        elif gap <= self.band or self._has_only_grown() or self._is_stranded():
             recorded = _scales(status.group) != _scales(self.group)
-            group = self.causes.counted(self.causes.with_trim(status.group), recorded=recorded)
-            status = replace(status, group=group)
-        return self._held(status) if self.is_held and gap <= self.band else status
+            status = replace(status, group=self.causes.counted(status.group, recorded=recorded))
+        if gap <= self.band and (self.is_held or self.causes.reason):
+            status = self._held(status)
+        return status if status.text and not status.is_warning else self._with_net_size(status)
+
+    def _with_net_size(self, status: GroupStatus) -> GroupStatus:
+        """Report holdings outside the group that make the net size differ from the declared one."""
+        group, added = status.group, self.causes.added
+        net = added + sum(state.size for state in self.legs) - group.target_delta
+        if micro(min(abs(net), abs(added)) * self.price) <= self.band:
+            return status
+        opened = self._opened(net)
+        unread = "".join(f", without {name}" for name in sorted(self.inputs.unread)[:1])
+        text = f"{opened.text} with your holdings outside it{unread}; no order follows for those"
+        return replace(
+            status, delta=opened.delta, open_since_s=opened.open_since_s, is_warning=True,
+            text="; ".join(filter(None, (text, self.causes.reason))),
+        )  # fmt: skip
 
     def notices(self, status: GroupStatus) -> list[str]:
         """Return the risks to the open legs, also those that an open delta does not explain."""
@@ -192,10 +210,10 @@ class _Match:
                 actions.append(_with_limit(action, state, limit) if limit else action)
             self.decisions[key] = replace(self.decisions[key], actions=tuple(actions))
 
-    def _opened(self) -> GroupStatus:
+    def _opened(self, net: Decimal) -> GroupStatus:
         """Return the status of an open delta, with its size as the text."""
-        group, delta, since_s = self.group, micro(self.net * self.price), self.previous.open_since_s
-        size = size_text(self.net, group.underlying)
+        group, delta, since_s = self.group, micro(net * self.price), self.previous.open_since_s
+        size = size_text(net, group.underlying)
         return GroupStatus(
             group, delta, self.inputs.now_s if since_s is None else since_s,
             f"the group {group.name} has an open delta of {size} ({approx_dollars(abs(delta))})",
@@ -204,7 +222,8 @@ class _Match:
 
     def _held(self, matched: GroupStatus) -> GroupStatus:
         """Report the open delta of a group that is matched only with what a side holds."""
-        status, other = self._opened(), min(self.small, self.large, key=lambda side: side.held)
+        status = self._opened(self.net)
+        other = min(self.small, self.large, key=lambda side: (side.held, side.declared))
         text = f"{status.text}; {_venues(other.legs)} is left as it is: {self.causes.reason}"
         is_warning = self.causes.is_offset and self.fresh
         return replace(status, group=matched.group, text=text, is_warning=is_warning)
@@ -235,15 +254,12 @@ class _Match:
         if max(abs(scale - group.matched_ppm), abs(excess - group.excess_ppm)) < SHRUNK_PPM:
             return group
         peak, change = max(group.peak_ppm, scale), Decimal(scale - group.matched_ppm) / PPM
+        led = {cause.state.buys for cause in self.causes.uncounted if cause.is_own}
         if self.large.value(change, self.price) > GROWTH_BANDS * self.band:
             peak = scale
-        elif change < 0 and not self._has_led():  # what others close leaves the guard's share
+        elif change < 0 and len(led) < 2:  # what the guard only follows leaves its share
             peak = group.peak_ppm * scale // group.matched_ppm
         return structs.replace(group, matched_ppm=scale, peak_ppm=peak, excess_ppm=excess)
-
-    def _has_led(self) -> bool:
-        """Return whether the guard has reduced both sides, and so did not only follow."""
-        return len({cause.state.buys for cause in self.causes.uncounted if cause.is_own}) > 1
 
     def _long_first(self, small: Decimal, large: Decimal) -> tuple[Decimal, Decimal]:
         return (small, large) if self.small.declared > 0 else (large, small)
@@ -260,7 +276,9 @@ class _Match:
             scales = self._long_first(small.scale, high)
             return replace(status, group=self._recorded(group, *scales))
         long, short = self._long_first(small.scale, high)
-        if not self.fresh or self._recorded(group, long, short) is group:
+        # Positions in the accounts of a closed group are a hedge again only once they match.
+        was_closed = small.value(Decimal(group.matched_ppm) / PPM, self.price) <= self.band
+        if not self.fresh or was_closed or self._recorded(group, long, short) is group:
             return status
         seen_s, lowest_long, lowest_short = self.previous.unconfirmed or (now_s, long, short)
         long, short = min(long, lowest_long), min(short, lowest_short)
@@ -325,7 +343,7 @@ class _Match:
         stall = self.previous.stall_of(large)
         if any(map(self._is_overdue, large.keys)):
             stall = "its last transaction or order is overdue", large.scale
-        status = replace(self._opened(), stall=stall)
+        status = replace(self._opened(self.net), stall=stall)
         usable = [state for state in large.legs if state.value and not state.obstacle]
         text = f"{status.text}; {_venues(usable or large.legs)}"
         recorded, excess = group.recorded_scale(small), group.excess(large, small, self.band)

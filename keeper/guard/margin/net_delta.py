@@ -11,7 +11,7 @@ from decimal import Decimal
 
 from keeper.guard.loans.liquidation_price import price_group
 from keeper.guard.margin.group_status import HedgeInputs
-from keeper.guard.margin.groups import NAMESAKE_FACTOR, GroupSide, HedgeGroup
+from keeper.guard.margin.groups import NAMESAKE_FACTOR, HedgeGroup
 from keeper.guard.margin.state import MarginState, margin_account_of
 from keeper.guard.planner import PlannedAccount
 from keeper.venues.margin_account import ONE, ZERO, MarginAccount, MarginHolding
@@ -24,26 +24,25 @@ LOWEST_PRICE = Decimal("0.1")
 
 
 @dataclass(frozen=True, slots=True)
-class Offset:
-    """The scale of a side that holdings outside its group can stand in for.
+class NetSize:
+    """The holdings of a group's asset.
 
     Args:
-        held: by all of those holdings.
-        added: by their change since the group was first seen.
-        certain: by both measures, if that change is more than their drift.
+        outside: their net size without the legs.
+        inexact: the part in staked tokens and Earn products, whose units are not exact.
+        coins: all coins, less what the spot legs' fills have added, so a leg's trade leaves it
+            unchanged. None while those fills are unknown.
     """
 
-    held: Decimal
-    added: Decimal
-    certain: Decimal
+    outside: Decimal
+    inexact: Decimal
+    coins: Decimal | None
 
 
-def offset_of(group: HedgeGroup, side: GroupSide, outside: Decimal) -> Offset:
-    """Return how far a net size outside a group offsets a loss of size on one side."""
+def outside_change(group: HedgeGroup, outside: Decimal, drift: Decimal = DRIFT) -> Decimal:
+    """Return how the net size outside a group has changed, if that is more than its drift."""
     change = ZERO if group.outside is None else outside - group.outside
-    held, added = (max(size / side.declared, ZERO) for size in (outside, change))
-    is_drift = abs(change) <= abs(group.outside or ZERO) * DRIFT
-    return Offset(held, added, ZERO if is_drift else min(held, added))
+    return change if abs(change) > abs(group.outside or ZERO) * drift else ZERO
 
 
 def _accounts(accounts: Mapping[bytes, PlannedAccount], inputs: HedgeInputs) -> list[MarginAccount]:
@@ -78,19 +77,23 @@ def _size(group: HedgeGroup, holding: MarginHolding, price: Decimal) -> Decimal:
     return holding.size * (ratio if name in ratios else max(worth, ONE))
 
 
-def outside_size(
+def net_size(
     group: HedgeGroup, accounts: Mapping[bytes, PlannedAccount], inputs: HedgeInputs, price: Decimal
-) -> tuple[Decimal, Decimal]:
-    """Return the net size of a group's asset in everything that was read, without its legs.
-
-    The second result is the part in staked tokens and Earn products, whose units are not exact.
-    """
+) -> NetSize:
+    """Measure a group's asset in everything that was read."""
     holdings = [held for account in _accounts(accounts, inputs) for held in account.holdings]
     holdings += [held for wallet in inputs.wallets.values() for held in wallet]
     total = sum((_size(group, held, price) for held in holdings), ZERO)
+    owned = (held for held in holdings if held.kind != "perp" and _size(group, held, price) > 0)
+    ratios = {group.asset_of(leg): leg.ratio for leg in group.legs}
+    coins: Decimal | None = sum((c.size * ratios.get(c.underlying, ONE) for c in owned), ZERO)
     for leg in group.legs:
+        if leg.spot and coins is not None:
+            reading = inputs.readings.get(leg.account)
+            traded = reading.traded.get(group.asset_of(leg)) if reading else None
+            coins = None if traded is None else coins - traded * leg.ratio
         if leg.account in accounts and (own := margin_account_of(accounts[leg.account].state)):
             total -= sum((_size(group, held, price) for held in group.holdings(leg, own, price)), 0)
-    exact = {group.underlying, *map(group.asset_of, group.legs)}
+    exact = {group.underlying, *ratios}
     inexact = (_size(group, held, price) for held in holdings if held.underlying not in exact)
-    return total, sum(map(abs, inexact), ZERO)
+    return NetSize(total, sum(map(abs, inexact), ZERO), coins)

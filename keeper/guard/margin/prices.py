@@ -15,7 +15,7 @@ from msgspec import structs
 from keeper.common.units import PPM
 from keeper.guard.margin import rule
 from keeper.guard.margin.group_status import HedgeInputs
-from keeper.guard.margin.groups import GroupLeg, GroupSide, HedgeGroup, LegState, sides_of
+from keeper.guard.margin.groups import GroupLeg, GroupSide, HedgeGroup, LegState, leg_states
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.trigger import REDUCE_STEP, distance_at, health_at
 from keeper.guard.planner import PlannedAccount
@@ -63,13 +63,10 @@ def _market_price(state: LegState) -> Decimal:
     return (state.book.bids[0][0] + state.book.asks[0][0]) / 2 / state.leg.ratio
 
 
-def _swing(states: Sequence[LegState], inputs: HedgeInputs) -> Decimal:
-    accounts = (inputs.readings[state.leg.account].state for state in states)
-    return Decimal(max((one.swing for one in accounts if isinstance(one, MarginState)), default=0))
-
-
 def _swing_cost(states: Sequence[LegState], inputs: HedgeInputs) -> Decimal:
-    return rule.MAX_COST + min(_swing(states, inputs) * rule.COST_PER_SWING, rule.MAX_SWING_COST)
+    accounts = (inputs.readings[state.leg.account].state for state in states)
+    swing = max((state.swing for state in accounts if isinstance(state, MarginState)), default=0)
+    return rule.MAX_COST + min(Decimal(swing) * rule.COST_PER_SWING, rule.MAX_SWING_COST)
 
 
 def _with_basis(leg: GroupLeg, seen: Decimal, now_s: int) -> GroupLeg:
@@ -119,13 +116,11 @@ def _priced(
         # A premium that disappears, as that of a dated future, is no loss.
         known = leg.baseline.basis or ONE
         usual = reference * (max(known, ONE) if state.buys else min(known, ONE))
-        # An account measures the swing only of what it holds.
-        cost = max(_swing_cost([one if one.price else state for one in markets], inputs), stated)
-        # A venue that has just liquidated a leg has a distorted book. Only a wide gap to it, or one
-        # that began before, keeps a perpetual open.
-        is_rough = not (leg.spot or leg.asset or leg.baseline.awaited)
-        is_rough &= not any(one.price for one in markets)
-        if is_rough or not all(_is_market(one, inputs) for one in (state, *markets)):
+        # An account's swing is that of what it holds, so it includes the depeg of its own tokens.
+        depegs = leg.account if leg.asset else None
+        held = [other for other in markets if other.price and other.leg.account != depegs]
+        cost = max(_swing_cost(held, inputs), stated)
+        if not all(_is_market(one, inputs) for one in (state, *markets)):
             cost += rule.PRICE_TOLERANCE
         else:  # two legs that are each other's reference share their gap
             fair = usual if leg.asset else (usual + state.price) / 2
@@ -169,7 +164,7 @@ def priced_sides(
 ) -> tuple[HedgeGroup, GroupSide, GroupSide]:
     """Return a group with what its prices have shown, and its long and its short side."""
     legs = []
-    for state in (state for side in sides_of(group, accounts) for state in side.legs):
+    for state in leg_states(group, accounts):
         reading = inputs.readings.get(state.leg.account)
         book = reading.books.get(group.source_id(state.leg)) if reading else None
         legs.append(replace(state, book=book) if book else state)

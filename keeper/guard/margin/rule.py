@@ -3,7 +3,7 @@
 `matching.plan_hedged` applies it alike to reducing an endangered leg, to following and to closing.
 
 Cause (`causes.py`): the guard follows its own fills, and those that a venue has forced, at once.
-    Any other loss of size is a change by the owner, and is followed after the grace period.
+    It follows the owner's trades after the grace period, and coins that left without one never.
 Net delta (`net_delta.py`): no side follows as far as holdings outside the group offset the gap.
 Price (`prices.py`): an order's limit comes from the other legs' price, and its size from the book.
     The fills of a closing count against its cost limit (`closing.py`).

@@ -69,8 +69,7 @@ class Swing:
 
     def add(self, now: float, price: float) -> float:
         """Record a price, and return the swing as a fraction."""
-        # The last price before a gap stays, so that a move during an outage counts.
-        while len(self._recent) > 1 and self._recent[0][0] < now - WINDOW_S:
+        while self._recent and abs(now - self._recent[0][0]) > WINDOW_S:
             self._recent.popleft()
         if not self._recent or self._recent[-1] != (now, price):
             self._recent.append((now, price))

@@ -15,7 +15,6 @@ An `outgoing` rescue withdraws the profit of one leg for another.
 """
 
 import json
-import math
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -69,11 +68,8 @@ liquidation has halved since the order."""
 RETURN_S, RETURN_ATTEMPTS = 600, 5
 """If released margin is not added back, the position is not reduced for its own sake for this time.
 Only a refused attempt is repeated."""
-PRICE_STORED_S, PRICE_KEPT_S = 30, 180
-"""How often a mark price is stored, and for how long it counts towards the swing after a restart.
-The change from an older price can be a slow drift, which must not cause a reduction."""
-MAX_OUTAGE_S = 1_800
-"""The same limit in a running guard. After a longer gap, the position may be a new one."""
+PRICE_STORED_S = 30
+"""How often a mark price is stored."""
 MAX_EARLIER_SIZES = 1_024
 """More than the orders that a venue gets within `OUTDATED_S`."""
 
@@ -158,8 +154,7 @@ class MarginVenue(ABC):
         self.context, self.name, self.clock = context, context.name, context.clock
         self.latest: dict[bytes, tuple[GuardedAccount, AccountReading]] = {}
         self.market_watch = MarketWatch(context.store, context.clock, self.trading)
-        self._swings: dict[str, tuple[Instant, Swing]] = {}
-        """By market, the monotonic time of its last price, and its swing."""
+        self._swings: dict[str, Swing] = {}
         self._liquidated: dict[LiquidationEvent, None] = {}
         """The events that `read` has not returned yet. A venue reports each only once."""
         self._never_sent: set[bytes] = set()
@@ -390,17 +385,13 @@ class MarginVenue(ABC):
         peak_key, price_key = (f"{kind} {self.name} {market}" for kind in ("swing", "price"))
         store, now, price = self.context.store, float(int(self.clock())), float(holding.price)
         stored = store.cached_response(price_key)
-        age_s = abs(now - stored[0]) if stored else math.inf
-        seen_at, swing = self._swings.get(market, (NEVER, None))
-        if swing is None or CLOCK.age_s(seen_at) > MAX_OUTAGE_S:
-            swing = Swing(store.cached_response(peak_key) or (0.0, 0.0))
-            if stored and age_s <= PRICE_KEPT_S:
-                swing.add(*stored)
-        self._swings[market] = CLOCK.now(), swing
+        if (swing := self._swings.get(market)) is None:
+            swing = self._swings[market] = Swing(store.cached_response(peak_key) or (0.0, 0.0))
+            swing.add(*(stored or (now, price)))
         before, value = swing.peak, swing.add(now, price)
         if swing.peak != before:
             store.cache_response(peak_key, *swing.peak)
-        if age_s >= PRICE_STORED_S:
+        if not stored or abs(now - stored[0]) >= PRICE_STORED_S:
             store.cache_response(price_key, now, price)
         return value
 

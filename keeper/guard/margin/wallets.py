@@ -1,7 +1,7 @@
 """Read the coins that the owners of legs hold in their own wallets, for the net delta.
 
 A wallet is read on each of the keeper's chains: its native coin, and the tokens that a loan leg has
-had as collateral there. It is read rarely, unless a group has an open delta.
+had as collateral there. It is read rarely, except while an order may depend on it.
 """
 
 from collections import defaultdict
@@ -18,8 +18,8 @@ from keeper.common.formatting import CHAINS, chain_name, short
 from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId
 from keeper.guard.loans.liquidation_price import price_group
-from keeper.guard.margin.group_status import GroupStatus
 from keeper.guard.margin.groups import HedgeGroup
+from keeper.guard.margin.rule import RECENT_S
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.port import AccountState
 from keeper.guard.position import Position
@@ -42,6 +42,7 @@ class WalletWatch:
         self._wallets: dict[str, tuple[bytes, ChainId]] = {}
         self._tokens: dict[ChainId, Tokens] = {}
         self._reads: defaultdict[str, Schedule] = defaultdict(Schedule)
+        self._records: list[tuple[bytes, Decimal | None]] = []
         self._changes, self._is_open = frozenset[int](), False
         """The times of the owners' last changes of the groups."""
         self._read_after: dict[str, frozenset[int]] = {}
@@ -56,12 +57,15 @@ class WalletWatch:
     def watch(
         self,
         groups: Sequence[HedgeGroup],
-        statuses: Sequence[GroupStatus],
         owners: Mapping[bytes, bytes],
         states: Mapping[bytes, AccountState],
     ) -> None:
         """Choose the wallets for some groups. `owners` and `states` are by account key."""
-        self._is_open = any(status.open_since_s is not None for status in statuses)
+        self._is_open = any(
+            self._clock() < group.changed_s + (group.grace_s or 0) + RECENT_S for group in groups
+        )
+        if (records := [(group.id, group.coins) for group in groups]) != self._records:
+            self._records, self._reads = records, defaultdict(Schedule)
         self._changes = frozenset(group.changed_s for group in groups if group.changed_s)
         keys = {leg.account for group in groups for leg in group.legs} & owners.keys()
         assets = {price_group(group.underlying) for group in groups}

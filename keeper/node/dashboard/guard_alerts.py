@@ -24,7 +24,8 @@ from keeper.node.monitoring.kinds import ALERT_KINDS
 SHOWN_WEI = 10**14
 """Amounts of gas are shown rounded down to this."""
 MATCH_THE_LEGS = Remedy(
-    "Bring both legs to the same size yourself, and check:", "keeper guard pairs"
+    "Restore the sizes yourself, or declare the pair again to accept them, and check:",
+    "keeper guard pairs",
 )
 _GRADES = (
     ("unread",),

@@ -98,13 +98,13 @@ _GUARD = {
     "delta": AlertKind(
         ACT, MAY_FAIL, "guard", "A pair has an open delta.", "The pair needs no order",
         "The legs of a hedge no longer match, and the guard has not restored them.",
-        "Bring the legs to the same size yourself, and check `keeper guard pairs`.",
+        "Restore the sizes yourself or declare the pair again, and check `keeper guard pairs`.",
         raise_after_s=10.0,
     ),
     "uneven": AlertKind(
         SOON, MAY_FAIL, "guard", "A pair is uneven.", "The pair is even again",
-        "One side has grown or moved, which calls for no order.",
-        "Match them yourself, or name a moved position as a further leg of the pair.",
+        "One side has grown or moved, or your other holdings have changed. No order follows.",
+        "Restore the sizes, or declare the pair again, with a moved position as a further leg.",
         raise_after_s=10.0,
     ),
     "carry": AlertKind(

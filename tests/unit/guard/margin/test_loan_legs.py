@@ -65,7 +65,7 @@ def plan(position, size=60, equity=50_000, capacity=120_000, group=PAIR, closing
 
 @pytest.mark.parametrize(
     ("size", "change"),
-    [(50, {"size": 30}), (25, {}), (50, {"closing": True}), (50, {"equity": 1_500})],
+    [(50, {"size": 30}), (50, {"closing": True}), (50, {"equity": 1_500})],
 )
 def test_nothing_is_closed_for_a_loop_or_for_outdated_holdings(size, change):
     assert any(plan(loan(USDC, size), **change)[0])
@@ -74,6 +74,11 @@ def test_nothing_is_closed_for_a_loop_or_for_outdated_holdings(size, change):
     closed, status = plan(loan(WETH, size), **change)
     assert not any(closed)
     assert "owes WETH against wstETH" in (status.text or status.cannot_reduce_reason)
+
+
+def test_withdrawn_collateral_is_never_followed():
+    closed, status = plan(loan(USDC, 25))
+    assert (closed, status.delta, status.is_warning) == ([0, 0], -60_000 * USD, False)
 
 
 def test_a_loop_is_refused_by_name():
@@ -136,4 +141,4 @@ def test_a_sale_that_waits_for_confirmations_does_not_also_explain_a_withdrawal(
         _, decisions, (status,) = plan_hedged(accounts, {}, [group], inputs)
         previous, group = {group.id: status}, status.group
         assert not decisions[b"s"].actions, now_s
-    assert "so the guard follows in" in status.text
+    assert "coins have left without a trade" in status.text

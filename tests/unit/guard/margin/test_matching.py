@@ -130,7 +130,7 @@ def waits(sizes, usage, stall=None, **long_source):
         own = (replace(source, **long_source), usage) if size > 0 else (source, Usage())
         accounts[leg.account] = PlannedAccount(GuardSettings(0, AUTO, 0), state, own[:1], own[1])
         readings[leg.account] = AccountReading(state, (), own[:1])
-    group = structs.replace(PAIR, one_sided=False)
+    group = structs.replace(PAIR, one_sided=False, counted_s=NOW_S - 60)
     status, own = GroupStatus(group, stall=stall), [SALE.ended(RescueState.DONE, NOW_S - 30, "")]
     for _ in range(2):
         inputs = HedgeInputs(NOW_S, readings, accounts, own, {group.id: status})
@@ -162,7 +162,12 @@ def test_waits_from_before_the_clock_was_set_back_begin_again():
 
 @pytest.mark.parametrize(
     ("counted_s", "began_s", "follows"),
-    [(LATER_S, NOW_S - 1, True), (LATER_S, LATER_S + 1, True), (NOW_S - 3, NOW_S - 600, False)],
+    [
+        (LATER_S, NOW_S - 1, True),
+        (LATER_S, LATER_S + 1, True),
+        (NOW_S - 3, NOW_S - 600, False),
+        (0, NOW_S - 30, False),
+    ],
 )
 def test_only_a_reduction_since_the_last_match_is_followed_at_once(counted_s, began_s, follows):
     accounts, readings = {}, {}
