@@ -211,7 +211,9 @@ class Book:
     def is_unhealthy(self, account: bytes) -> bool:
         """Return whether an account has a margin that allows its liquidation."""
         at, columns = self._margins.index(account), self.columns
-        return at is not None and not (columns.local[at] and columns.values[col.HEALTH, at] >= PPM)
+        if at is None or (columns.local[at] and columns.values[col.HEALTH, at] >= PPM):
+            return False
+        return not self._margins[account].healthy  # this compares both engines
 
     def without(self, accounts: Iterable[bytes]) -> Bools:
         """Return the mask of all accounts except some."""
