@@ -330,6 +330,7 @@ async def drill(
         faults=0,
         quorum=1,
         rules=(TransferRule(), AwardRule()),
+        rule_set=network.rule_set if parent is None else parent.state.rule_set,
     )
     async with fork_network(network, endpoints, cache) as forks, trio.open_nursery() as nursery:
         await forks.fund_keeper(secret)
