@@ -5,23 +5,17 @@ The texts are the docstrings of the fields of `Rules`.
 
 import ast
 import inspect
+from dataclasses import fields
 from itertools import pairwise
 
 from keeper.settings.rules import Rules, rules_of
 
-SAFETY_RULES = (
-    # rule set 4
-    "counts_payable_gains", "deleverages", "admits_members", "checks_flow_trades",
-    "adds_reserved_margin", "borrowing_fee", "caps_bonus_at_equity", "chain_queues",
-    "excuses_blocked_payers", "shares_compensation",
-    # rule set 3
-    "fixed_latency", "plans_closes", "discounts_unpayable_gains", "deducts_unmined_releases",
-    "winner_owes_price", "checks_proposals", "tracks_keys_until_revoked",
-    "applies_breakers_at_once", "prices_shares_in_flight", "derives_penalty_ids",
-    # rule set 2
-    "isolates_failures", "prices_seats", "reverses_forged_payments",
-)  # fmt: skip
-"""The main fields without which users can lose funds or access to them; a set's worst first."""
+SAFETY_RULES = tuple(
+    change.name
+    for change in sorted(fields(Rules), key=lambda change: -max(change.metadata["values"]))
+    if change.metadata["guards_funds"]
+)
+"""The main fields without which users can lose funds or access to them, the newest set's first."""
 
 
 def field_texts(record: type) -> dict[str, str]:

@@ -93,7 +93,7 @@ class EpochSetting:
     quorum: int
     rules: tuple[DecisionRule, ...]
     is_last: Callable[[SnapshotState], bool] = lambda state: False
-    rule_set: int = 1
+    rule_set: int = field(kw_only=True)
     audit: EngineAudit = field(default_factory=EngineAudit, compare=False, repr=False)
 
 

@@ -22,14 +22,14 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ceil_div
 from keeper.margin.positions import Legs
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import RULES_3, rules_of
+from keeper.settings.rules import RULES, rules_of
 from keeper.snapshot.decisions import AgreedPrice
 
 STATE_KEY = "dust"
 """Key of the thresholds in the agreed state."""
 DUST_UUSD = PPM
 """One dollar, in µUSD."""
-MIN_CAPITAL_UUSD = RULES_3.min_capital_uusd
+MIN_CAPITAL_UUSD = RULES[3].min_capital_uusd
 """The least equity behind an account's positions and credits, and the least share of a pool.
 20,000 such accounts lock two million dollars."""
 SMALL_MULTIPLE = MIN_CAPITAL_UUSD // (2 * DUST_UUSD)

@@ -77,7 +77,7 @@ def advance(
     tables: Mapping[ChainId, Table],
     now: int,
     initial: Parameters,
-    rule_set: int = 1,
+    rule_set: int,
 ) -> bytes:
     """Return the state after a view.
 

@@ -24,9 +24,11 @@ from keeper.contracts.port import Call
 from keeper.contracts.records.bonds import bonds
 from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import withdraw_requests
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.margin.liquidation import bonus_ppm
 from keeper.settings.network import GENERATION_2, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.clearing.credit import CreditRule
 from keeper.snapshot.clearing.release import ReleaseRule
@@ -34,7 +36,7 @@ from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.clearing.veto import VetoRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.bids import Bid, make_vector
-from keeper.snapshot.competition.rounds import REVEAL_VIEWS
+from keeper.snapshot.competition.rounds import COMMIT_VIEWS, REVEAL_VIEWS
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
@@ -105,6 +107,7 @@ class Net:
             (Token(USDC, env.at["DevToken"], 6),),
             tuple(Feed(market, bytes(20)) for market in sorted((ETH_USD, USDC))),
             finality_depth=0,
+            version=CURRENT_VERSION,
         )
         self.network = NetworkSpec(
             NETWORK, START * 1000, 500, self.chain, (spec,), generation=GENERATION_2
@@ -114,7 +117,16 @@ class Net:
         parameters = Parameters.devnet([self.chain])
         digest, config = keccak(b"digest"), keccak(b"config")
         self.setting = EpochSetting(
-            self.network, parameters, digest, 1, config, MEMBERS, 1, 3, rules, rule_set=2
+            self.network,
+            parameters,
+            digest,
+            1,
+            config,
+            MEMBERS,
+            1,
+            3,
+            rules,
+            rule_set=NEWEST_RULE_SET,
         )
         self.snapshot: Snapshot = genesis(self.setting)
 
@@ -268,7 +280,8 @@ def auction(net: Net, keepers: list[bytes]) -> Decision:
         for i, keeper in enumerate(keepers)
     ]
     net.commitments = tuple(sorted(SeenCommitment(v.view, v.bidder, v.commitment) for v in vectors))
-    net.view()
+    for _ in range(COMMIT_VIEWS):
+        net.view()
     net.bodies = {vector.commitment: vector.encode() for vector in vectors}
     net.commitments, net.reveals = (), tuple(sorted(net.bodies))
     net.view()
@@ -347,7 +360,6 @@ def test_execution_by_a_later_rank_penalises_the_absent_winner(opened: Net) -> N
         sealed = net.env.seal(award.leaf)
         receiver, size = account_id(keepers[1]), net.competition.awards[0].task.size
         net.send(execute(award, sealed.seal, sealed.proof(award.leaf), size, receiver), "keeper 1")
-        net.setting = replace(net.setting, rule_set=2)
         net.view()
         assert [(m.keeper, m.count) for m in net.competition.missed] == [(keepers[0], 1)]
         net.bring(net.only("Penalty"))
@@ -378,7 +390,8 @@ def test_an_unrevealed_commitment_is_penalised_on_the_hub(opened: Net) -> None:
         keepers = make_liquidatable(net)
         vector = make_vector(net.competition.collecting, keepers[0], [Bid(bytes(32), 1)], bytes(32))
         net.commitments = (SeenCommitment(vector.view, keepers[0], vector.commitment),)
-        net.view()
+        for _ in range(COMMIT_VIEWS):
+            net.view()
         net.commitments = ()
         for _ in range(REVEAL_VIEWS):
             net.view()

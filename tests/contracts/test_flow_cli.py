@@ -459,6 +459,8 @@ def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> No
 
 def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     net, sizes = home.net, (10 * E8, -4 * E8)
+    net.fund_pools()
+    home.network_file.write_text(json.dumps(net.spec.to_json()))
     alice, key = net.envs[0].actor("alice"), str(home.folder / "alice.key")
     legs, out = home.folder / "reduce.json", str(home.folder / "flow.json")
     arguments = ["flow", "reduce", "--owner", hexed(alice), "--out", str(legs)]
@@ -519,6 +521,7 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
 
 def test_an_intent_is_opened_and_followed(home: Home) -> None:
     here, there = home.net.envs
+    home.net.count_units_as_dollars()
     row = {
         "origin": FIRST,
         "destination": FIRST + 1,

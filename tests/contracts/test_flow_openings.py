@@ -52,6 +52,7 @@ def net(deployed: list[ContractEnv]) -> Iterator[Net]:
 def net_with_credit(deployed: Sequence[ContractEnv]) -> Net:
     """Return a net on which alice has credit at two venues, and no position."""
     net = Net(deployed)
+    net.fund_pools()
     for at in range(2):
         env = net.envs[at]
         give_credit(env, "alice", CREDIT, expiry=env.now + LIFE_S)
@@ -122,7 +123,7 @@ def clearing_context(net: Net) -> Any:
     clocks = {ChainId(env.chain): env.now for env in net.envs}
     tables = net.records()
     return SimpleNamespace(
-        network=net.spec, tables=tables, clocks=clocks, rules=rules_of(net.rule_set)
+        network=net.spec, tables=tables, clocks=clocks, legs={}, rules=rules_of(net.rule_set)
     )
 
 

@@ -53,7 +53,9 @@ def deployed() -> list[ContractEnv]:
 @pytest.fixture
 def net(deployed: list[ContractEnv]) -> Iterator[Net]:
     with rolled_back(deployed):
-        yield Net(deployed)
+        net = Net(deployed)
+        net.count_units_as_dollars()
+        yield net
 
 
 def deliverables(net: Net) -> list[Deliverable]:

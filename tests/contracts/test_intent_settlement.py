@@ -28,7 +28,9 @@ def deployed() -> list[ContractEnv]:
 @pytest.fixture
 def net(deployed: list[ContractEnv]) -> Iterator[Net]:
     with rolled_back(deployed):
-        yield Net(deployed)
+        net = Net(deployed)
+        net.count_units_as_dollars()
+        yield net
 
 
 def order_terms(net: Net, **changes: Any) -> OrderTerms:
@@ -280,10 +282,11 @@ def test_many_orders_are_attested_over_several_views(net: Net) -> None:
     assert len({decision.key for decision in net.decided}) == count
 
 
-def test_unsubmitted_attestations_do_not_starve_others(
+def test_before_rule_set_3_unsubmitted_attestations_do_not_starve_others(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(cast(dict[str, int], MAX_IN_FLIGHT), "Unfilled", 1)
+    net.rule_set = 2  # later sets serve the largest orders first
     for nonce in range(3):
         open_order(net, order_terms(net), nonce=nonce)
     for _ in range(20):

@@ -22,7 +22,7 @@ from keeper.contracts.records.committee import (
 )
 from keeper.network.deploy.contracts import Delays
 from keeper.settings.parameters.devnet import ROTATION
-from keeper.settings.rules import rules_of
+from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 from keeper.snapshot import governance
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.rotation import (
@@ -48,7 +48,7 @@ def peer_of(keeper: bytes) -> bytes:
     return peer_id_of(keeper.rjust(32, b"\1"))
 
 
-def bond(keeper: bytes, amount: int = 100, status: int = 1) -> list[IndexedLog]:
+def bond(keeper: bytes, amount: int = 10**20, status: int = 1) -> list[IndexedLog]:
     """Return the records of a bonded keeper with its peer."""
     word = keeper.rjust(32, b"\0")
     return [
@@ -282,7 +282,7 @@ def test_after_the_last_snapshot_nothing_is_decided(network: RotationNet) -> Non
     network.until_called()
     network.hand_over()
     last = network.snapshot
-    network.bonds(bond(NEWCOMER, 1_000))
+    network.bonds(bond(NEWCOMER, 10**21))
     network.settle_down(1)
     assert network.snapshot.state == last.state
     assert network.snapshot.decisions == ()
@@ -313,7 +313,7 @@ def test_the_next_epoch_continues_from_the_last_snapshot(network: RotationNet) -
     assert network.snapshot.header.epoch == EPOCH + 1
     assert network.snapshot.header.view == before + 1
     assert not network.rotation.closed
-    assert network.rotation == Rotation(EPOCH + 1, network.tick)
+    assert network.rotation == Rotation(EPOCH + 1, network.tick, price_floor=10**20 // 2)
     kept = {decision.leaf: decision.expiry for decision in network.outstanding()}
     assert kept[flying.leaf] == kept[late.leaf] == ends[1], "a seal ends with its key"
     assert kept[soon.leaf] == soon.expiry
@@ -372,12 +372,13 @@ def test_a_voting_member_is_not_barred_for_a_link_to_a_newcomer(rule_set, absent
 def test_an_announced_rule_set_starts_with_a_committee_that_supports_it(
     network: RotationNet,
 ) -> None:
-    network.announce(2, due=network.now)
+    network.rule_set = NEWEST_RULE_SET - 1
+    network.announce(NEWEST_RULE_SET, due=network.now)
     notice = governance.NOTICE_DELAYS * network.parameters.breakers.step_delay_s
     news = governance.decode(network.snapshot.state.rules[governance.STATE_KEY])
-    assert (news.rule_set, news.adopted, news.why) == (2, b"", "")
+    assert (news.rule_set, news.adopted, news.why) == (NEWEST_RULE_SET, b"", "")
     assert notice - 10 < news.due - network.now <= notice, "no earlier than operators can follow"
-    network.releases = dict.fromkeys(network.members, 2)
+    network.releases = dict.fromkeys(network.members, NEWEST_RULE_SET)
     network.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
     network.settle_down()
     assert network.rotation.selected == (), "not before its date"
@@ -386,7 +387,7 @@ def test_an_announced_rule_set_starts_with_a_committee_that_supports_it(
     network.tick += ROTATION.settle_ticks
     network.settle_down(1)
     assert [member.address for member in network.rotation.selected] == list(network.members)
-    assert rule_set_of(network.spec, network.next_committee()) == 2
+    assert rule_set_of(network.spec, network.next_committee()) == NEWEST_RULE_SET
     network.hand_over()
     tables = {c.id: t for c, t in zip(network.spec.chains, network.tables, strict=True)}
     epoch = registered_epoch(network.spec, tables, EPOCH + 1)
@@ -397,7 +398,7 @@ def test_an_announced_rule_set_starts_with_a_committee_that_supports_it(
     )
     old = committee_of(network.spec, EPOCH + 1, network.rotation.selected, 1)
     assert old.config != epoch.config, "who votes by other rules votes for another committee"
-    network.epoch, network.rule_set, network.named = EPOCH + 1, 2, None
+    network.epoch, network.rule_set, network.named = EPOCH + 1, NEWEST_RULE_SET, None
     network.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
     network.settle_down()
     assert network.rotation.selected == (), "they are in force now"
@@ -406,10 +407,11 @@ def test_an_announced_rule_set_starts_with_a_committee_that_supports_it(
 def test_a_keeper_without_the_rule_set_loses_its_seat_or_delays_activation(
     network: RotationNet,
 ) -> None:
-    network.announce(2, due=network.now)
+    network.rule_set = NEWEST_RULE_SET - 1
+    network.announce(NEWEST_RULE_SET, due=network.now)
     network.tick += 2 * governance.NOTICE_DELAYS * network.parameters.breakers.step_delay_s
     old, *others = network.members
-    network.releases = dict.fromkeys(others, 2)
+    network.releases = dict.fromkeys(others, NEWEST_RULE_SET)
     network.settle_down()
     network.tick += ROTATION.settle_ticks
     network.settle_down()
@@ -419,8 +421,8 @@ def test_a_keeper_without_the_rule_set_loses_its_seat_or_delays_activation(
     network.tick += ROTATION.settle_ticks
     network.settle_down(1)
     assert [member.address for member in network.rotation.selected] == sorted((*others, NEWCOMER))
-    assert rule_set_of(network.spec, network.next_committee()) == 2
-    network.releases[old] = 2  # it was upgraded in time
+    assert rule_set_of(network.spec, network.next_committee()) == NEWEST_RULE_SET
+    network.releases[old] = NEWEST_RULE_SET  # it was upgraded in time
     network.tick += ROTATION.ceremony_ticks
     network.named = NextKey(network.next_committee().config, 0, (NEWCOMER,))
     network.settle_down()

@@ -20,6 +20,7 @@ from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.margin.engine import HEALTH_LIMIT
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
@@ -127,7 +128,18 @@ async def stored_snapshot(spec: NetworkSpec, urls: Mapping[ChainId, str], file: 
     assert newest_snapshot(file) is None
     rules = (TransferRule(), AwardRule())
     parameters = Parameters.decode(spec.parameters)
-    setting = EpochSetting(spec, parameters, b"d" * 32, 1, b"c" * 32, (b"m" * 20,), 0, 1, rules)
+    setting = EpochSetting(
+        spec,
+        parameters,
+        b"d" * 32,
+        1,
+        b"c" * 32,
+        (b"m" * 20,),
+        0,
+        1,
+        rules,
+        rule_set=NEWEST_RULE_SET,
+    )
     async with fork_network(spec, urls, CACHE) as copies:
         committee = SoloCommittee(copies, setting, genesis(setting))
         derived = [await committee.derive() for _ in range(3)][-1]

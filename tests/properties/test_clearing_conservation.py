@@ -42,6 +42,7 @@ from tests.support.clearing_model import (
 TRADERS = tuple(trader(number) for number in range(1, 4))
 LENDER = TRADERS[0]
 HARMLESS = ("decision used", "decision expired", "no such request", "a newer request is open")
+USDC_HAIRCUT_PPM = 1_100
 ROUNDING = 100
 """Tolerance in µUSD. Each trade rounds 1 µUSD against the account; a run has fewer trades."""
 
@@ -203,7 +204,11 @@ class Run:
         if self.still:
             apart = system_accounts(NETWORK)
             for account, margin in env.snapshot.margins.items():
-                if account not in apart:
+                if account == LENDER and not margin.imr:
+                    # A loan in flight is a debt at face value, while its tokens have a haircut.
+                    lent = -sum(leg.quote for leg in env.snapshot.legs[account])
+                    assert margin.equity >= -ROUNDING - max(0, lent) * USDC_HAIRCUT_PPM // 10**6
+                elif account not in apart:
                     assert margin.free_collateral >= -ROUNDING, margin
                     assert margin.healthy
 

@@ -12,6 +12,7 @@ from keeper.network.duties.due_calls.orders import fills
 from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.duties.due_calls.sender import SEARCH_S
 from keeper.network.duties.due_calls.upkeep import market_calls
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
 from tests.support.campaign_economy import DEPLOYED, FAST_S, HUB, LARGE, Economy, played_once
 from tests.support.contracts import E8, ETH_USD, NETWORK, USD
@@ -24,7 +25,7 @@ POOL, LIMIT = 1_000_000, 1_800_000
 class Net(Economy):
     """A network with a funded pool. Members pay out flows only in `send_due`."""
 
-    def __init__(self, rule_set=4, **options):
+    def __init__(self, rule_set=NEWEST_RULE_SET, **options):
         self.noted = DecidedFlows()
         super().__init__(rule_set, **options)
         self.lend(LARGE, "lender", POOL)

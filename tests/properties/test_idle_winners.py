@@ -124,7 +124,7 @@ def test_an_outsider_wins_what_the_members_do_not_want_once_their_backlog_is_gon
 
 @pytest.mark.parametrize(("block_s", "wins"), [(12, 2 * MAX_IN_FLIGHT), (2, 4 * MAX_IN_FLIGHT)])
 def test_a_keeper_wins_no_more_than_it_can_send_in_its_turn(block_s, wins):
-    env, keeper = ClearingEnv(rule_set=4), bytes([1]) * 20
+    env, keeper = ClearingEnv(), bytes([1]) * 20
     env.bond(keeper, 10**24)
     for chain in env.chains.values():
         chain.a_second = Fraction(1, block_s)

@@ -50,7 +50,8 @@ class SlowFinalityChain(ModelChain):
 def run_views(env: ClearingEnv, views: int) -> None:
     for _ in range(views):
         for decision in env.view().decisions:
-            if decision.kind in ("Credit", "Transfer", "Release"):
+            is_repeated = decision.leaf in env.chains[decision.chain].used
+            if decision.kind in ("Credit", "Transfer", "Release") and not is_repeated:
                 env.bring(decision)
 
 

@@ -4,13 +4,14 @@ import pytest
 
 from keeper.common.units import PPM
 from keeper.margin.cover import CHARGE_AFTER_S, NOTICE_S, CoverLevel, PoolCover
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.clearing.valuation import covers_in
 from tests.support.campaign_economy import FAST_S, HUB, LARGE, SLOW_S, SMALL, Economy, played_once
 from tests.support.contracts import USD
 
 
 @played_once
-def funded(small: int, final_s: int = FAST_S, rule_set: int = 4) -> Economy:
+def funded(small: int, final_s: int = FAST_S, rule_set: int = NEWEST_RULE_SET) -> Economy:
     net = Economy(rule_set, final_s)
     net.lend(LARGE, "first", 500_000)
     net.lend(LARGE, "last", 500_000)

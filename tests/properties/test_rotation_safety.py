@@ -16,7 +16,7 @@ from keeper.contracts.records.committee import FIRST_EPOCH, candidates, committe
 from keeper.network.epoch.ceremony import terms_of
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters.devnet import ROTATION
-from keeper.settings.rules import rules_of
+from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.forgery import Forgery
 from keeper.snapshot.rotation import CommitteeRule, Rotation, decode, next_members
@@ -41,7 +41,7 @@ def context(
     bonded: dict[bytes, tuple[int, int]],
     peer_owners: dict[bytes, bytes] | None = None,
     seats: int = ROTATION.seats,
-    rule_set: int = 1,
+    rule_set: int = NEWEST_RULE_SET,
 ) -> Context:
     """Return a rule context in which these bonds (amount, status) are final.
 
@@ -155,7 +155,7 @@ def test_a_leaving_member_renews_a_stolen_key_unless_it_is_barred_or_tombstoned(
     status: int, barred: bool, seats: int
 ) -> None:
     old = tuple(bytes([number]) * 20 for number in range(1, 5))
-    view = context(old, dict.fromkeys(old, (100, 1)) | {old[0]: (100, status)}, rule_set=3)
+    view = context(old, dict.fromkeys(old, (100, 1)) | {old[0]: (100, status)})
     assert next_members(view, frozenset()) == ()
     assert len(next_members(view, frozenset(old[:barred]), renew=True)) == seats
 
@@ -231,8 +231,8 @@ def test_changing_a_bond_in_every_view_cannot_block_rotation(outbid: bool) -> No
 @pytest.mark.parametrize("offer", [49, 50])
 def test_seats_keep_their_price_when_all_members_leave(left: tuple[int, int], offer: int) -> None:
     old = tuple(bytes([number]) * 20 for number in range(1, 5))
-    state = next_rotation(context(old, dict.fromkeys(old, (100, 1)), rule_set=3), 0, Rotation(2, 0))
-    view = context(old, dict.fromkeys(old, left) | {b"\x09" * 20: (offer, 1)}, rule_set=3)
+    state = next_rotation(context(old, dict.fromkeys(old, (100, 1))), 0, Rotation(2, 0))
+    view = context(old, dict.fromkeys(old, left) | {b"\x09" * 20: (offer, 1)})
     state = next_rotation(view, 0, replace(state, epoch=1))  # the price outlasts an epoch
     assert bool(next_rotation(view, ROTATION.epoch_ticks, state).selected) == (offer == 50)
 

@@ -31,7 +31,7 @@ GAS = tuple(Gas(chain, 10**9, 2_000 * 10**8) for chain in (A, B))
 
 def write_record(path: Path, *, has_seat: bool, falls: int = 30) -> bytes:
     """Liquidate the same six accounts several times, and return the keeper's address."""
-    env, rng = ClearingEnv(rule_set=3), random.Random(has_seat)
+    env, rng = ClearingEnv(), random.Random(has_seat)
     me = env.addresses[0] if has_seat else b"m" * 20
     bidder = Bidder(env.network.id, 1, env.setting.config, me, env.parameters)
     per_usd = USD * env.parameters.competition.bond_per_unit

@@ -150,7 +150,7 @@ def test_a_coin_that_no_member_can_sign_for_does_not_block_its_account(rule_set)
 
 
 def test_a_decision_that_a_retired_key_may_have_signed_is_not_paid_again():
-    env = CoinEnv(rule_set=3)
+    env = CoinEnv()
     env.block(env.pay((0, COIN)))
     env.decide(b"\1" * 32, "Release", 0, 100_000, PAYEE)
     (signed,) = env.view()
@@ -220,7 +220,7 @@ def test_withdrawals_from_the_new_key_do_not_keep_coins_under_the_old_one(rule_s
 def test_withdrawals_and_late_deposits_of_others_do_not_keep_coins_from_moving(monkeypatch):
     monkeypatch.setattr(settlement, "MAX_PAYMENTS", 2)
     monkeypatch.setattr(settlement, "KEY_MOVE_SLOTS", 1)
-    env = CoinEnv(rule_set=3)
+    env = CoinEnv()
     env.block(env.pay((0, COIN), (1, COIN), (3, 2 * COIN)))
     env.block(env.pay((2, 9 * COIN)), asked=[NewKey(2, KEYS[1])], passed=86_400)
     for account in (0, 1):
@@ -338,7 +338,7 @@ def test_coins_of_an_unmined_release_do_not_postpone_a_liquidation(rule_set):
 
 
 def test_an_account_that_withdraws_all_its_coins_keeps_its_place_until_they_are_mined():
-    env = clearing.CoinEnv(rule_set=3)
+    env = clearing.CoinEnv()
     env.pay_in(200 * COIN)
     env.views(10)
     env.coins.asked = [WithdrawalRequest(ALICE, amount := env.balance_of(ALICE), PAYEE, 1)]

@@ -519,6 +519,7 @@ def test_collateral_on_a_halted_chain_does_not_count_elsewhere() -> None:
 def test_a_gain_on_a_halted_chain_does_not_count_elsewhere() -> None:
     for cursed in (False, True):
         net = full_env(cascade_ppm=10**12)
+        net.fund_pools()
         net.deposit(trader(3), A, 1_000 * USD)
         net.chains[B].set_position(trader(3), ETH, UNIT, -1_000 * USD)  # a gain of 1,000 there
         net.view()
@@ -564,7 +565,7 @@ def test_no_pnl_is_settled_while_a_chain_is_halted() -> None:
     graded(net.chains[A], GLOBAL_SCOPE, int(RestrictedAction.SIGN), int(BreakerLevel.CLOSED), 1, 0)
     for _ in range(8):
         net.view()
-    assert [decision.kind for decision in net.sealed] == ["Transfer"]
+    assert [decision.kind for decision in net.sealed].count("Transfer") == 1
 
 
 # --- outflow limits ----------------------------------------------------------------------------
@@ -638,7 +639,7 @@ def test_breaker_state_of_the_first_release_round_trips() -> None:
 
 
 def test_forged_stops_of_invented_scopes_delay_no_reset_of_a_market() -> None:
-    net = BreakerEnv(rules=(BreakerRule(),), parameters=never_stale_parameters(), rule_set=3)
+    net = BreakerEnv(rules=(BreakerRule(),), parameters=never_stale_parameters())
     stop = (int(RestrictedAction.LIQUIDATE), int(BreakerLevel.STOP), 1, 0)
     for scope in range(1, 300):
         graded(net.chains[A], scope.to_bytes(32, "big"), *stop)

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import pytest
 
+from keeper.margin.cover import CHARGE_AFTER_S
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
 from keeper.settings.parameters import Parameters
@@ -64,6 +65,15 @@ def checked_view(net: ClearingEnv) -> int:
     return len(decisions)
 
 
+def settle(net: ClearingEnv) -> None:
+    quiet = 0
+    for _ in range(60):
+        quiet = 0 if checked_view(net) else quiet + 1
+        if quiet == 3:
+            break
+    assert quiet == 3
+
+
 def tokens(net: ClearingEnv, chain: int) -> list[bytes]:
     return [token.address for token in NETWORK.chain(net.chains[chain].id).tokens]
 
@@ -85,12 +95,9 @@ def test_funds_are_conserved_in_a_crash(seed: int, fund: int, pairs: int) -> Non
     net.prices[ETH] = PRICE * E8 * 70 // 100
     profits = {account: net.close(account) for account in deposits if account != INSURANCE}
     assert sum(profits.values()) == 0
-    quiet = 0
-    for _ in range(60):
-        quiet = 0 if checked_view(net) else quiet + 1
-        if quiet == 3:
-            break
-    assert quiet == 3
+    settle(net)
+    net.pause(CHARGE_AFTER_S)  # an insolvent pool pays once its shortfall is final
+    settle(net)
     bad_debt = sum(max(0, -deposits[account] - gain) for account, gain in profits.items())
     insured = fund - has(net, INSURANCE)
     won = {account: gain for account, gain in profits.items() if gain > 0}

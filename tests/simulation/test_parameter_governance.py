@@ -209,7 +209,7 @@ def test_the_rates_of_the_queues_can_change_only_from_rule_set_4_on(rule_set) ->
 
 
 def test_a_rate_changes_in_steps_like_any_other_parameter() -> None:
-    net = ClearingEnv(parameters=BASE, rule_set=4)
+    net = ClearingEnv(parameters=BASE)
     propose(net, replace(BASE, competition=replace(BASE.competition, awards_per_hour=1)).encode())
     wait(net, DELAY)
     assert "a step from 72000 to 1" in state(net).why

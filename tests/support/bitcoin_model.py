@@ -32,7 +32,7 @@ from keeper.contracts.records.committee import EPOCH_INSTALLED
 from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.contracts.records.vault import balance
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.settings.rules import rules_of
+from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 from keeper.snapshot.decisions import Context, CutBlock, Decision
 from keeper.snapshot.settlement.bitcoin import BitcoinRule, payments_of
 from tests.support.bitcoin_vault import LTC
@@ -65,13 +65,15 @@ class CoinEnv:
     decisions: list[Decision] = field(default_factory=list)
     state: bytes = b""
     paid: int = 0
-    rule_set: int = 2
+    rule_set: int = NEWEST_RULE_SET
 
     def __post_init__(self) -> None:
         self.network, self.keys = NETWORKS[self.name], list(KEYS)
         tokens = (LTC,)
         self.spec = ChainSpec(CHAIN, (("Vault", VAULT),), tokens, ledger=self.name)
-        self.net = NetworkSpec(bytes(32), 0, 500, HUB.id, (self.spec, HUB))
+        self.net = NetworkSpec(
+            bytes(32), 0, 500, HUB.id, (self.spec, HUB), rule_set=NEWEST_RULE_SET
+        )
         self.epoch, self.hub = 1, initial_table(folds=True)
         self.ledger = BitcoinLedger(self.network, VAULT, LTC.address, self.depth)
         self.table = initial_table(folds=True)

@@ -258,7 +258,7 @@ class ModelledNetwork(ABC):
             *(self.network, self.parameters, keccak(b"digest"), epoch, self.council.configs[epoch]),
             *(members, faults(len(members)), quorum(len(members)), rules(self.network)),
             lambda agreed: is_closed(epoch, agreed),
-            self.network.rule_set,
+            rule_set=self.network.rule_set,
         )
 
     def _keep(self) -> None:

@@ -26,9 +26,11 @@ from keeper.contracts.records.positions import (
     pot_account,
     system_account,
 )
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.settings import network
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.clearing.credit import CreditRule
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
@@ -68,7 +70,7 @@ def address(chain: int, name: str) -> bytes:
     return keccak(f"{chain} {name}".encode())[:20]
 
 
-def chain_spec(chain: ChainId) -> ChainSpec:
+def chain_spec(chain: ChainId, version: int = CURRENT_VERSION) -> ChainSpec:
     """Return the contracts, tokens and feeds of a chain of the model."""
     names = ["Awards", "Breaker", "Committee", "House", "Perps", "Snapshots", "Vault"]
     if chain == A:
@@ -81,13 +83,22 @@ def chain_spec(chain: ChainId) -> ChainSpec:
             Feed(market, address(chain, market.hex())) for market in sorted((ETH, BTC, USDC, WETH))
         ),
         finality_depth=0,
+        version=version,
     )
 
 
 NETWORK = NetworkSpec(
-    NETWORK_ID, GENESIS_MS, 500, A, (chain_spec(A), chain_spec(B)), generation=network.GENERATION_2
+    NETWORK_ID,
+    GENESIS_MS,
+    500,
+    A,
+    (chain_spec(A), chain_spec(B)),
+    generation=network.GENERATION_2,
+    rule_set=NEWEST_RULE_SET,
 )
-FIRST_NETWORK = replace(NETWORK, generation=network.GENERATION_1)
+SECOND_NETWORK = replace(NETWORK, chains=(chain_spec(A, 0), chain_spec(B, 0)), rule_set=1)
+"""The same with contracts of version 2 or 3, which a descriptor does not number."""
+FIRST_NETWORK = replace(SECOND_NETWORK, generation=network.GENERATION_1)
 """The same with contracts of the first release, which count blocks."""
 HOUSE = pool_account(NETWORK, B)
 INSURANCE = system_account(NETWORK, SystemAccount.INSURANCE)
@@ -200,7 +211,7 @@ class ClearingEnv:
     """See the module."""
 
     members: int = 4
-    rule_set: int = 2
+    rule_set: int = NEWEST_RULE_SET
     network: NetworkSpec = NETWORK
     rules: tuple[DecisionRule, ...] = (
         TransferRule(),
@@ -290,6 +301,11 @@ class ClearingEnv:
         self.reveals = {i: set() for i in range(self.members)}
         return self.snapshot
 
+    def pause(self, seconds: int) -> None:
+        """Let time pass on every chain, without blocks or views."""
+        for chain in self.chains.values():
+            chain.halted_s += seconds
+
     @property
     def competition(self) -> AwardState:
         return decode(self.snapshot.state.rules["award"])
@@ -345,12 +361,17 @@ class ClearingEnv:
         for i in range(self.members if members is None else members):
             self.reveals[i].add(vector.commitment)
 
+    def freeze(self) -> None:
+        """Decide views until the newest round closes. Only f + 1 members close it at once."""
+        newest = self.competition.collecting
+        self.view()
+        while newest and newest in self.competition.late and self.setting.rule_set >= 3:
+            self.view()
+
     def auction(self, bids: dict[bytes, dict[bytes, int]]) -> Snapshot:
         """Run one round: every bidder commits and reveals; return the snapshot that awards."""
         vectors = [self.commit(bidder, prices) for bidder, prices in bids.items()]
-        self.view()
-        while self.rule_set >= 3 and any(at.view in self.competition.late for at in vectors):
-            self.view()
+        self.freeze()
         for vector in vectors:
             self.reveal(vector)
         return self.view()
@@ -361,6 +382,11 @@ class ClearingEnv:
         model, token = self.chains[chain], self.token(chain, asset)
         model.set_balance(account, token, model.balances.get((account, token), 0) + amount)
         self.moved[chain, token] = self.moved.get((chain, token), 0) + amount
+
+    def fund_pools(self, amount: int = 10**8 * USD) -> None:
+        """Let both pools cover every gain. An empty pool pays none, and keepers deleverage it."""
+        for chain in self.chains:
+            self.deposit(pool_account(self.network, chain), chain, amount)
 
     def token(self, chain: ChainId, asset: bytes = USDC) -> bytes:
         return next(t.address for t in NETWORK.chain(chain).tokens if t.asset == asset)
@@ -500,6 +526,10 @@ class ClearingEnv:
             nonce,
             expiry,
         )
+
+    def _bring_heartbeat(self, model: ModelChain, decision: Decision) -> None:
+        model.use("Awards", decision.leaf)
+        model.log("Awards", "Alive(uint64)", [], ["uint64"], *decision.fields)
 
     def _bring_release(self, model: ModelChain, decision: Decision) -> None:
         account, token, amount, to, nonce, _ = fields(decision)

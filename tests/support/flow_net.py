@@ -16,15 +16,20 @@ from typing import Any
 
 from keeper.chain.index.observation import NextKey, ObservationBody, SeenHead, SeenPrice
 from keeper.chain.index.table import FOLDING, IndexedLog, Table
+from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.common.units import ChainId, symbol
 from keeper.contracts.calls import BY_VOTES, decision_call, decision_call_by_votes
 from keeper.contracts.leaves import header_leaf
 from keeper.contracts.port import Call
+from keeper.contracts.records.positions import pool_account
+from keeper.contracts.records.vault import BALANCE_TOPIC
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.margin.breaker import BreakerLevel, RestrictedAction, chain_scope
 from keeper.settings.network import GENERATION_2, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision, DecisionRule
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
@@ -110,7 +115,7 @@ class Net:
     """The next committee's key, as every member's observation reports it."""
     halted: frozenset[int] = frozenset()
     """Chains that stand still, clock and all."""
-    rule_set: int = 1
+    rule_set: int = NEWEST_RULE_SET
     releases: dict[bytes, int] = field(default_factory=dict)
     """The newest rule set of each member's release, if the member reports one."""
     parameters: Parameters = field(init=False)
@@ -128,13 +133,29 @@ class Net:
         for env in self.envs:
             contracts = tuple((n, env.at[n]) for n in names if n != "DevToken")
             token = Token(symbol("USDC"), env.at["DevToken"], 6)
-            feeds = (Feed(ETH_USD, env.at["ETH feed"]),)
-            specs.append(ChainSpec(ChainId(env.chain), contracts, (token,), feeds, folds=True))
+            feeds = (Feed(ETH_USD, env.at["ETH feed"]), Feed(token.asset, bytes(20)))
+            specs.append(
+                ChainSpec(
+                    ChainId(env.chain),
+                    contracts,
+                    (token,),
+                    feeds,
+                    folds=True,
+                    version=CURRENT_VERSION,
+                )
+            )
         self.start_ms = self.envs[0].now * 1000
         self.parameters = Parameters.devnet([spec.id for spec in specs])
         rules = self.parameters.encode()
         self.spec = NetworkSpec(
-            NETWORK, self.start_ms, 500, specs[0].id, tuple(specs), rules, generation=GENERATION_2
+            NETWORK,
+            self.start_ms,
+            500,
+            specs[0].id,
+            tuple(specs),
+            rules,
+            generation=GENERATION_2,
+            rule_set=NEWEST_RULE_SET,
         )
         self.members = tuple(bytes([100 + i]) * 20 for i in range(4))
         self.snapshot: Snapshot = genesis(self.setting)
@@ -165,6 +186,21 @@ class Net:
         receipt = self.envs[at].call(name, function, *args, sender=sender)
         self._take(at, receipt)
         return receipt
+
+    def count_units_as_dollars(self) -> None:
+        """Price the token's smallest unit at a dollar, so that an order of 100 is no dust."""
+        self.prices[symbol("USDC")] = 10**6 * E8
+
+    def fund_pools(self, amount: int = 10**13) -> None:
+        """Show keepers a vault in which each pool has funds, so that gains and openings count."""
+        self.prices[symbol("USDC")], vault, chains = E8, b"v" * 20, []
+        for at, chain in enumerate(self.spec.chains):
+            chains.append(replace(chain, contracts=(*chain.contracts, ("Vault", vault))))
+            topics = BALANCE_TOPIC, pool_account(self.spec, chain.id), word(chain.tokens[0].address)
+            self.tables[at] = self.tables[at].apply(
+                [IndexedLog(vault, topics, amount.to_bytes(32))]
+            )
+        self.spec = replace(self.spec, chains=tuple(chains))
 
     def trade(self, at: int, actor: str, size: int) -> None:
         """Open or grow an actor's position at the price that stands."""

@@ -7,7 +7,6 @@ from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.contracts.order import OrderTerms
 from keeper.contracts.records.intents import RESOLVED
-from keeper.contracts.releases import CURRENT_VERSION
 from keeper.snapshot.competition.bids import PAYEE_PREFIX
 from keeper.snapshot.competition.order_state import OrderAuctions
 from keeper.snapshot.decisions import Decision
@@ -38,7 +37,6 @@ CURRENT = replace(
                 )
             ),
             folds=True,
-            version=CURRENT_VERSION,
         )
         for chain in WITH_SETTLERS.chains
     ),
@@ -57,7 +55,9 @@ class OrderEnv(ClearingEnv):
 
     def __post_init__(self) -> None:
         if self.network is not CURRENT:
-            self.network = replace(WITH_SETTLERS, generation=self.network.generation)
+            version = self.network.chain(A).version
+            chains = tuple(replace(chain, version=version) for chain in WITH_SETTLERS.chains)
+            self.network = replace(self.network, chains=chains)
         super().__post_init__()
         self.origin_data: dict[bytes, bytes] = {}
         for keeper in KEEPERS:

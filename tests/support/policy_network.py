@@ -14,6 +14,7 @@ from keeper.devnet.drill.forks import constant_code
 from keeper.network.deploy.contracts import NewMarket, deploy_chain
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.transactions.calls import BatchCall
 
 HUB, VENUE = ChainId(31601), ChainId(31602)
@@ -47,7 +48,15 @@ async def deploy(
     block = await anvils[HUB].rpc.call("eth_getBlockByNumber", ["0x1", False])
     genesis_ms = int(block["timestamp"], 16) * 1000
     return NetworkSpec(
-        NETWORK, genesis_ms, 500, HUB, tuple(specs), parameters.encode(), 1, generation=GENERATION_2
+        NETWORK,
+        genesis_ms,
+        500,
+        HUB,
+        tuple(specs),
+        parameters.encode(),
+        1,
+        generation=GENERATION_2,
+        rule_set=NEWEST_RULE_SET,
     )
 
 

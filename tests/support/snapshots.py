@@ -12,6 +12,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import Context, CutBlock, Decision, DecisionRule
 from keeper.snapshot.derive import EpochSetting
@@ -40,6 +41,7 @@ SPEC = NetworkSpec(
             (Feed(USDC, b"\x33" * 20),),
         ),
     ),
+    rule_set=NEWEST_RULE_SET,
 )
 
 
@@ -92,7 +94,18 @@ def signed(member: int, seen: ObservationBody) -> SignedObservation:
 def setting(rules: tuple[DecisionRule, ...] = ()) -> EpochSetting:
     """Return the constants of a committee of four."""
     parameters = Parameters.devnet([CHAIN])
-    return EpochSetting(SPEC, parameters, keccak(b"digest"), 1, CONFIG, MEMBERS, 1, 3, rules)
+    return EpochSetting(
+        SPEC,
+        parameters,
+        keccak(b"digest"),
+        1,
+        CONFIG,
+        MEMBERS,
+        1,
+        3,
+        rules,
+        rule_set=NEWEST_RULE_SET,
+    )
 
 
 def application(tables: MemoryTables, rules: tuple[DecisionRule, ...] = ()) -> SnapshotApplication:

@@ -22,6 +22,7 @@ from keeper.flows.client.connection import ContractCall
 from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_committee
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import NEWEST_RULE_SET
 from tests.support.anvil import chain_of
 from tests.support.contracts import NETWORK, make_seal, members
 
@@ -49,7 +50,14 @@ async def deploy_network(anvils: Sequence[Anvil], folder: Path) -> dict[str, str
         wallets, specs, epoch=1, group_key=group_key, config=b"\x01" * 32, members=members()
     )
     spec = NetworkSpec(
-        NETWORK, 0, 500, HUB, tuple(specs), parameters.encode(), generation=GENERATION_2
+        NETWORK,
+        0,
+        500,
+        HUB,
+        tuple(specs),
+        parameters.encode(),
+        generation=GENERATION_2,
+        rule_set=NEWEST_RULE_SET,
     )
     (folder / "network.json").write_text(json.dumps(spec.to_json() | {"rpc": urls}))
     (folder / "key").write_text(KEY.hex())

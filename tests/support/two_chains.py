@@ -33,7 +33,7 @@ from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidP
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import RULE_SETS
+from keeper.settings.rules import NEWEST_RULE_SET, RULE_SETS
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.competition.state import AwardState, decode
@@ -456,6 +456,7 @@ async def two_chains(binary: Path, keepers: int) -> AsyncIterator[TwoChains]:
             parameters.encode(),
             keepers,
             generation=GENERATION_2,
+            rule_set=NEWEST_RULE_SET,
         )
         indexes = {spec.id: Index(anvils[spec.id], spec) for spec in specs}
         env = TwoChains(indexes, network, parameters)

@@ -96,9 +96,7 @@ def encode_remark(leaf: bytes, to: bytes = bytes(32), nonce: int = 0) -> bytes:
     return Remark(leaf, to, nonce).encode()
 
 
-def bumped_fee_rate(
-    network: BitcoinNetwork, initial_rate: int, bumps: int, rule_set: int = 1
-) -> int:
+def bumped_fee_rate(network: BitcoinNetwork, initial_rate: int, bumps: int, rule_set: int) -> int:
     """Return a fee rate after `bumps` increases by half.
 
     The cap is the network's `stress_rate`, the rate that every account must be able to pay, or the

@@ -20,7 +20,7 @@ from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import RULES_1, Rules, rules_of
+from keeper.settings.rules import Rules, rules_of
 from keeper.snapshot.clearing.outstanding import Place, free_collateral
 from keeper.snapshot.objects import AccountPool, QueuePlace
 
@@ -96,7 +96,7 @@ class MarginInputs:
     credits: Mapping[Place, int]
     """(chain, venue address) → the credit limit in µUSD."""
     engine: Engine
-    rules: Rules = RULES_1
+    rules: Rules
     vaults: Mapping[ChainId, Sequence[bytes]] = field(default_factory=dict)
     traded: frozenset[ChainId] = frozenset()
     """The chains on which it has a position or has ever realised a result."""

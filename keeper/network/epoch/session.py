@@ -117,7 +117,7 @@ def setting_of(
         committee.quorum,
         rules,
         lambda state: is_closed(epoch, state),
-        rule_set_of(parts.network, committee),
+        rule_set=rule_set_of(parts.network, committee),
     )
 
 

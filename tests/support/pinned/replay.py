@@ -155,7 +155,7 @@ def _setting(run: Plain) -> EpochSetting:
         quorum,
         tuple(by_name[name] for name in run["rules"]),
         partial(is_closed, epoch),
-        run["rule_set"],
+        rule_set=run["rule_set"],
     )
 
 

@@ -1,6 +1,7 @@
 """The record of an auction follows from final views alone, and gives the agreed outcome again."""
 
 from keeper.network.auction_record import SKIPPED_VIEWS, auctions_of
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.competition.task import Target
 from keeper.snapshot.derive import Snapshot, payload_bytes
 from policies.records.auction import AuctionRecord, AuctionRules
@@ -36,7 +37,9 @@ class RecordingDuties(RecordingEnv, StandbyEnv):
     """The same with standby orders."""
 
 
-def liquidatable(accounts: int = 1, rule_set: int = 3) -> tuple[RecordingEnv, list[bytes]]:
+def liquidatable(
+    accounts: int = 1, rule_set: int = NEWEST_RULE_SET
+) -> tuple[RecordingEnv, list[bytes]]:
     env = RecordingEnv(rule_set=rule_set)
     for keeper in KEEPERS:
         env.bond(keeper)
@@ -79,7 +82,7 @@ def test_bids_that_the_rules_set_aside_are_marked() -> None:
 
 
 def test_a_member_that_only_backs_an_award_does_not_count_as_its_winner() -> None:
-    env, (task,) = liquidatable(rule_set=4)
+    env, (task,) = liquidatable(rule_set=NEWEST_RULE_SET)
     poor, other = env.addresses[:2]
     env.bond(poor, 12 * USD * env.parameters.competition.bond_per_unit)
     env.bond(other)

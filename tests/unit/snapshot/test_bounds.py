@@ -6,7 +6,7 @@ import pytest
 
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT, queue_size
-from keeper.settings.rules import RULES, RULES_3, RULES_4
+from keeper.settings.rules import NEWEST_RULE_SET, RULES
 from keeper.snapshot.bounds import MAX_EVALUATED, full_queues
 from keeper.snapshot.competition.task import MAX_TASKS
 from tests.support.clearing_model import USD, A, B, fields, trader
@@ -15,7 +15,7 @@ from tests.unit.snapshot.competition.test_bounds import CHAINS, WIDEST
 
 
 def test_the_limits_of_all_rules_fit_in_the_agreed_state() -> None:
-    assert sum(MAX_IN_FLIGHT.values()) <= RULES_3.max_outstanding
+    assert sum(MAX_IN_FLIGHT.values()) <= RULES[3].max_outstanding
     assert {kind for kind, _, _ in WIDEST.values()} <= set(MAX_IN_FLIGHT)
 
 
@@ -27,7 +27,7 @@ def test_at_any_rate_all_queues_can_be_full_at_once(count):
         for kind in MAX_IN_FLIGHT
         for row in parameters.margin.chains[kind in ("Award", "Attestation") :]  # not on the hub
     ]
-    assert sum(sizes) <= RULES_4.max_outstanding
+    assert sum(sizes) <= RULES[4].max_outstanding
 
 
 def test_a_queue_holds_its_rate_for_as_long_as_margins_assume_finality_to_take():
@@ -117,7 +117,7 @@ def test_a_running_network_gets_its_queues_with_rule_set_4_and_no_proposal():
     for _ in range(15):
         network.step()
     assert (len(network.liquidated), network.snapshot.state.rule_set) == (256, 3)
-    network.setting = replace(network.setting, rule_set=4)
+    network.setting = replace(network.setting, rule_set=NEWEST_RULE_SET)
     for _ in range(15):
         network.step()
     assert (network.liquidated.keys(), network.snapshot.state.rule_set) == (unhealthy, 4)

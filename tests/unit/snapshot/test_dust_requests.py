@@ -28,7 +28,7 @@ def test_a_request_is_read_once_and_answered_when_its_account_is_funded(
 
     monkeypatch.setattr(module, record, unexpected)
     monkeypatch.setattr(module, "credit_requests", unexpected, raising=False)
-    env.deposit(ALICE, A, 100 * USD)
+    env.deposit(ALICE, A, 200 * USD)
     snapshot = env.view()
     assert not snapshot.failures
     assert [(decision.kind, fields(decision)[0]) for decision in snapshot.decisions] == [

@@ -14,7 +14,7 @@ TRADERS = 20
 
 
 def network():
-    env = ClearingEnv(rule_set=3, rules=rules())
+    env = ClearingEnv(rules=rules())
     for number in range(TRADERS):
         env.deposit(trader(number), A, (500 + number) * USD)
         env.chains[B].set_position(trader(number), ETH, 10**8, -2_000 * USD)

@@ -11,7 +11,7 @@ from tests.support.order_model import CURRENT
 
 @pytest.mark.parametrize(("contract", "stolen"), [("Intents", (1,)), ("Standby", ())])
 def test_a_forgotten_leaf_that_needs_votes_revokes_no_key(contract, stolen):
-    env = ClearingEnv(rule_set=3, rules=rules(), network=CURRENT)
+    env = ClearingEnv(rules=rules(), network=CURRENT)
     env.chains[A].table = FOLDING
     env.view()
     event = "Given(bytes32,bytes32,uint32,bytes32,address,uint256)", [b"\1" * 32, bytes(32)]

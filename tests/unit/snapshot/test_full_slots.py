@@ -10,7 +10,7 @@ from tests.support.clearing_model import ETH, UNIT, USD, A, B, ClearingEnv, fiel
 
 
 def test_a_request_for_credit_reads_only_the_payments_of_its_account(monkeypatch):
-    env = ClearingEnv(rule_set=3)
+    env = ClearingEnv()
     for number in range(5):
         env.deposit(trader(number), A, 1_000 * USD)
         env.request_withdraw(trader(number), A, 900 * USD)

@@ -10,6 +10,7 @@ from keeper.contracts.records.committee import candidates
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.json_format import parse, to_json
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot import governance
 from keeper.snapshot.rotation import next_members
 from keeper.snapshot.seats import describe_takeover, seat_price, takeover_cost
@@ -78,7 +79,7 @@ def listing(admitted):
     ("admitted", "epochs"), [(FOUNDERS, 0), ((*FOUNDERS, NEW[0]), 1), ((*FOUNDERS[2:], *NEW), 2)]
 )
 def test_the_committee_becomes_the_list_in_safe_steps_whatever_others_bond(admitted, epochs):
-    rules, changes = context(FOUNDERS, BONDS, rule_set=4), 0
+    rules, changes = context(FOUNDERS, BONDS, rule_set=NEWEST_RULE_SET), 0
     rules.parameters.rotation = listing(admitted).rotation
     while chosen := next_members(rules, frozenset()):
         rules.members, changes = tuple(member.address for member in chosen), changes + 1
@@ -96,8 +97,8 @@ def test_a_member_without_a_bond_loses_its_seat(rule_set, bond, keeps_seat):
 
 def test_members_without_bonds_stay_only_as_far_as_a_safe_change_needs_them():
     bonds = dict.fromkeys(FOUNDERS[:2], (0, 1)) | dict.fromkeys(FOUNDERS[2:], (100, 1))
-    assert next_members(context(FOUNDERS, bonds, rule_set=4), frozenset()) == ()
-    rules = context(FOUNDERS, bonds | dict.fromkeys(NEW, (100, 1)), rule_set=4)
+    assert next_members(context(FOUNDERS, bonds, rule_set=NEWEST_RULE_SET), frozenset()) == ()
+    rules = context(FOUNDERS, bonds | dict.fromkeys(NEW, (100, 1)), rule_set=NEWEST_RULE_SET)
     for _ in range(2):
         rules.members = tuple(member.address for member in next_members(rules, frozenset()))
     assert rules.members == (*FOUNDERS[2:], *NEW)
@@ -105,7 +106,9 @@ def test_members_without_bonds_stay_only_as_far_as_a_safe_change_needs_them():
 
 def test_an_outsider_cannot_displace_a_first_member_or_take_its_peer_id():
     rules = context((), BONDS, {NEW[0]: FOUNDERS[0]})
-    network = replace(rules.network, rule_set=4, parameters=listing(FOUNDERS).encode())
+    network = replace(
+        rules.network, rule_set=NEWEST_RULE_SET, parameters=listing(FOUNDERS).encode()
+    )
     assert tuple(member.address for member in candidates(network, rules.tables)) == FOUNDERS
 
 

@@ -12,7 +12,7 @@ from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.creation import Arguments, Delays
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import RULES_3
+from keeper.settings.rules import RULES
 from keeper.settings.venue_gaps import gap_ppm
 
 FEED = b"\2" * 20
@@ -262,7 +262,7 @@ def test_the_plan_prints_each_chains_capacity(tmp_path):
     rows = plan_capacity.describe(plan, slow(), numbers)
     assert rows["capacity of chain 1"] == "34,990 withdrawals an hour under rule set 4"
     assert rows["capacity of chain 137"].startswith("76,800 liquidations, 34,990 credits an hour")
-    earlier = plan_capacity.per_hour(plan, slow()[POLYGON], numbers, RULES_3, POLYGON)
+    earlier = plan_capacity.per_hour(plan, slow()[POLYGON], numbers, RULES[3], POLYGON)
     assert earlier == {"Award": 957, "Credit": 1_674, "Release": 1_914}
 
 

@@ -25,7 +25,7 @@ def waits_and_selection(
     """Return this keeper's waits, and whether the rule selects it."""
     members = keepers(size)
     bonds = dict.fromkeys(members[left:], (100, ACTIVE)) | ({ME: (bond, status)} if bond else {})
-    rules = context(members, bonds, peers, rule_set=2)
+    rules = context(members, bonds, peers)
     rules.network = replace(SPEC, committee_size=size)
     rules.parameters.rotation = replace(rules.parameters.rotation, admitted=admitted)
     state = Rotation(**{"epoch": 1, "since": 0, **rotation})
@@ -85,7 +85,7 @@ def test_a_leaving_keeper_does_not_wait_for_a_seat():
 def test_a_successor_of_two_leaving_members_waits_only_for_its_selection():
     members = keepers(4)
     bonds = dict.fromkeys((*members, ME), (100, ACTIVE)) | dict.fromkeys(members[:2], (9, LEAVING))
-    rules = context(members, bonds, rule_set=3)
+    rules = context(members, bonds)
     snapshot = SimpleNamespace(
         header=SimpleNamespace(tick=TICK),
         parameters=lambda _: rules.parameters,

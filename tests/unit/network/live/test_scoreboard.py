@@ -92,7 +92,7 @@ class WatchedEnv(OrderEnv):
 @pytest.fixture
 def env(tmp_path):
     with closing(Store(tmp_path / "keeper.db")) as store:
-        env = WatchedEnv(rule_set=3)
+        env = WatchedEnv()
         env.start(store)
         yield env
 

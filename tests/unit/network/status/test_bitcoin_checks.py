@@ -13,7 +13,7 @@ def alerts(env, epoch_age_s):
 
 
 def rotated():
-    env = CoinEnv(rule_set=3)
+    env = CoinEnv()
     env.block(env.pay((0, COIN), (1, COIN // 2)))
     assert alerts(env, 9 * MOVE_S) == {}
     env.begin_epoch(2)

@@ -8,7 +8,7 @@ from keeper.contracts.records.ledger import decode
 from keeper.margin.borrowing import RateCurve
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.parameter_set import unknown_to
-from keeper.settings.rules import RULES_3, RULES_4
+from keeper.settings.rules import NEWEST_RULE_SET, RULES
 from keeper.snapshot.clearing import borrowing
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.derive import NO_BOOK
@@ -47,7 +47,7 @@ def hold(env, account, side=1):
     env.chains[B].set_position(account, ETH, side * 10 * UNIT, -side * 20_000 * USD)
 
 
-def fully_used(rule_set=4, parameters=BASE):
+def fully_used(rule_set=NEWEST_RULE_SET, parameters=BASE):
     env = ClearingEnv(rule_set=rule_set, parameters=parameters)
     env.deposit(HOUSE, A, 10_000 * USD)
     hold(env, ALICE)  # it reserves half of its value
@@ -83,7 +83,7 @@ def test_nothing_is_charged_for_the_time_before_rule_set_4_even_if_the_final_blo
     env = fully_used(rule_set=3)
     run(env, 1_000 * HOUR_S)
     env.chains[A].halted_s += 5 * HOUR_S
-    env.setting = replace(env.setting, rule_set=4)
+    env.setting = replace(env.setting, rule_set=NEWEST_RULE_SET)
     run(env)
     env.chains[B].halted_s += 5 * HOUR_S
     run(env)
@@ -130,7 +130,7 @@ def test_small_fees_count_at_once_and_are_transferred_together_or_after_the_clos
 
 
 def test_a_lender_keeps_earning_on_the_part_that_is_a_traders_open_loss():
-    env = ClearingEnv(rule_set=4)
+    env = ClearingEnv()
     env.deposit(LENA, A, 50_000 * USD)
     env.request_pool(LENA, lend=50_000 * USD)
     run(env, views=24)
@@ -159,6 +159,6 @@ def test_a_lender_keeps_earning_on_the_part_that_is_a_traders_open_loss():
 )
 def test_the_parameters_need_rule_set_4_and_possible_values(name, value):
     raw = replace(BASE, clearing=replace(BASE.clearing, **{name: value})).encode()
-    assert (unknown_to(RULES_3, raw), unknown_to(RULES_4, raw)) == ([name], [])
+    assert (unknown_to(RULES[3], raw), unknown_to(RULES[4], raw)) == ([name], [])
     with pytest.raises(ValueError, match=name):
         Parameters.decode(raw)

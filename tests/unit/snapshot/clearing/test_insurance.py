@@ -4,6 +4,7 @@ import pytest
 
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE, pool_account
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import (
     ETH,
@@ -46,7 +47,7 @@ def hedged(env: ClearingEnv, won: int = 2_000) -> None:
     env.increase(ALICE, -2 * UNIT, chain=B)
     for model in env.chains.values():
         model.elapse(env.parameters.clearing.credit_blocks + 1)
-    env.request_withdraw(ALICE, A, 900 * USD)  # a hedge needs next to nothing
+    env.deposit(ALICE, A, -900 * USD)  # keepers would not release this
     deliver_all(env, 3)
     assert wealth(env, ALICE) == 100 * USD
     env.prices[ETH] = (2_000 + won // 2) * 10**8
@@ -55,13 +56,14 @@ def hedged(env: ClearingEnv, won: int = 2_000) -> None:
     assert env.close(ALICE, chain=B) == -2_000 * USD
 
 
-def test_a_loss_is_paid_with_what_other_venues_owe_the_loser() -> None:
-    env = ClearingEnv()
+@pytest.mark.parametrize(("rule_set", "takes_claim"), [(3, True), (NEWEST_RULE_SET, False)])
+def test_a_loss_is_paid_with_what_other_venues_owe_the_loser(rule_set, takes_claim) -> None:
+    env = ClearingEnv(rule_set=rule_set)
     hedged(env)
     deliver_all(env, 24)  # A's pool is still empty, so Alice's gain is not paid
     assert env.balance(INSURANCE, A) == FUND
     ledger = decode(env.snapshot.state.rules[LEDGER_STATE])
-    assert [key for key in ledger.settled if key[2] == HOUSE_B and key[0] == A]
+    assert any((chain, owner) == (A, HOUSE_B) for chain, _, owner in ledger.settled) is takes_claim
     env.deposit(HOUSE_A, A, 10_000 * USD)  # others lose at A later
     deliver_all(env, 24)
     assert env.balance(INSURANCE, A) == FUND

@@ -3,6 +3,7 @@
 import pytest
 
 from keeper.contracts.records.ledger import decode
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.clearing.lenders import BAD_DEBT_WAIT_S
 from keeper.snapshot.clearing.pool_credit import LIFETIME_S
 from tests.support.clearing_model import (
@@ -175,7 +176,7 @@ def test_requests_wait_while_a_price_is_stale() -> None:
     assert total_balance(env, LENA) == 0
     env.prices[ETH] = price
     run_views(env, 30)
-    assert total_balance(env, LENA) > 3_000 * USD
+    assert total_balance(env, LENA) == 3_000 * USD  # the rest covers the position
 
 
 @pytest.mark.parametrize(("ether", "waits", "least"), [(1, False, 3_990), (500, True, 3_199)])
@@ -249,8 +250,9 @@ def test_a_withdrawal_waits_until_insurance_has_paid() -> None:
     assert total_balance(env, LENA) >= 7_000 * USD - 2
 
 
-def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share() -> None:
-    env = ClearingEnv()
+@pytest.mark.parametrize(("rule_set", "paid"), [(3, 4_000), (NEWEST_RULE_SET, 0)])
+def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share(rule_set, paid):
+    env = ClearingEnv(rule_set=rule_set)
     env.deposit(INSURANCE, A, 5_000 * USD)
     for account in (LENA, LEO):
         env.deposit(account, A, 4_000 * USD)
@@ -267,7 +269,9 @@ def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share() 
     assert total_balance(env, LENA) == 0
     elapse(env, 60)
     run_views(env)
-    assert total_balance(env, LENA) == 4_000 * USD, "all of the pool's tokens"
+    assert total_balance(env, LENA) == paid * USD, (
+        "from rule set 4 on, the open position needs cover"
+    )
     env.close(ALICE)
     elapse(env, env.parameters.clearing.credit_blocks)
     run_views(env, 60)

@@ -3,6 +3,7 @@
 import pytest
 
 from keeper.contracts.records.ledger import decode
+from keeper.settings.rules import NEWEST_RULE_SET
 from tests.support.clearing_model import E8, ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
 from tests.unit.snapshot.clearing.test_small_amounts import run
 
@@ -49,9 +50,11 @@ def test_a_request_to_leave_waits_behind_the_loan_that_it_follows():
     assert env.balance(LENA, A) >= 1_000 * USD - 1
 
 
-@pytest.mark.parametrize(("cents", "joining"), [(60, 0), (100, USD)])
-def test_a_dust_account_cannot_lend(cents, joining):
-    env = ClearingEnv()
+@pytest.mark.parametrize(
+    ("rule_set", "cents", "joining"), [(2, 60, 0), (2, 100, USD), (NEWEST_RULE_SET, 100, 0)]
+)
+def test_a_dust_account_cannot_lend(rule_set, cents, joining):
+    env = ClearingEnv(rule_set=rule_set)
     for chain in (A, B):
         env.deposit(LENA, chain, cents * USD // 100)
     env.request_pool(LENA, lend=USD)

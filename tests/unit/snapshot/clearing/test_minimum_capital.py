@@ -91,7 +91,7 @@ def test_many_small_accounts_are_omitted_until_they_hold_more(rule_set, extra, o
 
 
 def test_an_omitted_account_withdraws_unless_it_has_credit():
-    env = ClearingEnv(rule_set=3)
+    env = ClearingEnv()
     env.deposit(BOB, A, 200 * USD)
     env.request_credit(BOB, USD)
     small = add_small(env, 5 * SMALL_SAMPLE)
@@ -104,7 +104,7 @@ def test_an_omitted_account_withdraws_unless_it_has_credit():
 
 
 def test_an_omitted_account_keeps_its_backoff_until_it_is_paid():
-    env = ClearingEnv(rule_set=3)
+    env = ClearingEnv()
     first, *others = add_small(env, 5 * SMALL_SAMPLE)
     env.request_withdraw(first, A, USD)
     (release,) = env.view().decisions
@@ -117,7 +117,7 @@ def test_an_omitted_account_keeps_its_backoff_until_it_is_paid():
 
 
 def test_omitted_accounts_leave_release_slots_to_the_others():
-    env = ClearingEnv(rule_set=3)
+    env = ClearingEnv()
     for account in add_small(env, MAX_SMALL + SMALL_SLOTS):
         env.request_withdraw(account, A, USD)
     assert sum(len(env.view().decisions) for _ in range(8)) == SMALL_SLOTS
@@ -128,10 +128,10 @@ def test_omitted_accounts_leave_release_slots_to_the_others():
 
 @pytest.mark.parametrize(
     ("rule_set", "loss", "debts"),
-    [(2, 1, (501, 501)), (3, 1, (1, 500)), (3, -100, (0, 400))],
+    [(2, 1, (501, 501)), (3, 1, (1, 500)), (3, -100, (0, 400)), (4, -100, (0, 500))],
 )
 def test_a_deficit_counts_against_a_pool_up_to_the_loss_there(rule_set, loss, debts):
-    env = ClearingEnv()
+    env = ClearingEnv(rule_set=rule_set)
     for chain, dollars in ((A, loss), (B, 500)):
         env.chains[chain].set_position(ALICE, ETH, UNIT, -(2_000 + dollars) * USD)
     pools = pool_holdings(env.network, env.parameters, env.view().book, rules=rules_of(rule_set))

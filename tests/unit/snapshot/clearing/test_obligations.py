@@ -148,7 +148,7 @@ def test_from_rule_set_4_on_a_debt_that_transfers_can_collect_is_no_deficit(rule
 
 def test_a_pools_credit_counts_a_debtors_ether_as_transfers_take_it():
     def pool_credit(amount, asset):
-        env = ClearingEnv(rule_set=4)
+        env = ClearingEnv()
         pool = pool_account(env.network, B)
         env.deposit(pool, B, 100_000 * USD)
         env.deposit(ALICE, B, amount, symbol(asset))

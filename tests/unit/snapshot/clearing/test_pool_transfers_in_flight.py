@@ -29,7 +29,7 @@ def lend(env, account, amount=STAKE):
 
 
 def funded_pool(has_traded, *rules):
-    env = ClearingEnv(rule_set=3, rules=(*rules, TransferRule()))
+    env = ClearingEnv(rules=(*rules, TransferRule()))
     if has_traded:
         env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
     lend(env, LENA)
@@ -72,7 +72,7 @@ def test_lending_a_whole_balance_trips_no_breaker():
 
 
 def test_lenders_wait_until_some_market_has_a_price():
-    env = ClearingEnv(rule_set=3, rules=(TransferRule(),))
+    env = ClearingEnv(rules=(TransferRule(),))
     prices = {market: env.prices.pop(market) for market in (ETH, BTC)}
     lend(env, LENA)
     assert not run(env, transfers=False)

@@ -7,6 +7,7 @@ import pytest
 
 from keeper.contracts.records.positions import pool_account
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.bounds import MAX_PER_ACCOUNT
 from keeper.snapshot.clearing import backoff
 from keeper.snapshot.decisions import Decision
@@ -36,17 +37,20 @@ def answered(env: ClearingEnv, views: int, accounts: list[bytes]) -> set[bytes]:
 
 
 @pytest.mark.parametrize("named", [False, True])
-def test_thousands_of_unservable_requests_starve_no_other(named: bool) -> None:
-    env = ClearingEnv()
+@pytest.mark.parametrize(
+    ("rule_set", "places"), [(2, MAX_IN_FLIGHT["Release"]), (NEWEST_RULE_SET, 48)]
+)
+def test_thousands_of_unservable_requests_starve_no_other(named, rule_set, places) -> None:
+    env = ClearingEnv(rule_set=rule_set)
     # an owner may choose any index, so small account ids cost a few hashes each
     for number in range(700):
         ask(env, b"\0" + trader(10_000 + number)[1:], env.token(A) if named else STRANGE)
     for _ in range(12):  # as many of them as may be are in flight
         env.view()
-    assert len(env.snapshot.state.outstanding) == (MAX_IN_FLIGHT["Release"] if named else 0)
+    assert len(env.snapshot.state.outstanding) == (places if named else 0)
     honest = [trader(number) for number in range(1, 9)]
     for account in honest:
-        env.deposit(account, A, 100 * USD)
+        env.deposit(account, A, 200 * USD)
         env.request_credit(account, 20 * USD)
     kinds = [decision.kind for decision in env.view().decisions]
     assert kinds == ["Credit"] * 8  # the limit of one kind does not affect another

@@ -3,6 +3,8 @@
 import pytest
 
 from keeper.common.units import symbol
+from keeper.margin.cover import CHARGE_AFTER_S
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import (
     ETH,
@@ -129,8 +131,9 @@ def test_loss_on_one_chain_is_paid_from_collateral_on_the_other() -> None:
     assert abs(after - before) <= before // 100
 
 
-def test_profit_is_paid_from_the_pools_balance() -> None:
-    env = ClearingEnv()
+@pytest.mark.parametrize(("rule_set", "while_insolvent"), [(3, 50), (NEWEST_RULE_SET, 0)])
+def test_profit_is_paid_from_the_pools_balance(rule_set, while_insolvent) -> None:
+    env = ClearingEnv(rule_set=rule_set)
     env.deposit(ALICE, A, 1_000 * USD)
     with_position(env, ALICE, 2 * UNIT, 300 * USD)
     env.prices[ETH] = 2_100 * 10**8
@@ -138,7 +141,7 @@ def test_profit_is_paid_from_the_pools_balance() -> None:
     assert settle(env) == []
     env.deposit(HOUSE, A, 50 * USD)
     settle(env)
-    assert env.balance(ALICE, A) == 1_050 * USD
+    assert env.balance(ALICE, A) == (1_000 + while_insolvent) * USD
     env.deposit(HOUSE, B, 1_000 * USD)
     settle(env)
     assert env.balance(ALICE, A) + env.balance(ALICE, B) == 1_000 * USD + profit
@@ -180,6 +183,8 @@ def test_a_loss_beyond_the_collateral_falls_on_insurance_and_then_on_profits() -
     settle(env, 24)
     assert env.balance(ALICE, A) == 0
     assert env.balance(INSURANCE, A) == 0
+    env.pause(CHARGE_AFTER_S)
+    settle(env)
     # 300 lost, 200 + 30 paid: the winner bears the rest of 70
     assert env.balance(BOB, A) == 1_230 * USD
     assert env.balance(HOUSE, A) == 0
@@ -247,13 +252,13 @@ def test_collateral_with_a_stale_price_neither_secures_nor_blocks_a_credit(
     assert (kinds(env.view().decisions) == ["Credit"]) is answered
 
 
-@pytest.mark.parametrize(("asked", "answered"), [(4_900, True), (4_990, False)])
+@pytest.mark.parametrize(("asked", "answered"), [(4_800, True), (4_890, False)])
 def test_a_retired_feed_locks_only_the_worst_loss_of_its_positions(
     asked: int, answered: bool
 ) -> None:
     env = ClearingEnv()
     env.deposit(ALICE, A, 5_000 * USD)
-    with_position(env, ALICE, UNIT // 100, 100 * USD)  # twenty dollars
+    with_position(env, ALICE, UNIT // 100, 100 * USD)  # twenty dollars, and the minimum capital
     env.view()
     del env.prices[ETH]  # the feed is stale from now on
     env.chains[B].elapse(env.parameters.clearing.credit_blocks + 1)

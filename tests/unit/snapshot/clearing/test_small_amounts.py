@@ -92,6 +92,8 @@ def test_results_below_the_minimum_of_the_vaults_chain_wait(minimum, transfers):
     for account in (HOUSE, ALICE):
         env.deposit(account, A, 1_000 * USD)
     env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
+    env.request_credit(ALICE, 100 * USD)  # without a credit, each loss would be her last
+    run(env, 1)
     for _ in range(10):  # Alice pays her own second account a fill fee
         env.chains[B].add_realised(ALICE, -USD // 10)
         env.chains[B].add_realised(BOB, USD // 10)

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from keeper.common.hashing import keccak
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.clearing.veto import VetoRule, legitimate_leaves
 from tests.support.clearing_model import USD, A, B, ClearingEnv, address, trader
 
@@ -61,7 +62,7 @@ def test_a_release_of_the_network_waits_in_the_queue_for_as_long_as_it_takes():
 
 def test_rule_set_3_stops_the_largest_forgery_first():
     env = guarded_env()
-    env.setting = replace(env.setting, rule_set=3)
+    env.setting = replace(env.setting, rule_set=NEWEST_RULE_SET)
     for number in range(70):
         queue(env, keccak(bytes([number])))
     queue(env, b"\xff" * 32, amount=2)

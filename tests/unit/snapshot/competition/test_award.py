@@ -39,9 +39,9 @@ VENUE = address(B, "Perps")
 SUBJECT = Target(B, ALICE, VENUE, ETH).subject
 
 
-def liquidatable_env(keepers: int = 3, chain: int = B) -> ClearingEnv:
+def liquidatable_env(keepers: int = 3, chain: int = B, **options) -> ClearingEnv:
     """Return an environment in which Alice has just become liquidatable."""
-    env = ClearingEnv()
+    env = ClearingEnv(**options)
     for keeper in K[:keepers]:
         env.bond(keeper)
     env.deposit(ALICE, A, 1_000 * USD)
@@ -70,21 +70,24 @@ def mine_to(env: ClearingEnv, block: int) -> None:
         env.chains[B].mine()
 
 
-def test_commit_to_award_takes_two_views() -> None:
+def test_commit_to_award_takes_two_views_if_members_bid() -> None:
     env = liquidatable_env()
+    first, third, second = env.addresses[:3]
+    for member in env.addresses:
+        env.bond(member)
     began = env.number
-    award = auction(env, {K[0]: 10 * USD, K[1]: 7 * USD, K[2]: 9 * USD})
+    award = auction(env, {first: 10 * USD, third: 7 * USD, second: 9 * USD})
     assert award is not None
     assert env.number - began == 2
     _, account, venue, market, size, price, ranks, *_ = fields(award)
     assert (account, venue, market) == (ALICE, VENUE, ETH)
-    assert ranks == (K[0], K[2], K[1])
+    assert ranks == (first, second, third)
     assert price == 9 * USD
     assert 0 < size <= 4 * UNIT
 
 
 def test_from_rule_set_3_on_every_award_of_an_incident_costs_its_price() -> None:
-    env = ClearingEnv(rule_set=3)
+    env = ClearingEnv()
     for keeper in K[:2]:
         env.bond(keeper)
     for account in (ALICE, BOB):
@@ -154,7 +157,7 @@ def test_early_rank_is_refused_and_fallback_costs_the_winner() -> None:
     env.view()
     (penalty,) = only(env, "Penalty")
     task, keeper, amount, beneficiary, *_ = fields(penalty)
-    assert (task, keeper, beneficiary) == (fields(award)[0], K[0], K[1])
+    assert (task, keeper, beneficiary) == (fields(award)[0], K[0], bytes(20))
     assert amount == fields(award)[12]
     env.bring(penalty)
     env.view()
@@ -166,7 +169,7 @@ def test_late_bid_loses_by_certificate() -> None:
     env = liquidatable_env()
     early = env.commit(K[0], {SUBJECT: 10 * USD})
     late = BidVector(early.view, K[1], early.bids, early.salt)
-    env.view()
+    env.freeze()
     env.commitments[early.view, K[1]] = {(i, late.commitment) for i in range(4)}
     env.reveal(early)
     env.reveal(late)
@@ -203,7 +206,7 @@ def test_selective_non_reveal_is_fined_and_excluded() -> None:
     env = liquidatable_env()
     shown = env.commit(K[0], {SUBJECT: 7 * USD})
     env.commit(K[1], {SUBJECT: 10 * USD})
-    env.view()
+    env.freeze()
     env.reveal(shown)
     for _ in range(REVEAL_VIEWS - 1):
         env.view()
@@ -221,7 +224,7 @@ def test_a_reveal_one_view_late_still_counts() -> None:
     env = liquidatable_env()
     first = env.commit(K[0], {SUBJECT: 7 * USD})
     second = env.commit(K[1], {SUBJECT: 10 * USD})
-    env.view()
+    env.freeze()
     env.reveal(first)
     env.view()
     env.reveal(second)
@@ -241,7 +244,7 @@ def test_two_commitments_for_one_view_exclude_and_cost() -> None:
         (2, b.commitment),
         (3, b.commitment),
     }
-    env.view()
+    env.freeze()
     assert env.competition.revealing == ()
     (penalty,) = only(env, "Penalty")
     assert fields(penalty)[1] == K[0]
@@ -256,7 +259,7 @@ def test_a_penalty_is_repeated_until_it_is_relayed() -> None:
         *((member, vector.commitment) for member in (0, 1)),
         *((member, other) for member in (2, 3)),
     }
-    env.view()
+    env.freeze()
     (penalty,) = only(env, "Penalty")
 
     def later_penalties() -> list[Decision]:
@@ -279,7 +282,7 @@ def test_garbage_behind_a_commitment_is_fined() -> None:
     from keeper.common.hashing import keccak
 
     env.commitments[vector.view, K[0]] = {(i, keccak(body)) for i in range(4)}
-    env.view()
+    env.freeze()
     env.bodies[keccak(body)] = body
     for i in range(4):
         env.reveals[i].add(keccak(body))
@@ -293,7 +296,7 @@ def test_someone_elses_vector_wins_nothing() -> None:
     env = liquidatable_env()
     honest = env.commit(K[0], {SUBJECT: 7 * USD})
     env.commitments[honest.view, K[1]] = {(i, honest.commitment) for i in range(4)}
-    env.view()
+    env.freeze()
     env.reveal(honest)
     env.view()
     (award,) = only(env, "Award")
@@ -460,10 +463,13 @@ def test_standing_bid_on_a_healthy_account_clears_in_one_view() -> None:
     snapshot = env.view()
     assert snapshot.margins[ALICE].healthy
     assert env.competition.collecting == env.number
-    vector = env.commit(K[0], {SUBJECT: 10 * USD})
+    for member in env.addresses:
+        env.bond(member)
+    vectors = [env.commit(member, {SUBJECT: 50 * USD}) for member in env.addresses]
     env.prices[ETH] = 1_820 * 10**8
     fell = env.view().header.view
-    env.reveal(vector)
+    for vector in vectors:
+        env.reveal(vector)
     env.view()
     assert len(only(env, "Award")) == 1
     assert env.number - fell == 1

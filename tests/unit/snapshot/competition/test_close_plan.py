@@ -14,6 +14,7 @@ from keeper.margin.liquidation import bonus_ppm
 from keeper.margin.marks import Marks
 from keeper.network.runners.auction.market_view import market_view
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.competition.close_plan import (
     MIN_HEDGE_BONUS_PPM,
     ClosePlan,
@@ -175,11 +176,12 @@ def test_a_venues_own_requirement_closes_only_positions_there():
     assert account.value(closes) < 10_000 * USD
 
 
-def network_with(thousands, health=0.995, rule_set=3) -> ClearingEnv:
+def network_with(thousands, health=0.995, rule_set=NEWEST_RULE_SET) -> ClearingEnv:
     env = ClearingEnv(rule_set=rule_set)
     *positions, collateral = Account(thousands, health).legs
     for leg in positions:
         env.chains[leg.chain].set_position(OWNER, leg.market, leg.size, leg.quote)
+    env.fund_pools()
     env.deposit(OWNER, A, collateral.size)
     for member in env.addresses:
         env.bond(member)
@@ -350,7 +352,7 @@ def test_an_account_without_equity_pays_only_the_floor(thousands, rate):
 
 @pytest.mark.parametrize("thousands", [1, 20, 1_000])
 def test_the_built_in_policy_bids_for_a_bonus_at_the_floor(thousands):
-    env = network_with([thousands], health=0.001, rule_set=4)
+    env = network_with([thousands], health=0.001, rule_set=NEWEST_RULE_SET)
     env.deposit(pool_account(env.network, A), A, 10**6 * USD)  # an empty pool would deleverage it
     env.view()
     env.auction(dict.fromkeys(env.addresses, policy_bids(env)))

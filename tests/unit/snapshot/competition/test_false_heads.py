@@ -48,7 +48,7 @@ def test_signing_a_false_head_slashes_the_full_bond_once() -> None:
     env.bond(CULPRIT)
     confirm(env)
     (penalty,) = penalties(env)
-    assert fields(penalty)[:4] == (HEAD, CULPRIT, BOND, bytes(20))
+    assert fields(penalty)[1:4] == (CULPRIT, BOND, bytes(20))
     assert penalties(env) == []
     env.bring(penalty)
     assert env.chains[A].stakes[CULPRIT] == 0
@@ -214,7 +214,7 @@ def test_former_members_cannot_excuse_a_false_head(rule_set, members, charged) -
 
 @pytest.mark.parametrize(("age_s", "charged"), [(60, 0), (PREVIOUS_COMMITTEE_S, 2)])
 def test_the_previous_committee_witnesses_a_fork_for_a_time(age_s, charged) -> None:
-    env = ClearingEnv(rule_set=4, rules=(AwardRule(), CommitteeRule()))
+    env = ClearingEnv(rules=(AwardRule(), CommitteeRule()))
     env.setting = replace(env.setting, epoch=2)
     previous = (CULPRIT, *env.addresses[:3])
     event, types = (

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.competition import handover
 from tests.support.clearing_model import USD, A, B, ClearingEnv, fields
 from tests.unit.snapshot.competition.test_award import (
@@ -27,7 +28,7 @@ def test_a_round_in_flight_ends_without_a_fine_and_the_task_is_bid_for_again() -
     env = liquidatable_env()
     (task,) = env.competition.tasks
     env.commit(K[0], {SUBJECT: 10 * USD})
-    env.view()
+    env.freeze()
     assert len(env.competition.revealing) == 1
     env.hand_over({A: LONG, B: LONG})
     for _ in range(8):  # the new committee never saw the old round
@@ -52,8 +53,9 @@ def test_missed_turns_stay_counted() -> None:
     assert env.competition.missed == before
 
 
-def test_an_award_stays_valid_and_binding_while_its_key_is() -> None:
-    env = liquidatable_env()
+@pytest.mark.parametrize(("rule_set", "charged"), [(2, {K[0]}), (NEWEST_RULE_SET, set())])
+def test_an_award_stays_valid_while_its_key_is(rule_set, charged) -> None:
+    env = liquidatable_env(rule_set=rule_set)
     award = auction(env, {K[0]: 10 * USD})
     assert award is not None
     start, exclusive = fields(award)[7:9]
@@ -62,7 +64,7 @@ def test_an_award_stays_valid_and_binding_while_its_key_is() -> None:
     assert env.competition.awards[0].last == start + exclusive - 1  # the whole of its window
     mine_to(env, start + exclusive + 1)
     env.view()
-    assert penalised(env) == {K[0]}
+    assert penalised(env) == charged
     assert env.competition.awards == ()
 
 
@@ -111,8 +113,8 @@ def test_an_award_whose_key_has_ended_already_is_over_at_once() -> None:
     assert len(env.competition.tasks) == 1
 
 
-def test_an_award_executed_before_the_change_ends_normally() -> None:
-    env = liquidatable_env()
+def test_before_rule_set_3_an_award_executed_before_the_change_ends_normally() -> None:
+    env = liquidatable_env(rule_set=2)
     award = auction(env, {K[0]: 10 * USD, K[1]: 8 * USD})
     assert award is not None
     start, exclusive = fields(award)[7:9]
@@ -160,7 +162,7 @@ def test_a_void_in_flight_is_attested_again() -> None:
 def test_a_forged_award_excuses_the_winners_of_its_chain() -> None:
     env = liquidatable_env()
     assert auction(env, {K[0]: 10 * USD}) is not None
-    env.setting, chain = replace(env.setting, rule_set=3), env.chains[B]
+    env.setting, chain = replace(env.setting, rule_set=NEWEST_RULE_SET), env.chains[B]
     env.view()
     assert [award.liable for award in env.competition.awards] == [True]
     chain.table = replace(chain.table, folded=bytes(32))  # keeps terminal events

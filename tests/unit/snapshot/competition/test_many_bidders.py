@@ -20,7 +20,7 @@ from keeper.snapshot.competition.bids import (
     commit_hash,
     make_vector,
 )
-from keeper.snapshot.competition.rounds import MAX_REVEALING
+from keeper.snapshot.competition.rounds import COMMIT_VIEWS, MAX_REVEALING
 from keeper.snapshot.competition.state import AwardState, Round
 from p2p import wire
 from p2p.consensus.signing import EcdsaSigner
@@ -193,7 +193,7 @@ def crowded(bidders: int) -> tuple[ClearingEnv, list[BidVector]]:
 
 def test_a_crowd_of_small_bonds_does_not_freeze_and_is_not_fined() -> None:
     env, vectors = crowded(MAX_BIDDERS + 4)
-    env.view()
+    env.freeze()
     (round_,) = env.competition.revealing
     assert [bidder for bidder, _ in round_.frozen] == [v.bidder for v in vectors[4:]]
     for vector in vectors:
@@ -205,12 +205,11 @@ def test_a_crowd_of_small_bonds_does_not_freeze_and_is_not_fined() -> None:
 
 
 def test_reveals_that_do_not_fit_are_attached_later_without_a_fine() -> None:
-    env, _ = crowded(MAX_REVEALS_PER_VIEW)
-    for _ in range(3):  # three rounds are frozen before the first body comes
+    env, first = crowded(MAX_REVEALS_PER_VIEW)
+    for _ in range(2 + COMMIT_VIEWS):  # three rounds are frozen before the first body comes
         env.view()
-        for keeper in [bidder for bidder, _ in env.competition.revealing[-1].frozen]:
-            if env.competition.collecting:
-                env.commit(keeper, {SUBJECT: 10 * USD})
+        for vector in first if env.number < first[0].view + 3 else ():
+            env.commit(vector.bidder, {SUBJECT: 10 * USD})
     rounds = list(env.competition.revealing)
     assert len(rounds) == 3
     vectors = [

@@ -6,6 +6,7 @@ import msgpack
 import pytest
 
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.competition.cooldown import cooldown_of
 from keeper.snapshot.competition.missed_turns import (
     COOLDOWN_S,
@@ -180,9 +181,11 @@ def test_a_winner_can_execute_after_the_market_falls_further() -> None:
     assert env.execute(award, ranks[0]) == 0
 
 
-@pytest.mark.parametrize("reduced", [True, False])
-def test_a_winner_that_the_venue_refused_is_not_charged(reduced: bool) -> None:
-    env = liquidatable_env()
+@pytest.mark.parametrize(
+    ("rule_set", "reduced", "charged"), [(2, True, 0), (2, False, 1), (NEWEST_RULE_SET, True, 1)]
+)
+def test_a_bonus_below_the_price_excuses_only_before_rule_set_3(rule_set, reduced, charged):
+    env = liquidatable_env(rule_set=rule_set)
     award = expensive_award(env)
     ranks, start, exclusive = fields(award)[6:9]
     if reduced:
@@ -192,12 +195,12 @@ def test_a_winner_that_the_venue_refused_is_not_charged(reduced: bool) -> None:
     mine_to(env, start + exclusive)
     assert env.execute(award, ranks[1]) == 1
     env.view()
-    assert len(env.competition.missed) == (not reduced)
-    assert len(only(env, "Penalty")) == (not reduced)
+    assert len(env.competition.missed) == charged
+    assert len(only(env, "Penalty")) == charged
 
 
-def test_letting_an_unprofitable_task_expire_is_not_charged() -> None:
-    env = liquidatable_env()
+def test_before_rule_set_3_letting_an_unprofitable_task_expire_is_not_charged() -> None:
+    env = liquidatable_env(rule_set=2)
     award = expensive_award(env)
     env.close(ALICE, size=3 * UNIT)
     env.prices[ETH] = env.prices[ETH] * 85 // 100

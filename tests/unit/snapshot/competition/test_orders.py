@@ -8,11 +8,21 @@ from keeper.snapshot.competition.bids import PAYEE_PREFIX
 from keeper.snapshot.competition.order_state import NO_ORDERS, AwardOutcome, describe
 from keeper.snapshot.competition.orders import MAX_TASKS, TASK_VIEWS
 from keeper.snapshot.competition.rebates import GRACE_S
+from keeper.snapshot.competition.rounds import COMMIT_VIEWS
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.dust import MAX_SMALL
 from keeper.snapshot.settlement.attest import MAX_PER_VIEW
 from keeper.snapshot.settlement.order_book import OVERDUE_S
-from tests.support.clearing_model import FIRST_NETWORK, NETWORK, USD, A, B, fields, trader
+from tests.support.clearing_model import (
+    FIRST_NETWORK,
+    NETWORK,
+    SECOND_NETWORK,
+    USD,
+    A,
+    B,
+    fields,
+    trader,
+)
 from tests.support.order_model import CURRENT, FUNDS, KEEPERS, OUTSIDER, USER, OrderEnv, payee
 
 K0, K1, K2 = KEEPERS
@@ -23,6 +33,12 @@ PER_UNIT = OrderEnv().parameters.competition.bond_per_unit
 @pytest.fixture
 def env():
     return OrderEnv()
+
+
+@pytest.fixture
+def older():
+    """Before contract version 4, a winner pays the rebate from its margin account."""
+    return OrderEnv(network=SECOND_NETWORK)
 
 
 def balance_of(env, owner):
@@ -36,10 +52,10 @@ def settle(env):
     env.view()
 
 
-def test_the_best_rebate_wins_two_views_after_the_order_is_final(env):
+def test_the_best_rebate_wins_and_owes_the_second_best(env):
     env.awarded(BIDS)
     (award,) = env.orders.awards
-    assert award.view - award.task.view == 2
+    assert award.view - award.task.view == 1 + COMMIT_VIEWS
     assert [(keeper.keeper, keeper.rebate) for keeper in award.ranks] == [
         (K0, 5 * USD),
         (K1, 2 * USD),
@@ -49,28 +65,28 @@ def test_the_best_rebate_wins_two_views_after_the_order_is_final(env):
     assert env.orders.tasks == ()
 
 
-def test_the_winner_delivers_and_the_user_receives_the_rebate_once(env):
-    order = env.awarded(BIDS)
-    env.fill(order, payee(K0))
-    settle(env)
-    env.view()
-    assert (balance_of(env, USER), balance_of(env, K0)) == (5 * USD, FUNDS - 5 * USD)
-    assert [decision.kind for decision in env.sealed] == ["Transfer"]
-    (row,) = describe(env.orders)
+def test_the_winner_delivers_and_the_user_receives_the_rebate_once(older):
+    order = older.awarded(BIDS)
+    older.fill(order, payee(K0))
+    settle(older)
+    older.view()
+    assert (balance_of(older, USER), balance_of(older, K0)) == (5 * USD, FUNDS - 5 * USD)
+    assert [decision.kind for decision in older.sealed] == ["Transfer"]
+    (row,) = describe(older.orders)
     assert (row["state"], row["rank"], row["rebate_uusd"]) == ("delivered", 0, 5 * USD)
-    assert env.orders.locks() == {}
+    assert older.orders.locks() == {}
 
 
-def test_a_winner_that_does_not_deliver_loses_its_lock_and_the_next_rank_steps_in(env):
-    order = env.awarded(BIDS)
-    lock = env.orders.awards[0].lock
-    env.pass_window()
-    (penalty,) = env.made("Penalty")
+def test_a_winner_that_does_not_deliver_loses_its_lock_and_the_next_rank_steps_in(older):
+    order = older.awarded(BIDS)
+    lock = older.orders.awards[0].lock
+    older.pass_window()
+    (penalty,) = older.made("Penalty")
     assert fields(penalty)[1:4] == (K0, lock, bytes(20))
-    assert env.orders.awards[0].keeper == K1
-    env.fill(order, payee(K1))
-    settle(env)
-    assert (balance_of(env, USER), balance_of(env, K1)) == (2 * USD, FUNDS - 2 * USD)
+    assert older.orders.awards[0].keeper == K1
+    older.fill(order, payee(K1))
+    settle(older)
+    assert (balance_of(older, USER), balance_of(older, K1)) == (2 * USD, FUNDS - 2 * USD)
 
 
 def test_after_the_last_rank_the_order_is_auctioned_again_and_the_winner_ranks_behind(env):
@@ -83,13 +99,13 @@ def test_after_the_last_rank_the_order_is_auctioned_again_and_the_winner_ranks_b
     assert [rank.keeper for rank in env.orders.awards[0].ranks] == [K1, K2, K0]
 
 
-def test_a_fill_by_an_outsider_ends_the_award_without_rebate_or_penalty(env):
-    order = env.awarded(BIDS)
-    env.fill(order, OUTSIDER)
-    env.pass_window()
-    assert env.sealed == []
-    assert [result.outcome for result in env.orders.results] == [AwardOutcome.OUTSIDER]
-    assert (env.orders.locks(), env.competition.missed) == ({}, ())
+def test_a_fill_by_an_outsider_ends_the_award_without_rebate_or_penalty(older):
+    order = older.awarded(BIDS)
+    older.fill(order, OUTSIDER)
+    older.pass_window()
+    assert older.sealed == []
+    assert [result.outcome for result in older.orders.results] == [AwardOutcome.OUTSIDER]
+    assert (older.orders.locks(), older.competition.missed) == ({}, ())
 
 
 def test_a_user_who_fills_its_own_order_gets_no_rebate(env):
@@ -99,11 +115,15 @@ def test_a_user_who_fills_its_own_order_gets_no_rebate(env):
     assert (balance_of(env, USER), balance_of(env, K0)) == (0, FUNDS)
 
 
-def test_a_later_rank_that_fills_early_pays_its_rebate_and_the_winner_nothing(env):
-    order = env.awarded(BIDS)
-    env.fill(order, payee(K1))
-    settle(env)
-    assert (balance_of(env, USER), balance_of(env, K0), env.made("Penalty")) == (2 * USD, FUNDS, [])
+def test_a_later_rank_that_fills_early_pays_its_rebate_and_the_winner_nothing(older):
+    order = older.awarded(BIDS)
+    older.fill(order, payee(K1))
+    settle(older)
+    assert (balance_of(older, USER), balance_of(older, K0), older.made("Penalty")) == (
+        2 * USD,
+        FUNDS,
+        [],
+    )
 
 
 @pytest.mark.parametrize("user", [K0, USER], ids=["same address", "second address"])
@@ -129,10 +149,10 @@ def test_a_shill_raises_the_rebate_only_to_the_winners_bid_or_must_deliver(env):
     assert [fields(decision)[1] for decision in env.made("Penalty")] == [K1]
 
 
-def test_a_keeper_owes_no_rebate_to_its_own_account(env):
-    env.fill(env.awarded(BIDS, user=K0), payee(K0))
-    settle(env)  # the vault would reject a transfer from an account to itself
-    assert (env.sealed, env.orders.results[-1].outcome) == ([], AwardOutcome.DELIVERED)
+def test_a_keeper_owes_no_rebate_to_its_own_account(older):
+    older.fill(older.awarded(BIDS, user=K0), payee(K0))
+    settle(older)  # the vault would reject a transfer from an account to itself
+    assert (older.sealed, older.orders.results[-1].outcome) == ([], AwardOutcome.DELIVERED)
 
 
 @pytest.mark.parametrize(
@@ -166,22 +186,22 @@ def test_a_flood_of_orders_leaves_half_of_the_bond_and_time_for_each_delivery(en
     assert ends == list(range(ends[0], ends[0] + 5 * 8, 8))
 
 
-def test_a_bid_counts_only_up_to_the_spread_and_the_keepers_funds(env):
-    env.deposit(NETWORK.account(K0), A, 3 * USD - FUNDS)
-    first, second = env.open(), env.open()
-    env.view()
-    env.bid([first, second], {K0: 9 * USD, K1: 500 * USD, K2: 400 * USD})
-    for award in env.orders.awards:
+def test_a_bid_counts_only_up_to_the_spread_and_the_keepers_funds(older):
+    older.deposit(NETWORK.account(K0), A, 3 * USD - FUNDS)
+    first, second = older.open(), older.open()
+    older.view()
+    older.bid([first, second], {K0: 9 * USD, K1: 500 * USD, K2: 400 * USD})
+    for award in older.orders.awards:
         assert (award.ranks[0].rebate, award.ranks[2].keeper) == (10 * USD, K0)
         assert 2.99 * USD < award.ranks[1].rebate <= 3 * USD  # its free collateral
 
 
-def test_two_awards_do_not_promise_the_same_funds(env):
-    env.deposit(NETWORK.account(K0), A, 8 * USD - FUNDS)
-    orders = [env.open(), env.open()]
-    env.view()
-    env.bid(orders, {K0: 8 * USD, K1: 5 * USD})
-    assert [award.keeper for award in env.orders.awards] == [K0, K1]
+def test_two_awards_do_not_promise_the_same_funds(older):
+    older.deposit(NETWORK.account(K0), A, 8 * USD - FUNDS)
+    orders = [older.open(), older.open()]
+    older.view()
+    older.bid(orders, {K0: 8 * USD, K1: 5 * USD})
+    assert [award.keeper for award in older.orders.awards] == [K0, K1]
 
 
 def test_a_vector_without_a_payee_wins_no_order(env):
@@ -191,24 +211,24 @@ def test_a_vector_without_a_payee_wins_no_order(env):
     assert [rank.keeper for rank in env.orders.awards[0].ranks] == [K1]
 
 
-def test_a_keeper_that_empties_its_account_pays_the_user_from_its_bond(env):
-    order = env.awarded(BIDS)
-    env.deposit(NETWORK.account(K0), A, -FUNDS)
-    env.fill(order, payee(K0))
-    env.view()
-    assert env.sealed == []
-    for chain in env.chains.values():
+def test_a_keeper_that_empties_its_account_pays_the_user_from_its_bond(older):
+    order = older.awarded(BIDS)
+    older.deposit(NETWORK.account(K0), A, -FUNDS)
+    older.fill(order, payee(K0))
+    older.view()
+    assert older.sealed == []
+    for chain in older.chains.values():
         chain.halted_s += GRACE_S + 1
-    env.view()
-    (penalty,) = env.made("Penalty")
+    older.view()
+    (penalty,) = older.made("Penalty")
     _, keeper, amount, beneficiary, *_ = fields(penalty)
     assert (keeper, beneficiary) == (K0, USER)
     assert amount // 2 >= 5 * USD * PER_UNIT
-    assert env.orders.results[-1].outcome is AwardOutcome.UNPAID
+    assert older.orders.results[-1].outcome is AwardOutcome.UNPAID
 
 
 def test_a_keeper_whose_account_is_omitted_as_small_pays_its_rebate():
-    env = OrderEnv(rule_set=3)
+    env = OrderEnv(network=SECOND_NETWORK)
     for number in range(MAX_SMALL + 1):
         env.deposit(trader(100 + number), A, 2 * USD)
     order = env.awarded(BIDS)
@@ -229,21 +249,21 @@ def test_a_rebate_cannot_take_collateral_that_a_credit_needs(env):
     assert (env.made("Transfer"), len(env.orders.rebates)) == ([], 1)
 
 
-def test_a_rebate_in_flight_backs_no_credit(env):
-    env.fill(env.awarded({K0: 900 * USD, K1: 890 * USD}, asks=USD), payee(K0))
-    env.view()
-    env.request_credit(NETWORK.account(K0), 400 * USD)
-    env.view()
-    assert [decision.kind for decision in env.sealed] == ["Transfer"]
+def test_a_rebate_in_flight_backs_no_credit(older):
+    older.fill(older.awarded({K0: 900 * USD, K1: 890 * USD}, asks=USD), payee(K0))
+    older.view()
+    older.request_credit(NETWORK.account(K0), 400 * USD)
+    older.view()
+    assert [decision.kind for decision in older.sealed] == ["Transfer"]
 
 
-def test_a_rebate_that_expires_undelivered_is_sent_again(env):
-    env.fill(env.awarded(BIDS), payee(K0))
-    env.view()
-    for chain in env.chains.values():
+def test_a_rebate_that_expires_undelivered_is_sent_again(older):
+    older.fill(older.awarded(BIDS), payee(K0))
+    older.view()
+    for chain in older.chains.values():
         chain.elapse(200)
-    settle(env)
-    assert (len(env.made("Transfer")), balance_of(env, USER)) == (2, 5 * USD)
+    settle(older)
+    assert (len(older.made("Transfer")), balance_of(older, USER)) == (2, 5 * USD)
 
 
 def test_a_winner_is_excused_if_consensus_halted(env):
@@ -279,16 +299,16 @@ def test_a_bond_that_does_not_cover_the_lock_wins_nothing(env):
     assert env.orders.awards[0].keeper == K1
 
 
-@pytest.mark.parametrize("older", [{"rule_set": 1}, {"network": FIRST_NETWORK}])
-def test_older_rules_and_contracts_auction_no_order_and_keep_their_bytes(older):
-    env = OrderEnv(**older)
+@pytest.mark.parametrize("options", [{"rule_set": 1}, {"network": FIRST_NETWORK}])
+def test_older_rules_and_contracts_auction_no_order_and_keep_their_bytes(options):
+    env = OrderEnv(**options)
     before = env.snapshot.state.rules["award"]
     env.open()
     assert env.view().state.rules["award"] == before == AwardState(epoch=1).encode()
 
 
 def test_from_rule_set_3_on_the_claim_pays_the_rebate_whoever_fills() -> None:
-    env = OrderEnv(rule_set=3, rules=rules(), network=CURRENT)
+    env = OrderEnv(rules=rules(), network=CURRENT)
     order = env.awarded({KEEPERS[0]: 10 * USD, KEEPERS[1]: 8 * USD})
     env.fill(order, OUTSIDER)
     for _ in range(2):  # an attestation that expires is sealed again with the same rebate
@@ -302,7 +322,7 @@ def test_from_rule_set_3_on_the_claim_pays_the_rebate_whoever_fills() -> None:
 
 
 def test_from_rule_set_3_on_orders_without_bids_lose_their_places() -> None:
-    env = OrderEnv(rule_set=3)
+    env = OrderEnv()
     for _ in range(64):  # refundable, and to a recipient that the token blocks: no keeper bids
         env.open(gives=21 * USD, asks=1 * USD, life_s=30 * 86_400)
     env.view()
@@ -316,7 +336,7 @@ def test_from_rule_set_3_on_orders_without_bids_lose_their_places() -> None:
 
 
 def test_a_stream_of_larger_fills_does_not_delay_a_claim_until_the_escape() -> None:
-    env = OrderEnv(rule_set=3, rules=rules(), network=CURRENT)
+    env = OrderEnv(rules=rules(), network=CURRENT)
     small = env.open(gives=99 * USD, asks=98 * USD, life_s=10)
     env.fill(small, payee(K0))
     for passed_s, is_attested in ((0, False), (OVERDUE_S + 20, True)):

@@ -13,7 +13,7 @@ LOW, HIGH, OTHER = {SUBJECT: 20 * USD}, {SUBJECT: 30 * USD}, {bytes(32): 0}
 
 def auction_env(price: int = 1_820) -> ClearingEnv:
     """Return four members with an open round. The account is liquidatable at the default price."""
-    env = ClearingEnv(rule_set=3)
+    env = ClearingEnv()
     for keeper in (*env.addresses, OUTSIDER, SECOND, RIVAL):
         env.bond(keeper)
     env.deposit(trader(1), A, 1_000 * USD)

@@ -18,7 +18,7 @@ NEAR, FALLEN = 1_866 * 10**8, 1_860 * 10**8
 def near_env(traders: int = 1) -> ClearingEnv:
     """Return an environment whose accounts are healthy, and below the standing health."""
     env = ClearingEnv()
-    for keeper in K:
+    for keeper in env.addresses:
         env.bond(keeper)
     for number in range(1, traders + 1):
         env.deposit(trader(number), A, 1_000 * USD)
@@ -41,7 +41,7 @@ def standing(env: ClearingEnv) -> list[LiquidationTask]:
 
 
 class Bidders:
-    """Keepers that place standing bids in every view."""
+    """Members that place standing bids in every view."""
 
     def __init__(self, env: ClearingEnv) -> None:
         self.env, self.made = env, list[BidVector]()
@@ -50,7 +50,7 @@ class Bidders:
         """Commit, reveal the previous view's commitments, and return the awarded tasks."""
         opened, self.made = self.made, []
         if self.env.competition.collecting and prices:
-            self.made = [self.env.commit(keeper, dict(prices)) for keeper in K]
+            self.made = [self.env.commit(keeper, dict(prices)) for keeper in self.env.addresses]
         for vector in opened:
             self.env.reveal(vector)
         decisions = self.env.view().decisions
@@ -60,7 +60,7 @@ class Bidders:
 def test_a_standing_bid_is_awarded_as_soon_as_the_account_is_liquidatable() -> None:
     env = near_env()
     bidders = Bidders(env)
-    prices = {task.target.subject: task.bonus // 2 for task in standing(env)}
+    prices = {task.target.subject: 5 * task.bonus for task in standing(env)}
     for _ in range(4):
         assert bidders.view(prices) == []
     env.prices[ETH] = FALLEN
@@ -69,7 +69,7 @@ def test_a_standing_bid_is_awarded_as_soon_as_the_account_is_liquidatable() -> N
     (award,) = env.competition.awards
     assert [award.task.id] == awarded
     assert award.task.view == env.number  # no earlier view knew the task
-    assert award.ranks[0] in K
+    assert award.ranks[0] in env.addresses
 
 
 def test_without_standing_bids_it_takes_a_round_of_its_own() -> None:

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.competition import task
 from keeper.snapshot.competition.rounds import COMMIT_VIEWS
 from keeper.snapshot.competition.task_size import HALVING_VIEWS, SPARE_STALE_VIEWS
@@ -13,7 +14,7 @@ LARGE, SMALL, OTHER = trader(1), trader(2), trader(3)
 KEEPER = b"\x32" * 20
 
 
-def fallen(size: dict[bytes, int], rule_set: int = 2) -> ClearingEnv:
+def fallen(size: dict[bytes, int], rule_set: int = NEWEST_RULE_SET) -> ClearingEnv:
     """Return a model in which a price fall has made accounts with these sizes liquidatable."""
     env = ClearingEnv(rule_set=rule_set)
     env.bond(KEEPER)
@@ -150,7 +151,7 @@ def test_a_task_is_limited_to_what_the_largest_bond_covers() -> None:
 
 
 def test_a_task_that_only_an_idle_bond_covers_shrinks_until_a_bidder_can_win_it() -> None:
-    env = fallen({LARGE: 40}, rule_set=3)
+    env = fallen({LARGE: 40})
     env.view()
     (whole,) = env.competition.tasks
     env.bond(b"\x33" * 20, 4 * whole.lock)  # the position's owner
@@ -165,7 +166,7 @@ def test_a_task_that_only_an_idle_bond_covers_shrinks_until_a_bidder_can_win_it(
 
 @pytest.mark.parametrize(("members", "shrinks"), [(1, True), (2, False)])
 def test_a_task_keeps_its_size_while_more_than_f_members_hold_all_their_awards(members, shrinks):
-    env = fallen({LARGE: 40, SMALL: 1, OTHER: 1}, rule_set=3)
+    env = fallen({LARGE: 40, SMALL: 1, OTHER: 1})
     competition = replace(env.parameters.competition, open_awards=1)
     env.setting = replace(env.setting, parameters=replace(env.parameters, competition=competition))
     for _ in range(COMMIT_VIEWS):  # a younger task would need the bids of f + 1 members

@@ -14,6 +14,7 @@ from keeper.contracts.records.escrow import (
     FlowLeg,
     FlowTerms,
 )
+from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.settlement import flow
 from keeper.snapshot.settlement.flow import ABORT, COMMIT, FlowRule
@@ -44,7 +45,9 @@ def test_a_large_flow_gets_one_of_the_first_places_that_become_free(monkeypatch,
     monkeypatch.setitem(MAX_IN_FLIGHT, "FlowOutcome", 4)
     monkeypatch.setattr(flow, "MAX_FLOWS", 16)
     network = replace(NETWORK, chains=(NETWORK.chain(A), SPEC))
-    env = ClearingEnv(rules=(FlowRule(),), rule_set=3, network=network)
+    parameters = Parameters.devnet([A, B])
+    parameters = replace(parameters, clearing=replace(parameters.clearing, others_per_hour=0))
+    env = ClearingEnv(rules=(FlowRule(),), network=network, parameters=parameters)
     env.chains[B].table = FOLDING
     env.view()
     for number in range(300):

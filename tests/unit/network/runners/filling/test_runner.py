@@ -21,6 +21,7 @@ from keeper.network.runners.filling.runner import MAX_TRIES, Filler
 from keeper.settings.keys import address_of
 from keeper.snapshot.competition.bids import MAX_BIDS, decode_reveal
 from keeper.snapshot.competition.orders import TASK_VIEWS
+from keeper.snapshot.competition.rounds import COMMIT_VIEWS
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from keeper.transactions.reservations import Reservations
 from policies import api
@@ -125,7 +126,8 @@ async def test_the_filler_bids_its_profit_and_delivers_only_after_the_award():
         (bid,) = await node.view()
         assert (bid.subject, bid.payee) == (order, payee(ME))
         assert 8 * USD < bid.price < 9 * USD  # a spread of 10, less gas, the way back and a minimum
-        assert (await node.view(), node.sent) == ([], [])
+        for _ in range(COMMIT_VIEWS):
+            assert (await node.view(), node.sent) == ([], [])
         await node.view()
         assert node.env.orders.awards[0].keeper == ME
         await node.view()
@@ -338,7 +340,8 @@ async def test_the_auction_runner_publishes_the_fillers_bids(tmp_path, liquidati
         await published.wait()
         (vector,) = runner.bidder.vectors.values()
         env.commit(me, {bid.subject: bid.price for bid in vector.bids})
-        runner.on_final(env.view())
+        for _ in range(COMMIT_VIEWS):
+            runner.on_final(env.view())
         assert [frame[:1] for frame in frames] == [COMMIT_TAG, REVEAL_TAG]
         env.reveal(decode_reveal(frames[1][1:]))
         runner.on_final(env.view())
