@@ -89,7 +89,9 @@ def evaluate_book(book: Positions, marks: Marks, engine: str = NUMPY) -> Margins
 def _deduct_unpayable(book: Positions, marks: Marks, out: Margins) -> None:
     """Lower the vectorised engine's results by the gains that insolvent pools cannot pay."""
     for chain, share in marks.payable.items():
-        legs = np.array([key[:2] == (_PERP, chain) for key in book.keys], np.bool_).take(book.key)
+        legs = np.array(
+            [(key.kind, key.chain) == (_PERP, chain) for key in book.keys], np.bool_
+        ).take(book.key)
         results = np.zeros(len(book), np.int64)
         np.add.at(results, book.owner[legs], out.legs[LEG_EQUITY][legs])
         out.values[EQUITY] -= numpy_engine.ppm_ceil(np.maximum(results, 0), PPM - share)

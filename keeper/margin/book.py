@@ -27,7 +27,7 @@ from keeper.margin.batch import NUMPY, PYTHON, evaluate_book, exposures, leg_val
 from keeper.margin.columns import Exact, Margins, sum_by
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, RateKey
-from keeper.margin.positions import Bools, Ints, Legs, Positions, build
+from keeper.margin.positions import Bools, Ints, LegKey, Legs, Positions, build
 
 T = TypeVar("T")
 
@@ -134,7 +134,7 @@ class Book:
         self.positions: Positions = positions
         self.accounts = positions.accounts
         self._rates = rates_of(positions.keys, marks)
-        self._prices = [marks.prices.get(key[3]) for key in positions.keys]
+        self._prices = [marks.prices.get(key.market) for key in positions.keys]
         self._cache: dict[str, tuple[tuple[object, ...], Any]] = {}
         audit = audit or (EngineAudit() if parent is None else parent._margins.audit)
         if parent is not None and parent.mismatch:
@@ -196,7 +196,7 @@ class Book:
     def equity(self, account: bytes) -> int | None:
         """Return an account's equity in µUSD, or None if it has no margin."""
         at = self._margins.index(account)
-        return None if at is None else self.columns.amounts(at)[0]
+        return None if at is None else self.columns.amounts(at)[col.EQUITY]
 
     def mmr(self, account: bytes) -> int | None:
         """Return an account's maintenance margin before netting, or None if it has no margin."""
@@ -248,18 +248,18 @@ class Book:
                 column[index] = self.columns.amounts(index)[row]
         return column
 
-    def legs_where(self, test: Callable[[RateKey], bool], owners: Bools | None = None) -> Ints:
+    def legs_where(self, test: Callable[[LegKey], bool], owners: Bools | None = None) -> Ints:
         """Return the indices of the legs whose key passes a test, of the accounts of a mask."""
         positions = self.positions
         chosen = np.array([test(key) for key in positions.keys], np.bool_).take(positions.key)
         return (chosen if owners is None else chosen & owners.take(positions.owner)).nonzero()[0]
 
     def open_positions(
-        self, owners: Bools, test: Callable[[RateKey], bool] = lambda key: True
+        self, owners: Bools, test: Callable[[LegKey], bool] = lambda key: True
     ) -> Ints:
         """Return those of `legs_where` that are perps and have a size."""
-        legs = self.legs_where(lambda key: key[0] == LegKind.PERP and test(key), owners)
-        chosen: Ints = legs[self.positions.rows[1][legs] != 0]
+        legs = self.legs_where(lambda key: key.kind == LegKind.PERP and test(key), owners)
+        chosen: Ints = legs[self.positions.size[legs] != 0]
         return chosen
 
     def sum_by_key(self, row: int, legs: Ints) -> dict[RateKey, int]:

@@ -134,8 +134,8 @@ def pool_requirement(
 def gap_risks(book: Book, spec: ChainSpec) -> Counter[tuple[bytes, bool]]:
     """Return (market, whether long) → a pool's loss if the price gaps in favour of that side."""
     risks = Counter[tuple[bytes, bool]]()
-    legs = book.open_positions(book.without(()), lambda key: key[1] == spec.id)
-    longs = book.positions.rows[1][legs] > 0
+    legs = book.open_positions(book.without(()), lambda key: key.chain == spec.id)
+    longs = book.positions.size[legs] > 0
     for is_long, side in ((True, legs[longs]), (False, legs[~longs])):
         for (_, _, _, market), notional in book.sum_by_key(LEG_NOTIONAL, side).items():
             risks[market, is_long] += ppm_ceil(notional, gap_ppm(spec, market))
@@ -150,7 +150,7 @@ def total_risk(risks: Counter[tuple[bytes, bool]]) -> int:
 
 def net_gains(book: Book, chain: ChainId) -> Exact:
     """Return each account's open and unsettled results at a chain's venue, or 0 for a net loss."""
-    legs = book.legs_where(lambda key: key[0] == LegKind.PERP and key[1] == chain)
+    legs = book.legs_where(lambda key: key.kind == LegKind.PERP and key.chain == chain)
     gains: Exact = np.maximum(book.sum_by_account(LEG_EQUITY, legs), 0)
     return gains
 
@@ -160,7 +160,7 @@ def deleveraging_queue(book: Book, key: RateKey, *, is_long: bool) -> Ints:
 
     def rank() -> Ints:
         legs = book.open_positions(book.columns.priced, lambda other: other == key)
-        legs = legs[(book.positions.rows[1][legs] > 0) == is_long]
+        legs = legs[(book.positions.size[legs] > 0) == is_long]
         ranked: Ints = legs[(-book.columns.legs[LEG_EQUITY][legs]).argsort(kind="stable")]
         return ranked
 

@@ -122,6 +122,10 @@ def ratios(rate: Rate, size: int) -> tuple[int, int]:
 
 
 _scenarios = memoize_by_identity(Scenarios, maxsize=8)
+_EQUITY, _IMR, _MMR = range(3)
+"""The places in a venue's running sums. Lists are faster than records in the inner loop."""
+_LONG, _SHORT, _MAINTENANCE, _INITIAL, _CHAINS = range(5)
+"""The places in an underlying's running sums, in the order of `Hedge`."""
 _PERP, _COLLATERAL = LegKind.PERP, LegKind.COLLATERAL  # an enum lookup is slow
 _place = attrgetter("chain", "venue")
 
@@ -180,7 +184,7 @@ class Engine:
             value = size * rate.price // rate.divisor
             if rate.kind == _PERP:
                 pnl = value + quote + -size * (rate.funding - last_funding) // FUNDING_UNIT
-                sums[0] += pnl
+                sums[_EQUITY] += pnl
                 initial_equity += pnl * positive_pnl_ppm // PPM if pnl > 0 else pnl
                 if payable and (chain := self.marks.venues[rate.venue][0]) in payable:
                     results[chain] += pnl
@@ -190,31 +194,31 @@ class Engine:
                 if size > 0 and value * rate.divisor != size * rate.price:
                     notional += 1
                 maintenance_ratio, initial_ratio = ratios(rate, size)
-                sums[1] += cost - (-notional * initial_ratio // PPM)
-                sums[2] += cost - (-notional * maintenance_ratio // PPM)
+                sums[_IMR] += cost - (-notional * initial_ratio // PPM)
+                sums[_MMR] += cost - (-notional * maintenance_ratio // PPM)
                 costs += cost
                 deltas[rate.group] += value
                 hedge = hedges.get(rate.underlying)
                 if hedge is None:
                     hedge = hedges[rate.underlying] = [0, 0, 0, 0, 0]
-                hedge[0 if size > 0 else 1] += notional
-                hedge[2] = max(hedge[2], maintenance_ratio)
-                hedge[3] = max(hedge[3], initial_ratio)
-                hedge[4] |= self._chain_bit[self.marks.venues[rate.venue][0]]
+                hedge[_LONG if size > 0 else _SHORT] += notional
+                hedge[_MAINTENANCE] = max(hedge[_MAINTENANCE], maintenance_ratio)
+                hedge[_INITIAL] = max(hedge[_INITIAL], initial_ratio)
+                hedge[_CHAINS] |= self._chain_bit[self.marks.venues[rate.venue][0]]
             elif size < 0:
                 raise ValueError(f"a collateral or a debt has a negative size {size}")
             elif rate.kind == _COLLATERAL:
                 collateral_value = value * rate.weight // PPM  # the weight is 1 − h − λ
-                sums[0] += collateral_value
+                sums[_EQUITY] += collateral_value
                 initial_equity += collateral_value
             elif size:
                 notional = -(-size * rate.price // rate.divisor)
                 owed = -(-notional * rate.weight // PPM)  # the weight is 1 + h + λ
-                sums[0] -= owed
+                sums[_EQUITY] -= owed
                 initial_equity -= owed
                 debt_haircut += owed - notional
-                sums[1] += cost
-                sums[2] += cost
+                sums[_IMR] += cost
+                sums[_MMR] += cost
                 costs += cost
                 deltas[rate.group] -= notional
         maintenance, initial = self._netted_requirements(hedges, deltas, debt_haircut)

@@ -40,6 +40,15 @@ PACKED_BYTES = 109
 _PERP = LegKind.PERP
 
 
+class LegKey(NamedTuple):
+    """What the legs with one valuation have in common. It equals their `RateKey`."""
+
+    kind: int
+    chain: ChainId
+    venue: bytes
+    market: bytes
+
+
 @dataclass(frozen=True, eq=False)
 class Positions:
     """The columns described in the module docstring. No array is modified after construction.
@@ -54,7 +63,7 @@ class Positions:
     of `keys` depends on the history of changes, so no result may depend on it.
     """
 
-    keys: tuple[RateKey, ...] = ()
+    keys: tuple[LegKey, ...] = ()
     accounts: Sequence[bytes] = ()
     ids: Ids = field(default_factory=lambda: ids_of(()))
     starts: Ints = field(default_factory=lambda: np.zeros(1, np.int64))
@@ -70,6 +79,18 @@ class Positions:
         column: Ints = self.rows[0]
         return column
 
+    @property
+    def size(self) -> Ints:
+        """Each position's signed size, and the high part of each other leg's amount."""
+        column: Ints = self.rows[1]
+        return column
+
+    @property
+    def quote(self) -> Ints:
+        """Each position's cash balance, and the low part of each other leg's amount."""
+        column: Ints = self.rows[2]
+        return column
+
     @cached_property
     def owner(self) -> Ints:
         """Each leg's index in `accounts`."""
@@ -81,7 +102,7 @@ class Positions:
         for at, (key, size, quote, funding) in enumerate(self.rows[:, first:end].T.tolist(), first):
             if at in self.wide:
                 yield key, *self.wide[at]
-            elif self.keys[key][0] == _PERP:
+            elif self.keys[key].kind == _PERP:
                 yield key, size, quote, funding
             else:
                 yield key, size * SCALE + quote, 0, 0
@@ -103,7 +124,7 @@ class Positions:
             for kind, chain, venue, market in self.keys
         ]
         packed = np.frombuffer(b"".join(heads), np.uint8).reshape(-1, PACKED_BYTES)[key]
-        is_perp = np.array([key[0] == _PERP for key in self.keys], np.bool_)[key]
+        is_perp = np.array([key.kind == _PERP for key in self.keys], np.bool_)[key]
         words = np.zeros((len(key), 3, 2), ">i8")  # three numbers of 128 bits
         words[:, :, 1] = (np.array([size, quote, funding]) * is_perp).T
         words[:, :, 0] = words[:, :, 1] >> 63
@@ -217,7 +238,12 @@ def build(legs: Mapping[bytes, Sequence[Leg]], keys: Sequence[RateKey] = ()) -> 
     rows = np.array(cells, np.int64).reshape(-1, 4).T.copy()
     accounts = tuple(legs)
     return Positions(
-        tuple(index), accounts, ids_of(accounts), np.array(starts, np.int64), rows, wide
+        tuple(map(LegKey._make, index)),
+        accounts,
+        ids_of(accounts),
+        np.array(starts, np.int64),
+        rows,
+        wide,
     )
 
 
@@ -310,6 +336,8 @@ def _read(file: _File | _FirstFile) -> Positions:
         raise ValueError("the low digits of an amount are impossible")
     for at, (size, quote, _) in wide.items():
         rows[1:, at] = _placeholder(file.keys[rows[0, at]][0], size, quote)
-    keys = tuple((kind, ChainId(chain), venue, market) for kind, chain, venue, market in file.keys)
+    keys = tuple(
+        LegKey(kind, ChainId(chain), venue, market) for kind, chain, venue, market in file.keys
+    )
     accounts = tuple(file.accounts[at : at + 32] for at in range(0, len(file.accounts), 32))
     return Positions(keys, accounts, ids_of(accounts), starts, rows, wide)

@@ -36,6 +36,7 @@ from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
 from keeper.snapshot.bitcoin import age_s, capped_by_bonds, without_stranded
 from keeper.snapshot.clearing.pool_value import is_insolvent
+from keeper.snapshot.decision_fields import BreakerChangeFields, fields_of
 from keeper.snapshot.decisions import Context, Decision
 
 GRADED_TOPIC = type_hash("Graded(bytes32,uint8,uint8,uint64,uint64)")
@@ -75,12 +76,11 @@ def level(
     """Return the strictest level of an action on a chain."""
     relevant = {GLOBAL_SCOPE, chain_scope(chain), *scopes}
     levels = [
-        BreakerLevel(decision.fields[2])  # the fields begin with scope, action and level
+        BreakerLevel(change.level)
         for decision in _changes_among(context.outstanding)
         if decision.chain == chain
-        and decision.fields[0] in relevant
-        and decision.fields[1] == action
-        and isinstance(decision.fields[2], int)
+        and (change := fields_of(decision, BreakerChangeFields)).scope in relevant
+        and change.action == action
     ]
     levels += _contract_levels(context, action, chain, relevant)
     if tripped := context.tripped.get(chain):

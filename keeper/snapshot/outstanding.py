@@ -28,6 +28,7 @@ from keeper.contracts.records.perps import CREDIT_SET_TOPIC, credit_limit
 from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import EXIT_TOPIC
 from keeper.margin.breaker import BreakerLevel
+from keeper.snapshot.decision_fields import BreakerChangeFields, CreditFields, fields_of
 from keeper.snapshot.decisions import Context, Decision
 
 KINDS_NEEDING_VOTES = {
@@ -59,11 +60,9 @@ def is_used(decision: Decision, tables: Mapping[ChainId, Table]) -> bool:
     if decision.kind == HEARTBEAT_LEAF.name:
         return alive_until(table, decision.contract) >= decision.expiry
     if decision.kind == "Credit":
-        account, _, nonce, _ = decision.fields
-        assert isinstance(account, bytes)
-        assert isinstance(nonce, int)
-        data = table.get(decision.contract, CREDIT_SET_TOPIC, account)
-        return data is not None and unsigned(data, 1) >= nonce
+        credit = fields_of(decision, CreditFields)
+        data = table.get(decision.contract, CREDIT_SET_TOPIC, credit.account)
+        return data is not None and unsigned(data, 1) >= credit.nonce
     return table.get(decision.contract, LEAF_USED_TOPIC, decision.leaf) is not None
 
 
@@ -99,14 +98,16 @@ def still_outstanding(
 def _seal_suffices(context: Context, decision: Decision) -> bool:
     """Return whether this is a breaker's change but no curse, or a credit that raises no pool's."""
     if decision.kind != CREDIT_LEAF.name:
-        return decision.kind == BREAKER_CHANGE.name and decision.fields[2] != BreakerLevel.CURSED
-    account, limit, _, _ = decision.fields
-    assert isinstance(limit, int)
+        return (
+            decision.kind == BREAKER_CHANGE.name
+            and fields_of(decision, BreakerChangeFields).level != BreakerLevel.CURSED
+        )
+    credit = fields_of(decision, CreditFields)
     pool, table = pool_account(context.network, decision.chain), context.tables.get(decision.chain)
-    if account != pool or table is None:
+    if credit.account != pool or table is None:
         return True
     granted = credit_limit(context.network.chain(decision.chain), table, pool)
-    return granted.nonce == 0 or limit <= granted.limit  # the first credit needs no votes
+    return granted.nonce == 0 or credit.limit <= granted.limit  # the first credit needs no votes
 
 
 def decisions_to_repeat(context: Context) -> list[Decision]:

@@ -311,7 +311,7 @@ class MemberWork:
         minimum = snapshot.parameters(self.session.setting).clearing.transfer_minimum
         # The `quote` of a closed position is its unsettled PnL in µUSD.
         book = self._book
-        perps = book.legs_where(lambda key: key[0] == LegKind.PERP, traders)
+        perps = book.legs_where(lambda key: key.kind == LegKind.PERP, traders)
         _, size, quote, _ = book.positions.rows.take(perps, axis=1)
         return int(((size == 0) & (abs(quote) >= minimum)).sum())
 

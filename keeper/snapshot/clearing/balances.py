@@ -19,7 +19,8 @@ from keeper.contracts.records.vault import balance
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.bitcoin import min_payment, stranded_balance
 from keeper.snapshot.bounds import MAX_PER_ACCOUNT
-from keeper.snapshot.clearing.outstanding import Holding, field_bytes, reserved_fee
+from keeper.snapshot.clearing.outstanding import Holding, reserved_fee
+from keeper.snapshot.decision_fields import payment_of
 from keeper.snapshot.decisions import Context
 
 PAR_E8 = 10**PRICE_DECIMALS
@@ -151,7 +152,7 @@ def available_balances(context: Context, reserved: Mapping[Holding, int]) -> Vau
         spec.id for spec in context.network.chains if spec.ledger and context.rules.queues_payments
     }
     queued = Counter(
-        (decision.chain, field_bytes(decision, 0))  # field 0 is the payer
+        (decision.chain, payment_of(decision).account)
         for decision in context.outstanding
         if decision.kind == "Transfer" and decision.chain in ledgers
     )

@@ -102,14 +102,14 @@ def _positions(book: Book, chain: ChainId) -> Ints:
     return book.cached(
         f"positions on {chain}",
         (),
-        lambda: book.open_positions(book.without(()), lambda key: key[1] == chain),
+        lambda: book.open_positions(book.without(()), lambda key: key.chain == chain),
     )
 
 
 def _total_notional(book: Book, chain: ChainId) -> int:
     """Return the sum of `_notional` over all accounts, while no price is in doubt."""
     legs = _positions(book, chain)
-    values = np.maximum(book.columns.legs[LEG_NOTIONAL][legs], abs(book.positions.rows[2][legs]))
+    values = np.maximum(book.columns.legs[LEG_NOTIONAL][legs], abs(book.positions.quote[legs]))
     return sum_by(np.zeros_like(legs), values, 1)[0]
 
 

@@ -49,6 +49,7 @@ from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.clearing import outflow, readings
 from keeper.snapshot.clearing.readings import ChainLevel, Cuts, Key, Samples
+from keeper.snapshot.decision_fields import BreakerChangeFields, fields_of
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 64
@@ -100,13 +101,13 @@ class BreakerRule(DecisionRule):
             earlier_cuts = [pair for pair in cuts.get(chain, ()) if pair[0] != block.number]
             cuts[chain] = (*earlier_cuts, (block.number, block.hash))[-KEPT_CUTS:]
         for decision in decisions:
-            scope, action, level, nonce, _ = _fields(decision)
+            scope, action, level, nonce, _ = fields_of(decision, BreakerChangeFields)
             if context.rules.tracks_curses and level == BreakerLevel.CURSED:
                 # A curse that gets no slot must not look like one that governance has lifted.
                 sealed.setdefault((decision.chain, (scope, action)), nonce)
         decisions = _within_slots(context, decisions)
         for decision in decisions:
-            scope, action, _, nonce, _ = _fields(decision)
+            scope, action, _, nonce, _ = fields_of(decision, BreakerChangeFields)
             sealed[decision.chain, (scope, action)] = nonce
         return BreakerMemory(board, samples, cuts, windows, sealed).encode(), tuple(decisions)
 
@@ -158,7 +159,7 @@ def _within_slots(context: Context, changes: list[Decision]) -> list[Decision]:
             scopes |= {chain_scope(spec.id), *(outflow.token_scope(t.address) for t in spec.tokens)}
         urgent, other = list[Decision](), list[Decision]()
         for change in changes:
-            scope, _, level, _, _ = _fields(change)
+            scope, _, level, _, _ = fields_of(change, BreakerChangeFields)
             (urgent if level != BreakerLevel.CLOSED or scope in scopes else other).append(change)
         spare = Queues(context, kind, MAX_IN_FLIGHT[kind], reserved=MAX_IN_FLIGHT[kind] // 2)
         spare.fitting(urgent)
@@ -271,21 +272,10 @@ def _in_flight(context: Context, chain: ChainId) -> dict[Key, tuple[int, int]]:
     newest: dict[Key, tuple[int, int]] = {}
     for decision in context.outstanding:
         if decision.kind == "BreakerChange" and decision.chain == chain:
-            scope, action, level, nonce, _ = _fields(decision)
+            scope, action, level, nonce, _ = fields_of(decision, BreakerChangeFields)
             if nonce > newest.get((scope, action), (0, 0))[1]:
                 newest[scope, action] = level, nonce
     return newest
-
-
-def _fields(decision: Decision) -> tuple[bytes, int, int, int, int]:
-    """Return scope, action, level, nonce and end of a change."""
-    scope, action, level, nonce, until = decision.fields
-    assert isinstance(scope, bytes)
-    assert isinstance(action, int)
-    assert isinstance(level, int)
-    assert isinstance(nonce, int)
-    assert isinstance(until, int)
-    return scope, action, level, nonce, until
 
 
 def _tokens_elsewhere(context: Context, spec: ChainSpec) -> set[bytes]:

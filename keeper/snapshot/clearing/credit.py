@@ -46,14 +46,13 @@ from keeper.snapshot.breaker_levels import reliable_legs, slowed, stopped
 from keeper.snapshot.clearing.heartbeat import heartbeats
 from keeper.snapshot.clearing.outstanding import (
     ActiveLimits,
-    field_bytes,
-    field_int,
     free_collateral,
     is_fresh,
     legs_after_releases,
     payments_of,
 )
 from keeper.snapshot.clearing.write_off import has_positions
+from keeper.snapshot.decision_fields import CreditFields, fields_of
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 48
@@ -83,7 +82,9 @@ class CreditRule(DecisionRule):
         increase_stopped = cache(partial(stopped, context, RestrictedAction.INCREASE))
         forged = _forged_credits(context, state)
         decisions = queues.fitting(_revocations(context, forged))
-        revoked = {(decision.chain, field_bytes(decision, 0)) for decision in decisions}
+        revoked = {
+            (decision.chain, fields_of(decision, CreditFields).account) for decision in decisions
+        }
         requests: list[CreditRequest] = []
         for spec, records in context.chains_at_cut():
             if queues.has_room(spec.id):
@@ -178,8 +179,12 @@ def _revocations(context: Context, forged: Forged) -> list[Decision]:
     """Return credits of 0 that replace forged credits and those of insolvent accounts."""
 
     @cache
-    def in_flight() -> set[tuple[ChainId, object]]:
-        return {(d.chain, d.fields[0]) for d in context.outstanding if d.kind == "Credit"}
+    def in_flight() -> set[tuple[ChainId, bytes]]:
+        return {
+            (decision.chain, fields_of(decision, CreditFields).account)
+            for decision in context.outstanding
+            if decision.kind == "Credit"
+        }
 
     decisions, system, book = [], system_accounts(context.network), context.book
     most = -context.parameters.clearing.transfer_minimum
@@ -253,7 +258,8 @@ def _open_requests(
     in_flight: dict[bytes, set[int]] = {}  # account → nonces
     for decision in context.outstanding:
         if decision.kind == "Credit" and decision.chain == spec.id:
-            in_flight.setdefault(field_bytes(decision, 0), set()).add(field_int(decision, 2))
+            coming = fields_of(decision, CreditFields)
+            in_flight.setdefault(coming.account, set()).add(coming.nonce)
     if context.rules.ignores_unfunded_requests:
         funded = accounts = _funded(context, unanswered)
         if len(funded) < len(unanswered):

@@ -12,7 +12,7 @@ from keeper.contracts.records.awards import alive_until
 from keeper.contracts.records.positions import pool_account
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues
-from keeper.snapshot.clearing.outstanding import field_int
+from keeper.snapshot.decision_fields import HeartbeatFields, fields_of
 from keeper.snapshot.decisions import Context, Decision
 
 MAX_PER_VIEW = 32
@@ -31,7 +31,7 @@ def heartbeats(context: Context) -> list[Decision]:
             continue
         credit = perps.credit_limit(spec, records, pool_account(context.network, spec.id))
         in_flight = (
-            field_int(decision, 0)
+            fields_of(decision, HeartbeatFields).until
             for decision in context.outstanding
             if (decision.kind, decision.chain) == (kind, spec.id)
         )

@@ -35,6 +35,7 @@ from keeper.margin.marks import Unpriced
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.rules import Rules
 from keeper.snapshot.bitcoin import fee_reserve
+from keeper.snapshot.decision_fields import CreditFields, fields_of, payment_of
 from keeper.snapshot.decisions import Context, Decision
 
 Place = tuple[ChainId, bytes]
@@ -45,26 +46,12 @@ REBATE_KEY = b"rebate"
 """Key prefix of a transfer that pays a rebate: what a keeper bid to fill a user's order."""
 
 
-def field_bytes(decision: Decision, index: int) -> bytes:
-    """Return a field that is bytes by the decision's own layout."""
-    value = decision.fields[index]
-    assert isinstance(value, bytes)
-    return value
-
-
-def field_int(decision: Decision, index: int) -> int:
-    """Return a field that is an integer by the decision's own layout."""
-    value = decision.fields[index]
-    assert isinstance(value, int)
-    return value
-
-
 def payments_of(decisions: Iterable[Decision]) -> dict[bytes, list[Decision]]:
-    """Return account → the releases and transfers that take from it. Field 0 is their payer."""
+    """Return account → the releases and transfers that take from it."""
     payments: dict[bytes, list[Decision]] = {}
     for decision in decisions:
         if decision.kind in ("Release", "Transfer"):
-            payments.setdefault(field_bytes(decision, 0), []).append(decision)
+            payments.setdefault(payment_of(decision).account, []).append(decision)
     return payments
 
 
@@ -81,14 +68,10 @@ def reserved_tokens(context: Context, decisions: Iterable[Decision]) -> dict[Hol
     reserved: dict[Holding, int] = {}
     fee_on = cache(partial(reserved_fee, context))
     for decision in decisions:
-        if decision.kind == "Release":
-            token, amount = field_bytes(decision, 1), field_int(decision, 2)
-        elif decision.kind == "Transfer":
-            token, amount = field_bytes(decision, 2), field_int(decision, 3)
-        else:
-            continue
-        key = (decision.chain, decision.contract, field_bytes(decision, 0), token)
-        reserved[key] = reserved.get(key, 0) + amount + fee_on(decision.chain)
+        if decision.kind in ("Release", "Transfer"):
+            payment = payment_of(decision)
+            key = (decision.chain, decision.contract, payment.account, payment.token)
+            reserved[key] = reserved.get(key, 0) + payment.amount + fee_on(decision.chain)
     return reserved
 
 
@@ -122,11 +105,11 @@ def deduct_releases(
     withdrawn: dict[tuple[ChainId, bytes, bytes], int] = {}
     for decision in decisions:
         rebate = decision.kind == "Transfer" and decision.key.startswith(REBATE_KEY)
-        if (rebate or decision.kind == "Release") and field_bytes(decision, 0) == account:
-            at = 2 if rebate else 1  # the token's field; the amount follows it
-            asset = asset_of(network.chain(decision.chain), field_bytes(decision, at))
+        if (rebate or decision.kind == "Release") and payment_of(decision).account == account:
+            payment = payment_of(decision)
+            asset = asset_of(network.chain(decision.chain), payment.token)
             key = (decision.chain, decision.contract, asset)
-            withdrawn[key] = withdrawn.get(key, 0) + field_int(decision, at + 1)
+            withdrawn[key] = withdrawn.get(key, 0) + payment.amount
     if not withdrawn:
         return tuple(legs)
     remaining = []
@@ -171,8 +154,8 @@ class ActiveLimits(Mapping[bytes, Limits]):
 
     def add(self, decision: Decision) -> None:
         """Count a decision in flight, if it is a credit."""
-        if decision.kind == "Credit":  # field 0 is its account, and field 1 its limit
-            self._coming.setdefault(field_bytes(decision, 0), []).append(decision)
+        if decision.kind == "Credit":
+            self._coming.setdefault(fields_of(decision, CreditFields).account, []).append(decision)
 
     def __getitem__(self, account: bytes) -> Limits:
         limits: dict[Place, int] = {}
@@ -184,7 +167,7 @@ class ActiveLimits(Mapping[bytes, Limits]):
                 limits[place] = limit
         for decision in self._coming.get(account, ()):
             place = decision.chain, decision.contract
-            limits[place] = max(field_int(decision, 1), limits.get(place, 0))
+            limits[place] = max(fields_of(decision, CreditFields).limit, limits.get(place, 0))
         if not limits:
             raise KeyError(account)
         return limits

@@ -30,8 +30,8 @@ from keeper.snapshot.clearing.balances import VaultBalances, paying_value
 from keeper.snapshot.clearing.borrowing import PoolUse, charge_borrowing
 from keeper.snapshot.clearing.credit import latest_expiry
 from keeper.snapshot.clearing.lenders import Lenders, has_overdue_withdrawal
-from keeper.snapshot.clearing.outstanding import field_int
 from keeper.snapshot.clearing.pool_value import holdings_at, pool_value
+from keeper.snapshot.decision_fields import CreditFields, fields_of
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision
 from keeper.snapshot.dust import DUST_UUSD
 from keeper.snapshot.flow_state import FLOW_STATE, FlowState
@@ -204,16 +204,13 @@ def _credits(context: Context, spec: ChainSpec, records: Records) -> list[Credit
     """Return a pool's current credit, and newer ones that have not reached the venue yet."""
     pool = pool_account(context.network, spec.id)
     granted = perps.credit_limit(spec, records, pool)
-    # `outstanding` decisions are sealed but not executed. Their fields are (account, limit,
-    # nonce, expiry).
+    # `outstanding` decisions are sealed but not executed.
     in_flight = (
-        CreditLimit(
-            spec.id, decision.contract, pool, *(field_int(decision, at) for at in (1, 2, 3))
-        )
+        CreditLimit(spec.id, decision.contract, pool, credit.limit, credit.nonce, credit.expiry)
         for decision in context.outstanding
         if decision.kind == CREDIT_LEAF.name
         and decision.chain == spec.id
-        and decision.fields[0] == pool
+        and (credit := fields_of(decision, CreditFields)).account == pool
     )
     return [granted, *(limit for limit in in_flight if limit.nonce > granted.nonce)]
 

@@ -123,7 +123,7 @@ def pool_holdings(
 def _bad_debt(book: Book, chain: ChainId, debts: Mapping[bytes, int], rules: Rules) -> int:
     """Return the part of the traders' `deficits` that counts against one chain's pool."""
     legs = book.legs_where(
-        lambda key: key[0] == LegKind.PERP and key[1] == chain, book.columns.equity < 0
+        lambda key: key.kind == LegKind.PERP and key.chain == chain, book.columns.equity < 0
     )
     owners = book.owners(legs)
     gains: list[int] = book.sum_by_account(LEG_EQUITY, legs)[owners].tolist()
@@ -158,7 +158,7 @@ def deficits(
         insolvent = (book.columns.equity < 0) & book.without(system_accounts(network))
         if not insolvent.any():
             return {}
-        cash = book.legs_where(lambda key: is_revalued(key[0], key[3]), insolvent)
+        cash = book.legs_where(lambda key: is_revalued(key.kind, key.market), insolvent)
         others = (book.exact(EQUITY) - book.sum_by_account(LEG_EQUITY, cash))[insolvent].tolist()
         debts = {}
         for account, equity in zip(book.select(insolvent), others, strict=True):

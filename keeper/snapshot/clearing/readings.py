@@ -52,6 +52,7 @@ from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import age_s
 from keeper.snapshot.breaker_levels import PAUSE_CHANGED_TOPIC
 from keeper.snapshot.clearing.pool_value import deficits
+from keeper.snapshot.decision_fields import BreakerChangeFields, fields_of
 from keeper.snapshot.decisions import AgreedPrice, Context
 from keeper.snapshot.prices import fresh_answers, max_ages_by_market
 
@@ -144,9 +145,10 @@ def lifted_curses(
 ) -> Iterable[Reading]:
     """Yield the curses that reached their contract and that governance has lifted there."""
     in_flight = {
-        (decision.chain, decision.fields[0])
+        (decision.chain, change.scope)
         for decision in context.outstanding
-        if decision.kind == "BreakerChange" and decision.fields[2] == BreakerLevel.CURSED
+        if decision.kind == "BreakerChange"
+        and (change := fields_of(decision, BreakerChangeFields)).level == BreakerLevel.CURSED
     }
     if (
         context.rules.tracks_curses
@@ -256,7 +258,7 @@ def _insurance(context: Context) -> int:
 def _collateral_by_bridge_class(context: Context) -> tuple[int, ...]:
     """Return the priced accounts' collateral before haircuts by bridge class."""
     book, classes = context.book, [0] * len(context.parameters.breakers.class_cap_ppm)
-    collateral = book.legs_where(lambda key: key[0] == LegKind.COLLATERAL, book.columns.priced)
+    collateral = book.legs_where(lambda key: key.kind == LegKind.COLLATERAL, book.columns.priced)
     for (_, chain, _, _), value in book.sum_by_key(LEG_VALUE, collateral).items():
         classes[context.parameters.margin.chain_of[chain].bridge_class] += value
     return tuple(classes)

@@ -38,12 +38,7 @@ from keeper.settings.network import ChainSpec
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot import clock, dust
 from keeper.snapshot.bitcoin import min_payment, stranded_balance
-from keeper.snapshot.bounds import (
-    MAX_EVALUATED,
-    MAX_PER_ACCOUNT,
-    Queues,
-    in_service_order,
-)
+from keeper.snapshot.bounds import MAX_EVALUATED, MAX_PER_ACCOUNT, Queues, in_service_order
 from keeper.snapshot.breaker_levels import reliable_legs, stopped, without_gain
 from keeper.snapshot.clearing.backoff import (
     ID_BYTES,
@@ -59,8 +54,6 @@ from keeper.snapshot.clearing.outstanding import (
     ActiveLimits,
     Place,
     asset_of,
-    field_bytes,
-    field_int,
     free_collateral,
     is_fresh,
     legs_after_releases,
@@ -68,6 +61,7 @@ from keeper.snapshot.clearing.outstanding import (
     reserved_tokens,
 )
 from keeper.snapshot.clearing.pool_value import STALE_HOLDBACK_MULTIPLE
+from keeper.snapshot.decision_fields import ReleaseFields, fields_of, payment_of
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 from keeper.snapshot.settlement.order_book import value_uusd
 
@@ -102,7 +96,7 @@ class ReleaseRule(DecisionRule):
         small = Counter(
             _queue_of(context, decision.chain)
             for decision in outstanding
-            if decision.kind == "Release" and field_bytes(decision, 0) not in context.legs
+            if decision.kind == "Release" and payment_of(decision).account not in context.legs
         )
         for name, request in due:
             if not queues.has_room(request.chain):
@@ -199,9 +193,9 @@ def _due(
 ) -> list[tuple[bytes, WithdrawRequest]]:
     """Return the requests to evaluate in this view, those with the fewest releases so far first."""
     in_flight = {
-        (decision.chain, decision.contract, field_bytes(decision, 0), field_int(decision, 4))
+        (decision.chain, decision.contract, release.account, release.nonce)
         for decision in context.outstanding
-        if decision.kind == "Release"
+        if decision.kind == "Release" and (release := fields_of(decision, ReleaseFields))
     }
     in_flight_count = Counter((_queue_of(context, at), account) for at, _, account, _ in in_flight)
     stopped_chains = {

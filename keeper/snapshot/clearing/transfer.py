@@ -200,8 +200,8 @@ class VenueClearing:
         They have no position at this venue, or no equity that secures the debt.
         """
         book, chain = self.context.book, self.spec.id
-        legs = book.legs_where(lambda key: key[0] == LegKind.PERP and key[1] == chain)
-        sizes, quotes = book.positions.rows[1][legs], book.positions.rows[2][legs]
+        legs = book.legs_where(lambda key: key.kind == LegKind.PERP and key.chain == chain)
+        sizes, quotes = book.positions.size[legs], book.positions.quote[legs]
         carries = book.owners(legs[sizes != 0]) & (book.columns.equity > 0)
         return set(book.select(book.owners(legs[(sizes == 0) & (quotes <= -least)]) & ~carries))
 
@@ -400,10 +400,12 @@ class VenueClearing:
     def _unrealised(self) -> Mapping[bytes, int | None]:
         """Account → µUSD that its positions at this venue have won; None without a price."""
         book, place = self.context.book, (LegKind.PERP, self.spec.id, self.spec.contract("Perps"))
-        positions = book.legs_where(lambda key: key[:3] == place)
+        positions = book.legs_where(lambda key: (key.kind, key.chain, key.venue) == place)
         owners = book.owners(positions)
         sums = book.sum_by_account(LEG_EQUITY, positions)[owners].tolist()
-        unpriced = book.legs_where(lambda key: key[:3] == place and not book.is_priced(key))
+        unpriced = book.legs_where(
+            lambda key: (key.kind, key.chain, key.venue) == place and not book.is_priced(key)
+        )
         gains: dict[bytes, int | None] = dict(zip(book.select(owners), sums, strict=True))
         return gains | dict.fromkeys(book.select(book.owners(unpriced)))
 

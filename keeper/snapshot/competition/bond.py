@@ -16,6 +16,7 @@ from dataclasses import dataclass
 
 from keeper.contracts.records.bonds import BondRecord, bonds
 from keeper.snapshot.competition.state import Charge, OpenAward
+from keeper.snapshot.decision_fields import PenaltyFields, fields_of
 from keeper.snapshot.decisions import Context, Decision
 
 
@@ -81,8 +82,6 @@ def penalties_in_flight(decisions: Iterable[Decision]) -> dict[bytes, int]:
     amounts: dict[bytes, int] = {}
     for decision in decisions:
         if decision.kind == "Penalty":
-            keeper, amount = decision.fields[1], decision.fields[2]
-            assert isinstance(keeper, bytes)
-            assert isinstance(amount, int)
-            amounts[keeper] = amounts.get(keeper, 0) + amount
+            penalty = fields_of(decision, PenaltyFields)
+            amounts[penalty.keeper] = amounts.get(penalty.keeper, 0) + penalty.amount
     return amounts

@@ -26,6 +26,7 @@ from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues
 from keeper.snapshot.clearing.balances import min_transfer
 from keeper.snapshot.competition.rewards import consistency, gas_refund, participation, pool_shares
+from keeper.snapshot.decision_fields import TransferFields, fields_of
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 48
@@ -247,12 +248,11 @@ def _pay(
 def _in_flight(context: Context, place: tuple[ChainId, bytes, bytes], account: bytes) -> int:
     """Return the amount of one vault token that unexecuted transfers take from a pool."""
     return sum(
-        decision.fields[3]  # the fields begin with payer, receiver, token and amount
+        transfer.amount
         for decision in context.outstanding
         if decision.kind == "Transfer"
-        and (decision.chain, decision.contract, decision.fields[2]) == place
-        and decision.fields[0] == account
-        and isinstance(decision.fields[3], int)
+        and (transfer := fields_of(decision, TransferFields)).account == account
+        and (decision.chain, decision.contract, transfer.token) == place
     )
 
 

@@ -221,7 +221,9 @@ def required_closes(
 
     def waiting(places: AbstractSet[Market]) -> Iterator[bytes]:
         """Yield the accounts that need a task in one of these markets, the largest first."""
-        positions = book.open_positions(liquidatable, lambda key: key[1:] in places)
+        positions = book.open_positions(
+            liquidatable, lambda key: (key.chain, key.venue, key.market) in places
+        )
         for account in book.largest(book.owners(positions)):
             for leg in context.legs[account]:
                 if (

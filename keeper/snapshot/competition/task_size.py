@@ -129,8 +129,8 @@ class TaskSizer:
     def _with_both_sides(self) -> set[bytes]:
         """Return the accounts that have a long and a short position."""
         book = self.context.book
-        legs = book.legs_where(lambda key: key[0] == LegKind.PERP)
-        sizes = book.positions.rows[1][legs]
+        legs = book.legs_where(lambda key: key.kind == LegKind.PERP)
+        sizes = book.positions.size[legs]
         return set(book.select(book.owners(legs[sizes > 0]) & book.owners(legs[sizes < 0])))
 
     def _is_saturated(self, held: HeldAwards) -> bool:

@@ -46,7 +46,7 @@ from keeper.common.codec import Codec
 from keeper.common.units import ChainId
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.bitcoin import signing_keys
-from keeper.snapshot.clearing.outstanding import field_bytes, field_int
+from keeper.snapshot.decision_fields import ReleaseFields, TransferFields, fields_of
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 NAME = "coins"
@@ -209,14 +209,13 @@ class _LedgerPayments:
 
     def _payments_for(self, decision: Decision) -> Iterator[BitcoinPayment]:
         """Yield a payment for each committee's coins: the first that suffices is taken."""
-        # A Release's fields begin with (account, token, amount, to, nonce), and a Transfer's with
-        # (from, to, token, amount).
-        account = field_bytes(decision, 0)
         if decision.kind == "Release":
-            amount, to = field_int(decision, 2), pay_to_key_hash(field_bytes(decision, 3))
-            memo = encode_remark(decision.leaf, nonce=field_int(decision, 4))
+            release = fields_of(decision, ReleaseFields)
+            account, amount, to = release.account, release.amount, pay_to_key_hash(release.to)
+            memo = encode_remark(decision.leaf, nonce=release.nonce)
         elif decision.kind == "Transfer":
-            receiver, amount = field_bytes(decision, 1), field_int(decision, 3)
+            transfer = fields_of(decision, TransferFields)
+            account, amount, receiver = transfer.account, transfer.amount, transfer.to
             exit_key = self._exit_key(receiver)
             to = vault_address(self.network, self.committee_key, receiver, exit_key).locking
             memo = encode_remark(decision.leaf, receiver)

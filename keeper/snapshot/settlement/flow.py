@@ -41,6 +41,7 @@ from keeper.contracts.records.escrow import (
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues, in_turns, shuffled
 from keeper.snapshot.breaker_levels import finality_broken
+from keeper.snapshot.decision_fields import AwardFields, fields_of
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 from keeper.snapshot.flow_state import FLOW_STATE, FlowRow, FlowState
 from keeper.snapshot.settlement.flow_sample import largest_flows, sampled
@@ -196,7 +197,11 @@ def _liquidated_legs(
 ) -> Iterator[tuple[bytes, int]]:
     """Yield the pledged closes whose position an award in this view's cut has left too small."""
     awards = context.executed if waiting and context.rules.excuses_blocked_payers else ()
-    closed = {(d.chain, d.fields[1], d.fields[3]) for d in awards if d.kind == "Award"}
+    closed = {
+        (decision.chain, award.account, award.market)
+        for decision in awards
+        if decision.kind == "Award" and (award := fields_of(decision, AwardFields))
+    }
     for flow, records in waiting.items() if closed else ():
         for leg in (one.leg for one in records.unlocked if not opens(context, one.leg)):
             position = leg.chain, trading_account(context, leg), leg.market

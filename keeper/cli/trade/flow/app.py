@@ -64,6 +64,7 @@ from keeper.flows.terms import (
     token_text,
 )
 from keeper.settings.network import NetworkSpec
+from keeper.snapshot.decision_fields import FlowOutcomeFields, fields_of
 from keeper.snapshot.flow_state import FlowState
 
 app = typer.Typer(
@@ -309,12 +310,13 @@ def trace(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
             "view": view.header.view,
             "sealed": view.seal is not None,
             "chain": decision.chain,
-            "outcome": OUTCOMES[int(decision.fields[1])],  # type: ignore[arg-type]  # its layout
+            "outcome": OUTCOMES[fields_of(decision, FlowOutcomeFields).outcome],
             **expiry_field(decision.expiry),
         }
         for view in archive.since(0)
         for decision in view.decisions
-        if decision.kind == "FlowOutcome" and decision.fields[0] == flow["flow"]
+        if decision.kind == "FlowOutcome"
+        and fields_of(decision, FlowOutcomeFields).flow == flow["flow"]
     ]
     if as_json:
         print_json(flow | {"decisions": decisions})

@@ -96,7 +96,7 @@ def market_calls(
     if venue is None:
         return
     everyone, indices = book.without(()), perps.funding(spec, table)
-    positions = book.open_positions(everyone, lambda key: key[1] == spec.id)
+    positions = book.open_positions(everyone, lambda key: key.chain == spec.id)
     for key, notional in book.sum_by_key(LEG_NOTIONAL, positions).items():
         market = key[3]
         price = snapshot.state.prices.get(market)
