@@ -4,7 +4,8 @@
     price: the second bid, at least the reserve
 
 A keeper that has won more than its share of the last awards yields to the next bidder whose bid is
-within `rival_ppm` of its own. Snapshots depend on these results, so a change needs a new rule set.
+within `rival_ppm` of its own, which is 0 from rule set 5 on. Snapshots depend on these results, so
+a change needs a new rule set.
 """
 
 from collections import Counter
@@ -13,7 +14,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from keeper.common.hashing import keccak
-from keeper.common.units import PPM
+from keeper.common.units import PPM, ceil_div
 
 
 class RankingRules(Protocol):
@@ -51,6 +52,17 @@ class AuctionOutcome:
 
     ranks: tuple[bytes, ...]
     price: int
+
+
+def scaled_bid(price: int, seen_bonus: int, bonus: int) -> int:
+    """Return what a bid for a liquidation counts as from rule set 5 on, rounded up, µUSD.
+
+    Args:
+        price: the bid.
+        seen_bonus: the bonus for which it was made, or 0 for a bid of a fixed amount.
+        bonus: the bonus of the task at its award, which no bid exceeds.
+    """
+    return min(bonus, ceil_div(price * bonus, seen_bonus) if seen_bonus else price)
 
 
 def settle(

@@ -34,7 +34,11 @@ class PreviousRelease:
     program: Path | None = None
 
 
-RELEASES = {"0.2.0": PreviousRelease(2, has_older_contracts=True), "0.3.0": PreviousRelease(3)}
+RELEASES = {
+    "0.2.0": PreviousRelease(2, has_older_contracts=True),
+    "0.3.0": PreviousRelease(3),
+    "0.4.0": PreviousRelease(4),
+}
 
 
 def creation_code(name: str) -> bytes:

@@ -10,17 +10,21 @@ as set aside if the award would have been another with it.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from keeper.common.second_price import scaled_bid
 from keeper.common.units import PPM
+from keeper.settings.rules import Rules, rules_of
 from keeper.snapshot.application import decode_payload
+from keeper.snapshot.competition.award import auction_parameters
 from keeper.snapshot.competition.bids import MAX_PRICE, BidVector, decode_reveal
 from keeper.snapshot.competition.missed_turns import keepers_in_cooldown
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.competition.state import decode as decode_state
+from keeper.snapshot.decision_fields import AwardFields, fields_of
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.header import Payload
 from policies.records.auction import AuctionBid, AuctionRecord, AuctionRules
@@ -58,7 +62,8 @@ def auctions_of(
     is_child = previous is not None and snapshot.header.previous == previous.header.hash()
     rounds = _concluded_rounds(before, after, blocks, snapshot.header.view if is_child else None)
     parameters, header = snapshot.parameters(setting), snapshot.header
-    rules, network = parameters.competition, setting.network
+    in_force, network = rules_of(setting.rule_set), setting.network
+    rules = auction_parameters(parameters, in_force)
     ticks = {block.view: block.tick for block, _, _ in blocks}
     missed = {record.keeper: record for record in after.missed}
     max_bonus_ppm = 0
@@ -66,7 +71,7 @@ def auctions_of(
         max_bonus_ppm = parameters.liquidation.bonus_max_ppm
     auctions = []
     for award in (
-        *_liquidations(before, after, blocks, max_bonus_ppm),
+        *_liquidations(before, after, blocks, max_bonus_ppm, in_force),
         *_orders(before, after),
         *(_duties(before, after, header.view) if previous else ()),
     ):
@@ -132,7 +137,11 @@ def _concluded_rounds(
 
 
 def _liquidations(
-    before: AwardState, after: AwardState, blocks: Sequence[Payload], max_bonus_ppm: int
+    before: AwardState,
+    after: AwardState,
+    blocks: Sequence[Payload],
+    max_bonus_ppm: int,
+    rules: Rules,
 ) -> Iterator[AuctionRecord]:
     """Yield the liquidation awards. `max_bonus_ppm` is 0 if an award names its own bonus."""
     # An award of a skipped view may have ended. Its task is then taken from the previous state.
@@ -141,23 +150,23 @@ def _liquidations(
         for decision in decisions:
             if decision.kind != "Award" or (task := tasks.get(decision.key)) is None:
                 continue
-            price, ranks = decision.fields[5:7]
-            assert isinstance(price, int), "the fields of an Award"
-            assert isinstance(ranks, tuple)
+            award = fields_of(decision, AwardFields)
+            largest_bonus = task.value * (max_bonus_ppm or task.bonus_ppm) // PPM
             yield AuctionRecord(
                 task.id,
                 task.target.subject,
                 header.view,
                 0,
-                ranks,
-                price,
+                award.ranks,
+                award.price,
                 listed=task.view,
                 chain=task.target.chain,
                 account=task.target.account,
                 market=task.target.market,
                 value=task.value,
                 reserve=task.reserve,
-                max_bid=task.value * (max_bonus_ppm or task.bonus_ppm) // PPM,
+                max_bid=task.bonus if rules.scales_bids else largest_bonus,
+                bids_are_shares=rules.scales_bids,
             )
 
 
@@ -208,17 +217,40 @@ def _with_bids(auction: AuctionRecord, rounds: Sequence[_ConcludedRound]) -> Auc
     """Add each keeper's bid. Its latest valid one replaces those of earlier rounds."""
     bids: dict[bytes, AuctionBid] = {}
     for vector in (vector for round_ in rounds for vector in round_.vectors):
-        price = vector.price_of(auction.task)
-        if price is not None and (auction.desk or price <= auction.max_bid):
+        if (bid := vector.bid_for(auction.task)) is None:
+            continue
+        price = bid.price
+        if auction.bids_are_shares:
+            price = scaled_bid(price, bid.bonus, auction.max_bid)
+        if auction.desk or price <= auction.max_bid:
             bids[vector.bidder] = AuctionBid(vector.bidder, price, vector.view)
-        elif price is not None:
+        else:
             bids.setdefault(vector.bidder, AuctionBid(vector.bidder, price, vector.view, False))
+    if auction.bids_are_shares:
+        bids |= _lowered_bids(auction, bids)
     return replace(
         auction,
         bids=tuple(sorted(bids.values(), key=lambda bid: (-bid.price, bid.bidder))),
         rounds=tuple(round_.view for round_ in rounds),
         committed=tuple(sorted({bidder for round_ in rounds for bidder in round_.committed})),
     )
+
+
+def _lowered_bids(
+    auction: AuctionRecord, bids: Mapping[bytes, AuctionBid]
+) -> dict[bytes, AuctionBid]:
+    """Return the bids that rank below a lower one, each at the most that its rank allows.
+
+    The rules have lowered them to what their bonds cover, which the state does not keep.
+    """
+    lowered, ceiling = {}, auction.price
+    for rank, bidder in enumerate(auction.ranks):
+        if rank and bidder in bids and bidder not in auction.in_cooldown:
+            if bids[bidder].price > ceiling:
+                ceiling = max(auction.reserve, ceiling - (rank > 1))
+                lowered[bidder] = replace(bids[bidder], price=ceiling)
+            ceiling = min(ceiling, bids[bidder].price)
+    return lowered
 
 
 def _with_recent_wins(

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any
 
-RULE_SETS = (1, 2, 3, 4)
+RULE_SETS = (1, 2, 3, 4, 5)
 """The numbers of the rule sets that this release supports."""
 NEWEST_RULE_SET = RULE_SETS[-1]
 
@@ -225,6 +225,12 @@ class Rules:
     cannot escape them by their number."""
     skips_blocked_hedges: bool = since(4)
     """A hedge whose larger side cannot be liquidated takes no place among the tasks."""
+    scales_bids: bool = since(5)
+    """A liquidation's bid keeps its share of the bonus while the task changes, and is lowered to
+    what its bond covers. Otherwise it is a fixed amount, and is discarded if it exceeds either."""
+    share_limit_breaks_ties: bool = since(5)
+    """A keeper above its share of the recent awards yields only to an equal bid. Otherwise it
+    yields within `rival_ppm`, and the lower bidder pays the third bid."""
 
     # Orders and flows
 

@@ -18,8 +18,8 @@ from keeper.common.hashing import type_hash
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.positions import pool_account
 from keeper.network.epoch.member import rules
-from keeper.network.runners.auction.bidder import Bidder
-from keeper.network.runners.auction.market_view import desired_bids_of, market_view
+from keeper.network.runners.auction.bidder import Bidder, DesiredBid
+from keeper.network.runners.auction.market_view import market_view
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.competition.bids import MAX_BIDS
 from keeper.snapshot.decisions import Decision
@@ -158,7 +158,12 @@ class Crowd(model.ClearingEnv):
             )
             self.policy_view_s = time.process_time() - began
             acts, _ = Liquidation().decide(view, b"")
-            wanted = desired_bids_of(acts, {task.target.subject: task for task in state.tasks})
+            tasks = {task.target.subject: task for task in state.tasks}
+            wanted = [  # fixed amounts, which the baseline knows too
+                DesiredBid(act.task, min(act.price, task.bonus), task.value, act.profit)
+                for act in acts
+                if isinstance(act, api.Act) and (task := tasks.get(act.task))
+            ]
             del wanted[2 * MAX_BIDS :]  # among more, the revisions' bidders choose differently
         for bidder in self._bidders:
             bodies, _ = bidder.follow(self.number, state)

@@ -212,7 +212,7 @@ def test_a_standby_keeper_saves_a_loan_without_holding_its_owners_funds(
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("release", "commit", "rule_sets"), [("0.2.0", "", [2, 3, 4]), ("0.3.0", "5e8cc6d6", [3, 4])]
+    ("release", "commit", "rule_sets"), [("0.2.0", "", [2, 3, 4, 5]), ("0.4.0", "e9c6f473", [4, 5])]
 )
 def test_an_upgrade_preserves_every_position_and_balance(
     tmp_path: Path, release: str, commit: str, rule_sets: list[int]

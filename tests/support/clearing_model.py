@@ -341,12 +341,13 @@ class ClearingEnv:
         salt: int = 0,
         members: int | None = None,
         view: int = 0,
+        bonus: int = 0,
     ) -> BidVector:
         """Gossip a commitment to the first `members` members, by default for the newest round."""
         vector = make_vector(
             view or self.competition.collecting,
             bidder,
-            [Bid(subject, price) for subject, price in bids.items()],
+            [Bid(subject, price, bonus) for subject, price in bids.items()],
             salt.to_bytes(32, "big"),
         )
         seen = self.commitments.setdefault((vector.view, bidder), set())

@@ -33,7 +33,7 @@ from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidP
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET, RULE_SETS
+from keeper.settings.rules import NEWEST_RULE_SET, RULE_SETS, rules_of
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.competition.state import AwardState, decode
@@ -162,7 +162,9 @@ class TwoChains:
             for index in self.indexes.values():
                 funds = ["0x" + signer.address.hex(), COINS]
                 await index.anvil.rpc.call("anvil_setBalance", funds)
-            bid_pool = BidPool(self.network.id, 1, config, self._stake)
+            bid_pool = BidPool(
+                self.network.id, 1, config, self._stake, rules=rules_of(NEWEST_RULE_SET)
+            )
             bidder = Bidder(self.network.id, 1, config, signer.address, self.parameters)
             share = shares[Identifier(number + 1)]
             self.keepers.append(Keeper(signer, secret, share, bid_pool, bidder))

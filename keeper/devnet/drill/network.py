@@ -47,6 +47,7 @@ from keeper.network.runners.auction.market_view import (
 )
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import rules_of
 from keeper.settings.sections import ChainSection
 from keeper.snapshot import governance
 from keeper.snapshot.archive import Archive
@@ -188,7 +189,7 @@ class DrillSession:
                     tally.why = outcome.fault or decision.why
         commit = self.bidder.commit(
             state.collecting,
-            desired_bids_of(outcome.decisions, tasks),
+            desired_bids_of(outcome.decisions, tasks, rules=rules_of(committee.setting.rule_set)),
             BOND_WEI,
             keccak(b"salt" + state.collecting.to_bytes(8, "big")),
             self._signer.sign,

@@ -25,6 +25,9 @@ from dataclasses import dataclass, replace
 from keeper.common.second_price import EligibleBid, settle
 from keeper.common.units import PPM
 from keeper.contracts.records.positions import system_accounts
+from keeper.settings.parameters import Parameters
+from keeper.settings.parameters.competition import CompetitionParameters
+from keeper.settings.rules import Rules
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues
 from keeper.snapshot.competition import orders
@@ -53,7 +56,7 @@ from keeper.snapshot.competition.state import (
     OpenAward,
     decode,
 )
-from keeper.snapshot.competition.task import LiquidationTask, bond_lock
+from keeper.snapshot.competition.task import LiquidationTask, bond_lock, covered_price
 from keeper.snapshot.competition.task_size import TaskSizer
 from keeper.snapshot.competition.turns import HeldAwards, backed_ranks, backers_needed
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
@@ -66,6 +69,12 @@ PAYABLE_PPM = 800_000
 """Cap on the price as a share of the largest bonus, for generation 1 contracts, which revert if the
 bonus cannot pay it. An award then survives a price fall of a fifth.
 """
+
+
+def auction_parameters(parameters: Parameters, rules: Rules) -> CompetitionParameters:
+    """Return the parameters by which a rule set ranks bids."""
+    governed = parameters.competition
+    return replace(governed, rival_ppm=0) if rules.share_limit_breaks_ties else governed
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +115,7 @@ class CompetitionStep:
         # In the first view of an epoch, `carried_over` ends the rounds of the previous committee.
         self.context, self.before = context, carried_over(context, before)
         before = self.before
-        self.rules = context.parameters.competition
+        self.rules = auction_parameters(context.parameters, context.rules)
         self.decisions: list[Decision] = []
         self.penalties = Penalties(context, before)
         self.sizer = TaskSizer(context, before)
@@ -214,7 +223,8 @@ class CompetitionStep:
     ) -> OpenAward | None:
         chain, limit = task.target.chain, task.value * max_bonus_ppm(self.context, task) // PPM
         standing = range(task.bonus * MIN_STANDING_PPM // PPM, limit + 1)
-        rows = bids.for_task(task.target.subject, task.view, task.reserve, standing)
+        bonus = task.bonus if self.context.rules.scales_bids else None
+        rows = bids.for_task(task.target.subject, task.view, task.reserve, standing, bonus)
         if not rows:
             return None
         witnesses = (vector.bidder for vector, _ in rows if vector.view >= task.view)
@@ -231,7 +241,7 @@ class CompetitionStep:
             return None
         offers = {  # a keeper's newest bid counts
             bid.bidder: bid
-            for bid in valid
+            for bid in self._within_bonds(valid, free_bonds)
             if held.may_win(bid.bidder, chain, is_backed=bool(backers))
             and free_bonds.free.get(bid.bidder, 0)
             >= bond_lock(task.value, bid.price, self.context.parameters)
@@ -265,6 +275,16 @@ class CompetitionStep:
         decision = award_decision(self.context, award)
         self.decisions.append(decision)
         return replace(award, leaf=decision.leaf)
+
+    def _within_bonds(self, bids: list[EligibleBid], free_bonds: FreeBonds) -> list[EligibleBid]:
+        """Lower each bid to what its bond covers, since it may have grown with its task."""
+        if not self.context.rules.scales_bids:
+            return bids
+        free, parameters = free_bonds.free, self.context.parameters
+        return [
+            replace(bid, price=min(bid.price, covered_price(free.get(bid.bidder, 0), parameters)))
+            for bid in bids
+        ]
 
     def _backers(self, task: LiquidationTask, bids: list[EligibleBid]) -> list[bytes]:
         """Return the members that bid for a task, best first, if they are enough to back it."""

@@ -2,8 +2,8 @@
 
 Keepers bid for tasks.
 
-    body       = abi.encode(view, bidder, [(subject, price)…], salt)      revealed later
-    commitment = keccak(body)                                             gossiped now, signed
+    body       = abi.encode(view, bidder, [(subject, bonus · 2¹²⁸ + price)…], salt)  revealed later
+    commitment = keccak(body)                                                  gossiped now, signed
     Commitment(uint32 epoch,bytes32 config,uint64 view,address bidder,bytes32 hash)     EIP-712
 
 The commitment is the hash of the reveal, so a reveal needs no signature and a commitment has only
@@ -17,6 +17,7 @@ from struct import Struct
 
 from keeper.common.codec import Codec
 from keeper.common.hashing import keccak, type_hash
+from keeper.settings.rules import Rules
 from p2p.consensus.signing import domain_separator, recover
 
 MAX_BIDS = 32
@@ -29,7 +30,7 @@ PAYEE_PREFIX = b"order payee:"
 """A vector with bids for orders has one more row, whose subject is these 12 bytes and the address
 that receives the input of the orders it fills (the payee). No task has such a subject."""
 
-_HEAD, _ROW = Struct(">24xQ12x20s24xQ32s24xQ"), Struct(">32s32s")
+_HEAD, _ROW = Struct(">24xQ12x20s24xQ32s24xQ"), Struct(">32s16s16s")
 """A body's view, bidder, offset of the bids, salt and number of bids; and one bid. A general ABI
 encoder takes a millisecond for a full vector, and a view reads each vector several times."""
 _BIDS_OFFSET = 128
@@ -40,10 +41,15 @@ _COMMITMENT = type_hash(
 
 @dataclass(frozen=True, slots=True, order=True)
 class Bid:
-    """A bidder's price for the right to execute one subject, µUSD."""
+    """A bidder's price for the right to execute one subject, µUSD.
+
+    From rule set 5 on, a bid for a liquidation names the `bonus` for which it was made, and counts
+    as that share of the awarded bonus.
+    """
 
     subject: bytes
     price: int
+    bonus: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +63,10 @@ class BidVector:
 
     def encode(self) -> bytes:
         """Return the body that is revealed."""
-        rows = [_ROW.pack(bid.subject, bid.price.to_bytes(32)) for bid in self.bids]
+        rows = [
+            _ROW.pack(bid.subject, bid.bonus.to_bytes(16), bid.price.to_bytes(16))
+            for bid in self.bids
+        ]
         head = _HEAD.pack(self.view, self.bidder, _BIDS_OFFSET, self.salt, len(rows))
         return b"".join((head, *rows))
 
@@ -77,9 +86,13 @@ class BidVector:
         """The bids without the row that names the payee."""
         return tuple(bid for bid in self.bids if not bid.subject.startswith(PAYEE_PREFIX))
 
-    def price_of(self, subject: bytes) -> int | None:
-        """Return the price bid for a subject, or None."""
-        return next((bid.price for bid in self.bids if bid.subject == subject), None)
+    def bid_for(self, subject: bytes) -> Bid | None:
+        """Return the bid for a subject, or None."""
+        return next((bid for bid in self.bids if bid.subject == subject), None)
+
+    def is_valid_under(self, rules: Rules) -> bool:
+        """Return whether a rule set can read its bids."""
+        return rules.scales_bids or not any(bid.bonus for bid in self.bids)
 
 
 def decode_reveal(raw: bytes) -> BidVector | None:
@@ -88,7 +101,9 @@ def decode_reveal(raw: bytes) -> BidVector | None:
         return None
     view, bidder, _, salt, _ = _HEAD.unpack_from(raw)
     rows = _ROW.iter_unpack(raw[_HEAD.size :])
-    bids = tuple(Bid(subject, int.from_bytes(price)) for subject, price in rows)
+    bids = tuple(
+        Bid(subject, int.from_bytes(price), int.from_bytes(bonus)) for subject, bonus, price in rows
+    )
     vector = BidVector(view, bidder, bids, salt)
     return vector if vector.encode() == raw and well_formed(vector) else None
 
@@ -97,7 +112,7 @@ def well_formed(vector: BidVector) -> bool:
     """Return whether a vector keeps its bounds."""
     return (
         0 < len(vector.bids) <= MAX_BIDS
-        and all(0 <= bid.price < MAX_PRICE for bid in vector.bids)
+        and all(0 <= bid.price < MAX_PRICE and 0 <= bid.bonus < MAX_PRICE for bid in vector.bids)
         and all(a.subject < b.subject for a, b in pairwise(vector.bids))
     )
 

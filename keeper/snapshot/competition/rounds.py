@@ -14,8 +14,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from keeper.common.hashing import keccak
+from keeper.common.second_price import scaled_bid
 from keeper.snapshot.competition.auction import MAX_REVEALS_PER_VIEW, freeze, reported_reveals
-from keeper.snapshot.competition.bids import MAX_PRICE, BidVector, decode_reveal
+from keeper.snapshot.competition.bids import MAX_PRICE, Bid, BidVector, decode_reveal
 from keeper.snapshot.competition.bond import FreeBonds
 from keeper.snapshot.competition.state import AwardState, Charge, Round
 from keeper.snapshot.decisions import Context
@@ -52,15 +53,20 @@ class RevealedBids:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._by_subject: dict[bytes, list[tuple[BidVector, int, int]]] = {}
+        self._by_subject: dict[bytes, list[tuple[BidVector, Bid, int]]] = {}
 
     def add(self, vector: BidVector, closed: int) -> None:
         """Add a vector of a round that closed in the view `closed`."""
         for bid in vector.bids:
-            self._by_subject.setdefault(bid.subject, []).append((vector, bid.price, closed))
+            self._by_subject.setdefault(bid.subject, []).append((vector, bid, closed))
 
     def for_task(
-        self, subject: bytes, listed: int, reserve: int = 0, standing: range = range(MAX_PRICE)
+        self,
+        subject: bytes,
+        listed: int,
+        reserve: int = 0,
+        standing: range = range(MAX_PRICE),
+        bonus: int | None = None,
     ) -> list[tuple[BidVector, int]]:
         """Return the vectors that compete for a task and their bids, oldest first.
 
@@ -69,18 +75,27 @@ class RevealedBids:
             listed: the first view that listed the task.
             reserve: its minimum price, µUSD.
             standing: the prices at which an earlier bid counts as one for a task of this size.
+            bonus: the task's bonus, if the bids follow it.
         """
-        rows = self._by_subject.get(subject, [])
+        rows = [
+            (
+                vector,
+                bid,
+                bid.price if bonus is None else scaled_bid(bid.price, bid.bonus, bonus),
+                closed,
+            )
+            for vector, bid, closed in self._by_subject.get(subject, ())
+        ]
         rivals = (
             vector.bidder
-            for vector, price, _ in rows
-            if price >= reserve and (vector.view >= listed or price in standing)
+            for vector, bid, price, _ in rows
+            if price >= reserve and (vector.view >= listed or min(bid.price, price) in standing)
         )
         takes_all = not self._context.rules.timed_rounds or has_honest_member(self._context, rivals)
         # Members can close a round with bids that they chose before they saw the task.
         return [
             (vector, price)
-            for vector, price, closed in rows
+            for vector, _, price, closed in rows
             if takes_all or (vector.view >= listed and closed >= listed + COMMIT_VIEWS)
         ]
 
@@ -138,7 +153,11 @@ class RoundStep:
         vectors = []
         for bidder, commitment in round_.frozen:
             vector = decode_reveal(bodies.get(bidder, b""))
-            if vector is not None and (vector.view, vector.bidder) == (round_.view, bidder):
+            if (
+                vector is not None
+                and (vector.view, vector.bidder) == (round_.view, bidder)
+                and vector.is_valid_under(self.context.rules)
+            ):
                 vectors.append(vector)
             else:
                 self._fine(bidder, commitment, round_.view)

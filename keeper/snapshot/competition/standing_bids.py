@@ -5,9 +5,8 @@
 
 A bid names a position (its subject) and not a task, so such a standing bid also applies to the
 real task, which is then awarded in the view in which the account becomes liquidatable. The
-hypothetical task is the smallest possible at current prices, so the real bonus covers the bid,
-unless it is capped for a hedge. If the members' bids exceed the real bonus or are far below it, an
-ordinary round follows.
+hypothetical task is the smallest possible at current prices. If the members' bids are far below the
+real bonus, or exceed it before rule set 5, an ordinary round follows.
 
 System accounts belong to no trader, such as a venue's pool, and are never liquidated.
 """

@@ -164,6 +164,12 @@ def bond_lock(value: int, price: int, parameters: Parameters) -> int:
     return lock_uusd * rules.bond_per_unit
 
 
+def covered_price(bond: int, parameters: Parameters) -> int:
+    """Return the highest price, µUSD, whose own lock fits into this many of the bond's units."""
+    rules = parameters.competition
+    return max(0, bond) // rules.bond_per_unit * PPM // max(1, rules.lock_price_ppm)
+
+
 def required_closes(
     context: Context,
     engine: Engine,

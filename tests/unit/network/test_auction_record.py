@@ -1,5 +1,7 @@
 """The record of an auction follows from final views alone, and gives the agreed outcome again."""
 
+import pytest
+
 from keeper.network.auction_record import SKIPPED_VIEWS, auctions_of
 from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.competition.task import Target
@@ -66,12 +68,24 @@ def test_an_auction_is_recorded_once_with_every_revealed_bid() -> None:
     assert {bid.bidder: bid.price for bid in auction.bids if bid.counted} == prices
     assert (auction.task, auction.view, auction.account) == (task, view, trader(1))
     assert (auction.winner, auction.price, auction.committed) == (KEEPERS[5], 24 * USD, KEEPERS)
-    assert (auction.rules, auction.lacks) == (AuctionRules(rival_ppm=50_000), "")
+    assert (auction.rules, auction.lacks) == (AuctionRules(rival_ppm=0), "")
+    assert_reproduces(auction)
+
+
+@pytest.mark.parametrize(("bond", "price"), [(12, 15), (17, 17)])
+def test_a_bid_that_its_bond_lowered_keeps_its_rank(bond, price) -> None:
+    env, (task,) = liquidatable()
+    poor = b"p" * 20
+    env.bond(poor, bond * USD * env.parameters.competition.bond_per_unit)
+    bids = {KEEPERS[0]: 20 * USD, KEEPERS[1]: 15 * USD, poor: 30 * USD}
+    env.auction({keeper: {task: offer} for keeper, offer in bids.items()})
+    (auction,) = env.recorded
+    assert (auction.winner, auction.price) == (KEEPERS[0], price * USD)
     assert_reproduces(auction)
 
 
 def test_bids_that_the_rules_set_aside_are_marked() -> None:
-    env, (task,) = liquidatable()
+    env, (task,) = liquidatable(rule_set=4)
     poor, greedy = b"p" * 20, KEEPERS[2]
     env.bond(poor, 12 * USD * env.parameters.competition.bond_per_unit)
     bids = {KEEPERS[0]: 20 * USD, KEEPERS[1]: 15 * USD, poor: 30 * USD, greedy: 10**6 * USD}
@@ -97,7 +111,7 @@ def test_a_member_that_only_backs_an_award_does_not_count_as_its_winner() -> Non
 def test_a_keeper_above_its_share_yields_within_one_view() -> None:
     env, tasks = liquidatable(30)
     first, second = KEEPERS[:2]
-    near = {task: (39 if place % 2 else 20) * USD for place, task in enumerate(tasks)}
+    near = {task: (40 if place % 2 else 20) * USD for place, task in enumerate(tasks)}
     env.auction({first: dict.fromkeys(tasks, 40 * USD), second: near})
     assert len(env.recorded) == 30
     assert {auction.winner for auction in env.recorded} == {first, second}

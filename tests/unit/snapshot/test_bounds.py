@@ -6,7 +6,7 @@ import pytest
 
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT, queue_size
-from keeper.settings.rules import NEWEST_RULE_SET, RULES
+from keeper.settings.rules import RULES
 from keeper.snapshot.bounds import MAX_EVALUATED, full_queues
 from keeper.snapshot.competition.task import MAX_TASKS
 from tests.support.clearing_model import USD, A, B, fields, trader
@@ -117,7 +117,7 @@ def test_a_running_network_gets_its_queues_with_rule_set_4_and_no_proposal():
     for _ in range(15):
         network.step()
     assert (len(network.liquidated), network.snapshot.state.rule_set) == (256, 3)
-    network.setting = replace(network.setting, rule_set=NEWEST_RULE_SET)
+    network.setting = replace(network.setting, rule_set=4)
     for _ in range(15):
         network.step()
     assert (network.liquidated.keys(), network.snapshot.state.rule_set) == (unhealthy, 4)

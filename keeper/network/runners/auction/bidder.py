@@ -20,7 +20,6 @@ consensus has included it.
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from keeper.common.units import PPM
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.bids import (
     MAX_BIDS,
@@ -33,7 +32,7 @@ from keeper.snapshot.competition.bids import (
 )
 from keeper.snapshot.competition.orders import order_lock
 from keeper.snapshot.competition.state import AwardState, OpenAward
-from keeper.snapshot.competition.task import bond_lock
+from keeper.snapshot.competition.task import bond_lock, covered_price
 
 MAX_ROUNDS = 8
 """Commitments kept for their reveal: a round takes up to three views to close, four to open."""
@@ -54,6 +53,7 @@ class DesiredBid:
         payee: the address that an order's fill or a duty's premium pays; empty for a liquidation.
         lock: for a duty, the bond that a win locks in addition.
         chain, gas_units: where a win is executed, and its gas; 0 for a duty.
+        bonus: see `Bid`.
     """
 
     subject: bytes
@@ -65,6 +65,7 @@ class DesiredBid:
     lock: int | None = None
     chain: int = 0
     gas_units: int = 0
+    bonus: int = 0
 
 
 COMMITMENT_LATE = "the round closed before enough members had received the commitment"
@@ -179,14 +180,14 @@ class Bidder:
             if used + required > available and is_first and not desired.payee:
                 # Tasks are sized for the lock on their value. If every keeper dropped a bid whose
                 # price needs a larger lock, the position would never be liquidated.
-                price = min(price, self._covered_price(available - used))
+                price = min(price, covered_price(available - used, self.parameters))
                 required = bond_lock(desired.value, price, self.parameters)
             if used + required > available:
                 if is_first:
                     self.unfunded.append(desired)
                 continue
             used += required
-            bids += [Bid(desired.subject, price), *rows]
+            bids += [Bid(desired.subject, price, desired.bonus), *rows]
             reservations[desired.subject] = required
         if not bids:
             return None
@@ -202,11 +203,6 @@ class Bidder:
             self.network, self.epoch, self.config, view, self.address, vector.commitment
         )
         return Commit(self.epoch, self.config, view, self.address, vector.commitment, sign(digest))
-
-    def _covered_price(self, bond: int) -> int:
-        """Return the highest price, µUSD, whose own lock fits into this many bond units."""
-        rules = self.parameters.competition
-        return max(0, bond) // rules.bond_per_unit * PPM // max(1, rules.lock_price_ppm)
 
     def follow(self, view: int, state: AwardState) -> tuple[list[bytes], list[OpenAward]]:
         """Return bodies to reveal now, and every open award in which this keeper is first.

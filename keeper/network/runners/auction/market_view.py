@@ -31,6 +31,7 @@ from keeper.margin.book import Book
 from keeper.margin.columns import EQUITY, HEALTH, IMR, MMR, REQUIREMENT
 from keeper.network.runners.auction.bidder import DesiredBid
 from keeper.settings.network import NetworkSpec
+from keeper.settings.rules import Rules
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -221,19 +222,22 @@ def desired_bids_of(
     decisions: Iterable[api.Decision],
     tasks: Mapping[bytes, LiquidationTask],
     standing: Collection[bytes] = (),
+    *,
+    rules: Rules,
 ) -> list[DesiredBid]:
     """Convert a policy's acts into bids for existing tasks, priced from 0 to the agreed bonus.
 
     The venue may pay more than this minimum bonus, but the rules reject a higher bid. A policy is
     untrusted code, so its price may be any number. `standing` are the subjects that are only near
-    liquidation.
+    liquidation. If bids follow the bonus, `tasks` must be those that the policy saw.
     """
     bids = []
     for act in decisions:
         task = tasks.get(act.task) if isinstance(act, api.Act) else None
         if isinstance(act, api.Act) and task is not None and act.price >= 0:
             price, near = min(act.price, task.bonus), act.task in standing
-            bids.append(DesiredBid(act.task, price, task.value, profit=act.profit, standing=near))
+            bonus = task.bonus if rules.scales_bids else 0
+            bids.append(DesiredBid(act.task, price, task.value, act.profit, near, bonus=bonus))
     return bids
 
 

@@ -39,6 +39,7 @@ from keeper.network.runners.filling.runner import Filler
 from keeper.network.runners.standby.bids import DutyBidder
 from keeper.policy_runtime.control import control_of
 from keeper.policy_runtime.instance import PolicyInstance
+from keeper.settings.rules import rules_of
 from keeper.snapshot.competition.order_state import NO_ORDERS, describe
 from keeper.snapshot.competition.standing_bids import standing_tasks
 from keeper.snapshot.competition.state import AwardState, OpenAward
@@ -93,7 +94,10 @@ class AuctionRunner:
         self._bid_store = BidStorage(node.store)
         for vector in self._bid_store.load(setting.epoch):
             self.bidder.restore(vector)
-        self.bid_pool = BidPool(node.network.id, setting.epoch, setting.config, self._stake)
+        self._rules = rules_of(setting.rule_set)
+        self.bid_pool = BidPool(
+            node.network.id, setting.epoch, setting.config, self._stake, self._rules
+        )
         self.policy = PolicyInstance(
             "liquidation", "", policy, node.home, node.store, node.recorder.put, node.metrics
         )
@@ -119,6 +123,8 @@ class AuctionRunner:
         self._mode = mode or node.executor.mode
         self._bonds: dict[bytes, bonds.BondRecord] = {}
         self._tasks: dict[bytes, LiquidationTask] = {}
+        self._shown_tasks = self._tasks
+        """The tasks as the policy last saw them. Views become final while it decides."""
         self._near_liquidation: frozenset[bytes] = frozenset()
         self._collecting_round = 0
         self._newest: Snapshot | None = None
@@ -305,6 +311,7 @@ class AuctionRunner:
         if needs_gas and len(view.gas) < len(self._node.watchers):
             await self.costs.refresh()
             view = self._market_view(self._newest)
+        self._shown_tasks = self._tasks
         return (await self.policy.decide(view)).decisions
 
     def _other_bidders(self) -> list[Filler | DutyBidder]:
@@ -365,7 +372,12 @@ class AuctionRunner:
         bond = self._bonds.get(self._node.keys.address)
         if bond is None or not self._collecting_round:
             return
-        desired_bids = desired_bids_of(decisions, self._tasks, self._near_liquidation)
+        tasks = self._tasks
+        if self._rules.scales_bids:
+            tasks = {
+                subject: task for subject, task in self._shown_tasks.items() if subject in tasks
+            }
+        desired_bids = desired_bids_of(decisions, tasks, self._near_liquidation, rules=self._rules)
         orders = self._affordable(orders)
         if self._mode is Mode.OFF or (orders and not self._publishes_bids):
             desired_bids = []
