@@ -26,5 +26,6 @@ Terms:
     helper: the contract that makes that sale.
     sandbox: a contract, one per sender, that runs a route's calls without the helper's allowances.
     floor: the owner's own minimum for the trigger.
+    in doubt: said of a stop loss that may be for another loan; see `loans/stop_loss.py`.
     hedge order: an unwind order that may also sell beyond the debt, to keep a hedge matched.
 """

@@ -1,17 +1,13 @@
-"""Describe a loan by its amounts. `guard.db` stores it by field name, so the names must stay."""
-
-from collections import Counter
-from collections.abc import Sequence
+"""Identify the loan that a stop loss is for. `guard.db` stores it by field name. No I/O."""
 
 import msgspec
 
-from keeper.guard.port import DebtChange
-from keeper.guard.position import Position, TokenPosition
+from keeper.guard.position import Position, find_token
 
-CLOSE_PERCENT = 2
-"""A smaller change of an amount may be interest, so it starts no search and causes no write."""
-DUST_DIVISOR = 1_000
-"""A debt counts as zero from this part of its highest amount, as a repayment may leave interest."""
+REPAID, MOSTLY_REPAID = "its loan was repaid", "most of its loan was repaid"
+CHANGED = "the keeper cannot show that this is the loan that it was signed for"
+INTEREST_PERCENT = 2
+"""A record of release 0.4 has no shares. It applies to a debt that has grown by at most this."""
 
 
 class KnownToken(msgspec.Struct, frozen=True):
@@ -24,62 +20,34 @@ class KnownToken(msgspec.Struct, frozen=True):
 
 
 class KnownLoan(msgspec.Struct, frozen=True):
-    """A loan's debts and collaterals at `block`, largest first. `ended` is why it has ended."""
+    """The debt of one stop loss, at the last reading that raised no doubt.
+
+    Args:
+        debts, collaterals, block: only release 0.4 wrote them.
+        ended: a doubt that no reading removes.
+        shares, highest_shares: the debt's shares, and their maximum since the owner's consent.
+    """
 
     debts: tuple[KnownToken, ...] = ()
     collaterals: tuple[KnownToken, ...] = ()
     ended: str = ""
     block: int = 0
+    shares: int = 0
+    highest_shares: int = 0
 
     @classmethod
-    def of(cls, position: Position) -> "KnownLoan":
-        """Return the loan that a reading shows."""
-        return cls(_known(position.debts), _known(position.collaterals), block=position.block)
+    def of(cls, position: Position, token: bytes, highest_shares: int = 0) -> "KnownLoan":
+        """Return a reading's debt in a token."""
+        shares = debt.shares if (debt := find_token(position.debts, token)) else 0
+        return cls(shares=shares, highest_shares=max(shares, highest_shares))
 
-    def is_close_to(self, later: "KnownLoan") -> bool:
-        """Return whether a later reading has the same tokens, in nearly the same amounts."""
-        pairs = (self.debts, later.debts), (self.collaterals, later.collaterals)
-        return all(len(old) == len(new) for old, new in pairs) and all(
-            abs(_amount(new, one.token) - one.amount) * 100 <= one.amount * CLOSE_PERCENT
-            for old, new in pairs
-            for one in old
-        )
-
-    def is_unlike(self, later: "KnownLoan") -> bool:
-        """Return whether the debt, the collateral or their ratio has halved or doubled."""
-        if not (self.debts and self.collaterals):
-            return False
-        debt, collateral = self.debts[0], self.collaterals[0]
-        owed, held = _amount(later.debts, debt.token), _amount(later.collaterals, collateral.token)
-        pairs = (
-            (owed, debt.amount),
-            (held, collateral.amount),
-            (owed * collateral.amount, debt.amount * held),
-        )
-        return any(2 * min(pair) < max(pair) for pair in pairs)
-
-    def was_repaid(self, changes: Sequence[DebtChange], later: "KnownLoan") -> bool | None:
-        """Return whether all debts reached zero in the changes that lead to a later reading.
-
-        Return None if the changes do not add up to its debts, because an endpoint can omit logs.
-        """
-        owed = Counter({one.token: one.amount for one in self.debts})
-        highest = owed.copy()
-        for token, units in changes:
-            owed[token] = max(owed[token] + units, 0)  # a repayment includes interest
-            highest[token] = max(highest[token], owed[token])
-            if all(owed[one] * DUST_DIVISOR <= highest[one] for one in owed):
-                return True
-        is_complete = all(
-            abs(_amount(later.debts, token) - owed[token]) * 100 <= highest[token] * CLOSE_PERCENT
-            for token in {*owed, *(one.token for one in later.debts)}
-        )
-        return False if is_complete else None
-
-
-def _known(parts: Sequence[TokenPosition]) -> tuple[KnownToken, ...]:
-    return tuple(KnownToken(one.token, one.symbol, one.decimals, one.amount) for one in parts)
-
-
-def _amount(parts: Sequence[KnownToken], token: bytes) -> int:
-    return sum(one.amount for one in parts if one.token == token)
+    def doubt(self, position: Position, token: bytes, *, is_followed: bool = False) -> str:
+        """Return why the stop loss is in doubt. `is_followed` means that no reading is missing."""
+        debt = find_token(position.debts, token)
+        if self.ended or debt is None or position.is_repaid:
+            return self.ended or REPAID
+        if 2 * debt.shares < self.highest_shares:
+            return MOSTLY_REPAID
+        owed = sum(part.amount for part in self.debts if part.token == token)
+        is_accrued = 0 <= (debt.amount - owed) * 100 <= owed * INTEREST_PERCENT
+        return "" if is_followed or is_accrued or debt.shares == self.shares else CHANGED

@@ -6,7 +6,7 @@ lending market's own figure. A margin account must report this value too, and no
 maintenance margin. Values are µUSD and ratios are ppm.
 """
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 from enum import StrEnum
@@ -23,11 +23,6 @@ from keeper.venues.trading import MarketBook
 NOT_READ, NOT_CHECKED = "it has not been read yet", "it was not checked yet"
 NOT_SIMULATED = "was not simulated yet"
 """These end the reason or the warning of a source whose first check has no result yet."""
-
-DebtChange = tuple[bytes, int]
-"""A token, and the units by which one event changed a debt in it. A repayment is negative."""
-DebtHistory = Callable[[int, int], Awaitable[Sequence[DebtChange] | None]]
-"""(first block, last block) → a loan's changes in order, or None if they cannot be read in time."""
 
 
 class KeyRefused(RemoteFault):
@@ -75,6 +70,8 @@ class FundingSource:
         retained: the first part of a transfer, which another account on its way keeps.
         stop_ppm: for a stop loss, the part of its `asset`'s price at which it is due.
         funds: identifies the funds of a protection order, also while it is unusable.
+        slippage_ppm: what a stop loss may lose. Its `capacity` is what remains after that.
+        is_in_doubt: it is a stop loss that waits for its owner's confirmation.
     """
 
     method: RescueMethod
@@ -110,6 +107,8 @@ class FundingSource:
     retained: int = 0
     stop_ppm: int = 0
     funds: str = ""
+    slippage_ppm: int = 0
+    is_in_doubt: bool = False
 
     def capacity_at(self, price_ppm: int) -> int:
         """Return its capacity once its `asset` has a fraction of today's price, rounded down."""
@@ -275,7 +274,6 @@ class AccountReading:
         traded: by the asset of a spot leg, the running sum of its fills, if that is current.
         notices: by the id of a reduction, a risk to that holding, such as a delisting.
         warnings: the clauses that degrade it, and that concern no single source.
-        debt_history: reads a loan's events, if its market can decode them.
     """
 
     state: AccountState
@@ -289,7 +287,6 @@ class AccountReading:
     forced: tuple[ForcedFill, ...] = ()
     notices: Mapping[str, str] = field(default_factory=dict)
     warnings: tuple[str, ...] = ()
-    debt_history: DebtHistory | None = field(default=None, compare=False)
     traded: Mapping[str, Decimal] = field(default_factory=dict)
 
 

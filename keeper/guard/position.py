@@ -44,6 +44,7 @@ class TokenPosition:
         threshold_ppm: the liquidation threshold of a collateral; 0 for a debt.
         blocked_reason: why the venue does not accept the token now, or an empty string.
         contract: where a debt is repaid and liquidated, if that is not the market's contract.
+        shares: the venue's measure of a debt, which interest does not change; 0 if unknown.
     """
 
     token: bytes
@@ -54,6 +55,7 @@ class TokenPosition:
     threshold_ppm: int = 0
     blocked_reason: str = ""
     contract: bytes = b""
+    shares: int = field(default=0, compare=False)
 
     @property
     def value(self) -> int:
@@ -135,7 +137,7 @@ class Position:
 
     @property
     def is_repaid(self) -> bool:
-        """Whether this reading shows no debt. `LoanContinuity` confirms that a loan has ended."""
+        """Whether this reading shows no debt."""
         return not self.debts or self.health_ppm >= REPAID_PPM
 
     @property

@@ -10,11 +10,10 @@ from contextlib import closing
 import trio
 
 from keeper.chain.rate_limit import Priority, priority
-from keeper.common.clock import CLOCK, Clock
+from keeper.common.clock import CLOCK, Clock, Instant
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.guard.account_record import AccountRecord, VenueFeed
-from keeper.guard.continuity import LoanContinuity
 from keeper.guard.formatting import approx_dollars
 from keeper.guard.hedges import Hedges
 from keeper.guard.history import phase_of
@@ -62,8 +61,7 @@ class Guard:
         self.journal = RescueJournal(store, blocking, clock)
         self._hedges = Hedges(store, venues, self.status_of, clock, blocking, live=self.live)
         self.hedging, self.carry = self._hedges.monitor, self._hedges.carry
-        self.continuity = LoanContinuity(store, clock, blocking)
-        self._state = GuardState(self.journal, self._hedges, self.continuity, clock, live=self.live)
+        self._state = GuardState(self.journal, self._hedges, clock, live=self.live)
         self.progress, self.liquidations = self._state.progress, self._state.liquidations
         self.advice = self._state.advice
         """By account key, how the orders differ from the intent. `setup/` fills it in."""
@@ -95,8 +93,6 @@ class Guard:
         """Replace the set of guarded accounts."""
         previous, self._state.records = self._state.records, {}
         self.owners = frozenset(account.owner for account in accounts)
-        # The owner of a published order cannot be asked, and the order is valid until its end.
-        self.continuity.load([] if self._background else [account.key for account in accounts])
         for loop in self._loops.values():
             loop.records = []
         for account in accounts:
@@ -179,6 +175,10 @@ class Guard:
     def after_fall(self, key: bytes, fall_ppm: int) -> tuple[PlannedAccount, AccountPlan]:
         """Return the plan for one account if prices moved against all accounts at once."""
         return self._state.after_fall(key, fall_ppm)
+
+    def read_at(self, key: bytes) -> Instant:
+        """Return the time whose state an account's last reading shows."""
+        return self._state.records[key].read_at
 
     def status_of(self, key: bytes) -> AccountStatus | None:
         """Return the current status of one account, or None if it is not guarded."""

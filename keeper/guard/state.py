@@ -8,13 +8,11 @@ from typing import Protocol
 from keeper.common.clock import Clock, Instant
 from keeper.common.units import PPM
 from keeper.guard.account_record import AccountRecord, VenueFeed
-from keeper.guard.continuity import LoanContinuity
 from keeper.guard.history import paused_sources, route_health, usage_of
 from keeper.guard.journal import RescueJournal
 from keeper.guard.planner import AccountPlan, PlannedAccount, plan
 from keeper.guard.planner.cover import shocked_account, shocked_value
 from keeper.guard.port import LiquidationEvent, Phase, RescueProgress, Reserve, VenueReading
-from keeper.guard.position import Position
 from keeper.guard.protection import STALE_S, AccountProtection, while_starting
 from keeper.guard.rescue import GuardedAccount, Rescue
 from keeper.guard.status import AccountStatus, OrderAdvice
@@ -60,13 +58,11 @@ class GuardState:
         self,
         journal: RescueJournal,
         planner: JointPlanner,
-        continuity: LoanContinuity,
         clock: Clock,
         *,
         live: bool,
     ) -> None:
         self.journal, self.planner, self.clock, self.live = journal, planner, clock, live
-        self.continuity = continuity
         self.records: dict[bytes, AccountRecord] = {}
         self.advice: dict[bytes, OrderAdvice] = {}
         self.feeds: list[VenueFeed] = []
@@ -80,8 +76,6 @@ class GuardState:
         for key, entry in reading.accounts.items():
             if key in self.records and not isinstance(entry, str):
                 self.records[key].observe(entry, read_at)
-                if isinstance(entry.state, Position):
-                    self.continuity.observe(key, entry.state, reading.age_s, entry.debt_history)
         self.progress.update(reading.progress)
         self.liquidations.extend(reading.liquidations)
         self.planner.observe(reading)
@@ -119,9 +113,6 @@ class GuardState:
                 rescues = by_account.get(key, ())
                 usage = usage_of(rescues, self.progress, now_s)
                 paused = paused_sources(rescues, self.progress, now_s)
-                if doubt := self.continuity.doubt(key):
-                    stops = (one.id for one in record.reading.sources if one.stop_ppm)
-                    paused = {**paused, **dict.fromkeys(stops, f"its stop loss is held: {doubt}")}
                 inputs[key] = record.planner_input(usage, paused, routes, values)
         due = []
         inputs, decisions = self.planner.plan(inputs, values, self.records, self.journal)

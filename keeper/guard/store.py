@@ -41,6 +41,12 @@ _ENDED_UNWIND_TABLE = """CREATE TABLE guard_ended_unwind (
     owner BLOB NOT NULL, chain INTEGER NOT NULL, helper BLOB NOT NULL, block INTEGER NOT NULL,
     body BLOB NOT NULL, PRIMARY KEY (owner, chain, helper))"""
 _KNOWN_TABLE = "CREATE TABLE guard_known_loan (account BLOB PRIMARY KEY, body BLOB NOT NULL)"
+"""Release 0.4 stored one loan for each account here. It is only read."""
+_STOP_TABLE = """CREATE TABLE guard_stop_loan (
+    account BLOB NOT NULL, digest BLOB NOT NULL, body BLOB NOT NULL,
+    PRIMARY KEY (account, digest))"""
+OrderKey = tuple[bytes, bytes]
+"""An account's key, and the digest of one of its orders."""
 MAX_ENDED = 64
 """The ended orders that are kept for one owner. Each adds a call to a renewal's reading."""
 UNCANCELLED = 0
@@ -66,6 +72,7 @@ class GuardStore:
         store.table("guard_ended", 1, _ENDED_TABLE, added=True)
         store.table("guard_ended_unwind", 1, _ENDED_UNWIND_TABLE, added=True)
         store.table("guard_known_loan", 1, _KNOWN_TABLE, added=True)
+        store.table("guard_stop_loan", 1, _STOP_TABLE, added=True)
 
     def close(self) -> None:
         """Close the database."""
@@ -94,6 +101,7 @@ class GuardStore:
             connection.execute("DELETE FROM guard_signed WHERE account = ?", (account.key,))
             connection.execute("DELETE FROM guard_order_options WHERE account = ?", (account.key,))
             connection.execute("DELETE FROM guard_known_loan WHERE account = ?", (account.key,))
+            connection.execute("DELETE FROM guard_stop_loan WHERE account = ?", (account.key,))
         self._edits += 1
 
     def signal_change(self) -> None:
@@ -190,20 +198,23 @@ class GuardStore:
             connection.execute("DELETE FROM guard_intent WHERE owner = ?", (owner,))
         self._edits += 1
 
-    def known_loans(self) -> dict[bytes, KnownLoan]:
-        """Return by account key each loan as it was last known."""
+    def known_loans(self) -> dict[OrderKey, KnownLoan]:
+        """Return the loan that each stop loss is for."""
         decode = msgspec.msgpack.Decoder(KnownLoan, strict=False).decode
-        rows = self._store.read("SELECT account, body FROM guard_known_loan")
-        return {key: decode(body) for key, body in rows}
+        earlier = self._store.read(
+            "SELECT account, digest, loan.body FROM guard_known_loan loan"
+            " JOIN guard_signed USING (account)"
+        )
+        rows = *earlier, *self._store.read("SELECT account, digest, body FROM guard_stop_loan")
+        return {(account, digest): decode(body) for account, digest, body in rows}
 
-    def save_known_loan(self, key: bytes, loan: KnownLoan | None) -> None:
-        """Store or forget an account's known loan. Only other connections see a new `version`."""
+    def save_known_loan(self, key: OrderKey, loan: KnownLoan | None) -> None:
+        """Store or forget a stop loss's loan. Only other connections see a new `version`."""
         with self._store.durable() as connection:
-            connection.execute("DELETE FROM guard_known_loan WHERE account = ?", (key,))
+            connection.execute("DELETE FROM guard_stop_loan WHERE account = ? AND digest = ?", key)
             if loan is not None:
-                connection.execute(
-                    "INSERT INTO guard_known_loan VALUES (?, ?)", (key, encode(loan))
-                )
+                row = *key, encode(loan)
+                connection.execute("INSERT INTO guard_stop_loan VALUES (?, ?, ?)", row)
 
     def replace_accounts(
         self, orders: Sequence[tuple[GuardedAccount, "model.SignedProtectOrder[model.Order]"]]

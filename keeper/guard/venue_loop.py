@@ -87,20 +87,6 @@ class VenueLoop:
                 reading = await self._read(self._open_rescues())
                 if self.is_running:  # a venue reports the end of a rescue only once
                     await self._record(reading)
-        if not self.is_running:
-            async with trio.open_nursery() as nursery:
-                self._start_searches(nursery)
-
-    def _start_searches(self, nursery: trio.Nursery) -> None:
-        """Search the logs of loans that changed in a gap. No reading or rescue waits for it."""
-        loans = self._state.continuity
-
-        async def search(key: bytes) -> None:
-            await loans.search(key)
-            self._timer.wake()
-
-        for key in filter(loans.needs_search, (one.account.key for one in self.records)):
-            nursery.start_soon(search, key)
 
     @contextmanager
     def _reporting_failure(self) -> Iterator[None]:
@@ -129,7 +115,6 @@ class VenueLoop:
                 for rescue in rescues:
                     self._execute(rescue, nursery)
                 reading = await self._read(rescues)
-                self._start_searches(nursery)
                 await self._record(reading)
                 await self._act(reading, nursery)
                 statuses = self._statuses()

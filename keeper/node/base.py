@@ -206,6 +206,7 @@ class BaseNode(ABC):
                 )
             except LocalError as error:  # it must not stop the keeper, which guards its own loans
                 raise ValueError(str(error)) from error
+            self._guard_dashboard.published = self._published
             await self._published.run()
 
         await self.restarter.run("service for published orders", serve)

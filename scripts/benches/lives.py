@@ -88,6 +88,8 @@ def main() -> bool:
     figure("lives_run", len(lives), "lives")
     figure("lives_cpu", sum(life.cpu_s for life in lives) / len(lives), "s per life")
     figure("lives_rescues", sum(life.rescues for life in lives), "rescues")
+    figure("lives_outages", sum(life.outages for life in lives), "outages")
+    figure("lives_confirmations", sum(life.confirmations for life in lives), "stop losses")
     figure("lives_moved_loans", len(moved), "loans")
     figure("lives_new_loans", len(new), "loans")
     goals = (

@@ -12,7 +12,6 @@ from keeper.common.schedule import Backoff
 from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.uniswap import deploy_uniswap
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.setup.facts import is_stop_loss
 from keeper.guard.setup.search import read_facts
 from keeper.guard.setup.watch import IntentWatch
 from keeper.node.dashboard.guard_alerts import AccountConditions
@@ -71,7 +70,7 @@ async def add_swap_pool(stage):
 @pytest.mark.long
 async def test_a_loan_grows_ends_and_moves(anvil_binary, tmp_path, monkeypatch):
     monkeypatch.setattr("keeper.guard.background.TICK_S", 0.2)
-    monkeypatch.setattr("keeper.guard.continuity.CONFIRM_S", 1)
+    monkeypatch.setattr("keeper.guard.setup.loan_ends.CONFIRM_S", 1)
     async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
         harness, usdc, home = stage.harnesses[BASE], stage.usdc[BASE], tmp_path / "home"
         owner, key = harness.accounts[OWNER], f"--key={tmp_path / 'key'}"
@@ -102,8 +101,7 @@ async def test_a_loan_grows_ends_and_moves(anvil_binary, tmp_path, monkeypatch):
             assert "owes $120,000 at Morpho" in moved.cause
             assert not moved.tolerated
             await follow(moved.remedies[1])
-            await alerts("orders", saying="cancelled; the stop loss for WETH at 1,650 is suspended")
-            assert not any(map(is_stop_loss, stored(home)))
+            await alerts("orders", saying="its orders are not cancelled")
             output = await follow(moved.remedies[0])
             assert "a loan is excluded" in output
             assert "cancel 2 earlier orders" in output
@@ -116,7 +114,7 @@ async def test_a_loan_grows_ends_and_moves(anvil_binary, tmp_path, monkeypatch):
 @pytest.mark.long
 async def test_a_stop_loss_serves_only_its_own_loan(anvil_binary, tmp_path, monkeypatch):
     monkeypatch.setattr("keeper.guard.background.TICK_S", 0.2)
-    monkeypatch.setattr("keeper.guard.continuity.CONFIRM_S", 3)
+    monkeypatch.setattr("keeper.guard.setup.loan_ends.CONFIRM_S", 3)
     monkeypatch.setattr("keeper.guard.setup.loan_ends.READ_S", 0.5)
     async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
         harness, usdc, home = stage.harnesses[BASE], stage.usdc[BASE], tmp_path / "home"
@@ -133,23 +131,28 @@ async def test_a_stop_loss_serves_only_its_own_loan(anvil_binary, tmp_path, monk
 
         await repay()  # the chain stays at this block, as an endpoint that lags does
         assert "no recent block confirms" in await keeper(*add)
+        assert "the loan has no debt" in await keeper("guard", "confirm", owner)
         assert len(stored(home)) == 2
 
         await pool.tx("borrow", usdc.address, 5_000 * USD, 2, 0, owner, sender=owner)
         report = await while_mining(stage, keeper, "guard", "explain", owner)
-        assert "its stop loss is held" in report
+        assert "most of its loan was repaid" in report
         assert "fallen to the order's stop price" not in report
+        rehearse = "guard", "rehearse", owner, "--fork", "--fall=20%", "--json"
+        (rehearsed,) = printed_json(await while_mining(stage, keeper, *rehearse))["loans"]
+        assert (rehearsed["missed_stop"], rehearsed["repaid_uusd"] // USD) == (True, 0)
         async with watching(stage, home) as alerts:
-            suspended = await alerts("degraded", saying="WETH at 1,650 is suspended")
-            assert not any(map(is_stop_loss, stored(home)))
-            assert "--stop-loss 1650" in suspended["degraded"].remedies[0].command
-            assert "cancel 1 earlier order" in await keeper(*add, "--stop-loss=1650")
+            doubted, orders = await alerts("degraded", saying="guard confirm"), stored(home)
+            words = shlex.split(doubted["degraded"].remedies[0].command)[1:]
+            assert "Confirmed: stop loss with WETH at 1,650" in await keeper(*words)
             await alerts()
+            assert stored(home) == orders
 
         await repay()
         output = await while_mining(stage, keeper, *add)
         assert "cancel 2 earlier orders" in output
         assert "WETH at 1,650 is suspended" in output
+        assert "no signed stop loss" in await keeper("guard", "confirm", owner)
 
 
 async def test_an_order_stays_until_a_swap_reaches_the_largest_debt(

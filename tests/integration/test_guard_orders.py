@@ -6,6 +6,7 @@ whole keeper with orders.
 
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -16,6 +17,7 @@ from vyper import compile_code
 from keeper.bridges.across.lane import Across, AcrossDeployment
 from keeper.bridges.port import LaneTiming
 from keeper.chain.evm.client import EvmChain
+from keeper.common.condition import State
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.schedule import Schedule
 from keeper.common.store import Store
@@ -49,6 +51,7 @@ from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, RescueState
 from keeper.guard.sources.port import GuardedLoan, LendingReading
 from keeper.guard.sources.signed_order import RETRIED
 from keeper.guard.store import GuardStore
+from keeper.node.monitoring.conditions import readiness
 from keeper.settings.sections import GuardSection
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
@@ -483,6 +486,56 @@ async def test_two_keepers_bridge_once_to_the_owner_over_across(anvil_binary):
         assert await env.usdc.call("balanceOf", it.owner) < 10 * USD
 
 
+async def serving(it, chains, home, count=1):
+    """Start the service for published orders, and return it after one scan and one reading."""
+    aave, dex = it.env.aave, it.env.dex
+    section = {"kind": "aave_v3", "chain": it.chain, "coin": "WETH", "pool": aave.pool.address}
+    section |= {"data": aave.data_provider.address, "oracle": aave.oracle.address}
+    section |= {"router": dex.router02.address, "quoter": dex.quoter.address}
+    executor = Executor(TransactionLedger(Store(":memory:")), chains, Mode.SHADOW, {})
+    settings = GuardSection(serve_published=True, max_published=count)
+    config = SimpleNamespace(home=home, venues={"aave": section}, guard=settings)
+    service = PublishedOrderService(config, chains, executor, raw(it.keeper), lambda: ())
+    await service.update(it.chain)
+    service.guard.reload()
+    await service.guard.inspect()
+    return service
+
+
+async def test_a_published_stop_loss_closes_only_its_own_loan(anvil_binary, tmp_path_factory):
+    async with loaned(anvil_binary) as it:
+        env, pool, new_home = it.env, it.env.aave.pool, partial(tmp_path_factory.mktemp, "home")
+        share = (await env.aave.a_token(env.weth)).raw
+        stop = it.order(
+            Funds(Source.COLLATERAL, env.weth.raw, share, pool.raw), action=OrderAction.CLOSE,
+            limits=replace(ETHER_LIMITS, fee_fixed=20 * USD), below_ppm=ANY_HEALTH,
+            above_ppm=ANY_HEALTH, stop_price=1_800 * USD * PRICE_SCALE // ETHER,
+        )  # fmt: skip
+        await it.send(calls.publish_call(await it.approved(stop)), it.owner)
+        await env.fall(1_790)
+        chains, home = {it.chain: EvmChain(it.chain, [it.harness.anvil.url])}, new_home()
+        with patch("keeper.guard.orders.funding.published.MAX_QUERIES", 1):
+            behind = await serving(it, chains, home)
+        with closing(behind.guard):
+            assert "blocks behind" in str(readiness(behind.conditions()))
+        with closing((service := await serving(it, chains, home)).guard) as guard:
+            assert [condition.state for condition in service.conditions()] == [State.OK]
+            assert "stop price" in (await prepared(guard)).why
+
+        await env.usdc.tx("mint", it.owner, 10 * USD)
+        await env.usdc.tx("approve", pool.address, MAX_UINT, sender=it.owner)
+        await pool.tx("repay", env.usdc.address, MAX_UINT, 2, it.owner, sender=it.owner)
+        await pool.tx("borrow", env.usdc.address, 11_999 * USD, 2, 0, it.owner, sender=it.owner)
+        for folder in (home, new_home()):
+            with closing((await serving(it, chains, folder)).guard) as guard:
+                assert not (await read(guard)).decision.actions
+        await env.fall(FALLEN)
+        with closing((await serving(it, chains, home)).guard) as guard:
+            await it.send((await prepared(guard)).sends[-1], it.keeper)
+            assert health(await read(guard)) == pytest.approx(1.15, abs=0.01)
+        await closed(chains)
+
+
 @pytest.mark.long
 async def test_published_orders_are_served_by_real_debt_and_only_for_a_fee(anvil_binary, tmp_path):
     async with loaned(anvil_binary) as it:
@@ -506,20 +559,10 @@ async def test_published_orders_are_served_by_real_debt_and_only_for_a_fee(anvil
             )
             await it.send(calls.approval_call(order, MAX_UINT), accounts[index])
             await it.send(calls.publish_call(sign(order, it.harness.anvil.key(index))), accounts[0])
-        section = {"kind": "aave_v3", "chain": it.chain, "coin": "WETH", "pool": aave.pool.address}
-        section |= {"data": aave.data_provider.address, "oracle": aave.oracle.address}
-        section |= {"router": env.dex.router02.address, "quoter": env.dex.quoter.address}
         chains = {it.chain: EvmChain(it.chain, [it.harness.anvil.url])}
-        executor = Executor(TransactionLedger(Store(":memory:")), chains, Mode.SHADOW, {})
 
         async def served(count):
-            settings = GuardSection(serve_published=True, max_published=count)
-            config = SimpleNamespace(home=tmp_path, venues={"aave": section}, guard=settings)
-            service = PublishedOrderService(config, chains, executor, raw(it.keeper), lambda: ())
-            await service.update(it.chain)
-            service.guard.reload()
-            await service.guard.inspect()
-            return service.guard
+            return (await serving(it, chains, tmp_path, count)).guard
 
         await env.usdc.tx("mint", it.keeper, 50_000 * USD)
         await env.fall(FALLEN)

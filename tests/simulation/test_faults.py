@@ -41,8 +41,10 @@ def test_a_bridged_rescue_survives_a_slice_of_the_sweep():
 
 def test_the_guard_follows_lives_of_a_borrower():
     """In life 10, gas arrives after a bridge order. In life 13, an unguarded loan is repaid."""
-    figures = {row["name"]: row["value"] for row in harness("--seeds=10,13", bench="lives")}
-    assert all(figures[f"lives_{name}"] for name in ("rescues", "moved_loans", "advice_ended"))
+    figures = {row["name"]: row["value"] for row in harness("--seeds=7,10", bench="lives")}
+    assert all(
+        figures[f"lives_{name}"] for name in ("rescues", "moved_loans", "outages", "confirmations")
+    )
 
 
 def test_the_gate_strikes_a_call_site_that_two_stories_share_only_once():

@@ -36,11 +36,12 @@ from keeper.guard.setup.copies import read_orders, save_copies, usable_copies
 from keeper.guard.setup.difference import OrderPlan, options_of, plan_orders
 from keeper.guard.setup.drafts import draft_file, forget_draft
 from keeper.guard.setup.edits import NONE, IntentEdit
+from keeper.guard.setup.facts import is_stop_loss
 from keeper.guard.setup.grant import grant_orders
 from keeper.guard.setup.intent import ChosenTerms
 from keeper.guard.setup.keeper_orders import plan_keeper_orders, save_keeper_orders
 from keeper.guard.setup.loan_ends import read_confirmed_facts
-from keeper.guard.setup.records import save_accounts
+from keeper.guard.setup.records import confirm_stops, save_accounts
 from keeper.guard.setup.search import find_accounts, read_facts, stored_intent, takes_orders
 from keeper.guard.setup.signers import payer_proposal, signer_of, validate_plan
 
@@ -286,6 +287,8 @@ async def add(
         save_accounts(store, intent, guarded)
         save_keeper_orders(store, own)
         for account, orders in zip(accounts, copies, strict=True) if copied else ():
+            if stops := [signed.order for signed in orders if is_stop_loss(signed.order)]:
+                confirm_stops(store, account, await guard.position(account), stops)
             save_copies(store, account, orders)
     if plan and not plan.differences:
         print_progress("note: no order needs to change")

@@ -126,6 +126,7 @@ def history(home: Home = Path(), as_json: JsonFlag = False) -> None:
 
 
 app.command()(remove)
+app.command()(orders.confirm)
 app.command()(orders.revoke)
 app.command()(orders.export)
 app.command()(orders.serve)

@@ -1,4 +1,4 @@
-"""`keeper guard revoke`, `export` and `serve`: end, copy or execute signed orders."""
+"""`keeper guard confirm`, `revoke`, `export` and `serve`: manage or execute signed orders."""
 
 from pathlib import Path
 from typing import Annotated
@@ -11,7 +11,7 @@ from keeper.cli.common import reload
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import print_progress, whole_session_of
 from keeper.cli.common.output import Home, console, print_json
-from keeper.cli.guard.options import Address
+from keeper.cli.guard.options import Address, OneVenue
 from keeper.cli.guard.owner_wallet import (
     DEFAULT_PORT,
     Browser,
@@ -22,14 +22,49 @@ from keeper.cli.guard.owner_wallet import (
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import chain_name
 from keeper.common.hex_input import parse_address_option
+from keeper.common.text import printable
 from keeper.guard.loans.protocols import BUILT_IN
+from keeper.guard.orders.condition import condition_text
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.copies import exported_accounts
+from keeper.guard.setup.facts import is_stop_loss
+from keeper.guard.setup.records import confirm_stops
 from keeper.guard.setup.revocation import Revocation
 from keeper.guard.setup.search import stored_intent
+from keeper.guard.setup.text import loan_row
 from keeper.settings.editing import change_settings
 from keeper.transactions.addresses import account_addresses
 from keeper.transactions.request import SenderRole
+
+
+@asynchronous
+async def confirm(address: Address, venue: OneVenue = "", home: Home = Path()) -> None:
+    """Confirm that a signed stop loss is for today's loan. It needs no signature.
+
+    If the price is at or below the stop, a running keeper then closes the loan at once.
+    """
+    guard = GuardContext(home, whole_session_of)
+    accounts = guard.accounts(address, venue)
+    with guard.open_database() as store:
+        stored, stops = store.signed_orders(), {}
+        for account in accounts:
+            orders = (signed.order for signed in stored.get(account.key, ()))
+            if own := list(filter(is_stop_loss, orders)):
+                stops[account] = own
+        if not stops:
+            remedy = "sign one with `keeper guard add --stop-loss`"
+            raise ConfigError("there is no signed stop loss", where="ADDRESS", remedy=remedy)
+        if len(stops) > 1:
+            remedy = f"name one of {', '.join(account.venue for account in stops)}"
+            raise ConfigError("several loans have a stop loss", where="--venue", remedy=remedy)
+        account, own = stops.popitem()
+        if (position := await guard.position(account)).is_repaid:
+            remedy = "confirm the stop loss after you have borrowed"
+            raise ConfigError("the loan has no debt", where=account.venue, remedy=remedy)
+        confirm_stops(store, account, position, own)
+    console().print(printable(": ".join(loan_row(position))), markup=False)
+    for order in own:
+        console().print(printable(f"Confirmed: {condition_text(order, position)}."), markup=False)
 
 
 @asynchronous

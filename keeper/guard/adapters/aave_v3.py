@@ -22,16 +22,14 @@ import structlog
 import trio
 
 from keeper.bridges.port import BridgeCall
-from keeper.chain.port import Call, Chain, Log
+from keeper.chain.port import BlockRef, Call, Chain, Log
 from keeper.common.abi import calldata, decode_output
 from keeper.common.errors import RemoteFault
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, symbol_text
 from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.loans import repay_helper
-from keeper.guard.loans.debt_history import data_word
 from keeper.guard.market import LendingProtocol, Survey, read_outputs
-from keeper.guard.port import DebtChange
 from keeper.guard.position import Position, TokenPosition
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.reserves import read_reserves
@@ -55,7 +53,7 @@ VARIABLE_RATE_MODE = 2
 
 @dataclass(frozen=True, slots=True)
 class _Holdings:
-    """One account's debts as (asset, amount), and its collateral with threshold and bonus too.
+    """The debts (asset, amount, shares) and collateral (asset, amount, threshold, bonus).
 
     `reserve_ids` is a bitmap of the reserves in use, and `configuration` the output of
     `getUserConfiguration` that it comes from. `withdraw_first` names collateral with a
@@ -64,7 +62,7 @@ class _Holdings:
 
     reserve_ids: int = 0
     configuration: bytes = b""
-    debts: tuple[tuple[bytes, int], ...] = ()
+    debts: tuple[tuple[bytes, int, int], ...] = ()
     collaterals: tuple[tuple[bytes, int, int, int], ...] = ()
     withdraw_first: tuple[str, ...] = ()
     error: str = ""
@@ -84,7 +82,6 @@ class AaveMarket:
     """
 
     liquidation_topic = aave_v3.LIQUIDATION_CALL
-    debt_topics = aave_v3.BORROW_TOPIC, aave_v3.REPAY_TOPIC, liquidation_topic
 
     def __init__(
         self,
@@ -240,7 +237,7 @@ class AaveMarket:
             reserve.asset: (reserve, symbol_text(reserve.asset)) for reserve in state.reserves
         }
 
-        def part(asset: bytes, amount: int, threshold_ppm: int = 0) -> TokenPosition:
+        def part(asset: bytes, amount: int, threshold_ppm: int, shares: int = 0) -> TokenPosition:
             reserve, name = reserves[asset]
             # The grace period after a pause blocks only liquidations, not repayments.
             blocked_reason = (
@@ -254,6 +251,7 @@ class AaveMarket:
                 prices[asset],
                 threshold_ppm,
                 blocked_reason,
+                shares=shares,
             )
 
         positions: list[Position | str] = []
@@ -264,7 +262,8 @@ class AaveMarket:
                 self._record_match(owner, matches=not holdings.error)
                 positions.append(holdings.error or "the pool's getUserAccountData failed for it")
                 continue
-            debts = sorted((part(*row) for row in holdings.debts), key=lambda debt: -debt.value)
+            debts = [part(asset, owed, 0, shares) for asset, owed, shares in holdings.debts]
+            debts.sort(key=lambda debt: -debt.value)
             collaterals = [(part(*row[:3]), row[3]) for row in holdings.collaterals]
             collaterals.sort(key=lambda row: -row[0].value)
             # getUserAccountData's word 5 is the health factor (WAD).
@@ -321,18 +320,10 @@ class AaveMarket:
         """Return the borrower of a `LiquidationCall` event."""
         return log.topics[3][12:] if len(log.topics) == 4 else b""
 
-    def debt_change(self, log: Log, owner: bytes) -> DebtChange | None:
-        """Return what an event added to an owner's debt, or None if it concerns another loan."""
-        if len(log.topics) != 4:
-            return None
-        event, first, second, third = log.topics
-        if event == aave_v3.BORROW_TOPIC and second[12:] == owner:
-            return first[12:], data_word(log, 1)
-        if event == aave_v3.REPAY_TOPIC and second[12:] == owner:
-            return first[12:], -data_word(log, 0)
-        if event == aave_v3.LIQUIDATION_CALL and third[12:] == owner:
-            return second[12:], -data_word(log, 0)
-        return None
+    async def debt_shares(self, owner: bytes, token: bytes, block: BlockRef) -> int:
+        """Return the shares of a debt at an earlier block, or raise `RemoteFault`."""
+        read = aave_v3.user_reserve_read(self._all_reserves, token, owner)
+        return aave_v3.decode_debt_shares(await self.chain.call(read.to, read.data, block))
 
 
 def _matches_totals(position: Position, account_data: bytes) -> bool:
@@ -370,10 +361,16 @@ def _decode_holdings(
         return _Holdings(error=f"0x{used.data.hex()} does not answer as Aave's data provider")
     terms = aave_v3.thresholds_and_bonuses(used, legs, category)
     collaterals = [leg for leg in legs if leg.kind is LegKind.COLLATERAL]
+    shares = {
+        reserve.asset: aave_v3.decode_debt_shares(output)
+        for reserve, output in zip(used.reserves, outputs, strict=True)
+    }
     return _Holdings(
         reserve_ids,
         configuration,
-        tuple((leg.market, leg.size) for leg in legs if leg.kind is LegKind.DEBT),
+        tuple(
+            (leg.market, leg.size, shares[leg.market]) for leg in legs if leg.kind is LegKind.DEBT
+        ),
         tuple(
             (leg.market, leg.size, *terms[leg.market])
             for leg in collaterals

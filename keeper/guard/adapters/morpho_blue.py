@@ -13,19 +13,17 @@ from collections.abc import Sequence
 from decimal import Decimal
 
 from keeper.bridges.port import BridgeCall
-from keeper.chain.port import Call, Chain, Log
+from keeper.chain.port import BlockRef, Call, Chain, Log
 from keeper.common.abi import calldata, decode_output
 from keeper.common.errors import RemoteFault
 from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.loans import repay_helper
-from keeper.guard.loans.debt_history import data_word
 from keeper.guard.market import LendingProtocol, Survey, read_outputs
-from keeper.guard.port import DebtChange
 from keeper.guard.position import Position, TokenPosition
 from keeper.venues.morpho_api import MORPHO_API, find_morpho_markets
 from keeper.venues.morpho_blue import calls
-from keeper.venues.morpho_blue.events import LIQUIDATE_TOPIC, REPAY_TOPIC, touched
+from keeper.venues.morpho_blue.events import LIQUIDATE_TOPIC
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.port import outputs as outputs_at
 from keeper.venues.pricing import usd_prices
@@ -47,7 +45,6 @@ class MorphoMarket:
     """
 
     liquidation_topic = LIQUIDATE_TOPIC
-    debt_topics = calls.BORROW_TOPIC, REPAY_TOPIC, LIQUIDATE_TOPIC
 
     def __init__(self, chain: Chain, spec: MorphoSpec, market_id: bytes) -> None:
         self.chain, self.contract, self.native_price = chain, spec.blue, 0
@@ -137,8 +134,9 @@ class MorphoMarket:
             self._shares[owner] = raw.shares
             owed = pool.owed(raw.shares)
             debt = TokenPosition(
-                market.loan, metadata.symbol(market.loan), loan_decimals, owed, usd
-            )
+                market.loan, metadata.symbol(market.loan), loan_decimals, owed, usd,
+                shares=raw.shares,
+            )  # fmt: skip
             collateral = TokenPosition(
                 market.collateral, metadata.symbol(market.collateral), decimals, raw.collateral,
                 collateral_usd, market.lltv * PPM // calls.WAD,
@@ -187,16 +185,10 @@ class MorphoMarket:
         """Return the borrower of a `Liquidate` event of this market."""
         return log.topics[3][12:] if len(log.topics) == 4 and log.topics[1] == self._id else b""
 
-    def debt_change(self, log: Log, owner: bytes) -> DebtChange | None:
-        """Return what an event added to an owner's debt, or None if it concerns another loan."""
-        if self._id + owner not in touched([log]):
-            return None
-        units = {
-            calls.BORROW_TOPIC: data_word(log, 1),
-            REPAY_TOPIC: -data_word(log, 0),
-            LIQUIDATE_TOPIC: -data_word(log, 0) - data_word(log, 3),  # word 3 is the bad debt
-        }
-        return self._market.loan, units.get(log.topics[0], 0)
+    async def debt_shares(self, owner: bytes, token: bytes, block: BlockRef) -> int:
+        """Return the shares of a debt at an earlier block, or raise `RemoteFault`."""
+        read = calls.position_read(self.contract, self._id, owner)
+        return calls.decode_position(await self.chain.call(read.to, read.data, block)).shares
 
 
 async def _tokens(spec: MorphoSpec, chain: Chain, market_ids: Sequence[bytes]) -> list[bytes]:

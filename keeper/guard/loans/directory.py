@@ -90,10 +90,10 @@ class LendingVenues:
         if (version := self._store.version()) != self._version:
             if self._version is not None:  # a command may have moved funds on any chain
                 self.balances.poll_faster()
+            self._load_signed_orders()
             for source in self._sources:
                 source.load(self._store)
             self._version = version
-            self._load_signed_orders()
         return self._sources
 
     def _load_signed_orders(self) -> None:

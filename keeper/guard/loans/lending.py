@@ -26,7 +26,6 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, ceil_div
 from keeper.guard.formatting import duration
 from keeper.guard.loans import repay_helper
-from keeper.guard.loans.debt_history import DebtEvents, read_debt_changes
 from keeper.guard.loans.execution import had_no_effect
 from keeper.guard.loans.gas_reserve import GasNeed, rescue_gas
 from keeper.guard.loans.liquidation_watch import LiquidationWatch
@@ -168,9 +167,6 @@ class LendingChain:
             steps = frozenset(step for offer in own for step in offer.steps)
             needs = steps, *simulated_gas(own)
             here = self._reading.shared(needs, partial(self._gas_need, *needs))
-            history = None
-            if not self._services.shared.for_fee and isinstance(loan.market, DebtEvents):
-                history = partial(read_debt_changes, loan.market, loan.account.owner)
             readings[key] = AccountReading(
                 loan.position,
                 tuple(offer.terms for offer in own),
@@ -179,7 +175,6 @@ class LendingChain:
                 warnings=tuple(
                     one.cause for one in bad if one.subject == short(loan.account.owner)
                 ),
-                debt_history=history,
             )
         return readings
 

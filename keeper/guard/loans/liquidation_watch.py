@@ -158,6 +158,7 @@ class LiquidationWatch:
             elif search.repeats < len(REPEAT_AFTER_S):
                 search.first = max(search.before.block, end - MAX_SEARCH_BLOCKS)
                 search.repeats += 1
+                self._saves.doubt()
             else:
                 del self._searches[key]
 
@@ -187,11 +188,15 @@ class LiquidationWatch:
         self._events.append(LiquidationEvent(key, f"after {before.block}", detail, certain=False))
 
     def save(self) -> None:
-        """Store the holdings once a minute. A loan under search keeps its earlier ones."""
+        """Store the holdings once a minute. A loan keeps its earlier ones for two searches."""
         if not self._changed or self._events or not self._saves.start_if_due(SAVE_S):
             return
         self._changed = False
-        holdings = self._seen | {key: search.before for key, search in self._searches.items()}
+        holdings = self._seen | {
+            key: search.before
+            for key, search in self._searches.items()
+            if search.repeats < len(REPEAT_AFTER_S)
+        }
         rows = [(key, self._chain.id, encode(seen)) for key, seen in holdings.items()]
         with suppress(StoreBlockedError), self._database.cached() as connection:
             connection.execute("DELETE FROM guard_seen WHERE chain = ?", (self._chain.id,))

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 
+from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT, USD, approx_dollars, ratio
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner.model import AccountPlan, Action, PlanInProgress, Shortage, tolerated
@@ -122,6 +123,8 @@ def describe(state: AccountState, action: Action) -> str:
     effect = cleared if after >= NO_DEBT else f"health factor then {ratio(after)}"
     if source.stop_ppm and action.amount > state.debt:
         repaid = approx_dollars(state.debt)
+        raised = action.amount * (PPM + source.slippage_ppm) // (PPM + source.cost_ppm)
+        amount = approx_dollars(max(raised, action.amount))
         return f"raise {amount} with {source.name}, and repay {repaid} ({effect}, {cost})"
     clause = (source.wording or "repay {amount} with {name}").format(
         amount=amount, name=source.name

@@ -13,6 +13,8 @@ from keeper.common.formatting import chain_name
 from keeper.common.units import PPM, ChainId
 from keeper.guard.formatting import USD, approx_dollars, round_up
 from keeper.guard.orders.model import PRICE_SCALE, ProtectionOrder
+from keeper.guard.planner import MINOR_DIVISOR
+from keeper.guard.port import FundingSource
 from keeper.guard.position import Position
 from keeper.guard.setup.comparison import Difference, OrderChange
 from keeper.guard.setup.difference import OrderPlan, plan_orders, planner_of
@@ -35,12 +37,14 @@ class AccountNeed:
         is_short: its sources do not protect it, or it is not guarded.
         failing: the (chain, token) of the funds none of whose orders works.
         can_sell: false if a quote has shown that a sale of its largest collateral has no route.
+        sales_fail: its signed sales cannot pay for an unwind now.
     """
 
     venue: str
     is_short: bool = False
     failing: Collection[tuple[ChainId, bytes]] = ()
     can_sell: bool = True
+    sales_fail: bool = False
 
 
 def options_text(edit: IntentEdit) -> str:
@@ -57,7 +61,14 @@ def options_text(edit: IntentEdit) -> str:
 def advise(facts: OwnerFacts, loan: LoanFacts, need: AccountNeed) -> OrderAdvice:
     """Return an account's differences, and the step that protects it."""
     venue, intent = loan.account.venue, facts.intent
-    differences = [one for one in plan_orders(intent, facts).differences if one.venue == venue]
+    plan = plan_orders(intent, facts)
+    differences = [one for one in plan.differences if one.venue == venue]
+    if any(one.sale for one in differences):  # a new order may make the sale work
+        need = replace(need, sales_fail=False)
+    if not need.is_short and loan.position and not loan.is_repaid:
+        needed = one_rescue(planner_of(intent, facts, loan))
+        if plan.covers[venue] * MINOR_DIVISOR < needed:  # new orders would find no funds
+            differences = [o for o in differences if o.sale or o.change is OrderChange.CANCEL]
     if (stop := intent.of(venue).suspended_stop) and loan.position and not loan.is_repaid:
         return advise_on_suspension(loan.position, need.venue, stop)
     cause = "; ".join(dict.fromkeys(one.text for one in differences))
@@ -81,6 +92,20 @@ def advise(facts: OwnerFacts, loan: LoanFacts, need: AccountNeed) -> OrderAdvice
     )
     remedy = Remedy(text, _command(intent.owner, "" if is_whole else need.venue, edit))
     return OrderAdvice(cause, remedy, degrades=any(one.sale for one in differences))
+
+
+def advise_on_doubt(position: Position, venue: str, stop: FundingSource) -> OrderAdvice:
+    """Return the step that confirms or replaces a stop loss in doubt."""
+    confirm = f"keeper guard confirm 0x{position.owner.hex()} --venue {shlex.quote(venue)}"
+    drop = _command(position.owner, venue, IntentEdit(sell=stop.asset, stop_loss=Decimal(0)))
+    if stop.capacity and position.health_ppm < stop.below_ppm:
+        text = (
+            f"The price of {stop.asset} has passed the stop, so `{confirm}` closes the loan at"
+            " once. To keep the loan, replace the stop loss by a sale as the last resort:"
+        )
+        return OrderAdvice(remedy=Remedy(text, drop))
+    text = f"Replace the stop loss by a last resort with `{drop}`, or confirm it for this loan:"
+    return OrderAdvice(remedy=Remedy(text, confirm))
 
 
 def advise_on_suspension(position: Position, venue: str, stop: ChosenSale) -> OrderAdvice:
@@ -167,6 +192,10 @@ def _for_shortage(
     ):
         text = "The stop loss may come too late. Raise it, or also allow a sale as the last resort:"
         return text, replace(edit, sell=position.collaterals[0].symbol, terms={})
+    if sales and need.sales_fail:
+        sales, need = [], replace(need, can_sell=False)
+        if not (edit.funds or facts.intent.of(venue).funds):
+            edit = replace(edit, funds=(AUTO_FUNDS,))
     if plan.covers[venue] >= needed or sales or position is None:
         if all(one.venue != venue for one in plan.differences):
             return None
@@ -216,7 +245,7 @@ def _edits(facts: OwnerFacts, loan: LoanFacts, need: AccountNeed) -> Iterator[In
     """Yield the changes of the intent that could help, the smallest first."""
     yield IntentEdit()
     chosen = facts.intent.of(loan.account.venue)
-    if loan.position is None or (chosen.sales and not chosen.funds):
+    if loan.position is None or (chosen.sales and not chosen.funds and not need.sales_fail):
         return
     planner = planner_of(facts.intent, facts, loan)
     working = [one for one in facts.found.funds if (one.chain, one.token) not in need.failing]

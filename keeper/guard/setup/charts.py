@@ -3,7 +3,7 @@
 from decimal import Decimal
 from typing import Any
 
-from keeper.common.formatting import health
+from keeper.common.formatting import health, sentence
 from keeper.common.units import PPM
 from keeper.guard.formatting import approx_dollars, percent
 from keeper.guard.setup.outlook import Outlook
@@ -56,6 +56,8 @@ def outcome(outlook: Outlook) -> tuple[str, str]:
     if outlook.acts_at is None:
         return "act", "Not protected. Choose funds or a sale."
     amount = approx_dollars(outlook.first_amount)
+    if outlook.acts_at == outlook.sells_at and outlook.warnings:
+        return "soon", sentence(outlook.warnings[0])
     if outlook.acts_at == outlook.sells_at:
         return "fine", f"The first sale repays {amount}."
     start = f"At a health factor of {health(outlook.trigger_ppm)}"

@@ -293,6 +293,7 @@ def compare_sale(
         and is_stop_loss(one.order) == bool(sale.stop_loss)
     ]
     signed = None if is_new or not alike else alike[0]
+    wanted = replace(wanted, doubt=signed.doubt) if signed else wanted
     needed = min(sold.amount, wanted.order.terms.limits.total)
     # A last resort sells a part, and a stop loss with its own total is meant to.
     needed //= 1 if sale.stop_loss and not sale.terms.total else 2

@@ -17,7 +17,7 @@ from keeper.guard.orders.model import Order, ProtectionOrder, SignedProtectOrder
 from keeper.guard.orders.typed_data import digest, dumps, loads
 from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.setup.facts import is_sale, is_stop_loss
+from keeper.guard.setup.facts import is_sale
 from keeper.guard.setup.intent import LoanIntent
 from keeper.guard.setup.search import loan_of, stored_intent
 from keeper.guard.setup.text import date_text
@@ -170,8 +170,6 @@ def save_copies(
         store.save_signed(account, *orders)
     except ValueError as error:
         raise ConfigError(str(error), where="--orders") from error
-    if any(is_stop_loss(signed.order) for signed in orders):
-        store.save_known_loan(account.key, None)  # the copy is for the loan of the next reading
     # Without choices of its own, the account takes those that the copies show.
     chosen = LoanIntent(daily_limit=account.settings.daily_limit)
     intent = stored_intent(store, account.owner).with_loans({account.venue: chosen})

@@ -11,8 +11,8 @@ from msgspec import structs
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
-from keeper.guard.continuity import REPAID
 from keeper.guard.discovery.search import unsearched
+from keeper.guard.known_loan import REPAID
 from keeper.guard.orders.model import MAX_EXECUTORS, Order
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup import text as order_text
@@ -162,6 +162,7 @@ def planner_of(intent: Intent, facts: OwnerFacts, loan: LoanFacts) -> OrderPlann
         # The time is the orders' salt. Loans with an identical bridge order would share its limit.
         facts.now_s + facts.loans.index(loan) * (chosen.daily_limit == FOLLOWS_LOAN),
         debt * PPM // (sum(debts.values()) + facts.other_debt) if debt else PPM, loan.kept_debts,
+        [signed.order for signed in loan.signed],
     )  # fmt: skip
     return planner.with_limit(chosen.daily_limit or loan.account.settings.daily_limit)
 

@@ -34,6 +34,7 @@ class OrderFacts:
         left_s: the time until it expires.
         allowance: what the contract may take.
         problem: a reason against it that only a new order removes.
+        doubt: why a stop loss is in doubt, or an empty string.
     """
 
     order: Order
@@ -42,6 +43,7 @@ class OrderFacts:
     left_s: int
     allowance: int = UNLIMITED
     problem: OrderProblem | None = None
+    doubt: str = ""
 
     @classmethod
     def unused(cls, order: Order, now_s: int) -> "OrderFacts":

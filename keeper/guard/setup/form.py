@@ -5,9 +5,9 @@ from decimal import Decimal
 from typing import Any
 
 from keeper.common.formatting import short
-from keeper.common.units import PPM
 from keeper.guard.discovery.funds import OwnerFunds
 from keeper.guard.formatting import USD, approx_dollars, round_up
+from keeper.guard.loans.stop_loss import MIN_STOP_HEALTH_PPM
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.setup import charts
 from keeper.guard.setup.difference import OrderPlan, planner_of
@@ -123,7 +123,7 @@ def _stop_control(position: Position, sold: TokenPosition | None) -> dict[str, A
     if sold is None or not (sold.price and debt.price):
         return None
     now = Decimal(sold.price) / debt.price
-    lowest = now * PPM / max(position.health_ppm, PPM)
+    lowest = now * MIN_STOP_HEALTH_PPM / max(position.health_ppm, MIN_STOP_HEALTH_PPM)
     step = Decimal(1).scaleb((now - lowest).adjusted() - 1) / 2
     low, high = (lowest // step + 1) * step, (now // step - 1) * step
     suggested = (low + (high - low) / 3) // step * step

@@ -24,7 +24,7 @@ from keeper.guard.setup.difference import OrderPlan
 from keeper.guard.setup.drafts import DRAFT_S, PUBLISHED_KEY, draft_file, read_draft, write_draft
 from keeper.guard.setup.facts import is_sale, is_stop_loss
 from keeper.guard.setup.intent import ChosenSale
-from keeper.guard.setup.page import plan_page
+from keeper.guard.setup.page import plan_page, sale_warnings
 from keeper.guard.setup.plan import PlannedOrder
 from keeper.guard.setup.records import save_accounts, save_choices, save_stopped_loans
 from keeper.guard.setup.requests import OwnerRequests, by_allowance
@@ -54,6 +54,8 @@ async def grant_orders(guard: GuardContext, plan: OrderPlan, wallet: Wallet) -> 
     session = guard.session
     for gap in unsearched(plan.facts.unread_chains).values():
         session.report(f"warning: {gap}; this run replaces or cancels no order there")
+    for clause in sale_warnings(plan):
+        session.report(f"warning: {clause}")
     with guard.open_database() as store:
         save_accounts(store, plan.intent, [planner.account for planner in plan.planners])
         save_stopped_loans(store, plan)

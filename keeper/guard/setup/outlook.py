@@ -11,6 +11,7 @@ from decimal import Decimal
 from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.loans.liquidation_price import PricedToken
+from keeper.guard.loans.stop_loss import stop_source
 from keeper.guard.orders.model import (
     PRICE_SCALE,
     BridgeOrder,
@@ -38,7 +39,7 @@ class Outlook:
         acts_at, sells_at: the prices of the first rescue and of the first sale; None without one.
         guarded_price: that of a liquidation with the guard; None if there is none.
         first_amount: the µUSD of the first rescue, at its price.
-        trigger_ppm, target_ppm, full_rescue, available: as in `AccountPlan`.
+        trigger_ppm, target_ppm, full_rescue, available, warnings: as in `AccountPlan`.
     """
 
     symbol: str
@@ -54,6 +55,7 @@ class Outlook:
     target_ppm: int
     full_rescue: int
     available: int
+    warnings: tuple[str, ...] = ()
 
 
 def outlooks(
@@ -62,7 +64,7 @@ def outlooks(
     """Return the outlook of each loan with a debt. Loans share funds as in the running keeper."""
     accounts, reserves = [], dict[str, int]()
     for position, settings, orders in loans:
-        offers = list(_offers(orders))
+        offers = list(_offers(position, orders))
         for source, funds in offers:
             reserves.setdefault(source.reserve, funds)
         accounts.append(PlannedAccount(settings, position, [source for source, _ in offers]))
@@ -91,15 +93,16 @@ def outlook_of(account: PlannedAccount, decision: AccountPlan) -> Outlook:
         price_at(sale.left_ppm) if sale else None,
         price_at(ahead.left_ppm) if ahead.left_ppm else None, first.amount if first else 0,
         decision.trigger_ppm, decision.target_ppm, decision.full_rescue, decision.available,
+        decision.warnings,
     )  # fmt: skip
 
 
-def _offers(orders: Sequence[PlannedOrder]) -> Iterator[tuple[FundingSource, int]]:
+def _offers(loan: Position, orders: Sequence[PlannedOrder]) -> Iterator[tuple[FundingSource, int]]:
     """Yield each order's funding source, and the µUSD of its reserve."""
     receivers = []
     for planned in orders:
         if isinstance(order := planned.order, ProtectionOrder):
-            source = _protection(planned, order)
+            source = _protection(loan, planned, order)
             yield source, _net(planned, planned.funds.available)
             # Only dollar tokens are bridged.
             if order.terms.funds.source is Source.TOKEN and not underlying_of(source.asset)[0]:
@@ -133,7 +136,7 @@ def _source(planned: PlannedOrder, method: RescueMethod) -> FundingSource:
     )  # fmt: skip
 
 
-def _protection(planned: PlannedOrder, order: ProtectionOrder) -> FundingSource:
+def _protection(loan: Position, planned: PlannedOrder, order: ProtectionOrder) -> FundingSource:
     token, asset = planned.token, planned.funds.asset
     assert token is not None
     supplies = order.action == OrderAction.SUPPLY
@@ -146,7 +149,7 @@ def _protection(planned: PlannedOrder, order: ProtectionOrder) -> FundingSource:
     if order.terms.funds.source is not Source.COLLATERAL:
         return source
     stop_ppm = token.value_of(order.stop_price) * PPM // max(asset.value_of(PRICE_SCALE), 1)
-    return replace(
-        source, method=RescueMethod.UNWIND, reserve="", threshold_ppm=asset.threshold_ppm,
-        stop_ppm=stop_ppm,
-    )  # fmt: skip
+    sale = replace(
+        source, method=RescueMethod.UNWIND, reserve="", threshold_ppm=asset.threshold_ppm
+    )
+    return stop_source(sale, loan, stop_ppm, planned.doubt) if order.stop_price else sale

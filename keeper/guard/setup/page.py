@@ -8,6 +8,7 @@ from keeper.common.formatting import sentence
 from keeper.guard.discovery.search import unsearched
 from keeper.guard.formatting import approx_dollars, ratio
 from keeper.guard.orders.model import ZERO, ProtectionOrder
+from keeper.guard.sale_cover import default_slippage_ppm
 from keeper.guard.setup import text
 from keeper.guard.setup.comparison import OrderChange
 from keeper.guard.setup.difference import OrderPlan
@@ -109,8 +110,35 @@ def _general_terms(signer: str) -> text.Rows:
     ]
 
 
+def sale_warnings(plan: OrderPlan) -> list[str]:
+    """Return the clauses on its sales that an owner must see before signing, with any wallet."""
+    clauses = [
+        "a stop loss sells only as a last resort until you run `keeper guard confirm`"
+        for planned in plan.standing
+        if planned.doubt
+    ]
+    positions = {loan.account.key: loan.position for loan in plan.facts.loans}
+    for planned in plan.orders:
+        order, position = planned.order, positions[planned.account.key]
+        if not (position and isinstance(order, ProtectionOrder) and is_sale(order)):
+            continue
+        advised_ppm = default_slippage_ppm(position)
+        if order.stop_price and not order.terms.executors:
+            clauses.append(
+                "anyone can execute this stop loss, also against a later loan in this market,"
+                " until it expires or you end it with `keeper guard revoke`"
+            )
+        elif order.terms.executors and order.slippage_ppm < advised_ppm:
+            clauses.append(
+                f"a sale with a slippage of {order.slippage_ppm / 10_000:g} % may fail in a crash;"
+                f" --slippage {advised_ppm / 10_000:g}% still costs less than a liquidation"
+            )
+    return list(dict.fromkeys(clauses))
+
+
 def _warnings(plan: OrderPlan, *, has_changes: bool) -> list[str]:
     clauses = [one.text for one in plan.differences if one.change is OrderChange.CHOOSE]
+    clauses += sale_warnings(plan)
     if parts := unsearched(plan.facts.found.failures):
         clauses.append(f"not searched for funds: {', '.join(parts)}")
     if any(map(_swaps, plan.orders)):

@@ -97,6 +97,7 @@ class PlannedOrder:
         funds: what it takes.
         token: what a protection order repays or supplies.
         destination: the loan's place, or the recipient and the bridge of a bridge order.
+        doubt: why a stop loss is in doubt. A renewal does not remove that.
     """
 
     account: GuardedAccount
@@ -104,6 +105,7 @@ class PlannedOrder:
     funds: OwnerFunds
     token: TokenPosition | None
     destination: str
+    doubt: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +122,7 @@ class OrderPlanner:
         now_s: unix seconds.
         share_ppm: the account's share of the funds, which the payer's loans divide by their debt.
         kept_debts: see `LoanFacts`.
+        signed: the account's orders. A renewal keeps their slippage, unless one is given.
     """
 
     account: GuardedAccount
@@ -133,6 +136,7 @@ class OrderPlanner:
     now_s: int
     share_ppm: int = PPM
     kept_debts: Mapping[bytes, bytes] = field(default_factory=dict)
+    signed: Sequence[Order] = ()
 
     def with_limit(self, daily_limit: int) -> "OrderPlanner":
         """Return the planner for another daily limit."""
@@ -312,12 +316,19 @@ class OrderPlanner:
                 orders.append(self.protection(funds, bridged=bool(remote), sells=True))
         return orders + [self._bridge(funds, route) for funds, route in remote if route]
 
-    def _sale_slippage_ppm(self) -> int:
+    def _sale_slippage_ppm(self, source: Source, asset: bytes) -> int:
         assert self.position is not None
-        options = self.options
-        return (
-            default_slippage_ppm(self.position) if options.fits_slippage else options.slippage_ppm
-        )
+        if not self.options.fits_slippage:
+            return self.options.slippage_ppm
+        earlier = [
+            order.slippage_ppm
+            for order in self.signed
+            if isinstance(order, ProtectionOrder)
+            and order.slippage_ppm
+            and (order.terms.funds.source, order.terms.funds.asset) == (source, asset)
+            and bool(order.stop_price) == bool(self.options.stop_loss)
+        ]
+        return earlier[-1] if earlier else default_slippage_ppm(self.position)
 
     def _total(self) -> int:
         return self.options.total or TOTAL_DAYS * self.account.settings.daily_limit
@@ -358,7 +369,9 @@ class OrderPlanner:
         # early as the order allows.
         seconds = _SLOW_BRIDGE_S if bridged and not options.anyone else _BRIDGE_S
         below, target = position.rule.trigger_and_target(self.account.settings, seconds)
-        slippage_ppm = self._sale_slippage_ppm() if sells else options.slippage_ppm
+        slippage_ppm = options.slippage_ppm
+        if sells:
+            slippage_ppm = self._sale_slippage_ppm(_SOURCES[funds.kind], funds.asset.token)
         limits = self._limits(funds.asset, token.units(options.fixed_fee), options.fee_ppm)
         order = ProtectionOrder(
             self._terms(funds, limits, anyone=options.anyone), self.loan, action, token.token,
@@ -409,7 +422,8 @@ class OrderPlanner:
         rule = position.rule
         order = ProtectionOrder(
             terms, loan, OrderAction.REPAY, debt.token, rule.unwind_below_ppm,
-            _with_room(rule.unwind_below_ppm + rule.step_ppm), self._sale_slippage_ppm(),
+            _with_room(rule.unwind_below_ppm + rule.step_ppm),
+            self._sale_slippage_ppm(Source.COLLATERAL, sold.token),
             loan.venue if is_aave else ZERO,
         )  # fmt: skip
         if options.stop_loss:

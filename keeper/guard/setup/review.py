@@ -9,7 +9,7 @@ from dataclasses import replace
 from keeper.common.condition import Remedy
 from keeper.common.errors import FlowkeeperError, UnreachableError
 from keeper.common.formatting import short
-from keeper.common.units import ChainId
+from keeper.common.units import PPM, ChainId
 from keeper.guard.discovery.loans import find_loans
 from keeper.guard.formatting import approx_dollars, ratio
 from keeper.guard.orders.typed_data import digest
@@ -18,7 +18,7 @@ from keeper.guard.position import Position
 from keeper.guard.protection import ProtectionState
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
-from keeper.guard.setup.advice import AccountNeed, advise_on_suspension
+from keeper.guard.setup.advice import AccountNeed, advise_on_doubt, advise_on_suspension
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.facts import LoanFacts, OwnerFacts, is_sale
 from keeper.guard.setup.intent import Intent
@@ -114,12 +114,15 @@ def _need(status: AccountStatus, loan: LoanFacts, facts: OwnerFacts) -> AccountN
         is_short &= protection.shortage is Shortage.FUNDS
     unusable = {order.digest for order in status.orders if order.unusable}
     fails = defaultdict[tuple[ChainId, bytes], list[bool]](list)
-    for one in loan.signed if all(not need.is_short for need in status.gas) else ():
+    has_gas = not any(need.is_short for need in status.gas)
+    for one in loan.signed if has_gas else ():
         if not is_sale(one.order):
             is_sound = bool(one.allowance and one.daily_left and not one.problem)
             funds = one.order.terms.chain, one.order.terms.funds.approved_token
             fails[funds].append(is_sound and digest(one.order) in unusable)
-    return AccountNeed(venue, is_short, [funds for funds, some in fails.items() if all(some)])
+    failing = [funds for funds, some in fails.items() if all(some)]
+    sales_fail = has_gas and status.decision is not None and status.decision.sale_cover_ppm < PPM
+    return AccountNeed(venue, is_short, failing, sales_fail=sales_fail)
 
 
 def by_account(
@@ -127,7 +130,7 @@ def by_account(
 ) -> dict[bytes, OrderAdvice]:
     """Return the advice by account key. A repaid loan is degraded while another is unguarded.
 
-    A suspended stop loss is reported without a review, so that it depends on no request.
+    A stop loss that is suspended or in doubt is reported without a review, which needs requests.
     """
     found = {}
     for status in statuses:
@@ -139,7 +142,11 @@ def by_account(
         elif account.venue in advice:
             found[account.key] = advice[account.venue]
         stop, loan = intent.of(account.venue).suspended_stop, position_of(status)
-        if stop and loan and not loan.is_repaid:
+        sources = status.planned.sources if status.planned else ()
+        doubted = [source for source in sources if source.is_in_doubt and not source.unusable]
+        if doubted and loan:
+            found[account.key] = advise_on_doubt(loan, account.venue, doubted[0])
+        elif stop and loan and not loan.is_repaid:
             found[account.key] = advise_on_suspension(loan, account.venue, stop)
         elif stop and (other := found.get(account.key)) and other.cause:
             found[account.key] = replace(other, cause=f"{other.cause}; {stop.suspension_text}")

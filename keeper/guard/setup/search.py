@@ -23,10 +23,12 @@ from keeper.guard.discovery.loans import find_loans
 from keeper.guard.discovery.search import noting, unsearched
 from keeper.guard.formatting import USD
 from keeper.guard.history import usage_of
+from keeper.guard.known_loan import KnownLoan
 from keeper.guard.loans.protocols import BUILT_IN
 from keeper.guard.orders import reads
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.orders.model import Loan, Order, ProtectionOrder, SignedProtectOrder, Source
+from keeper.guard.orders.typed_data import digest
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.position import Position
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, Rescue, RescueState
@@ -37,7 +39,7 @@ from keeper.guard.setup.facts import LoanFacts, OrderFacts, OwnerFacts, is_sale
 from keeper.guard.setup.intent import Intent
 from keeper.guard.setup.routes import routes_to_chain, routes_to_exchange, takes_deposit_orders
 from keeper.guard.setup.swap_routes import kept_debts
-from keeper.guard.store import UNCANCELLED, GuardStore
+from keeper.guard.store import UNCANCELLED, GuardStore, OrderKey
 
 Chains = Mapping[ChainId, EvmChain]
 DEFAULT_SETTINGS = GuardSettings(PPM, 1_500_000, 10_000 * USD)
@@ -150,7 +152,7 @@ async def read_facts(
             store.rescues(),
         )
         signer = signer or intent.payer
-        ended = store.ended_orders(signer)
+        ended, known_loans = store.ended_orders(signer), store.known_loans()
         others = [
             other
             for other in store.guarded_accounts()
@@ -190,7 +192,9 @@ async def read_facts(
         own = [rescue for rescue in rescues if rescue.account == loan.account.key]
         loan = replace(
             loan,
-            signed=[states[one.order] for one in signed[loan.account]],
+            signed=[
+                _with_doubt(states[one.order], loan, known_loans) for one in signed[loan.account]
+            ],
             retired=[
                 order
                 for order in retired
@@ -202,6 +206,16 @@ async def read_facts(
     other_debt = await _debt_of(guard, others)
     facts = OwnerFacts(intent, signer, guard.address, loans, found, epochs, now_s, other_debt)
     return replace(facts, intent=adopted(facts, sale_options, drafted))
+
+
+def _with_doubt(
+    signed: OrderFacts, loan: LoanFacts, known_loans: Mapping[OrderKey, KnownLoan]
+) -> OrderFacts:
+    order = signed.order
+    if not (isinstance(order, ProtectionOrder) and order.stop_price and loan.position):
+        return signed
+    stored = known_loans.get((loan.account.key, digest(order)))
+    return replace(signed, doubt=stored.doubt(loan.position, order.token)) if stored else signed
 
 
 async def _debt_of(guard: GuardContext, accounts: Sequence[GuardedAccount]) -> int:

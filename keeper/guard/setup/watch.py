@@ -32,9 +32,7 @@ from keeper.guard.protection import ProtectionState
 from keeper.guard.service import Guard
 from keeper.guard.setup import review
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.setup.facts import is_stop_loss
 from keeper.guard.setup.intent import Intent
-from keeper.guard.setup.loan_ends import suspend_stop_loss
 from keeper.guard.setup.search import Chains, stored_intent
 from keeper.guard.status import AccountStatus, OrderAdvice
 from keeper.guard.store import GuardStore
@@ -107,7 +105,6 @@ class IntentWatch:
         self._addresses: dict[bytes, _Address] = {}
         self._latest: dict[bytes, list[AccountStatus]] = {}
         self._version: object = None
-        self._with_stop: set[bytes] = set()
         self._repaid_at: dict[bytes, Instant] = {}
         self._searches, self._cache, self._reloads = Schedule(SOON), SearchCache(), Schedule()
         self._sections: object = None
@@ -132,9 +129,6 @@ class IntentWatch:
             return
         self._guard.reload()
         accounts, signed = self._guard.accounts, store.signed_orders()
-        self._with_stop = {
-            k for k, some in signed.items() if any(is_stop_loss(o.order) for o in some)
-        }
         addresses = {}
         for owner in self._guard.owners:
             intent = stored_intent(store, owner)
@@ -158,9 +152,9 @@ class IntentWatch:
         return statuses
 
     async def _follow(self) -> None:
-        """Pass on the advice, and suspend the stop losses of ended loans. It makes no request."""
+        """Pass on the advice, and note the repaid loans. It makes no request."""
         self._load()
-        self._latest, repaid, loans = self._statuses(), {}, self._guard.continuity
+        self._latest, repaid = self._statuses(), {}
         self._guard.advice.clear()
         for owner, statuses in self._latest.items():
             address = self._addresses[owner]
@@ -172,14 +166,6 @@ class IntentWatch:
                 repaid[key] = self._repaid_at.get(key, CLOCK.now())
         if repaid != self._repaid_at:
             self._repaid_at, self._acted_at = repaid, CLOCK.now()
-        ended = [account for account in self._guard.accounts if loans.ended(account.key)]
-        for account in ended:
-            if account.key not in self._with_stop and account.key not in repaid:
-                loans.forget(account.key)
-        await loans.save()
-        for account in ended:
-            if account.key in self._with_stop and loans.ended(account.key):
-                await suspend_stop_loss(self._guard, account)
 
     async def _search(self) -> None:
         # An exchange account's address may be only a name.

@@ -3,23 +3,26 @@
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
+import trio
+
 from keeper.bridges.port import BridgeCall
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
 from keeper.chain.sequence import in_sequence
 from keeper.common.condition import Condition
 from keeper.common.units import PPM, ceil_div
+from keeper.guard.background import repeat
 from keeper.guard.formatting import NO_DEBT, USD, approx_dollars
 from keeper.guard.loans import funding
 from keeper.guard.loans.balances import Balances
-from keeper.guard.loans.trigger import MARGIN_PPM
+from keeper.guard.loans.stop_loss import StopLoans, StopReading, stop_source
 from keeper.guard.market import LendingMarket
 from keeper.guard.orders.calls import protect_call
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.orders.funding import swaps
 from keeper.guard.orders.funding.loan_order import LoanOrder
 from keeper.guard.orders.funding.rehearsal import REHEARSED_DIVISORS, failure_text, simulate
-from keeper.guard.orders.funding.service import OrderFunding, OrderKey
+from keeper.guard.orders.funding.service import OrderFunding
 from keeper.guard.orders.funding.watched import OrderRehearsal
 from keeper.guard.orders.model import (
     ANY_HEALTH,
@@ -30,12 +33,12 @@ from keeper.guard.orders.model import (
     SignedProtectOrder,
     Source,
 )
-from keeper.guard.planner.cover import stop_text
 from keeper.guard.port import NOT_CHECKED, FundingSource, Phase, RescueProgress
-from keeper.guard.position import REPAID_PPM, find_token, to_unwind
+from keeper.guard.position import find_token, to_unwind
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.guard.sources.port import Debt, GuardedLoan, LendingReading, SourceOffer, SourceServices
 from keeper.guard.sources.signed_order import SignedOrders
+from keeper.guard.store import GuardStore, OrderKey
 from keeper.guard.unwind.routes import lifetime_s, urgency_of
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.underlyings import underlying_of
@@ -55,6 +58,17 @@ class ProtectionOrders(SignedOrders[LoanOrder]):
         """By id of an open rescue, what was left of its order's total limit when it began."""
         self._in_use: set[OrderKey] = set()
         """The orders with a pending rescue, which a rehearsal would race."""
+        self._stops = StopLoans(is_foreign=services.for_fee)
+
+    def load(self, store: GuardStore) -> None:
+        """Read the loans that the stop losses are for."""
+        self._stops.load(store)
+
+    async def run(self) -> None:
+        """Rehearse the orders and store the loans of the stop losses, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(repeat, "loans of stop losses", self._stops.save)
+            await super().run()
 
     def owns(self, rescue: Rescue) -> bool:
         """Return whether a rescue uses a protection order."""
@@ -66,12 +80,19 @@ class ProtectionOrders(SignedOrders[LoanOrder]):
 
     def offers(self, loan: GuardedLoan, reading: LendingReading) -> Iterator[SourceOffer]:
         """Yield an offer for each of a loan's orders."""
-        for one in self.book.protection_orders(loan, reading.outputs):
+        for order in self.book.protection_orders(loan, reading.outputs):
+            one = self._with_doubt(loan.account.key, order, reading.funds.timestamp)
             terms = source_of(one, self.balances, reading.seconds, for_fee=self.services.for_fee)
             offer = self.offer(loan, one, terms, one)
             warned = funding.with_refusal(offer.terms, reading.refusal)
             gas = one.watched.gas_limit
             yield replace(offer, terms=warned, steps=() if gas else (CallKind.UNWIND,), gas=gas)
+
+    def _with_doubt(self, account: bytes, loan: LoanOrder, timestamp: int) -> LoanOrder:
+        if not (loan.is_sale and loan.order.stop_price):
+            return loan
+        reading = StopReading(loan.position, timestamp, loan.order.token, loan.view.total_left)
+        return replace(loan, doubt=self._stops.observe((account, loan.watched.digest), reading))
 
     def conditions(self) -> Iterator[Condition]:
         """Report the cancellations that a reorg has undone."""
@@ -192,7 +213,7 @@ def _paid_by_fee(source: FundingSource, loan: LoanOrder, fee: int) -> FundingSou
 
 
 def _as_sale(source: FundingSource, loan: LoanOrder) -> FundingSource:
-    """Complete a sale of collateral. A stop loss protects only if it precedes a liquidation."""
+    """Complete a sale of collateral."""
     order, position, rule = loan.order, loan.position, loan.position.rule
     sold = find_token(position.collaterals, order.terms.funds.asset)
     assert sold is not None
@@ -208,18 +229,11 @@ def _as_sale(source: FundingSource, loan: LoanOrder) -> FundingSource:
     )  # fmt: skip
     if not order.stop_price:
         return source
-    if position.health_ppm >= REPAID_PPM:
-        return replace(source, capacity=0, backing=0)
-    source = replace(source, stop_ppm=order.stop_price * PPM // loan.view.price)
+    source = replace(source, slippage_ppm=order.slippage_ppm)
     if len(position.debts) > 1 and loan.token is not None:
         # The contract sells beyond the order's debt only if no other debt remains.
         source = replace(source, capacity=min(source.capacity, loan.token.value))
-    if loan.view.price <= order.stop_price and position.health_ppm < order.below_ppm:
-        return replace(source, due=stop_text(sold.symbol))
-    at_stop = min(position.health_ppm * order.stop_price // loan.view.price, source.below_ppm)
-    if len(position.collaterals) > 1 or at_stop < PPM + MARGIN_PPM:
-        return replace(source, capacity=0)  # the loan can be liquidated before the stop price
-    return replace(source, below_ppm=at_stop)
+    return stop_source(source, position, order.stop_price * PPM // loan.view.price, loan.doubt)
 
 
 async def _with_calls(loan: LoanOrder, draft: Rescue, now_s: int, deadline: int) -> Rescue:
@@ -238,7 +252,8 @@ async def _with_calls(loan: LoanOrder, draft: Rescue, now_s: int, deadline: int)
     # The bound makes the call revert if another keeper has acted. A sale that the health factor
     # did not call for, such as a stop loss, has no such bound.
     below = position.rule.unwind_below_ppm if loan.is_sale else draft.below_ppm
-    below = below if position.health_ppm < below < NO_DEBT and not order.stop_price else ANY_HEALTH
+    is_stop = order.stop_price and not loan.doubt
+    below = below if position.health_ppm < below < NO_DEBT and not is_stop else ANY_HEALTH
     urgency = urgency_of(position, watched.attempts)
     deadline = min(deadline, now_s + lifetime_s(urgency)) if order.swaps else deadline
     quote = watched.rehearsal.quote if watched.rehearsal else None

@@ -23,7 +23,7 @@ from keeper.guard.loans.liquidity import CHANGED_S
 from keeper.guard.loans.quotes import CHECK_TIMED_OUT, MAX_PREPARE_S, PREPARE_S
 from keeper.guard.orders.errors import OrderProblem, problem_of
 from keeper.guard.orders.funding.loan_order import LoanOrder
-from keeper.guard.orders.funding.service import SUPERSEDED, OrderFunding, OrderKey
+from keeper.guard.orders.funding.service import SUPERSEDED, OrderFunding
 from keeper.guard.orders.funding.transfers import RouteOrder
 from keeper.guard.orders.funding.vault_cash import read_vault_cash
 from keeper.guard.orders.funding.watched import OrderRehearsal, OrderView
@@ -41,6 +41,7 @@ from keeper.guard.sources.port import (
     SourceOffer,
     SourceServices,
 )
+from keeper.guard.store import OrderKey
 from keeper.venues.block_reader import CachingReader
 
 RETRIED = "a later attempt of this keeper took its place"

@@ -107,6 +107,7 @@ class GuardDashboard:
         self._guard, self._events, self._announce, self._clock = guard, events, announce, clock
         self._accounts = AccountConditions()
         self.intents: Reporter | None = None
+        self.published: Reporter | None = None
         self._samples: dict[bytes, deque[tuple[float, int]]] = defaultdict(
             lambda: deque(maxlen=SPARKLINE_POINTS)
         )
@@ -230,6 +231,7 @@ class GuardDashboard:
         yield from self._accounts.step(self._clock.now(), statuses, address, live=guard.live)
         yield from carry_conditions(guard)
         yield from self.intents.conditions() if self.intents else ()
+        yield from self.published.conditions() if self.published else ()
         if lending := lending_of(guard.venues):
             yield from lending.conditions()
         error = guard.journal.writes.failure

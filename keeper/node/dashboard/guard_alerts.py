@@ -17,6 +17,7 @@ from keeper.guard.planner import Shortage, needed_limit
 from keeper.guard.port import KeyRefused
 from keeper.guard.position import Position
 from keeper.guard.protection import STALE_S, ProtectionState
+from keeper.guard.rescue import RescueMethod
 from keeper.guard.status import AccountStatus
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.kinds import ALERT_KINDS
@@ -65,10 +66,13 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
     if protection.shortage is Shortage.GAS:
         return gas_remedy(next(need for need in status.gas if need.is_short), funding_address)
     if status.orders and status.advice:
-        return Remedy("No new order would help. Remove the cause, or add funds to your wallet.")
-    if status.orders:
-        text = "Add funds, or sign what has changed:"
-        return Remedy(text, f"keeper guard add {owner} --venue {account.venue} --browser")
+        text = "If this lasts, repay debt or add collateral yourself. For details:"
+        return Remedy(text, f"keeper guard explain {owner} --venue {account.venue}")
+    if status.orders and status.planned:
+        methods = {source.method for source in status.planned.sources if source.order}
+        funds = " --funds auto" * (methods == {RescueMethod.UNWIND})
+        text = "Add funds if they are short, and sign what has changed:"
+        return Remedy(text, f"keeper guard add {owner} --venue {account.venue}{funds} --browser")
     if protection.shortage is Shortage.FUNDS:
         for source in status.planned.sources if status.planned else ():
             if source.reserve.partition(":")[2].startswith(("transfer:", "margin:")):

@@ -6,22 +6,30 @@
 An alert stays open while its condition is unknown. If no component reports the condition, as for a
 removed account, the alert is withdrawn, and its message does not claim that the problem is solved.
 A flapping alert is announced once, and again if it returns after a message that no alert applies.
+An alert is also announced again when its remedies have changed.
 The status worsens immediately and improves only after `RESOLVE_AFTER_S` without the alert, so it
 does not flicker. The module has no I/O or clock.
 """
 
 import math
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from keeper.common.condition import Condition, Remedy, State
 from keeper.common.formatting import count, sentence
+from keeper.common.schedule import Backoff
 from keeper.node.monitoring.alerts import BY_URGENCY, NEVER_S, Urgency
 from keeper.node.monitoring.conditions import Alert, alerts_of
 
 RESOLVE_AFTER_S = 15.0
 SERIOUS_URGENCIES = (Urgency.ACT, Urgency.SOON)
 """Critical alerts and warnings stay visible for `RESOLVE_AFTER_S`. Others clear immediately."""
+NEW_ADVICE = Backoff(10, 3_600)
+"""How long other remedies must apply before they are sent, by the messages about their alert."""
+SAME_AMOUNT = 0.2
+"""An amount in a remedy moves with the prices, so it counts as the same within this fraction."""
+_AMOUNT = re.compile(r"\b\d[\d,]*(?:\.\d+)?\b")
 MAX_REMEDIES = 3
 """The maximum number of remedies shown; more would not fit on a phone."""
 
@@ -59,6 +67,24 @@ class _TrackedAlert:
     needs_message: bool = True
     absent: bool = False
     resolve_after_s: float = RESOLVE_AFTER_S
+    advised: tuple[Remedy, ...] = ()
+    outdated_since: float = math.inf
+    messages: int = 1
+
+    def has_new_advice(self, now: float) -> bool:
+        """Return whether the remedies of the last message have been outdated for long enough."""
+        remedies = self.alert.remedies
+        is_current = not remedies or _is_same_advice(self.advised, remedies)
+        self.outdated_since = math.inf if is_current else min(self.outdated_since, now)
+        return now - self.outdated_since >= NEW_ADVICE.pause_s(self.messages)
+
+
+def _is_same_advice(sent: Sequence[Remedy], current: Sequence[Remedy]) -> bool:
+    old, new = repr(sent), repr(current)
+    amounts = ([float(n.replace(",", "")) for n in _AMOUNT.findall(text)] for text in (old, new))
+    return _AMOUNT.split(old) == _AMOUNT.split(new) and all(
+        math.isclose(*pair, rel_tol=SAME_AMOUNT) for pair in zip(*amounts, strict=True)
+    )
 
 
 class AlertTracker:
@@ -71,7 +97,9 @@ class AlertTracker:
 
     def __init__(self, announced: Iterable[Alert] = (), now: float = 0.0) -> None:
         self._tracked = {
-            alert.key: _TrackedAlert(alert, now, now, announced=True, needs_message=False)
+            alert.key: _TrackedAlert(
+                alert, now, now, announced=True, needs_message=False, advised=alert.remedies
+            )
             for alert in announced
         }
 
@@ -93,13 +121,18 @@ class AlertTracker:
                     tracked.first_seen = now
             tracked.alert, tracked.last_seen, tracked.absent = alert, now, False
             if tracked.needs_message and now - tracked.first_seen >= alert.definition.raise_after_s:
-                tracked.announced, tracked.needs_message = True, False
-                changes.append(AlertRaised(alert))
+                tracked.announced, tracked.needs_message, tracked.messages = True, False, 1
+            elif not tracked.needs_message and tracked.has_new_advice(now):
+                tracked.messages += 1
+            else:
+                continue
+            tracked.advised, tracked.outdated_since = alert.remedies, math.inf
+            changes.append(AlertRaised(alert))
         # A component that is starting or has failed may not report all its subjects.
         is_incomplete = any(alert.kind in ("starting", "component") for alert in seen.values())
         for key in sorted(self._tracked.keys() - seen.keys()):
             tracked = self._tracked[key]
-            alert, tracked.absent = tracked.alert, True
+            alert, tracked.absent, tracked.outdated_since = tracked.alert, True, math.inf
             is_cleared = alert.kind == "starting" or not tracked.announced
             states = {State.OK} if is_cleared else _states(alert, conditions)
             if states - {State.OK} or (is_incomplete and not states):
@@ -144,8 +177,9 @@ def _states(alert: Alert, conditions: Sequence[Condition]) -> set[State]:
     } or {one.state for one in of_kind if not one.subject and one.state is not State.BAD}
 
 
-def _rank(alert: Alert) -> tuple[int, str]:
-    return BY_URGENCY.index(alert.definition.urgency), alert.key
+def _rank(alert: Alert) -> tuple[int, bool, str]:
+    """Order alerts by urgency. `orders` follows its peers, because its loan is protected."""
+    return BY_URGENCY.index(alert.definition.urgency), alert.kind == "orders", alert.key
 
 
 def _needing_attention(alerts: Iterable[Alert]) -> tuple[Alert, ...]:

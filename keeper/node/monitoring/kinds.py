@@ -88,6 +88,13 @@ _GUARD = {
         "The search for a guarded address's loans or funds has failed for two minutes.",
         "Remove the cause that the alert names.",
     ),
+    "published": AlertKind(
+        SOON, FAILS, "published", "Orders may be missed.", "All published orders are read",
+        "The keeper serves published orders, and has not read all of a chain's logs for them.",
+        "Use an endpoint that allows more blocks in a query for logs, or run"
+        " `keeper guard serve --off`.",
+        starting_code="starting",
+    ),
     # The owner gets one message, when the rescue has worked.
     "rescuing": AlertKind(
         SOON, MAY_FAIL, "guard", "A rescue is under way.", "The rescue has ended",

@@ -25,7 +25,6 @@ LIQUIDATION_CALL = type_hash(
     "LiquidationCall(address,address,address,uint256,uint256,address,bool)"
 )
 BORROW_TOPIC = type_hash("Borrow(address,address,address,uint256,uint8,uint256,uint16)")
-REPAY_TOPIC = type_hash("Repay(address,address,address,uint256,bool)")
 _GET_RESERVE_DATA = calldata("getReserveData(address)", bytes(20))[:4]
 _RESERVE_DATA = ("uint256",) * 6 + ("uint40", "uint16") + ("address",) * 4 + ("uint128",) * 3
 """`getReserveData`, alike in every version: 0 configuration, 7 id, 8 aToken."""
@@ -387,6 +386,11 @@ def decode_user_reserve(data: bytes) -> tuple[int, int, bool]:
         ("uint256",) * 7 + ("uint40", "bool"), data
     )
     return supplied, stable + variable, is_collateral
+
+
+def decode_debt_shares(data: bytes) -> int:
+    """Return the stable principal plus the scaled variable debt, which interest does not change."""
+    return sum(decode_output(("uint256",) * 5, data)[3:])
 
 
 def account_reads(market: AaveDeployment, user: bytes) -> tuple[Read, ...]:

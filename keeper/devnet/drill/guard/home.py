@@ -80,6 +80,8 @@ def copy_records(
         if intent := source.intent(owner):
             target.save_intent(intent)
             payers.add(intent.payer)
+        for key, known in source.known_loans().items():
+            target.save_known_loan(key, known)
         for account in accounts:
             if account.owner != owner and payers.isdisjoint(paid_by.get(account.key, ())):
                 others.append("other addresses, which share the guard's account")

@@ -36,6 +36,7 @@ class LoanOrder:
         token: the price of what the order repays or supplies; None if the loan has no such part.
         unusable: why the order cannot be used, apart from its rehearsal.
         room, room_text: the asset units that the venue accepts as collateral, and a clause on that.
+        doubt: why a stop loss is in doubt, or an empty string.
     """
 
     watched: WatchedOrder[ProtectionOrder]
@@ -46,6 +47,7 @@ class LoanOrder:
     unusable: str
     room: int = UNLIMITED
     room_text: str = ""
+    doubt: str = ""
 
     def within_cap(self, outputs: Mapping[Call, bytes]) -> "LoanOrder":
         """Return an order that adds collateral with the limit that a reading shows at its venue."""

@@ -3,34 +3,40 @@
     Published logs ─▶ candidates ─▶ ranked by the debt that they can repay ─▶ published.db ─▶ Guard
 
 Anyone can publish anything, so the orders get a `Guard` of their own: its requests, its database
-and its sending account are not those of the operator's loans, and it raises no alerts. An order
-counts only for the owner's own loan at a configured venue. Its rank is bounded by that loan's debt,
-which costs capital, so dust cannot displace an honest order.
+and its sending account are not those of the operator's loans, and its loans raise no alerts. An
+order counts only for the owner's own loan at a configured venue. Its rank is bounded by that loan's
+debt, which costs capital, so dust cannot displace an honest order.
 """
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 
 import msgspec
 import trio
 
-from keeper.chain.port import Chain
+from keeper.chain.port import BlockRef, Chain
 from keeper.chain.rate_limit import Priority, priority
 from keeper.common.chain_facts import FACTS
 from keeper.common.clock import CLOCK, Instant
+from keeper.common.condition import Condition, Remedy, check, unknown
 from keeper.common.errors import RemoteFault
+from keeper.common.formatting import chain_name
 from keeper.common.metrics import Metrics
 from keeper.common.schedule import Backoff, Schedule
 from keeper.common.store import Store
 from keeper.common.units import ChainId
+from keeper.guard.adapters.aave_v3 import AaveMarket
+from keeper.guard.adapters.morpho_blue import MorphoMarket
 from keeper.guard.background import RECHECK, repeat
 from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.history import DAY_S, phase_of
+from keeper.guard.known_loan import KnownLoan
 from keeper.guard.loans.balances import Balances
 from keeper.guard.loans.directory import LendingVenues
+from keeper.guard.market import LendingMarket
 from keeper.guard.orders import reads
 from keeper.guard.orders.funding.loan_order import loan_order
 from keeper.guard.orders.funding.watched import OrderRehearsal, WatchedOrder
@@ -61,6 +67,12 @@ MIN_VALUE = 10 * USD
 MAX_MISSES, MAX_REFUSALS = 3, 30
 """A loan is not served after so many failed rescues within a day: those that cost gas, and those
 that cost only requests, as they do behind a lagging endpoint."""
+MAX_SHARE_RETRIES = 2
+"""An endpoint may keep no old state. After these retries, the next attempt waits for `RANK_S`."""
+_CATCH_UP = Remedy(
+    "If this lasts, use an endpoint that allows more blocks in a query for logs, or stop serving:",
+    "keeper guard serve --off",
+)
 _TABLE = "CREATE TABLE published_scan (chain INTEGER PRIMARY KEY, body BLOB NOT NULL)"
 
 
@@ -71,6 +83,8 @@ class _Scan(msgspec.Struct):
     old_next: int
     old_end: int
     orders: list[str] = []
+    is_first_search: bool = False
+    """The older blocks have never been read."""
 
 
 @dataclass(eq=False, slots=True)
@@ -83,6 +97,7 @@ class PublishedOrder:
         value: the part of that debt that it could repay then.
         pays: it was usable then, and its fee covered the gas.
         rankings: the attempts at that reading.
+        block: where a stop loss was published, until its loan at that block is stored.
     """
 
     signed: SignedProtectOrder[ProtectionOrder]
@@ -91,6 +106,7 @@ class PublishedOrder:
     value: int = 0
     pays: bool = False
     rankings: Schedule = field(default_factory=lambda: Schedule(_RANKINGS))
+    block: BlockRef | None = None
 
     @property
     def account(self) -> GuardedAccount:
@@ -144,6 +160,8 @@ class PublishedOrderService:
         self._candidates: dict[ChainId, dict[bytes, PublishedOrder]] = defaultdict(dict)
         self._schedules: dict[ChainId, Schedule] = defaultdict(lambda: Schedule(_SCANS))
         self._repeat_at: dict[ChainId, Instant] = {}
+        self._unread_blocks: dict[ChainId, int] = {}
+        self._known = set(store.known_loans())
         self._started_at = CLOCK.now()
         self._served: set[PublishedOrder] | None = None
         for chain, body in store.database.read("SELECT chain, body FROM published_scan"):
@@ -163,6 +181,19 @@ class PublishedOrderService:
             with priority(Priority.HISTORY):
                 for chain in {chain for chain, _, _ in self._venues}:
                     nursery.start_soon(repeat, "published orders", partial(self.update, chain))
+
+    def conditions(self) -> Iterator[Condition]:
+        """Report for each chain whether the last scan has read all published orders."""
+        for chain in sorted({chain for chain, _, _ in self._venues}):
+            scans, unread = self._schedules[chain], self._unread_blocks.get(chain)
+            search = f"the search for published orders on {chain_name(chain)}"
+            cause = f"{search} is {unread:,} blocks behind" if unread else ""
+            if scans.age_s > 2 * SCAN_S and (scans.failure or unread is not None):
+                cause = f"{search} fails: {scans.failure or 'it takes too long'}"
+            if cause or unread is not None:
+                yield check("published", str(chain), cause, _CATCH_UP)
+            else:
+                yield unknown("published", str(chain), f"{search} has not finished")
 
     async def update(self, chain: ChainId) -> None:
         """Scan a chain if that is due, and hand the best orders to the guard.
@@ -190,20 +221,27 @@ class PublishedOrderService:
                 self._repeat_at.setdefault(chain, Instant(CLOCK.now() + pause_s))
         self._serve()
 
-    def _consider(self, signed: SignedProtectOrder[ProtectionOrder]) -> None:
+    def _consider(
+        self, signed: SignedProtectOrder[ProtectionOrder], block: BlockRef | None = None
+    ) -> None:
         terms, loan = signed.order.terms, signed.order.loan
         venue = self._venues.get((terms.chain, loan.venue, loan.market))
         is_foreign = terms.owner != self._sender and terms.funds.source != Source.NATIVE
         if venue and is_foreign and terms.owner == loan.borrower and terms.allows(self._sender):
-            self._candidates[terms.chain].setdefault(
-                digest(signed.order), PublishedOrder(signed, venue)
-            )
+            key = digest(signed.order)
+            candidate = self._candidates[terms.chain].setdefault(key, PublishedOrder(signed, venue))
+            is_new = signed.order.stop_price and (candidate.account.key, key) not in self._known
+            if is_new and block:
+                if candidate.block is None:
+                    candidate.rankings.doubt()
+                if candidate.block is None or block.number <= candidate.block.number + REORG_BLOCKS:
+                    candidate.block = block
 
     async def _scan(self, chain: ChainId) -> None:
         """Read the new logs first, and then old ones, within the bounds of one scan."""
         client, ranked = self._chains[chain], 0
         head = (await client.head()).ref
-        first = _Scan(head.number, _lookback(chain, head.number), head.number)
+        first = _Scan(head.number, _lookback(chain, head.number), head.number, [], True)
         scan = self._scans.setdefault(chain, first)
         is_current = False
         for _ in range(MAX_QUERIES):
@@ -211,14 +249,22 @@ class PublishedOrderService:
                 break
             start = scan.old_next if is_current else min(scan.next, head.number)
             end, logs = await client.span([contract_address()], start, head, [reads.PUBLISHED])
-            for signed in filter(None, (reads.published(chain, log) for log in logs)):
-                self._consider(signed)
+            for log in logs:
+                if signed := reads.published(chain, log):
+                    self._consider(signed, log.block)
             ranked += await self._rank(chain)
             if is_current:
                 scan.old_next = end + 1
             else:
                 is_current = end >= head.number
                 scan.next = max(end - REORG_BLOCKS, 0) if is_current else end + 1
+        scan.is_first_search &= scan.old_next < scan.old_end
+        unread = (scan.old_end - scan.old_next) * scan.is_first_search
+        self._unread_blocks[chain] = unread + (0 if is_current else head.number + 1 - scan.next)
+        listed = {key for candidates in self._candidates.values() for key in candidates}
+        for key in [key for key in self._known if key[1] not in listed]:
+            self._store.save_known_loan(key, None)
+            self._known.remove(key)
         scan.orders = [dumps(one.signed) for one in self._candidates[chain].values()]
         with self._store.database.cached() as connection:
             row = chain, msgspec.json.encode(scan)
@@ -253,7 +299,7 @@ class PublishedOrderService:
         positions = market.positions(owners, outputs, funds.timestamp)
         balances.native_prices[chain] = market.native_price
         for one, watched, position in zip(candidates, orders, positions, strict=True):
-            one.rankings.finish(position if isinstance(position, str) else "")
+            failure = position if isinstance(position, str) else ""
             if not isinstance(position, str):
                 view = watched.view(funds)
                 loan = loan_order(watched, view, one.account, market, position)
@@ -261,6 +307,24 @@ class PublishedOrderService:
                 usable = 0 if loan.unusable else loan.value_for(view.usable)
                 one.debt = position.debt if view.total_left else 0
                 one.value, one.pays = min(usable, one.debt), not source.unusable
+                failure = await self._identify_loan(one, market)
+            one.rankings.finish(failure)
+
+    async def _identify_loan(self, stop: PublishedOrder, market: LendingMarket) -> str:
+        """Store the loan for which a stop loss was published. Return a failure to retry soon."""
+        if stop.block is None or stop.value < MIN_VALUE:
+            return ""
+        assert isinstance(market, AaveMarket | MorphoMarket)
+        order = stop.signed.order
+        try:
+            shares = await market.debt_shares(order.terms.owner, order.token, stop.block)
+        except (RemoteFault, ValueError) as error:
+            return str(error) if stop.rankings.failures < MAX_SHARE_RETRIES else ""
+        key = stop.account.key, digest(order)
+        self._store.save_known_loan(key, KnownLoan(shares=shares, highest_shares=shares))
+        self._known.add(key)
+        stop.block = self._served = None  # the guard loads its orders again
+        return ""
 
     def _serve(self) -> None:
         """Store the best orders of each chain as the guard's accounts, if they have changed.

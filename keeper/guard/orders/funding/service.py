@@ -28,10 +28,9 @@ from keeper.guard.orders.model import (
 from keeper.guard.port import FundingSource
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueState
 from keeper.guard.sources.port import GuardedLoan
+from keeper.guard.store import OrderKey
 
 SUPERSEDED = "another keeper or the owner acted first"
-OrderKey = tuple[bytes, bytes]
-"""An account's key and an order's digest."""
 
 
 class OrderFunding:

@@ -18,6 +18,8 @@ TRIGGER, SALE_TRIGGER, TARGET = 1.12, 1.10, 1.5
 """The documented defaults for ether against dollars."""
 MAX_COST = 0.01
 """The share of the funds in use that a bridge and a deep pool may take."""
+MOSTLY_REPAID = 0.49
+"""Below this share of its highest debt, a loan is not to be closed without a confirmation."""
 
 
 @dataclass
@@ -32,6 +34,8 @@ class LifeOutcome:
     advice_followed: int = 0
     advice_ended: int = 0
     rescues: int = 0
+    outages: int = 0
+    confirmations: int = 0
     cpu_s: float = 0.0
 
 
@@ -51,6 +55,11 @@ class LifeChecker:
     def __init__(self, market: BorrowersMarket, world: World) -> None:
         self._market, self._world = market, world
         self.may_sell, self.stops = False, dict[str, float]()
+        self.signed_stops: dict[str, float] = {}
+        """These outlive their loans, and may sell a later one as the last resort."""
+        self.unused_stops: dict[str, float] = {}
+        """The ether of those that have sold nothing and are not cancelled."""
+        self._highest: dict[str, float] = {}
         self.rescues = 0
         self._unfinished: set[str] = set()
         """The loans that have been below their trigger, and not at their target since."""
@@ -64,12 +73,24 @@ class LifeChecker:
         """Return the owner's dollars."""
         return sum(map(self._market.funds, PLACES))
 
+    def allow_stop(self, venue: str, price: float) -> None:
+        """Note that the owner wants a stop loss for today's loan."""
+        self.stops[venue] = self.signed_stops[venue] = price
+        self._highest[venue] = self._market.loan(venue).debt
+
+    def can_stop_save(self, venue: str) -> bool:
+        """Return whether a signed stop loss allows a sufficient sale at the present price."""
+        is_large = 2 * self.unused_stops.get(venue, 0) > self._market.loan(venue).ether
+        return is_large and self._market.price <= self.signed_stops.get(venue, 0)
+
     def accept_state(self) -> None:
         """Note the state after the owner's own transactions or a new price."""
         self._before = {venue: self._market.loan(venue) for venue in VENUES}
         self._funds = self.funds()
-        self.stops = {venue: stop for venue, stop in self.stops.items() if venue in self.loans()}
         for venue, loan in self._before.items():
+            self._highest[venue] = max(self._highest.get(venue, 0), loan.debt)
+            if loan.debt < MOSTLY_REPAID * self._highest[venue]:
+                self.stops.pop(venue, None)
             if loan.health < TRIGGER:
                 self._unfinished.add(venue)
             elif loan.health >= TARGET:
@@ -86,7 +107,9 @@ class LifeChecker:
             change = f"the loan at {venue} went from {before} to {now}"
             # A deposit without debt can be the funds of an order for the other loan.
             if sold > 1 and not (venue == AAVE and before.debt < 1 and sold <= aid):
-                is_due = is_stopped or (self.may_sell and before.health < SALE_TRIGGER)
+                self.unused_stops.pop(venue, None)
+                may_sell = self.may_sell or price <= self.signed_stops.get(venue, 0)
+                is_due = is_stopped or (may_sell and before.health < SALE_TRIGGER)
                 require(is_due, "safety", f"collateral was sold: {change}")
             if max(repaid, -sold) > 1 and not is_stopped:
                 require(venue in self._unfinished, "safety", f"there was no danger, and {change}")

@@ -1,7 +1,7 @@
 """One life: a seed chooses a loan, its orders, and what the owner and the price do afterwards.
 
 After each event the checker waits for the keeper's promised time. The owner then follows the
-advice, or sometimes ignores it until later.
+advice of the notifications, or sometimes ignores it until later.
 """
 
 import io
@@ -23,12 +23,14 @@ from tests.support.faults.lives.checker import (
     Violated,
     require,
 )
+from tests.support.faults.lives.inbox import notified_step, split_step, without_amounts
 from tests.support.faults.lives.market import (
     AAVE,
     MORPHO,
     PLACES,
     REMOTE,
     THRESHOLDS,
+    VAULT,
     VENUES,
     WALLET,
     BorrowersMarket,
@@ -46,8 +48,14 @@ UNGUARDED = "not guarded"
 MOVED_NOTICE_S, NEW_NOTICE_S = 60, 3_600
 REMOTE_FUNDS_S = 150
 """The documented interval at which the guard reads a chain that has only funds."""
-MAX_ADVICE = 5
-"""No state needs more steps than two loans, the funds and two chains' gas."""
+OUTAGES_S = {180: 4, 3_600: 4, 6 * 3_600: 1, 2 * 86_400: 1}
+"""How long the keeper is off, with weights. The blocks of two days take seconds of CPU time."""
+RECHECK_S = 120
+"""A failing order is simulated again after a quarter of the time for which it has failed."""
+MESSAGE_S = 100
+"""The time in which a notification must have an alert's step, also after its fourth change."""
+MAX_ADVICE = 6
+"""No state needs more steps than two loans, a stop loss, the funds and two chains' gas."""
 
 
 class Life:
@@ -109,11 +117,15 @@ class Life:
         await self._mined()
         self._note(f"has ${self._checker.funds():,.0f} in {self._place}")
         options = ""
-        if choice < 0.2:
-            options, self._checker.may_sell = " --funds auto --sell WETH", True
-        elif choice < 0.45:
-            stop = self._checker.stops[venue] = round(self._price_at(venue, 1.2))
-            options = f" --stop-loss {stop}" + " --funds auto" * (choice < 0.35)
+        if choice < 0.25:
+            options, self._checker.may_sell = " --sell WETH", True
+        elif choice < 0.7:
+            self._checker.allow_stop(venue, stop := round(self._price_at(venue, 1.2)))
+            self._checker.unused_stops[venue] = self._market.loan(venue).ether
+            options = f" --stop-loss {stop}"
+        if not 0.12 < choice < 0.5:  # on a free plan, the search of the logs can miss a vault
+            options += " --funds auto" * (bool(options) or self._place == VAULT)
+            options += f" --funds base:{self._market.vault}" * (self._place == VAULT)
         await self._run(f"keeper guard add {self._market.owner} --browser{options}")
         await self._wait(FALSE_GREEN_S)
         verdict = await self._checker.verdict()
@@ -138,14 +150,14 @@ class Life:
         require(not failed, "advice", f"`{line}` failed: {output.getvalue()[-600:]}")
 
     async def _follow_advice(self) -> None:
-        """Take the first step that the dashboard shows, until it shows no alert."""
+        """Take the notified step of the most urgent alert, until there is none."""
         for _ in range(MAX_ADVICE):
             await self._until(self._is_fine, 20)  # an alert stays in view briefly after its end
-            if (verdict := await self._checker.verdict())["state"] == "fine":
+            verdict, step = await self._notified()
+            if not step:
                 return
-            self._note("is told: {title} {why} {todo[0][text]}".format(**verdict))
             self.outcome.advice_followed += 1
-            wait_s = await self._take(**verdict["todo"][0])
+            wait_s = await self._take(*split_step(step))
 
             async def has_ended(old: Any = verdict) -> bool:
                 return not is_same_alert(old, await self._checker.verdict())
@@ -155,6 +167,18 @@ class Life:
             self.outcome.advice_ended += 1
             await self._wait(0)
         raise Violated("advice", f"the alerts do not end: {await self._checker.verdict()}")
+
+    async def _notified(self) -> tuple[Any, str]:
+        """Return the verdict, and the step of its notification once that is up to date."""
+        end = trio.current_time() + MESSAGE_S
+        while (verdict := await self._checker.verdict())["state"] != "fine":
+            step, shown = notified_step(self._world, verdict), verdict["todo"][0]
+            if without_amounts(step) == without_amounts("{text} {command}".format(**shown)):
+                self._note("is told: {title} {why} {todo[0][text]}".format(**verdict))
+                return verdict, step
+            require(trio.current_time() < end, "notice", f"the message says {step!r}: {verdict}")
+            await trio.sleep(5)
+        return verdict, ""
 
     async def _take(self, text: str, command: str) -> float:
         """Do what a step says, and return the time in which its alert must end."""
@@ -170,11 +194,18 @@ class Life:
             market.add_funds(WALLET, float(missing[1].replace(",", "")))
             await self._mined()
             command = command.replace(" --sell WETH", "")
-        self._checker.may_sell |= "--sell" in command
+        checker, venue = self._checker, MORPHO if "/0x" in command else AAVE
+        checker.may_sell |= "--sell" in command
+        if checker.unused_stops.keys() - checker.loans().keys():  # the command may cancel it
+            checker.unused_stops.clear()
         if "--stop-loss none" in command:
-            self._checker.stops.clear()
-        elif renewed := re.search(r"--venue (\S+) --stop-loss ([\d.]+)", command):
-            self._checker.stops[MORPHO if "/0x" in renewed[1] else AAVE] = float(renewed[2])
+            checker.stops.clear()
+            checker.signed_stops.clear()
+        elif renewed := re.search(r"--stop-loss ([\d.]+)", command):
+            checker.allow_stop(venue, float(renewed[1]))
+        elif " confirm " in command:
+            checker.allow_stop(venue, checker.signed_stops[venue])
+            self.outcome.confirmations += 1
         await self._run(command)
         return wait_s
 
@@ -198,7 +229,10 @@ class Life:
             del weights[self._open]
         if count:
             weights |= {self._grow: 3, self._repay: 1, self._close: 2, self._move: 3}
-            weights |= {self._spend: 1, self._withdraw_approvals: 1}
+            weights |= {self._spend: 1, self._withdraw_approvals: 1, self._outage: 5}
+        sells = self._checker.may_sell or AAVE in self._checker.stops
+        if sells and list(self._checker.loans()) == [AAVE] and await self._is_fine():
+            weights[self._fall_without_sales] = 6
         return self._random.choices(list(weights), list(weights.values()))[0]
 
     def _any_loan(self) -> str:
@@ -224,9 +258,53 @@ class Life:
         await self._after_change()
 
     async def _repay(self) -> None:
-        self._note(f"repays half at {(venue := self._any_loan())}")
-        self._market.repay(venue, 0.5)
+        self._repay_part(self._any_loan())
         await self._after_change()
+
+    def _repay_part(self, venue: str) -> None:
+        share = self._random.choice((0.2, 0.5, 0.7))
+        self._note(f"repays {share:.0%} at {venue}")
+        self._market.repay(venue, share)
+
+    async def _outage(self) -> None:
+        """Stop the keeper. Meanwhile a loan stays, shrinks, or is replaced by a similar one."""
+        market, venue, choice = self._market, self._any_loan(), self._random.random()
+        (seconds,) = self._random.choices(list(OUTAGES_S), list(OUTAGES_S.values()))
+        self._note(f"stops the keeper for {seconds} s")
+        self.outcome.outages += 1
+        self._world.machine.kill(seconds)
+        start_at = trio.current_time() + seconds
+        await trio.sleep(seconds / 2)
+        if choice < 0.3:
+            self._repay_part(venue)
+        elif choice < 0.75:
+            debt = market.loan(venue).debt
+            self._note(f"repays all at {venue}")
+            market.repay(venue, 1)
+            await self._mined()
+            await self._borrow(venue, debt * self._random.uniform(0.6, 1.3))
+        await self._mined()
+        await trio.sleep_until(start_at - 3)
+        market.set_price(market.price)  # a new block shows the interest
+        await self._after_change(2 * FALSE_GREEN_S)
+        if self._random.random() < 0.5:  # before the owner has read any message
+            self._is_as_signed = False
+            await self._fall()
+
+    async def _fall_without_sales(self) -> None:
+        """The notified steps must save a loan whose collateral cannot be withdrawn."""
+        self._note("Aave's ether is lent out")
+        self._market.lend_out_ether()
+        await self._after_change(2 * FALSE_GREEN_S)
+        for _ in range(MAX_ADVICE):
+            text, command = split_step((await self._notified())[1])
+            if not command or " explain " in command:
+                break
+            await self._wait(await self._take(text, command))
+        self._is_as_signed = False
+        await self._fall(savable=AAVE)
+        self._market.return_ether()
+        await self._after_change(RECHECK_S)
 
     async def _close(self) -> None:
         self._note(f"repays all at {(venue := self._any_loan())}, and leaves the collateral")
@@ -302,7 +380,7 @@ class Life:
         self._note("withdraws the approvals")
         await self._change_funds(self._market.withdraw_approvals)
 
-    async def _fall(self) -> None:
+    async def _fall(self, savable: str = "") -> None:
         """Take the weakest loan below its triggers at crash fees, and let the price recover."""
         checker, world, loans = self._checker, self._world, self._checker.loans()
         health, states = self._random.uniform(1.07, SALE_TRIGGER - 0.005), await checker.states()
@@ -312,10 +390,14 @@ class Life:
         for world.crash_fees, dollars in ((True, price), (False, CALM_PRICE)):
             world.update_fees()
             self._market.set_price(dollars)
+            saved = [venue for venue in loans if venue == savable or checker.can_stop_save(venue)]
             await self._after_change(RECOVERY_S + ATTESTATION_S * world.crash_fees)
             for venue in loans if world.crash_fees else ():
                 if states.get(venue) == "protected":
                     checker.check_rescue(venue)
+                elif venue in saved:
+                    loan = self._market.loan(venue)
+                    require(loan.health >= SALE_TRIGGER, "recovery", f"{loan} could be saved")
             if self._is_as_signed and not has_stop:
                 is_fine = await self._until(self._is_fine, 20)
                 require(is_fine, "advice", f"after one rescue: {await checker.verdict()}")

@@ -7,6 +7,7 @@ import math
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
+from functools import partial
 from math import isqrt
 from typing import Any
 from unittest.mock import patch
@@ -18,6 +19,7 @@ from keeper.venues.deployments import section_of
 from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES
+from tests.support.faults.lives.free_plan import FreePlanEndpoint
 from tests.support.faults.services import Service
 from tests.support.faults.stories.loans import CALM_PRICE, OWNER, Circle, raw
 from tests.support.faults.story import Story, Truth
@@ -70,13 +72,13 @@ class BorrowersMarket(Story):
         await harness.copy_to(dex.quoter, section_of("aave_v3@base")["quoter"])
         self._router, self._swap_pool = dex.router.address, (await dex.pool(*tokens)).address
         self._pool, self._blue = stage.aave.pool.address, self._morpho.blue.address
-        self._vault = (await deploy_stata(stage.aave, tokens[1])).address
+        self.vault = (await deploy_stata(stage.aave, tokens[1])).address
         self._a_weth = (await stage.aave.a_token(stage.weth)).address
         for token in tokens:
             await token.tx("mint", self._admin, 10**30)
             for spender in (self._router, self._pool, self._blue):
                 await token.tx("approve", spender, MAX_UINT)
-        await tokens[1].tx("approve", self._vault, MAX_UINT, sender=self.owner)
+        await tokens[1].tx("approve", self.vault, MAX_UINT, sender=self.owner)
         for each in stage.harnesses.values():
             self._protect = (await deploy_protect(each)).raw
         self.base, self.arbitrum = (
@@ -88,8 +90,8 @@ class BorrowersMarket(Story):
         stack.enter_context(patch.object(morpho_api, "MORPHO_API", api))
         await world.machine.command(
             "init", "--standalone", "--quick-keys", "--mode=live",
-            f"--rpc=base={world.add_endpoint('base', self.base)}",
-            f"--rpc=arbitrum={world.add_endpoint('arbitrum', self.arbitrum)}",
+            f"--rpc=base={world.add_service(FreePlanEndpoint('base', self.base))}",
+            f"--rpc=arbitrum={world.add_service(FreePlanEndpoint('arbitrum', self.arbitrum))}",
             f"--http-port={world.machine.http_port}",
         )  # fmt: skip
         stage.localize(world.machine.home)
@@ -97,7 +99,7 @@ class BorrowersMarket(Story):
         self._params = (*map(raw, self._morpho.market[:4]), self._morpho.market[4])
         self._places = {
             WALLET: (self.base, tokens[1].address),
-            VAULT: (self.base, self._vault),
+            VAULT: (self.base, self.vault),
             REMOTE: (self.arbitrum, stage.usdc[ARBITRUM].address),
         }
 
@@ -184,6 +186,18 @@ class BorrowersMarket(Story):
                 to,
             )
 
+    def lend_out_ether(self) -> None:
+        """Let another user borrow Aave's ether, so that no collateral can be withdrawn or sold."""
+        send, user = partial(self.base.send, self._admin, self._pool), raw(self._admin)
+        (cash,) = self.base.read(self._stage.weth.address, "balanceOf(address)", raw(self._a_weth))
+        send("supply(address,uint256,address,uint16)", self._usdc, 10**9 * USD, user, 0)
+        send("borrow(address,uint256,uint256,uint16,address)", self._weth, cash, 2, 0, user)
+
+    def return_ether(self) -> None:
+        """Let that user repay."""
+        repay = "repay(address,uint256,uint256,address)"
+        self.base.send(self._admin, self._pool, repay, self._weth, MAX_UINT, 2, raw(self._admin))
+
     def spend_funds(self) -> None:
         """Empty all places."""
         for place, (chain, token) in self._places.items():
@@ -196,7 +210,7 @@ class BorrowersMarket(Story):
         units, owner = int(dollars * USD), raw(self.owner)
         chain.send(self.owner, token, "mint(address,uint256)", owner, units)
         if place == VAULT:
-            chain.send(self.owner, self._vault, "deposit(uint256,address)", units, owner)
+            chain.send(self.owner, self.vault, "deposit(uint256,address)", units, owner)
 
     def withdraw_approvals(self) -> None:
         """Set the allowances of all funds to zero, as a tool that cleans up approvals does."""

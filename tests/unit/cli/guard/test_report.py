@@ -87,4 +87,4 @@ async def test_a_loan_that_a_sale_protects_has_no_cause_to_remove(autojump_clock
         order = MagicMock(limit_left=0, until=0, unusable="", warning="", condition="")
         status = replace(status, protection=protection, orders=(order,), advice=OrderAdvice())
         rows = explanation(env.guard, status, running=True)
-    assert ("No new order would help" in str(rows)) is (state is ProtectionState.DEGRADED)
+    assert ("add collateral yourself" in str(rows)) is (state is ProtectionState.DEGRADED)

@@ -2,9 +2,8 @@
 
 import pytest
 
-from keeper.chain.port import Log, Simulation
+from keeper.chain.port import Simulation
 from keeper.common.abi import calldata
-from keeper.common.hashing import type_hash
 from keeper.common.units import symbol
 from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.loans import repay_helper
@@ -162,21 +161,3 @@ def test_a_plain_repayment_goes_to_the_pool(market):
     call = market.repay(ALICE, DEBT, 77, None)
     expected = calldata("repay(address,uint256,uint256,address)", USDC_TOKEN, 77, 2, ALICE)
     assert (call.to, call.data) == (POOL, expected)
-
-
-def test_the_events_of_a_borrower_give_the_changes_of_its_debts(market):
-    def change(signature, topics, *words):
-        padded = type_hash(signature), *(topic.rjust(32, b"\0") for topic in topics)
-        data = b"".join(word.to_bytes(32, "big") for word in words)
-        log = Log(market.chain.header.ref, 0, b"", market.contract, padded, data)
-        assert padded[0] in market.debt_topics
-        return market.debt_change(log, ALICE)
-
-    borrow = "Borrow(address,address,address,uint256,uint8,uint256,uint16)"
-    repay = "Repay(address,address,address,uint256,bool)"
-    liquidation = "LiquidationCall(address,address,address,uint256,uint256,address,bool)"
-    other = b"\x77" * 20
-    assert change(borrow, (USDC_TOKEN, ALICE, b""), 1, 50, 2, 3) == (USDC_TOKEN, 50)
-    assert change(repay, (USDC_TOKEN, ALICE, other), 20, 0) == (USDC_TOKEN, -20)
-    assert change(liquidation, (WETH_TOKEN, USDC_TOKEN, ALICE), 30, 4, 5, 0) == (USDC_TOKEN, -30)
-    assert change(repay, (USDC_TOKEN, other, ALICE), 20, 0) is None

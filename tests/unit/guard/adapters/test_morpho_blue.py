@@ -2,10 +2,8 @@
 
 import pytest
 
-from keeper.chain.port import Log
 from keeper.common.abi import decode_output
 from keeper.common.errors import RemoteFault
-from keeper.common.hashing import type_hash
 from keeper.common.reasons import Reason
 from keeper.guard.adapters import morpho_blue
 from keeper.guard.adapters.morpho_blue import MorphoMarket
@@ -67,23 +65,3 @@ async def test_a_repayment_goes_through_the_helper_only_if_it_has_a_bound(market
     bounded = market.repay(stub.ALICE, debt, 77, 1_100_000)
     assert bounded.to != stub.BLUE
     assert decode_output(arguments[1:], bounded.data[-64:]) == (77, 11 * stub.WAD // 10)
-
-
-async def test_the_events_of_a_borrower_give_the_changes_of_its_debt(market):
-    def change(signature, topics, *words):
-        padded = type_hash(signature), *(topic.rjust(32, b"\0") for topic in topics)
-        data = b"".join(word.to_bytes(32, "big") for word in words)
-        log = Log(market.chain.header.ref, 0, b"", market.contract, padded, data)
-        assert padded[0] in market.debt_topics
-        return market.debt_change(log, stub.ALICE)
-
-    borrow = "Borrow(bytes32,address,address,address,uint256,uint256)"
-    repay = "Repay(bytes32,address,address,uint256,uint256)"
-    liquidation = "Liquidate(bytes32,address,address,uint256,uint256,uint256,uint256,uint256)"
-    owner, other, token = stub.ALICE, b"\x77" * 20, stub.USDC_TOKEN
-    await position(market)
-    assert change(borrow, (MARKET, owner, other), 1, 50, 2) == (token, 50)
-    assert change(repay, (MARKET, other, owner), 20, 3) == (token, -20)
-    assert change(liquidation, (MARKET, other, owner), 30, 4, 5, 6, 7) == (token, -36)
-    assert change(repay, (MARKET, owner, other), 20, 3) is None
-    assert change(repay, (b"\x22" * 32, other, owner), 20, 3) is None

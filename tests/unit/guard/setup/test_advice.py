@@ -102,3 +102,21 @@ def test_funds_whose_order_fails_are_replaced_only_if_there_are_others():
     assert options(owner, [(BASE, VAULT)]) is None
     owner.funds += (RICH,)
     assert options(owner, [(BASE, VAULT)]) == f"--funds {BASE}:0x{RICH.token.hex()} "
+
+
+@pytest.mark.parametrize(("funds", "start"), [([RICH], "Sign orders"), ([], "Add $")])
+def test_funds_are_advised_when_the_only_sale_fails(funds, start):
+    owner = signed(*funds, sell="WETH")
+    need = AccountNeed("base", True, sales_fail=True)
+    remedy = advise(owner.facts, owner.loans["base"], need).remedy
+    assert remedy.text.startswith(start)
+    assert remedy.command.endswith("--venue base --funds auto --browser")
+
+
+def test_a_protected_loan_needs_no_signature_for_an_empty_wallet():
+    owner = signed(RICH, funds=("auto",), sell="WETH")
+    funds, sale = owner.loans["base"].signed
+    owner.change(signed=[replace(funds, daily_left=USD), sale])
+    assert advise(owner.facts, owner.loans["base"], AccountNeed("base")).remedy
+    owner.funds = (held("USDC", 0),)
+    assert not advise(owner.facts, owner.loans["base"], AccountNeed("base")).remedy

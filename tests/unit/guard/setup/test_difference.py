@@ -17,6 +17,7 @@ from keeper.guard.setup.difference import plan_orders
 from keeper.guard.setup.drafts import forget_draft
 from keeper.guard.setup.grant import resumed
 from keeper.guard.setup.intent import Intent, LoanIntent
+from keeper.guard.setup.page import sale_warnings
 from keeper.guard.setup.text import order_title
 from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_plan import (
@@ -203,3 +204,20 @@ def test_finishing_one_venue_keeps_the_draft_of_another(tmp_path):
     assert (salt("a", 1), salt("b", 1)) == (0, 1)
     forget_draft(path, ["a", "b"])
     assert not path.exists()
+
+
+@pytest.mark.parametrize("options", [{}, {"sell": "WETH"}, {"sell": "WETH", "funds": ("auto",)}])
+def test_a_renewal_keeps_the_signed_slippage_and_advises_a_wider_one(options):
+    owner = signed(held("USDC", 9_000), sell="WETH")
+    earlier = replace(owner.loans["base"].signed[0].order, slippage_ppm=10_000)
+    owner.change_orders(order=earlier, left_s=86_400)
+    renewal = owner.plan(**options)
+    assert renewal.orders[-1].order.slippage_ppm == 10_000
+    assert "--slippage 3.7%" in sale_warnings(renewal)[0]
+    wider = owner.plan(**options, terms={"slippage": 37_000})
+    assert (wider.orders[-1].order.slippage_ppm, sale_warnings(wider)) == (37_000, [])
+
+
+def test_a_stop_loss_for_anyone_is_signed_with_a_warning():
+    (warning,) = sale_warnings(Owner().plan(stop_loss=STOP, terms={"publish": True}))
+    assert "anyone can execute this stop loss, also against a later loan" in warning

@@ -4,7 +4,9 @@ from decimal import Decimal
 
 import pytest
 
+from keeper.guard.setup.form import form_of
 from keeper.guard.setup.outlook import outlooks
+from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_plan import (
     A_TOKEN,
     ACCOUNT,
@@ -44,3 +46,10 @@ def test_a_sale_leaves_no_liquidation_price(stop, price):
     deposit = held("WETH", 20_000, token=A_TOKEN, pool=POOL)
     plans = planner(deposit, sell="WETH", stop_loss=Decimal(stop))
     assert prices(plans, [plans.sale()]) == [price, price, None]
+
+
+@pytest.mark.parametrize(("stop", "state"), [(1_450, "act"), (1_465, "soon"), (1_700, "fine")])
+def test_the_chart_is_green_only_for_a_stop_loss_that_the_keeper_counts_on(stop, state):
+    plan = Owner().plan(stop_loss=Decimal(stop))
+    (card,) = form_of(plan, plan, None)["loans"]
+    assert (card["state"], card["stop"]["range"]["min"]) == (state, "1465")

@@ -145,3 +145,19 @@ def test_an_alert_that_returns_after_an_all_clear_is_announced_again() -> None:
         AlertResolved(CHAIN),
         AlertRaised(danger),
     ]
+
+
+def test_changed_advice_is_sent_again_but_a_drift_or_a_flicker_is_not() -> None:
+    def found(now: int) -> list[Alert]:
+        step = f"Add ${(9_000 if now < 300 else 30_000) + now:,}."
+        step = "Wait." if now < 100 or now == 200 else step
+        return [Alert("unprotected", "0x12", "it lacks funds", (Remedy(step),))]
+
+    sent = announcements(AlertTracker(), range(600), found)
+    assert [one.alert.remedies[0].text for one in sent] == ["Wait.", "Add $9,110.", "Add $30,320."]
+
+
+def test_an_unprotected_loan_is_shown_before_the_orders_of_a_protected_one() -> None:
+    watch = AlertTracker()
+    watch.step(0, reported([Alert("orders", "a", "x"), Alert("unprotected", "b", "y")]))
+    assert [alert.kind for alert in watch.active(0)] == ["unprotected", "orders"]
