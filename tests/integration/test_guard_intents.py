@@ -6,7 +6,9 @@ from dataclasses import replace
 
 import pytest
 import trio
+from typer.testing import CliRunner
 
+from keeper.cli.main import app
 from keeper.common.condition import State
 from keeper.common.schedule import Backoff
 from keeper.devnet.cluster import scaled_timeout
@@ -55,6 +57,7 @@ async def watching(stage, home):
     endpoints = GuardContext(home).settings.endpoints
     async with open_session(endpoints) as session, trio.open_nursery() as nursery:
         guard, watch = await nursery.start(run)
+        nursery.start_soon(guard.venues.run, lambda: None)  # it stores the loans of stop losses
         yield alerts
         nursery.cancel_scope.cancel()
 
@@ -139,7 +142,9 @@ async def test_a_stop_loss_serves_only_its_own_loan(anvil_binary, tmp_path, monk
         assert "most of its loan was repaid" in report
         assert "fallen to the order's stop price" not in report
         rehearse = "guard", "rehearse", owner, "--fork", "--fall=20%", "--json"
-        (rehearsed,) = printed_json(await while_mining(stage, keeper, *rehearse))["loans"]
+        done = await while_mining(stage, trio.to_thread.run_sync, CliRunner().invoke, app, rehearse)
+        assert done.exit_code == 1
+        (rehearsed,) = printed_json(done.stdout)["loans"]
         assert (rehearsed["missed_stop"], rehearsed["repaid_uusd"] // USD) == (True, 0)
         async with watching(stage, home) as alerts:
             doubted, orders = await alerts("degraded", saying="guard confirm"), stored(home)

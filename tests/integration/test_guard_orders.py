@@ -491,7 +491,7 @@ async def serving(it, chains, home, count=1):
     aave, dex = it.env.aave, it.env.dex
     section = {"kind": "aave_v3", "chain": it.chain, "coin": "WETH", "pool": aave.pool.address}
     section |= {"data": aave.data_provider.address, "oracle": aave.oracle.address}
-    section |= {"router": dex.router02.address, "quoter": dex.quoter.address}
+    section |= {"sales": "all", "router": dex.router02.address, "quoter": dex.quoter.address}
     executor = Executor(TransactionLedger(Store(":memory:")), chains, Mode.SHADOW, {})
     settings = GuardSection(serve_published=True, max_published=count)
     config = SimpleNamespace(home=home, venues={"aave": section}, guard=settings)

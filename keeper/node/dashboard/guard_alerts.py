@@ -70,9 +70,9 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
         return Remedy(text, f"keeper guard explain {owner} --venue {account.venue}")
     if status.orders and status.planned:
         methods = {source.method for source in status.planned.sources if source.order}
-        funds = " --funds auto" * (methods == {RescueMethod.UNWIND})
-        text = "Add funds if they are short, and sign what has changed:"
-        return Remedy(text, f"keeper guard add {owner} --venue {account.venue}{funds} --browser")
+        command = f"keeper guard add {owner} --venue {account.venue} --browser"
+        command += " --funds auto" * (methods == {RescueMethod.UNWIND})
+        return Remedy("Add funds if they are short, and sign what has changed:", command)
     if protection.shortage is Shortage.FUNDS:
         for source in status.planned.sources if status.planned else ():
             if source.reserve.partition(":")[2].startswith(("transfer:", "margin:")):
