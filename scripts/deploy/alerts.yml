@@ -148,6 +148,18 @@
      }
     },
     {
+     "alert": "KeeperPublished",
+     "expr": "keeper_trouble{kind=\"published\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Orders may be missed.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Use an endpoint that allows more blocks in a query for logs, or run `keeper guard serve --off`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperRescuing",
      "expr": "keeper_trouble{kind=\"rescuing\"} > 0",
      "for": "0s",
@@ -168,7 +180,7 @@
      },
      "annotations": {
       "summary": "A pair has an open delta.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Bring the legs to the same size yourself, and check `keeper guard pairs`. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Restore the sizes yourself or declare the pair again, and check `keeper guard pairs`. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -180,7 +192,7 @@
      },
      "annotations": {
       "summary": "A pair is uneven.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Match them yourself, or name a moved position as a further leg of the pair. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Restore the sizes, or declare the pair again, with a moved position as a further leg. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -432,7 +444,7 @@
      },
      "annotations": {
       "summary": "The network has halted.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. `keeper audit view` names them. Ask their operators to run `keeper doctor`. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. The alert names them. Ask their operators to run `keeper doctor`. After lost vote logs, see `keeper network committee resume`. The keeper's dashboard shows the cause."
      }
     },
     {

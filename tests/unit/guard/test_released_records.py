@@ -45,6 +45,8 @@ ADDED = {
         "fee": 0, "cost": 0, "price": 0, "limit": 0, "fill_price": 0, "fair": 0, "units": 0,
         "debt": 0,
     },
+    # The stored amounts identify the loan until a reading supplies its shares.
+    "KnownLoan": {"shares": 0, "highest_shares": 0},
     # A perpetual or a loan in the group's own asset.
     "GroupLeg": {"asset": "", "ratio": 1, "spot": False},
     # Nothing has been learnt about the leg.
