@@ -135,6 +135,8 @@ class Gate:
         self.former_members: frozenset[bytes] = frozenset()
         """Members of the previous committee, which may not know yet that they were replaced."""
         self.bonded: frozenset[bytes] = frozenset()
+        self.knows_all_keepers = True
+        """False while the node recovers its index, so that an unknown peer may be a keeper."""
         self.inbox = FairInbox(limits, self._inbox_dropped)
         self._traffic: dict[bytes, PeerTraffic] = {}
         self._alive_at: float | None = None
@@ -245,7 +247,7 @@ class Gate:
 
     def not_a_member(self, peer: bytes) -> Verdict:
         """Return the verdict for a non-member that sent a message reserved for keepers."""
-        if peer in self.former_members:
+        if peer in self.former_members or not self.knows_all_keepers:
             return Ignore(Reason.NOT_A_MEMBER)
         return Reject(Reason.NOT_A_MEMBER)
 

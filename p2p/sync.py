@@ -26,12 +26,14 @@ from p2p.port import Inbound, Network, Role, StreamProtocol, Topic
 from p2p.scoring import ACCEPT, Ignore, Reject, Verdict
 from p2p.service import FrameHandler
 from p2p.types import Certificate, Committee, History, Kind, Need, Sync
-from p2p.wire import decode, digest_of, encode
+from p2p.wire import MAX_BLOCKS, decode, digest_of, encode
 
 TIMEOUT_S = 5.0
 """Timeout of a sync request, after which the next peer is asked."""
 POLL_S = 5.0
 """Polling interval of a follower that has received no new certificate."""
+TAIL_VIEWS = 4
+"""The views that a follower fetches when it skips ahead. The peer may lack the very newest."""
 
 
 class HistoryServer:
@@ -75,7 +77,8 @@ class Follower:
     """Follows the finalized chain of one epoch without a bond.
 
     Invariants: `view` never decreases. Each delivered block is the child of the previous one,
-    unless no peer has the blocks between them. A quorum finalized the block or a descendant.
+    unless no peer has the blocks between them, or they exceed one response. A quorum finalized the
+    block or a descendant.
     """
 
     def __init__(
@@ -172,7 +175,9 @@ class Follower:
 
     async def _fetch(self, peer: bytes) -> bool:
         try:
-            request = Sync(self.committee.epoch, self.view)
+            is_far_behind = self._highest_seen - self.view > MAX_BLOCKS
+            from_view = self._highest_seen - TAIL_VIEWS if is_far_behind else self.view
+            request = Sync(self.committee.epoch, from_view)
             with trio.fail_after(TIMEOUT_S):
                 raw = await self._network.request(peer, StreamProtocol.SYNC, encode(request))
             if not raw:

@@ -70,4 +70,4 @@ class NodeComponents:
     def announce_cut(self, snapshot: Snapshot) -> None:
         """Tell each watcher which of its blocks is in the cut of a finalized snapshot."""
         for ref in snapshot.header.cut:
-            self.watchers[ref.chain].mark_agreed(ref.number)
+            self.watchers[ref.chain].on_final_cut(ref.head)

@@ -1,6 +1,6 @@
 """The network node: builds all components from a home, and runs them in one nursery.
 
-start ─▶ chains respond, indexes start ─▶ p2p ─▶ EpochManager: the first key, then each epoch
+start ─▶ chains respond ─▶ p2p, indexes start ─▶ EpochManager: the first key, then each epoch
                                                  member: MemberWork     otherwise: FollowerWork
 """
 
@@ -39,12 +39,15 @@ from keeper.network.status.breaker_text import history_subject
 from keeper.network.status.consensus_checks import ConsensusConditions
 from keeper.network.status.cover import CoverReport
 from keeper.network.status.dashboard import NetworkDashboard
+from keeper.network.status.index_checks import IndexConditions
 from keeper.network.status.margins import MarginsRoute
 from keeper.network.status.network_checks import NetworkConditions
 from keeper.network.status.network_status import NetworkStatus
 from keeper.network.status.owner_keys import OwnerKeyStore
 from keeper.network.status.reachability import ReachabilityMonitor
 from keeper.network.status.standby import StandbyReport
+from keeper.network.sync.service import TableSync
+from keeper.network.sync.table_server import TableServer
 from keeper.node.api.status import StatusRoutes
 from keeper.node.base import BaseNode
 from keeper.node.dashboard.overview import Overview
@@ -62,6 +65,7 @@ from keeper.transactions.request import Mode, SenderRole
 from keeper.web.server import Route, Server
 from p2p.address_store import StoredAddresses
 from p2p.consensus.voting import Evidence
+from p2p.consensus.wal import StoreLog
 from p2p.score_store import StoredScores
 from p2p.transport.host import Libp2pNetwork
 
@@ -146,6 +150,10 @@ class Node(BaseNode):
             score_store=StoredScores(self.store),
             announce=config.p2p.announce,
             address_store=StoredAddresses(self.store),
+        )
+        TableServer(self.watchers, self.archive, StoreLog(self.store)).attach(self.p2p)
+        self._table_sync = TableSync(
+            network, self.watchers, self.p2p, full_history=config.node.full_history
         )
         self.reachability = ReachabilityMonitor(self.p2p, config.p2p.announce)
         self.executor = Executor(
@@ -238,6 +246,7 @@ class Node(BaseNode):
         return (
             NetworkConditions(self.parts, self.epochs, self._network_status),
             ConsensusConditions(self.parts, self.epochs),
+            IndexConditions(self.watchers, lambda: self.epochs.work and self.epochs.work.state),
             self._backlog,
             CoverReport(lambda: self.epochs.snapshots, self.metrics),
             self._standby_report,
@@ -263,12 +272,7 @@ class Node(BaseNode):
         """Return a chain's block in the cut of the newest archived view."""
         newest = self.archive.newest()
         cut = () if newest is None else newest.header.cut
-        for block in cut:
-            if block.chain == chain:
-                return SeenHead(
-                    chain, block.number, block.hash, block.account_root, block.timestamp
-                )
-        return None
+        return next((block.head for block in cut if block.chain == chain), None)
 
     def _native_price(self, chain: ChainId) -> int:
         prices = (price for watcher in self.watchers.values() for price in watcher.prices)
@@ -327,7 +331,8 @@ class Node(BaseNode):
                 nursery.start_soon(self._serve_published_orders)
                 nursery.start_soon(self._serve_standby_orders)
                 nursery.start_soon(self._report_liveness)
-                await self._until_indexed([self.network.hub])
+                nursery.start_soon(self._table_sync.run)
+                await self._until_members_known()
                 self._admit_now()  # before any message, so that no peer meets an empty registry
                 await nursery.start(self.p2p.run)
                 task_status.started()
@@ -345,8 +350,20 @@ class Node(BaseNode):
             await aligned_sleep(ADMIT_INTERVAL_S)
 
     def _admit_now(self) -> None:
-        bonded = self.epochs.registry.bonded_peers()
-        self.p2p.set_roles(self.epochs.member_peers(), bonded)
+        hub = self.watchers[self.network.hub]
+        members, bonded = self._table_sync.member_peers, frozenset[bytes]()
+        if hub.index.newest is not None:
+            members |= self.epochs.member_peers()
+            bonded = self.epochs.registry.bonded_peers()
+        self.p2p.gate.knows_all_keepers = hub.index.newest is not None and not hub.needs_table
+        self.p2p.set_roles(members, bonded)
+
+    async def _until_members_known(self) -> None:
+        """Return once the hub's index or a call to a contract has named the members."""
+        hub = self.watchers[self.network.hub]
+        while hub.index.newest is None and not self._table_sync.member_peers:
+            with trio.move_on_after(POLL_S):
+                await hub.moved.wait()
 
     async def _until_indexed(self, chains: Iterable[ChainId]) -> None:
         """Return once the index of each of these chains holds a final block."""

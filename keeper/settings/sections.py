@@ -93,6 +93,13 @@ class NodeSection(Section, frozen=True):
             "the keeper uses $KEEPER_PASSWORD or prompts at the terminal."
         ),
     ] = ""
+    full_history: Annotated[
+        bool,
+        msgspec.Meta(
+            description="Build the index of a network's chains from all logs since the deployment, "
+            "and take no table from peers. The endpoints must keep those logs."
+        ),
+    ] = False
 
     def __post_init__(self) -> None:
         if self.mode not in MODES:

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from keeper.chain.index.observation import ObservationBody
+from keeper.chain.index.observation import ObservationBody, SeenHead
 from keeper.chain.index.table import Table
 from keeper.common.codec import BigInt
 from keeper.common.legs import Leg
@@ -74,6 +74,11 @@ class CutBlock:
     hash: bytes
     account_root: bytes
     timestamp: int
+
+    @property
+    def head(self) -> SeenHead:
+        """The block as an index and an observation name it."""
+        return SeenHead(self.chain, self.number, self.hash, self.account_root, self.timestamp)
 
 
 @dataclass(frozen=True, slots=True)

@@ -58,6 +58,8 @@ class AccountIndex:
         self.pinned_blocks = max(PINNED_BLOCKS, facts.blocks_in(PINNED_S) if facts else 0)
         self.distrusted = False
         """Set if a state proof contradicts the records. The keeper then stops using the index."""
+        self.differs_at: int | None = None
+        """A block at which members have agreed on another root. Any thread may set it."""
         self.missing_hashes: set[int] = set()
         """Blocks whose hash a caller needed. Any thread may add to it."""
         self._initial_table = initial_table(folds=folds)
@@ -113,8 +115,12 @@ class AccountIndex:
         for old in [old for old in self._pinned if old < self._cut]:
             del self._pinned[old]
 
+    def block(self, number: int) -> IndexedBlock | None:
+        """Return a block of the index, even if its hash is not known."""
+        return self._blocks.get(number) or self._pinned.get(number)
+
     def _find(self, number: int) -> IndexedBlock | None:
-        block = self._blocks.get(number) or self._pinned.get(number)
+        block = self.block(number)
         if block is not None and not block.hash:
             self.missing_hashes.add(number)
             return None
@@ -133,6 +139,17 @@ class AccountIndex:
         if block is None or block.hash != block_hash or block.root != account_root:
             return None
         return block.table
+
+    def compare(self, agreed: SeenHead) -> IndexedBlock | None:
+        """Return an agreed block if the index has its root. Another root sets `differs_at`."""
+        block = self._find(agreed.number)
+        if block is None or block.hash != agreed.hash:
+            return None
+        if block.root == agreed.account_root:
+            return block
+        if self.differs_at is None:
+            self.differs_at = agreed.number
+        return None
 
     def hash_at(self, number: int) -> bytes | None:
         """Return the hash of a final block, or None if it is not in the index."""

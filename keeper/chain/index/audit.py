@@ -12,14 +12,14 @@ whose last event was withheld, is detected when its batch is checked. An account
 entirely is not; verifying receipts covers that case.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain as concatenate
 from itertools import islice, repeat
 from typing import NamedTuple
 
 from keeper.chain.index.table import Table
-from keeper.chain.port import Chain, Header
+from keeper.chain.port import BlockRef, Chain, Header
 from keeper.chain.storage import MAX_SLOTS, audit, vyper_slot
 from keeper.common.rows import Row
 from keeper.contracts.port import Records
@@ -54,6 +54,14 @@ class AuditEntry(NamedTuple):
         return vyper_slot(self.mapping, self.account, *self.further_keys)
 
 
+class ProvenBatch(NamedTuple):
+    """Some records, and the proven values of their slots at a block, by contract and slot."""
+
+    block: BlockRef
+    records: Sequence[_Record]
+    values: Mapping[tuple[bytes, int], int]
+
+
 @dataclass(slots=True)
 class Auditor:
     """Audits the records of one chain in rotation.
@@ -82,27 +90,43 @@ class Auditor:
         Raises:
             RemoteFault: no endpoint returns a valid proof.
         """
+        return self.compare(await self.prove(records, at), records)
+
+    async def prove(self, records: Table, at: Header) -> ProvenBatch:
+        """Prove the slots of the next batch of records, at their block or a later one.
+
+        Raises:
+            RemoteFault: no endpoint returns a valid proof.
+        """
         rows = list(islice(self._records(records), self._cursor, self._cursor + MAX_SLOTS))
         well_formed = list(filter(_is_well_formed, rows))
         await self._load_market_indices(well_formed, at)
         batch = list(self._entries(well_formed))
         if self._cursor == 0:
             self._pass_records = records.events
-        mismatches: list[str] = []
+        values: dict[tuple[bytes, int], int] = {}
         for contract in sorted({entry.contract for entry in batch}):
-            entries = {entry.slot: entry for entry in batch if entry.contract == contract}
-            expected = {slot: entry.value for slot, entry in entries.items()}
-            for mismatch in await audit(self.chain, contract, expected, at):
-                wrong = entries[mismatch.slot]
-                mismatches.append(
-                    f"the {wrong.noun} of 0x{wrong.account.hex()} is {mismatch.proven:#x} by proof,"
-                    f" {mismatch.expected:#x} by logs"
-                )
+            expected = {entry.slot: entry.value for entry in batch if entry.contract == contract}
+            others = {it.slot: it.proven for it in await audit(self.chain, contract, expected, at)}
+            values |= {(contract, slot): value for slot, value in (expected | others).items()}
         # Advance only now, so that a batch whose proof failed is retried.
         self._cursor = self._cursor + len(rows) if len(rows) == MAX_SLOTS else 0
         if self._cursor == 0 and self._pass_records is records.events:
             self._proven_records = records.events
-        return tuple(mismatches)
+        return ProvenBatch(at.ref, well_formed, values)
+
+    def compare(self, batch: ProvenBatch, records: Table) -> tuple[str, ...]:
+        """Describe where the table at a batch's block differs from the proven values."""
+        current = (
+            (event, (indexed, records.get(*event, *indexed) or b""))  # it may have been compacted
+            for event, (indexed, _) in batch.records
+        )
+        return tuple(
+            f"the {entry.noun} of 0x{entry.account.hex()} is {proven:#x} by proof,"
+            f" {entry.value:#x} by logs"
+            for entry in self._entries(list(filter(_is_well_formed, current)))
+            if (proven := batch.values[entry.contract, entry.slot]) != entry.value
+        )
 
     async def _load_market_indices(self, records: Sequence[_Record], at: Header) -> None:
         """Fetch and verify each market's storage index in the venue, which never changes."""

@@ -14,9 +14,9 @@ events that a power loss undoes are read again.
 """
 
 from collections.abc import Iterable, Iterator
-from struct import unpack_from
 
 from keeper.chain.index.table import IndexedLog, Table, initial_table
+from keeper.chain.index.table_copy import in_log_order, rows_of
 from keeper.chain.port import Log as ChainLog
 from keeper.common.hashing import keccak
 from keeper.common.rows import Row
@@ -27,6 +27,8 @@ from keeper.settings.network import ChainSpec
 
 FOLD_INTERVAL_BLOCKS = 600
 """The number of blocks between two folds."""
+FOLD_EVENTS = 20_000
+"""The events in one fold of a long history, which take about 20 MB of memory."""
 QUIET_BLOCKS = 64
 """Progress is not written for up to this many blocks without events.
 
@@ -124,6 +126,29 @@ class IndexStore:
             )
             write.execute(*self._progress_statement())
 
+    def replace(self, number: int, block_hash: bytes, table: Table) -> None:
+        """Replace all events by the table after a block. This may run in another thread."""
+        rows = in_log_order(list(rows_of(table)), len(table))
+        with self._store.cached() as write:
+            write.execute("DELETE FROM index_logs WHERE chain = ?", (self._chain,))
+            write.executemany(
+                "INSERT INTO index_logs VALUES (?, ?, ?, ?, ?)",
+                ((self._chain, number, position, *row) for position, row in enumerate(rows)),
+            )
+            self.until, self.hash = number, block_hash
+            self._folded_hash, self.folded_to = table.folded, number
+            self._deletions += 1
+            write.execute(*self._progress_statement())
+
+    def next_fold(self, limit: int) -> int | None:
+        """Return the block up to `limit` at which the unfolded events reach `FOLD_EVENTS`."""
+        rows = self._store.read(
+            "SELECT block FROM index_logs WHERE chain = ? AND block > ? AND block <= ?"
+            " ORDER BY block LIMIT 1 OFFSET ?",
+            (self._chain, self.folded_to, min(limit, self.until), FOLD_EVENTS),
+        )
+        return rows[0][0] if rows else None
+
     def is_fold_due(self, number: int) -> bool:
         """Return whether enough blocks have passed to fold up to this one."""
         return self.folded_to + FOLD_INTERVAL_BLOCKS <= number <= self.until
@@ -146,7 +171,7 @@ class IndexStore:
         """Key range → the (block, position) before which its records are deleted."""
         endings: list[IndexedLog] = []
         for block, position, key, data in rows:
-            log, place = _log(block, key, data), (block, position)
+            log, place = IndexedLog.of_row(block, key, data), (block, position)
             if not self._folded_hash or not log.topics or log.topics[0] not in TERMINAL_EVENTS:
                 replaced[key, key + b"\0"] = place
                 continue
@@ -184,7 +209,7 @@ class IndexStore:
             " AND key >= ? AND key < ? ORDER BY block, position",
             (self._chain, self.until, name, name + b"\xff" * _WORD_BYTES),
         )
-        return iter(sorted({_log(*row).topics[1:]: row[2] for row in rows}.items()))
+        return iter(sorted({IndexedLog.of_row(*row).topics[1:]: row[2] for row in rows}.items()))
 
     def table(self, number: int) -> Table:
         """Return the table of all records after a block."""
@@ -194,12 +219,7 @@ class IndexStore:
             (self._chain, number),
         )
         first = self._empty_table.with_folded(self._folded_hash, self.folded_to)
-        return first.apply([_log(*row) for row in rows])
-
-
-def _log(block: int, key: bytes, data: bytes) -> IndexedLog:
-    topics = unpack_from("32s" * (len(key) // _WORD_BYTES), key, _ADDRESS_BYTES)
-    return IndexedLog(key[:_ADDRESS_BYTES], topics, data, block)
+        return first.apply([IndexedLog.of_row(*row) for row in rows])
 
 
 def _prefix_end(first: bytes) -> bytes:

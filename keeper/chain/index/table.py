@@ -31,6 +31,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from heapq import merge
+from struct import unpack_from
 
 from keeper.chain.index.bucket import Bucket, record_leaf
 from keeper.common.hashing import keccak
@@ -61,6 +62,12 @@ class IndexedLog:
     topics: tuple[bytes, ...]
     data: bytes
     block: int = 0
+
+    @staticmethod
+    def of_row(block: int, key: bytes, data: bytes) -> "IndexedLog":
+        """Return the log that has this table key."""
+        topics = unpack_from("32s" * (len(key) // 32), key, _ADDRESS_BYTES)
+        return IndexedLog(key[:_ADDRESS_BYTES], topics, data, block)
 
     @property
     def event(self) -> bytes:

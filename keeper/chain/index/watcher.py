@@ -1,5 +1,6 @@
 """Follow one chain: add its final blocks to the index, and read its price feeds.
 
+    a peer's table ─▶ `adopt` ─▶ disk, and a new index that starts at its block
     past logs ─▶ range by range ─▶ disk (`store.py`) ─▶ the table at the newest archived view's cut
     Chain.run ─▶ FinalizedBlock ─▶ headers back to the newest indexed block, by parent hash
                                  ├▶ their logs, a range at a time ─▶ AccountIndex, disk
@@ -16,7 +17,6 @@ not archived before a shutdown can then still be derived, without any endpoint i
 that cut are on disk.
 """
 
-import math
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Protocol, runtime_checkable
@@ -25,8 +25,8 @@ import structlog
 import trio
 
 from keeper.chain.health import ChainHealth
-from keeper.chain.index.accounts import AccountIndex, IndexedBlock
-from keeper.chain.index.audit import Auditor
+from keeper.chain.index.accounts import RETAINED_S, AccountIndex, IndexedBlock
+from keeper.chain.index.audit_loop import AuditLoop
 from keeper.chain.index.lag import CutLag
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead, SeenPrice
 from keeper.chain.index.price_feeds import PriceFeeds
@@ -43,7 +43,6 @@ from keeper.chain.port import (
     Log,
 )
 from keeper.chain.rate_limit import Priority, priority
-from keeper.common.aligned_sleep import BACKGROUND_SHARE, aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.schedule import Backoff, Schedule
@@ -54,12 +53,6 @@ from keeper.settings.network import ChainSpec
 
 log = structlog.get_logger(__name__)
 
-AUDIT_S = 10.0
-"""The interval between audit batches. A proof of 256 slots is an expensive request."""
-REAUDIT_S = 60.0
-"""The audit interval while the index is fully proven and unchanged, to detect withheld events.
-It is also the pause after a failed audit, since an endpoint may have pruned every final state.
-"""
 _INDEXING = Backoff(0.5, 2, share=1 / 8)
 """The pauses while a final block cannot be indexed. Votes wait for it, so they begin at half a
 block of the fastest supported chain."""
@@ -127,12 +120,18 @@ class Watcher:
         self.index = AccountIndex(spec.id, folds=spec.folds)
         self.moved = trio.Event()
         """Set and replaced whenever the index changes."""
-        self._auditor = Auditor(spec, chain)
+        self._audits = AuditLoop(spec, chain, lambda: self.index)
+        self._confirmed: IndexedBlock | None = None
+        """The newest agreed block whose root the index had."""
+        self.last_difference = -1
+        """The block at which the last replaced index differed from the agreed root, or -1."""
+        self._awaits_table = self._reads_again = False
+        self._reading = trio.CancelScope()
+        self._writing, self._folding = trio.Lock(), trio.Lock()
         self._health = ChainHealth(chain, self._on_event)
         self._finalized, self._sampling_began = trio.Event(), trio.Event()
         self._feeds = PriceFeeds(spec, chain, self._health)
-        self._audit_error = self._finality_error = self.unproven = ""
-        """`unproven` is why the last state proof could not be fetched, or an empty string."""
+        self._audit_error = self._finality_error = ""
         self._indexing, self._history_progress = Schedule(_INDEXING), ""
         self.waiting = ""
         """Describes an expected wait for the next final block, which is not an error."""
@@ -165,9 +164,22 @@ class Watcher:
         )
 
     @property
+    def unproven(self) -> str:
+        """Why the last state proof could not be fetched, or an empty string."""
+        return self._audits.unproven
+
+    @property
+    def differs_at(self) -> int | None:
+        """The block at which the root differed from the agreed one, until a later root matches."""
+        if self.index.differs_at is not None:
+            return self.index.differs_at
+        confirmed = self._confirmed.number if self._confirmed else -1
+        return self.last_difference if confirmed < self.last_difference else None
+
+    @property
     def is_contradicted(self) -> bool:
-        """Whether a state proof or a finality violation has shown that the index may be wrong."""
-        return bool(self._audit_error or self._finality_error)
+        """Whether a state proof, a finality violation or an agreed root contradicts the index."""
+        return bool(self._audit_error or self._finality_error) or self.differs_at is not None
 
     @property
     def is_reading_history(self) -> bool:
@@ -205,6 +217,95 @@ class Watcher:
         if isinstance(event, FinalizedBlock):
             self._finalized.set()
 
+    # recovery --------------------------------------------------------------------------------
+
+    @property
+    def needs_repair(self) -> bool:
+        """Whether the index has a wrong root, or has folded events that the next view needs."""
+        lacks_events = self._cut is not None and self._cut.number < self._store.folded_to
+        return self.index.differs_at is not None or (lacks_events and self._confirmed is None)
+
+    @property
+    def needs_table(self) -> bool:
+        """Whether the index is empty or wrong, or lags by more than two steps of finality."""
+        newest, final = self.index.newest, self._health.final
+        if final is None or self._finality_error:
+            return False
+        if newest is None or self.needs_repair:
+            return True
+        return final.number - newest.number > 2 * self.index.pinned_blocks
+
+    def would_adopt(self, certified: SeenHead) -> bool:
+        """Return whether the table of a certified block is better than reading on."""
+        newest = self.index.newest
+        if newest is None or self.needs_repair:
+            return True
+        return certified.timestamp - newest.timestamp > RETAINED_S
+
+    def wait_for_table(self) -> None:
+        """Let an empty index read no logs before `adopt` or `allow_history` is called."""
+        self._awaits_table = True
+
+    def allow_history(self) -> None:
+        """Let an empty index read all logs."""
+        self._awaits_table = False
+        self._finalized.set()
+
+    async def adopt(self, certified: SeenHead, table: Table) -> None:
+        """Continue from the verified table of a certified block, once the block is final here.
+
+        A member signs its newest blocks as final, so its own endpoints must confirm this one.
+
+        Raises:
+            RemoteFault: the endpoints cannot be read, or have another block at that height.
+        """
+        if self._polled is not None:
+            self._polled.expect_final(certified.number)
+        while self._health.final is None or self._health.final.number < certified.number:
+            self._history_progress = f"the agreed block {certified.number} is not final here yet"
+            await trio.sleep(_INDEXING.first_s)
+        self._history_progress = ""
+        (own,) = await self.chain.by_number([certified.number])
+        if own.ref.hash != certified.hash:
+            detail = f"its endpoints have another block {certified.number} than the members"
+            raise RemoteFault(f"chain {self.spec.id}", Reason.MISSING_BLOCK, detail)
+        if self.would_adopt(certified) and not self._finality_error:
+            number = certified.number
+            await self._restart(IndexedBlock(number, certified.hash, certified.timestamp, table))
+            log.info("table_adopted", chain=self.spec.id, block=number, records=len(table))
+
+    async def read_again(self) -> None:
+        """Read the logs again: since the last agreed root that the index had, or else all."""
+        if not self._reads_again:
+            block = self._confirmed.number if self._confirmed else self.spec.start_block
+            log.warning("index_read_again", chain=self.spec.id, block=block)
+            await self._restart(self._confirmed)
+
+    async def _restart(self, block: IndexedBlock | None) -> None:
+        """Stop the current read, and start at an agreed block or at the deployment."""
+        self._reading.cancel()
+        async with self._writing, self._folding:
+            self._finalized.set()
+            if block is None:  # the old index names the peers until the new one is complete
+                self._store.delete_from(self.spec.start_block)
+                self._awaits_table, self._reads_again = False, True
+                return
+            number, table = block.number, block.table
+            await trio.to_thread.run_sync(self._store.replace, number, block.hash, table)
+            index = AccountIndex(self.spec.id, folds=self.spec.folds)
+            head = SeenHead(self.spec.id, number, block.hash, block.root, block.timestamp)
+            self._begin(index, head, table)
+            self._replace_index(index)
+            self._confirmed = block
+            self._cut = max(head, self._cut or head)
+
+    def _replace_index(self, index: AccountIndex) -> None:
+        if self.index.differs_at is not None:
+            self.last_difference = self.index.differs_at
+            log.error("index_differs", chain=self.spec.id, block=self.last_difference)
+        self.index, self._reads_again, self._audit_error = index, False, ""
+        self._notify()
+
     # the index -------------------------------------------------------------------------------
 
     async def _follow_finals(self) -> None:
@@ -213,7 +314,14 @@ class Watcher:
             await self._finalized.wait()
             self._finalized = trio.Event()
             final = self._health.final
-            if final is None or await self._index_up_to(final):
+            if self._awaits_table and self.index.newest is None:
+                self._history_progress = self._history_progress or "fetching its table from peers"
+                continue
+            is_indexed = True
+            with trio.CancelScope() as self._reading:
+                async with self._writing:
+                    is_indexed = final is None or await self._index_up_to(final)
+            if is_indexed:
                 self.waiting = ""
             else:
                 self._finalized.set()
@@ -222,7 +330,11 @@ class Watcher:
     async def _index_up_to(self, ref: BlockRef) -> bool:
         """Index the final blocks up to `ref`, and return whether that succeeded."""
         try:
-            newest = self.index.newest or await self._read_history(ref)
+            newest = self.index.newest
+            if newest is None or self._reads_again:
+                index = AccountIndex(self.spec.id, folds=self.spec.folds)
+                newest = await self._read_history(index, ref)
+                self._replace_index(index)
             skip_from = _SKIP_AHEAD_FACTOR * self.index.retained_blocks
             if isinstance(self.chain, SampledChain) and self.chain.is_sampled:
                 self._sampling_began.set()
@@ -264,31 +376,32 @@ class Watcher:
             return
         table = self._store.table(cut.number)
         # `account_root` is the agreed hash of the events up to that block.
-        if table.root == cut.account_root:
+        if table.root == cut.account_root and self._store.folded_to <= cut.number:
             self._store.advance_to(cut.number, cut.hash)
-            self._begin(self.index, cut, table)
+            self._confirmed = self._begin(self.index, cut, table)
         elif self._store.until >= cut.number:
             log.warning("index_read_again", chain=self.spec.id, block=cut.number)
             self._store.delete_from(self.spec.start_block)
 
-    async def _read_history(self, ref: BlockRef) -> IndexedBlock:
+    async def _read_history(self, index: AccountIndex, ref: BlockRef) -> IndexedBlock:
         """Read history up to the cut of the newest archived view, or to the final block `ref`."""
         cut = self._cut
         if cut is not None and cut.number <= ref.number:
             at = BlockRef(self.spec.id, BlockNumber(cut.number), cut.hash)
             try:
-                return await self._read_to(self.index, at)
+                return await self._read_to(index, at)
             except RemoteFault as fault:
                 if fault.reason is not Reason.MISSING_BLOCK or isinstance(fault, BlockNotDue):
                     raise
                 log.warning("cut_is_gone", chain=self.spec.id, block=str(at))
-        return await self._read_to(self.index, ref)
+        return await self._read_to(index, ref)
 
     async def _read_to(self, index: AccountIndex, ref: BlockRef) -> IndexedBlock:
         """Fetch the events up to a final block that are not on disk, and index that block."""
         header = await self._header(ref.hash)
         await self._check_store(ref)
         self._addresses = self._contracts(self._store)
+        await self._fold_history(ref)
         while self._store.until < ref.number:
             with priority(Priority.HISTORY):
                 # `span` returns the last block that fits into one response, and the logs up to it.
@@ -297,14 +410,27 @@ class Watcher:
             self._store.add(until, logs, ref.hash if until == ref.number else b"")
             self._indexing.succeed()
             self._history_progress = f"reading history: block {until} of {ref.number}"
+            await self._fold_history(ref)
         table = self._store.table(ref.number)
         at = SeenHead(ref.chain, ref.number, ref.hash, table.root, header.timestamp)
         return self._begin(index, at, table)
 
+    async def _fold_history(self, ref: BlockRef) -> None:
+        """Fold the events that no view needs, so that memory does not grow with the history."""
+        agreed = self._cut.number if self._cut else ref.number - self.index.retained_blocks
+        await self._fold_batches(min(agreed, ref.number))
+
+    async def _fold_batches(self, limit: int) -> None:
+        while (number := self._store.next_fold(limit)) is not None:
+            async with self._folding:
+                await trio.to_thread.run_sync(self._store.fold, number)
+
     async def _check_store(self, ref: BlockRef) -> None:
-        """Delete the stored events if they belong to a different branch."""
+        """Delete the stored events if they are folded beyond a block, or of a different branch."""
         store = self._store
-        if store.hash and store.until <= ref.number:
+        if ref.number < store.folded_to:
+            store.delete_from(self.spec.start_block)
+        elif store.hash and store.until <= ref.number:
             (current,) = await self.chain.by_number([store.until])
             if current.ref.hash != store.hash:
                 log.warning("index_read_again", chain=self.spec.id, block=store.until)
@@ -402,6 +528,22 @@ class Watcher:
         until, logs, self._addresses = await merge_successors(until, logs, self._addresses, past)
         return until, logs
 
+    def table_at(self, agreed: SeenHead) -> Table | None:
+        """Return the table after a block of a cut, or None. Any thread may call this."""
+        index = self.index
+        block = index.compare(agreed)
+        return None if block is None or index.distrusted else block.table
+
+    def on_final_cut(self, agreed: SeenHead) -> None:
+        """Compare the index with this chain's block in a final view, and mark it as agreed."""
+        # An index that lags has often reached the previous cut only.
+        for head in filter(None, (self._cut, agreed)):
+            block = self.index.compare(head)
+            if block and (self._confirmed is None or self._confirmed.number < block.number):
+                self._confirmed = block
+        self._cut = max(agreed, self._cut or agreed)
+        self.mark_agreed(agreed.number)
+
     def mark_agreed(self, number: int) -> None:
         """Record that an agreed state includes a block of this chain."""
         self.index.mark_agreed(number)
@@ -423,7 +565,9 @@ class Watcher:
 
     async def _fold(self) -> None:
         async for number in self._fold_receiver:
-            await trio.to_thread.run_sync(self._store.fold, number)
+            await self._fold_batches(number)
+            async with self._folding:
+                await trio.to_thread.run_sync(self._store.fold, number)
 
     def _notify(self) -> None:
         if self.index.newest is not None:
@@ -462,37 +606,15 @@ class Watcher:
         return header
 
     async def _audit(self) -> None:
-        """Audit a batch of the index periodically, and distrust the index after a mismatch."""
-        audited_at, proven_at, pause_s = -math.inf, b"", 0.0
-        while (
-            not self._audit_error and not self.spec.ledger
-        ):  # a Bitcoin-family chain has no proofs
-            await aligned_sleep(AUDIT_S)
-            newest = self.index.newest
-            if newest is None:
-                continue
-            too_soon = newest.hash == proven_at or trio.current_time() < audited_at + REAUDIT_S
-            if self._auditor.has_proven(newest.table) and too_soon:
-                continue
-            if trio.current_time() < audited_at + pause_s:
-                continue
-            audited_at = trio.current_time()
-            try:
-                header = await self._header(newest.hash)
-                mismatches = await self._auditor.check(newest.table, header)
-            except RemoteFault as fault:
-                if not self.unproven:  # the text may name a new block every time
-                    log.warning("index_unproven", chain=self.spec.id, error=str(fault))
-                self.unproven, pause_s = str(fault), REAUDIT_S
-                continue
-            # A slow endpoint causes no longer pause than it could by refusing the proof.
-            pause_s = min(REAUDIT_S, (trio.current_time() - audited_at) / BACKGROUND_SHARE)
-            self.unproven, proven_at = "", newest.hash
-            if mismatches:
-                self.index.distrusted = True
+        """Distrust the index after a mismatch with a state proof, until it is replaced."""
+        while not self.spec.ledger:  # a Bitcoin-family chain has no proofs
+            mismatches = await self._audits.until_mismatch()
+            self.index.distrusted = True
+            if not self.needs_repair:  # a repair may be writing the right events already
                 self._store.delete_from(self.spec.start_block)
-                self._audit_error = f"the indexed logs contradict a state proof: {mismatches[0]}"
-                log.error("index_wrong", chain=self.spec.id, block=newest.number, wrong=mismatches)
+            self._audit_error = f"the indexed logs contradict a state proof: {mismatches[0]}"
+            block = self.index.newest and self.index.newest.number
+            log.error("index_wrong", chain=self.spec.id, block=block, wrong=mismatches)
 
     # prices ----------------------------------------------------------------------------------
 

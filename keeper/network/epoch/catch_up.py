@@ -27,9 +27,9 @@ POLL_S = 3.0
 RESPONSE_TIMEOUT_S = 3.0
 """The timeout for one peer's response."""
 
-
-MAX_IDLE_ROUNDS = 2
-"""Polls without progress before the active epoch is abandoned."""
+MAX_ROUNDS = 2
+"""Polls in which the active epoch may still be finished, once a later one is proven. A keeper that
+needs more is far behind, and fetching the later epoch's state is faster."""
 
 
 class EpochCatchUp:
@@ -56,15 +56,13 @@ class EpochCatchUp:
         self._view, self._follow = view, follow
 
     async def run(self) -> None:
-        """Return once a later epoch is proven active and no peer helps to finish this one."""
-        idle_rounds = 0
-        while idle_rounds < MAX_IDLE_ROUNDS:
+        """Return once a later epoch is proven active, and this one was not finished in time."""
+        rounds = 0
+        while rounds < MAX_ROUNDS:
             await trio.sleep(POLL_S)
             later = self._newest()
             if later is not None and later.epoch > self._committee.epoch:
-                before = self._view()
-                proven = await self._query_peers(later)
-                idle_rounds = idle_rounds + 1 if proven and self._view() == before else 0
+                rounds += await self._query_peers(later)
 
     async def cancel_when_left_behind(self, scope: trio.CancelScope) -> None:
         """Cancel the work of an epoch once it is left behind."""
@@ -80,7 +78,7 @@ class EpochCatchUp:
             history = await self._ask(row.peer, Sync(self._committee.epoch, self._view()))
             if history is not None:
                 await self._follow(history)
-            elif not proven:
+            if not proven:
                 later_history = await self._ask(row.peer, Sync(later.epoch, 0))
                 proven = later_history is not None and verify_history(later, Ecdsa(), later_history)
         return proven

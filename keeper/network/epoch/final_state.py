@@ -24,7 +24,7 @@ from keeper.common.schedule import Schedule
 from keeper.network.epoch.state_transfer import StateServer, request_parts, request_whole
 from keeper.snapshot.application import MissingState, SnapshotApplication
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.derive import NO_BOOK, Snapshot
 from keeper.snapshot.rotation import is_closed
 from p2p.consensus.application import Candidate
 from p2p.consensus.chain import Start
@@ -121,6 +121,8 @@ class FinalState:
         """Set together with `last`."""
         self.sealed_view = 0
         self.final_at: float | None = None
+        self.validated_at: float | None = None
+        """When a view last became final whose snapshot this keeper had derived itself."""
         self.sealed_at: float | None = None
         self.restored = trio.Event()
         self.sealed = trio.Event()
@@ -198,6 +200,8 @@ class FinalState:
         self.payloads = tuple(final.payload for final in (*skipped, block))
         self._archive.add(block.digest, snapshot, CLOCK.unix_ms())
         self.final_at = trio.current_time()
+        if snapshot.book is not NO_BOOK:
+            self.validated_at = self.final_at
         self._advance_to(snapshot)
         if snapshot.failures != self._rule_failures:
             self._rule_failures = snapshot.failures

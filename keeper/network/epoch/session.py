@@ -98,7 +98,7 @@ class IndexTables:
 
     def at(self, ref: CutBlock) -> Table | None:
         """Return the table after exactly this block, or None."""
-        return self.watchers[ref.chain].index.at(ref.number, ref.hash, ref.account_root)
+        return self.watchers[ref.chain].table_at(ref.head)
 
 
 def setting_of(

@@ -278,8 +278,7 @@ _NETWORK = {
     "stuck": AlertKind(
         SOON, FAILS, "no_final_view", "Your keeper is behind.", "Your keeper keeps up again",
         "The network has enough voters, but no view becomes final on this keeper.",
-        "See `keeper audit view` and `keeper network peers`. If the endpoints omitted an event, a"
-        " restart reads the logs since the last view again.",
+        "See `keeper audit view` and `keeper network peers`.",
     ),
     "no_final_view": AlertKind(
         UNKNOWN, FAILS, "no_final_view", "No view is final.", "",
@@ -309,6 +308,22 @@ _NETWORK = {
         " a vote that its database does not record.",
         "Stop any other keeper that has the same keys, and see `keeper network peers`.",
         raise_after_s=20.0,
+    ),
+    "not_validating": AlertKind(
+        SOON, FAILS, "not_validating", "Your keeper validates nothing.",
+        "Your keeper validates views again",
+        "Views become final, but this keeper has derived none of them for 20 s. It takes their"
+        " state from peers, and cannot bid.",
+        "`keeper status` shows which chain lags or differs. If none does, the machine is too slow.",
+        raise_after_s=20.0,
+    ),
+    "index_differs": AlertKind(
+        SOON, MAY_FAIL, "index_differs", "An endpoint gave wrong logs.",
+        "The index has matched the agreed roots for ten minutes",
+        "A chain's index has another root than the members agreed on. The keeper repairs the"
+        " index, and is not ready until then.",
+        "Replace the endpoint that the alert names, or add a second provider.",
+        raise_after_s=0.0,
     ),
     "last_spare": AlertKind(
         SOON, NOTE, "last_spare", "No member can fail now.",
@@ -470,6 +485,10 @@ _NETWORK = {
         "Names the newest stored seal, until the keeper sees a new one.",
     ),
     "chain_waits": _note("chain_waits", "A chain's index waits for a block, as expected."),
+    "unproven": _note(
+        "unproven",
+        "A chain's endpoints serve no state proofs, so its index is not audited.",
+    ),
     "logs_unconfirmed": _note(
         "logs_unconfirmed",
         "A chain's logs lack the confirmation of a second endpoint.",

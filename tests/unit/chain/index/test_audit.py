@@ -11,8 +11,9 @@ from eth_abi.abi import encode
 from keeper.chain.finality import DepthFinality
 from keeper.chain.index import audit
 from keeper.chain.index.audit import Auditor
+from keeper.chain.index.audit_loop import AUDIT_S, REAUDIT_S
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table
-from keeper.chain.index.watcher import AUDIT_S, REAUDIT_S, Watcher
+from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Log as ChainLog
 from keeper.chain.simulated import CallFrame, SimulatedChain
 from keeper.chain.storage import MAX_SLOTS, vyper_slot

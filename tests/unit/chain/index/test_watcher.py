@@ -333,19 +333,19 @@ async def test_a_sampled_chain_gives_the_same_index_with_few_headers(
         assert "broke its finality" in watcher.last_error
 
 
-async def test_an_endpoint_without_old_state_is_audited_once_a_minute(autojump_clock, monkeypatch):
+async def test_an_endpoint_without_proofs_is_audited_once_a_minute(autojump_clock, monkeypatch):
     audit_times = []
 
     async def check(*_):
         audit_times.append(trio.current_time())
         raise RemoteFault("endpoint", Reason.RPC_ERROR, f"pruned at attempt {len(audit_times)}")
 
-    monkeypatch.setattr("keeper.chain.index.audit.Auditor.check", check)
+    monkeypatch.setattr("keeper.chain.index.audit.Auditor.prove", check)
     watcher = Watcher(SPEC, Chain())
     with capture_logs() as logged, trio.move_on_after(200):
         await watcher.run()
-    assert audit_times == [10, 70, 130, 190]
-    assert "attempt 4" in watcher.unproven
+    assert audit_times == sorted([10, 70, 130, 190] * 2), "at the final block and at the head"
+    assert "attempt 8" in watcher.unproven
     assert [line["event"] for line in logged].count("index_unproven") == 1
 
 
