@@ -38,6 +38,8 @@ class StreamProtocol(StrEnum):
     """The newest final block with its certificate."""
     TABLE = "/flowkeeper/table/1"
     """The indexed events of one chain at a recent block."""
+    OWNERS = "/flowkeeper/owners/1"
+    """The public keys of the accounts' owners."""
     REVEALS = "/flowkeeper/reveals/1"
     """Revealed bids by their hashes, for a leader that must attach them."""
     RECOVERY = "/flowkeeper/recovery/1"

@@ -46,6 +46,7 @@ from keeper.network.status.network_status import NetworkStatus
 from keeper.network.status.owner_keys import OwnerKeyStore
 from keeper.network.status.reachability import ReachabilityMonitor
 from keeper.network.status.standby import StandbyReport
+from keeper.network.sync.owners import OwnerCopier
 from keeper.network.sync.service import TableSync
 from keeper.network.sync.table_server import TableServer
 from keeper.node.api.status import StatusRoutes
@@ -151,7 +152,6 @@ class Node(BaseNode):
             announce=config.p2p.announce,
             address_store=StoredAddresses(self.store),
         )
-        TableServer(self.watchers, self.archive, StoreLog(self.store)).attach(self.p2p)
         self._table_sync = TableSync(
             network, self.watchers, self.p2p, full_history=config.node.full_history
         )
@@ -219,8 +219,17 @@ class Node(BaseNode):
             status_sources,
             lambda: self.epochs.snapshots,
         )
+        copier = OwnerCopier(self.p2p, lambda: self.epochs.committee)
         # Collects the account owners' public keys, for the ring signatures of solvency proofs.
-        self.owners = OwnerKeyStore(network, self.store, self.chains, self.watchers)
+        self.owners = OwnerKeyStore(
+            network,
+            self.store,
+            self.chains,
+            self.watchers,
+            None if config.node.full_history else copier,
+        )
+        table_server = TableServer(self.watchers, self.archive, StoreLog(self.store))
+        table_server.attach(self.p2p, self.owners.page)
         self.margins = MarginsRoute(self.owners, lambda: self.epochs.snapshots)
         self.gas = self._gas_monitor(evm_chains)
         self.dashboard: NetworkDashboard = NetworkDashboard(

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 
 import structlog
 
+from keeper.chain.index.table import Table
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockRef, Chain, Log
 from keeper.common.aligned_sleep import aligned_sleep
@@ -22,6 +23,7 @@ from keeper.contracts.records.compaction import COMPACTION_TOPIC
 from keeper.contracts.records.events import address as address_in
 from keeper.contracts.records.vault import ACCOUNT_OWNER_TOPIC, BALANCE_TOPIC, vaults
 from keeper.flows.standing.margin_table import AccountOwner, address_of, index_of
+from keeper.network.sync.owners import PAGE_CODEC, PAGE_OWNERS, OwnerCopier
 from keeper.settings.network import NetworkSpec
 
 log = structlog.get_logger(__name__)
@@ -30,6 +32,8 @@ POLL_S = 10.0
 """The poll interval. A poll costs one request for each chain that has new blocks."""
 BATCH_SIZE = 20
 """Transactions per batch request; providers accept this many on every transport."""
+COPY_BLOCKS = 10_000
+"""The keys of more blocks than this are copied from members. Fewer take only a few queries."""
 
 
 class OwnerKeyStore:
@@ -39,6 +43,7 @@ class OwnerKeyStore:
         network: the contents of `network.json`.
         store: the node's database.
         chains, watchers: each chain's RPC client, and the indexer of its finalized events.
+        copier: fetches the keys of old blocks from members. Without it, all logs are searched.
     """
 
     def __init__(
@@ -47,7 +52,9 @@ class OwnerKeyStore:
         store: Store,
         chains: Mapping[ChainId, Chain],
         watchers: Mapping[ChainId, Watcher],
+        copier: OwnerCopier | None = None,
     ) -> None:
+        self._copier = copier
         self._network, self._store = network, store
         self._chains, self._watchers = chains, watchers
         self._compactions: list[bytes] = []
@@ -73,6 +80,7 @@ class OwnerKeyStore:
                     continue
                 ref = BlockRef(spec.id, BlockNumber(newest.number), newest.hash)
                 for vault in vaults(spec, newest.table):
+                    await self._copy(vault.vault, spec.start_block, newest.number, newest.table)
                     try:
                         await self._scan(vault.vault, spec.start_block, ref)
                     except RemoteFault as error:
@@ -107,9 +115,30 @@ class OwnerKeyStore:
             del self.owners[account]
         self._compactions = compactions
 
-    async def _scan(self, vault: bytes, start: int, last: BlockRef) -> None:
+    def page(self, request: bytes) -> bytes:
+        """Return the encoded `OwnerPage` for a peer's request: a vault and the last account."""
+        searched = self._searched(request[:20])
+        rows = self._store.read(
+            "SELECT account, key, number FROM account_owner WHERE account > ?"
+            " ORDER BY account LIMIT ?",
+            (request[20:], PAGE_OWNERS),
+        )
+        return PAGE_CODEC.encode((searched, tuple(rows)))
+
+    def _searched(self, vault: bytes) -> int:
         seen = self._store.read("SELECT block FROM account_owner_seen WHERE vault = ?", (vault,))
-        first = BlockNumber(seen[0][0] + 1 if seen else start)
+        return int(seen[0][0]) if seen else -1
+
+    async def _copy(self, vault: bytes, start: int, last: int, table: Table) -> None:
+        searched = self._searched(vault)
+        if self._copier is not None and last - max(start, searched) > COPY_BLOCKS:
+            topics = BALANCE_TOPIC, ACCOUNT_OWNER_TOPIC
+            accounts = {row[0][0] for topic in topics for row in table.records(vault, topic)}
+            block, owners = await self._copier.copy(vault, accounts)
+            self._save(vault, max(searched, min(block, last)), owners)
+
+    async def _scan(self, vault: bytes, start: int, last: BlockRef) -> None:
+        first = BlockNumber(max(start, self._searched(vault) + 1))
         if first > last.number:
             return
         chain = self._chains[last.chain]
@@ -126,13 +155,16 @@ class OwnerKeyStore:
             for account, row in new.items()
             if (key := keys[row.transaction]) and (owner := self._owner(row, key))
         }
+        self._save(vault, last.number, owners)
+
+    def _save(self, vault: bytes, searched: int, owners: dict[bytes, AccountOwner]) -> None:
         with self._store.cached() as table:  # a transaction without fsync
             table.executemany(
                 "INSERT OR REPLACE INTO account_owner VALUES (?, ?, ?)",
                 [(account, owner.key, owner.index) for account, owner in owners.items()],
             )
             table.execute(
-                "INSERT OR REPLACE INTO account_owner_seen VALUES (?, ?)", (vault, last.number)
+                "INSERT OR REPLACE INTO account_owner_seen VALUES (?, ?)", (vault, searched)
             )
         self.owners |= owners
 

@@ -28,8 +28,10 @@ from p2p.port import Network
 from p2p.types import Committee
 
 POLL_S = 1.0
-PEERS_WAIT_S = 10.0
-"""A watcher reads logs after attempts have failed for this long. Links connect in a few seconds."""
+CONNECT_S = 4.0
+"""How long an attempt waits for links. They connect in a second or two."""
+PEERS_WAIT_S = 5.0
+"""A watcher reads logs once attempts have failed for this long after the first."""
 REPAIR_PAUSE_S = 15.0
 """The pause after a repair, because a faulty endpoint may spoil the index again at once."""
 SEATS_MAX_AGE_S = 60.0
@@ -112,12 +114,23 @@ class TableSync:
         committees = await self._committees(chain)
         if not committees:
             return False
+        await self._until_connected(committees[-1])
         committee, header = await fetch_checkpoint(self._p2p, committees)
         block = next((block for block in header.cut if block.chain == chain), None)
         if block is None or not watcher.would_adopt(block.head):
             return False
         await watcher.adopt(block.head, await fetch_table(self._p2p, committee, block))
         return True
+
+    async def _until_connected(self, committee: Committee) -> None:
+        """Give the links to enough members some time, because the keeper may have just started."""
+        members = {member.peer_id for member in committee.members}
+        with trio.move_on_after(CONNECT_S):
+            while True:
+                connected = {row.peer for row in self._p2p.peers() if row.connected}
+                if len(connected & members) > committee.faults:
+                    return
+                await trio.sleep(POLL_S / 4)
 
     async def _committees(self, chain: ChainId) -> list[Committee]:
         """Return the committees that a chain accepts, if they have any member to ask."""

@@ -57,8 +57,9 @@ class TableServer:
         self._watchers, self._archive, self._log = watchers, archive, log
         self._turn = trio.Lock()
 
-    def attach(self, network: Network) -> None:
-        """Register the request handlers on a network."""
+    def attach(self, network: Network, owners: Callable[[bytes], bytes]) -> None:
+        """Register the request handlers. `owners` answers the requests of `owners.py`."""
+        network.serve(StreamProtocol.OWNERS, lambda _, frame: self._paced(partial(owners, frame)))
         network.serve(StreamProtocol.CHECKPOINT, lambda *_: self._paced(self._checkpoint))
         network.serve(StreamProtocol.TABLE, self.table)
 

@@ -1,0 +1,43 @@
+"""Play the recovery stories on virtual time in a given folder, and print the results as JSON."""
+
+# ruff: noqa: E402
+from tests.support.faults import clock
+
+clock.install()
+
+import json
+import sys
+from pathlib import Path
+
+import trio
+
+from keeper.web.client import get_json
+from tests.support.faults.inline_policy import instant_policies
+from tests.support.recovery_stories import aged_network
+from tests.support.virtual_devnet.anvils import virtual_anvils
+from tests.support.virtual_devnet.keepers import keepers_as_tasks
+from tests.support.virtual_devnet.socket_clock import SocketClock
+
+
+async def _play(folder: Path) -> None:
+    async with aged_network(folder, events=20_000, views=300) as stories:
+        join_s, newcomer = await stories.join()
+        restore_s = await stories.restore()
+        noticed_s, repaired_s, report = await stories.omit_logs()
+        margins = await get_json("127.0.0.1", newcomer.http_port, "/margins")
+        await newcomer.stop()
+        await stories.depend_on_restored()
+        results = {
+            "seconds": [join_s, restore_s, noticed_s, repaired_s],
+            "report": report,
+            "endpoint": stories.cluster.providers[stories.cluster.spec.hub],
+            "old_queries": stories.endpoints[0].old_queries,
+            "owners": len(margins["owners"]),
+        }
+    sys.stdout.write(json.dumps(results) + "\n")
+
+
+if __name__ == "__main__":
+    virtual = clock.go_virtual(clock.now(), SocketClock())
+    with virtual_anvils(), keepers_as_tasks(), instant_policies():
+        trio.run(_play, Path(sys.argv[1]), clock=virtual)
