@@ -211,3 +211,25 @@ def test_a_follower_serves_history_to_other_followers() -> None:
         cluster.check_one_chain()
 
     run(play)
+
+
+def test_a_follower_that_is_far_behind_skips_to_the_newest_blocks(monkeypatch) -> None:
+    monkeypatch.setattr("p2p.sync.MAX_BLOCKS", 8)
+
+    async def play(cluster: Cluster) -> None:
+        await trio.sleep(10)
+        network = await cluster.network(FOLLOWER)
+        for index in range(SIZE):
+            network.admitted(id_of(index))
+        follower = Follower(
+            cluster.committee, network, MemoryLog(), cluster.tell(FOLLOWER), in_thread=False
+        )
+        await trio.sleep(2)  # certificates arrive while the tables are fetched
+        while (item := network.inbox.receive_nowait()) is not None:
+            follower.on_frame(item)
+        await cluster.nursery.start(follower.run)
+        await trio.sleep(2)
+        assert follower.view >= cluster.check_one_chain() - 3
+        assert min(cluster.finals[FOLLOWER]) > 10
+
+    run(play)

@@ -201,3 +201,39 @@ async def test_a_batch_whose_proof_failed_is_retried() -> None:
     assert not auditor.has_proven(table), "only the first share is"
     assert not await auditor.check(table, head)
     assert auditor.has_proven(table)
+
+
+class HeadOnlyChain(ForgingChain):
+    """Proves only the head's state, and has the logs of `later` in their blocks."""
+
+    later: tuple[ChainLog, ...] = ()
+
+    async def proof(self, address, slots, at):
+        if at != await self.head():
+            raise RemoteFault("endpoint", Reason.RPC_ERROR, "outside the proof window")
+        return await super().proof(address, slots, at)
+
+    async def logs(self, addresses, at, topics=()):
+        return tuple(log for log in self.later if log.block == at)
+
+
+@pytest.mark.parametrize("change", ["logged", "omitted", "orphaned"])
+async def test_a_proof_at_the_head_is_compared_once_its_block_is_final(autojump_clock, change):
+    chain = HeadOnlyChain(CHAIN, DepthFinality(5))
+    chain.state.storage.update(STATE)
+    deposit = ChainLog(chain.mine(), 0, bytes(32), VAULT, LOGS[0].topics, LOGS[0].data)
+    chain.lie, head = (deposit,), chain.mine(10)
+    chain.state.storage[VAULT, vyper_slot(audit.VAULT_BALANCES, ALICE, TOKEN)] = 900
+    if change == "logged":
+        chain.later = (replace(deposit, block=head, data=encode(["uint256"], [900])),)
+    watcher = Watcher(SPEC, chain)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watcher.run)
+        await trio.sleep(2.5 * AUDIT_S)
+        assert (watcher.unproven, watcher.is_contradicted) == ("", False)
+        if change == "orphaned":
+            chain.reorg(2)
+        chain.mine(6)
+        await trio.sleep(AUDIT_S)
+        assert watcher.is_contradicted is (change == "omitted")
+        nursery.cancel_scope.cancel()

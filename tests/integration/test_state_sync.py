@@ -1,0 +1,21 @@
+"""Whole keepers join, are restored and repair their index, on endpoints without old logs."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.shared_data import ROOT
+
+pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
+
+
+def test_keepers_recover_on_an_aged_network(anvil_binary, tmp_path):
+    command = [sys.executable, "-m", "tests.support.virtual_devnet.recovery", str(tmp_path)]
+    output = subprocess.check_output(command, cwd=ROOT, timeout=900)
+    results = json.loads(output.splitlines()[-1])
+    assert max(results["seconds"]) < 30, "in virtual time"
+    assert results["endpoint"].removeprefix("http://") in results["report"]
+    assert results["old_queries"] == 0
+    assert results["owners"] >= 8, "the depositors from before the newcomer joined"

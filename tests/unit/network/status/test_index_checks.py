@@ -1,0 +1,48 @@
+"""Readiness needs a view that the keeper has validated, and an index with the agreed root."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.index.watcher import Watcher
+from keeper.common.condition import State
+from keeper.network.status.index_checks import REMEMBERED_S, IndexConditions
+from keeper.settings.network import ChainSpec
+from tests.support.manual_clock import ManualClock
+
+
+def problems(reporter):
+    return [found for found in reporter.conditions() if found.state is State.BAD]
+
+
+@pytest.mark.parametrize(("validated_at", "fails"), [(None, True), (70, True), (90, False)])
+def test_final_views_from_peers_alone_are_not_enough(validated_at, fails):
+    state = SimpleNamespace(final_at=100, validated_at=validated_at)
+    kinds = [found.kind for found in problems(IndexConditions({}, lambda: state))]
+    assert kinds == ["not_validating"] * fails
+
+
+async def test_a_differing_root_names_the_endpoint_and_is_remembered_after_the_repair():
+    chain = EvmChain(7, ["http://127.0.0.1:1/v2/0123456789abcdef0123"])
+    watcher, clock = Watcher(ChainSpec(7, (("Vault", bytes(20)),)), chain), ManualClock()
+    reporter = IndexConditions({7: watcher}, lambda: None, clock)
+
+    def index_block(number):
+        watcher.index.append(number, bytes([number]) * 32, 0, ())
+        return watcher.index.recent()[-1]
+
+    watcher.on_final_cut(index_block(1))
+    assert problems(reporter) == []
+    watcher.table_at(replace(index_block(2), account_root=bytes(32)))
+    (found,) = problems(reporter)
+    assert "chain 7: the logs from " in found.cause
+    assert "127.0.0.1:1" in found.cause
+    assert "0123456789abcdef" not in found.cause
+    await watcher.read_again()
+    assert [found.tolerated for found in problems(reporter)] == [False]
+    watcher.on_final_cut(index_block(2))
+    assert [found.tolerated for found in problems(reporter)] == [True]
+    clock.elapsed_s += REMEMBERED_S + 1
+    assert problems(reporter) == []
