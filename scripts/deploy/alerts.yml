@@ -456,7 +456,7 @@
      },
      "annotations": {
       "summary": "Your keeper is behind.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. See `keeper audit view` and `keeper network peers`. If the endpoints omitted an event, a restart reads the logs since the last view again. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. See `keeper audit view` and `keeper network peers`. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -493,6 +493,30 @@
      "annotations": {
       "summary": "Your keeper is held back.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Stop any other keeper that has the same keys, and see `keeper network peers`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperNotValidating",
+     "expr": "keeper_trouble{kind=\"not_validating\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Your keeper validates nothing.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. `keeper status` shows which chain lags or differs. If none does, the machine is too slow. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperIndexDiffers",
+     "expr": "keeper_trouble{kind=\"index_differs\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "An endpoint gave wrong logs.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Replace the endpoint that the alert names, or add a second provider. The keeper's dashboard shows the cause."
      }
     },
     {

@@ -58,7 +58,7 @@ class Endpoint(SimulatedChain):
     """One keeper's view of a chain that has an event in each block."""
 
     def __init__(self, committee):
-        super().__init__(CHAIN, DepthFinality(0), contracts={REGISTRY: self.registry})
+        super().__init__(CHAIN, DepthFinality(0), contracts={REGISTRY: self.registry}, stall_s=600)
         self.committee, self.is_active, self.pruned_to, self.omitted = committee, True, 0, ()
         self.mine(AGE)
 
@@ -95,6 +95,8 @@ class Rig:
         )
         self.watcher = Watcher(SPEC, self.endpoint, None, IndexStore(self.store, SPEC))
         self.stores = [Store(":memory:") for _ in range(3)]
+        for node in nodes[:3]:
+            nodes[3].admitted(node.me)
         nursery.start_soon(self.right.run)
 
     @property
@@ -237,7 +239,8 @@ async def test_an_omitted_log_is_reported_and_repaired_without_old_logs(
         rig.watcher.on_final_cut(rig.head)
         rig.endpoint.omitted, rig.endpoint.pruned_to = [AGE + 2], AGE
         await rig.mine(5)
-        rig.endpoint.omitted = ()
+        if not (servers and is_final):  # no certified table has that block
+            rig.endpoint.omitted = ()
         if is_final:
             rig.certify(rig.head)
             rig.watcher.on_final_cut(rig.head)
