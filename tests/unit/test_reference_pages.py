@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import python_pages, reference_pages, rule_sets_page
+from tests.support import parameters_page, python_pages, reference_pages, rule_sets_page
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 
@@ -19,6 +19,7 @@ DOCS = Path(__file__).resolve().parents[2] / "docs"
         ("alerts", reference_pages.alerts),
         ("http-api", reference_pages.http_api),
         ("rule-sets", rule_sets_page.rule_sets),
+        ("parameters", parameters_page.parameters),
         ("policy-types", python_pages.policy_types),
         ("client-methods", python_pages.client_methods),
     ],

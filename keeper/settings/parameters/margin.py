@@ -25,14 +25,15 @@ class RiskGroup(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class LatencyParameters:
-    """Latency buckets. A latency L is rounded up to the next value in `bucket_s`.
+    """How the haircut λ grows with a latency L. `UnderlyingParameters` holds J and both σ.
 
-    A latency above the last bucket has λ = 100 %.
+    Args:
+        bucket_s: the durations to which a latency is rounded up. Above the last, λ is 100 %.
+        k: the factor in λ = J(L) + k · max(σ_ewma, 2 σ_long) · √L, with L in minutes.
     """
 
     bucket_s: tuple[int, ...]
     k: int
-    """λ = J(L) + k · max(σ_ewma, 2 σ_long) · √L; `UnderlyingParameters` holds J and both σ."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +41,7 @@ class UnderlyingParameters:
     """The price risk of an underlying, such as ETH for both WETH and the market ETH-USD.
 
     Args:
-        group: its `RiskGroup`.
+        group: its `RiskGroup`: 0 for a major coin, 1 for an altcoin and 2 for a stablecoin.
         jump_ppm: J, the minimum price jump that is assumed, for each latency bucket.
         sigma_ewma_ppm: volatility per √minute in the previous epoch.
         sigma_long_ppm: long-run volatility per √minute.
@@ -61,7 +62,13 @@ class UnderlyingParameters:
 
 @dataclass(frozen=True, slots=True)
 class AssetParameters:
-    """A collateral or debt asset. Its price is published under its own symbol."""
+    """A collateral or debt asset. Its price is published under its own symbol.
+
+    Args:
+        underlying: the coin whose price risk it has.
+        decimals: those of its token, on every chain.
+        haircut_ppm: the share of its value that secures nothing, in addition to λ.
+    """
 
     symbol: bytes
     underlying: bytes
@@ -74,6 +81,8 @@ class MarketParameters:
     """A perpetual market.
 
     Args:
+        underlying: the coin over which its positions are netted.
+        decimals: those of a position's size.
         initial_ppm: the margin ratio to open a position (IMR).
         maintenance_ppm: the margin ratio to keep it open (MMR).
         concentration: raises the ratios of large positions by concentration · √size / 10**6 ppm.
@@ -92,6 +101,9 @@ class ChainParameters:
     """A chain's delays, which add up to its latency L, its bridge's class, and its costs.
 
     Args:
+        finality_s, bridge_p95_s, execution_s: the parts of the latency L: the time to finality, of
+            a slow bridge transfer, and of executing a liquidation.
+        bridge_class: 0 to 3 for a canonical, optimistic, bonded or multisig bridge.
         transfer_minimum: µUSD; keepers make no smaller transfer in this chain's vault, because they
             pay its gas. 0 means that only `ClearingParameters.transfer_minimum` applies.
         transaction_cost: µUSD that a member is refunded for relaying one decision to this chain.
@@ -130,7 +142,9 @@ class MarginParameters:
         concentration_floor_ppm: a position's ratio is max(r, this share of r + concentration),
             where r is its market's ratio.
         leg_cost: µUSD a keeper needs to close one perp or debt leg.
-        local_ppm: `VenueParameters.local_ppm` of venues not in `venues`; 0 if they rely on credit.
+        local_ppm: the share of a venue's maintenance margin that an account must hold at that
+            venue; 0 if venues rely on credit.
+        venues: the venues with a `local_ppm` of their own.
         bridge_class_ppm: extra margin on notional that is hedged across chains, by the least safe
             `BridgeClass` among them.
         scenarios: stress scenarios; each is a price move in ppm per `RiskGroup`.
