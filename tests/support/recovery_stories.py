@@ -31,11 +31,12 @@ class PrunedEndpoint(Provider):
         super().__init__(Profile(1, 2, 1, latency_s=0, log_range=0, batch=100), chain)
         self._first_block = first_block
         self.calls = self.old_queries = 0
-        self.omits = False
+        self.first_call_at, self.omits = 0.0, False
         self.omitted_at: float | None = None
 
     def _refusal(self, method: str, params: Sequence[Any]) -> tuple[int, str] | None:
         self.calls += 1
+        self.first_call_at = self.first_call_at or trio.current_time()
         first = params[0].get("fromBlock") if method == "eth_getLogs" else None
         if first is None or int(first, 16) >= self._first_block:
             return None
