@@ -285,10 +285,10 @@ class Watcher:
         """Stop the current read, and start at an agreed block or at the deployment."""
         self._reading.cancel()
         async with self._writing, self._folding:
-            self._finalized.set()
+            self.allow_history()  # the next read starts once the lock is free
             if block is None:  # the old index names the peers until the new one is complete
                 self._store.delete_from(self.spec.start_block)
-                self._awaits_table, self._reads_again = False, True
+                self._reads_again = True
                 return
             number, table = block.number, block.table
             await trio.to_thread.run_sync(self._store.replace, number, block.hash, table)
