@@ -321,7 +321,13 @@ def test_a_running_nodes_status_is_checked() -> None:
         ODD,
         ODD,
     ]
-    for code in ("no_final_view", "no_sealed_view", "chain_behind"):
+    for code in (
+        "no_final_view",
+        "no_sealed_view",
+        "chain_behind",
+        "index_differs",
+        "not_validating",
+    ):
         halted = {"reasons": [[code, "why"]], "notes": [["votes_missing", "member 2"]]}
         graded = [
             (finding.grade, finding.message)
