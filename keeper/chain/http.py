@@ -15,7 +15,7 @@ from keeper.chain.rpc import Request
 from keeper.common import endpoint_url
 from keeper.common.errors import Failure, RemoteFault
 from keeper.common.reasons import Reason
-from keeper.web.connections import ConnectionPool, Message, request_head
+from keeper.web.connections import ConnectionPool, HttpMessage, request_head
 from keeper.web.pause import Pause, binding_s, retry_after_s
 
 _JSON = "application/json"
@@ -113,7 +113,7 @@ class HttpRpc:
         try:
             signatures = (self.sign_request(body),) if self.sign_request else ()
             post = _post(self._url, signatures, len(body))
-            message = Message(self._url, self._tls, post, body, retryable)
+            message = HttpMessage(self._url, self._tls, post, body, retryable)
             head, content = await self._pool.exchange(message, rpc.MAX_BODY)
         except RemoteFault as fault:
             if fault.reason is not Reason.OVERSIZE:

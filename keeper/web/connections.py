@@ -39,7 +39,7 @@ _END = h11.EndOfMessage()
 
 
 @dataclass(slots=True)
-class Message:
+class HttpMessage:
     """A request that is ready to send. Only a `repeatable` one may be sent twice."""
 
     url: EndpointUrl
@@ -70,25 +70,25 @@ def request_head(
         raise unsendable(url) from None
 
 
-class Connection:
+class HttpConnection:
     """One connection. Its methods raise `RemoteFault`, after which it must be closed."""
 
     def __init__(self, stream: trio.abc.Stream, url: EndpointUrl, silence_s: float) -> None:
         self._stream, self._url, self._silence_s = stream, url, silence_s
-        self._http = h11.Connection(h11.CLIENT, _MAX_HEAD_BYTES)
+        self._http = h11.HttpConnection(h11.CLIENT, _MAX_HEAD_BYTES)
         self.has_answered = False
         """Whether any byte has arrived since the last request."""
 
     @classmethod
     async def open(
-        cls, message: Message, connect_s: float, silence_s: float = math.inf
-    ) -> "Connection":
+        cls, message: HttpMessage, connect_s: float, silence_s: float = math.inf
+    ) -> "HttpConnection":
         """Connect to a message's host. `silence_s` limits each later wait for data."""
         with trio.move_on_after(connect_s):
             return cls(await dial(message.url, message.tls), message.url, silence_s)
         raise unreachable(message.url, f"no connection in {connect_s:g} s")
 
-    async def request(self, message: Message) -> h11.Response:
+    async def request(self, message: HttpMessage) -> h11.Response:
         """Send a message, and return the head of its response."""
         self._url, self.has_answered, send = message.url, False, self._http.send
         try:
@@ -156,7 +156,7 @@ class Connection:
 @dataclass(slots=True, eq=False)
 class _Idle:
     host: object
-    connection: Connection
+    connection: HttpConnection
     since: float
 
 
@@ -168,7 +168,7 @@ class ConnectionPool:
         self._max_idle = max_idle
 
     async def exchange(
-        self, message: Message, max_bytes: float, connect_s: float = math.inf
+        self, message: HttpMessage, max_bytes: float, connect_s: float = math.inf
     ) -> tuple[h11.Response, bytes]:
         """Return the head and body of a message's response. The caller sets the deadline.
 
@@ -191,13 +191,15 @@ class ConnectionPool:
             except RemoteFault:
                 if not message.repeatable or kept.has_answered:
                     raise
-        return await self._use(await Connection.open(message, connect_s), host, message, max_bytes)
+        return await self._use(
+            await HttpConnection.open(message, connect_s), host, message, max_bytes
+        )
 
     async def aclose(self) -> None:
         """Close the idle connections."""
         await self._close(lambda _: True)
 
-    async def _take(self, host: object, used_since: float) -> Connection | None:
+    async def _take(self, host: object, used_since: float) -> HttpConnection | None:
         while True:
             newest = next((idle for idle in reversed(self._idle) if idle.host == host), None)
             if newest is None or newest.since < used_since:
@@ -208,7 +210,7 @@ class ConnectionPool:
             await newest.connection.aclose()
 
     async def _use(
-        self, connection: Connection, host: object, message: Message, max_bytes: float
+        self, connection: HttpConnection, host: object, message: HttpMessage, max_bytes: float
     ) -> tuple[h11.Response, bytes]:
         body, is_reusable = bytearray(), False
 

@@ -14,7 +14,7 @@ import trio
 from keeper.common.endpoint_url import EndpointUrl, escape_target
 from keeper.common.errors import Failure, RemoteFault
 from keeper.common.reasons import Reason
-from keeper.web.connections import Connection, ConnectionPool, Message, request_head
+from keeper.web.connections import ConnectionPool, HttpConnection, HttpMessage, request_head
 from keeper.web.pause import retry_after_s
 
 _CONNECT_SHARE = 0.8
@@ -120,15 +120,15 @@ async def stream(
         RemoteFault: ENDPOINT_DOWN, if the connection fails or is silent for `idle_timeout_s`.
     """
     message = _message(request)
-    connection = await Connection.open(message, idle_timeout_s, idle_timeout_s)
+    connection = await HttpConnection.open(message, idle_timeout_s, idle_timeout_s)
     async with aclosing(connection):
         yield _response(request, await connection.request(message), b""), connection.read_body
 
 
-def _message(request: HttpRequest) -> Message:
+def _message(request: HttpRequest) -> HttpMessage:
     url, target = request.url, escape_target(request.target)
     head = request_head(request.method, url, target, request.headers.items(), len(request.body))
-    return Message(url, request.tls, head, request.body, request.repeatable)
+    return HttpMessage(url, request.tls, head, request.body, request.repeatable)
 
 
 def _response(request: HttpRequest, head: h11.Response, body: bytes) -> HttpResponse:
