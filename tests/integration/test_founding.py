@@ -38,6 +38,7 @@ async def test_the_commands_of_both_guides_found_a_network(tmp_path):
             }
             assert typed == set(commands("deploy-a-network.md"))
             assert scenario.dial_backs == {1: "fine", 2: "fine", 3: "fine"}
+            assert not list(tmp_path.glob("*/home/keys/restored")), "a new key has no lost votes"
             member = scenario.operators[1]
             assert "dial-back" in await member.run(STATUS)
             assert json.loads(await member.run(POST, "--json"))["bond_wei"] == 7 * 10**18

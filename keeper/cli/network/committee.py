@@ -34,6 +34,7 @@ from keeper.common.files import read_file
 from keeper.network.epoch import committee_files
 from keeper.network.epoch.ceremony import hello_number
 from keeper.network.epoch.committee_files import Card, CeremonyPlan
+from keeper.node.earlier_home import mark_imported
 from keeper.settings import config, keys, network
 from keeper.settings.rules import RULE_SETS
 from p2p.frost import keyfile
@@ -392,6 +393,8 @@ def recover(
             remedy="give recovery-<epoch>.bin of a ceremony that this home took part in",
         ) from error
     files = committee_files.KeyFiles(settings.keys, recovery.terms.epoch)
+    if not any(committee_files.KeyFiles.all(settings.keys)):
+        mark_imported(settings.keys)
     files.restore(share, recovery, settings.password().encode())
     member, key = share.identifier - 1, share.group.x_only.hex()
     typer.echo(f"{files.share}: the share of member {member} in the key 0x{key}")
