@@ -25,12 +25,13 @@ _FEE_MARGIN_PPM = 1_250_000
 
 @dataclass(frozen=True, slots=True)
 class WalletTransfer:
-    """One transfer. `everything` makes a native transfer leave only its own fee."""
+    """One transfer. `everything` makes a native transfer leave only its fee and `kept_wei`."""
 
     holding: AccountBalances
     token: WalletToken
     units: int
     everything: bool
+    kept_wei: int = 0
 
 
 async def withdrawal_call(
@@ -58,7 +59,7 @@ async def withdrawal_call(
     )
     (balance,) = await client.balances([sender])
     if transfer.token is NATIVE and transfer.everything:
-        units = max(balance - ppm_ceil(fee, _FEE_MARGIN_PPM), 0)
+        units = max(balance - transfer.kept_wei - ppm_ceil(fee, _FEE_MARGIN_PPM), 0)
         return BatchCall(recipient, value=units), units
     value = transfer.units if transfer.token is NATIVE else 0
     if balance < fee + value:

@@ -69,4 +69,5 @@ def _income_text(event: Mapping[str, Any]) -> str:
             return f"{verb} {amount} for an order, after a rebate of {price}."
         case IncomeKind.PENALTIES:
             return f"A penalty took {amount} from the bond."
-    return f"{verb} {amount} in {name}."
+        case _:
+            return f"{verb} {amount} in {name}."

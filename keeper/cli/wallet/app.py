@@ -6,6 +6,7 @@ only one of them.
 
 import json
 import os
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -18,12 +19,14 @@ from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import session_of
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table, print_value
 from keeper.cli.common.passwords import ask_password
+from keeper.cli.wallet.claims import claim_json, claims_of, print_claims
 from keeper.cli.wallet.income import income
 from keeper.cli.wallet.withdraw import withdraw
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_password
 from keeper.common.hex_input import parse_address_option
 from keeper.guard.chain_names import unread_text
+from keeper.network.claims import KeeperClaim
 from keeper.node.holdings import (
     ROLE_BY_ACCOUNT_NAME,
     AccountBalances,
@@ -48,7 +51,10 @@ async def balances(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Show what each account holds on each chain, and which account needs gas where."""
+    """Show what each account holds on each chain, and which account needs gas where.
+
+    In a network, also show the margin account, the bond, unpaid work and transfers in flight.
+    """
     settings = config.load(home.expanduser().resolve())
     extra = [parse_address_option(text, "--token") for text in token or ()]
     addresses = account_addresses(settings)
@@ -56,15 +62,18 @@ async def balances(
     holdings = await read_holdings(
         session_of(settings), settings, accounts, evm_chains(settings), extra
     )
+    claims, unread = await claims_of(settings, accounts)
+    holdings = [replace(row, error=row.error or unread.get(row.chain, "")) for row in holdings]
     if as_json:
-        print_json([_holding_json(holding) for holding in holdings])
+        print_json([_holding_json(holding, claims) for holding in holdings])
     else:
         _print(holdings)
+        print_claims("outside the wallets", claims)
     if any(holding.error for holding in holdings):
         raise typer.Exit(1)
 
 
-def _holding_json(holding: AccountBalances) -> dict[str, Any]:
+def _holding_json(holding: AccountBalances, claims: list[KeeperClaim]) -> dict[str, Any]:
     return {
         "account": holding.name,
         "address": to_checksum_address(holding.address),
@@ -84,6 +93,11 @@ def _holding_json(holding: AccountBalances) -> dict[str, Any]:
         "gas_recommended_wei": holding.recommended,
         "gas_missing_wei": holding.shortfall,
         "incoming_uusd": holding.incoming,
+        "claims": [
+            claim_json(claim)
+            for claim in claims
+            if (claim.account, claim.chain) == (holding.name, holding.chain)
+        ],
         "error": holding.error,
     }
 
@@ -97,7 +111,7 @@ def _print(holdings: list[AccountBalances]) -> None:
             for holding in holdings
             if holding.name == name
             and not holding.error
-            and (name == "guard" or holding.native or holding.purpose)
+            and (name == "guard" or holding.native or holding.tokens or holding.purpose)
         ]
         if not shown:
             continue

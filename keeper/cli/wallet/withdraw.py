@@ -1,6 +1,7 @@
 """`keeper wallet withdraw`: send the keeper's funds to another address."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -14,11 +15,22 @@ from keeper.cli.common.amounts import chain_of, parse_units
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import send, session_of
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
+from keeper.cli.wallet.claims import (
+    MARGIN,
+    claim_row,
+    claims_of,
+    collect,
+    collectable,
+    margin_balances,
+    print_claims,
+    wallet_items,
+)
 from keeper.common.errors import ConfigError, FlowkeeperError, LocalError, StoreError
 from keeper.common.hex_input import parse_address_option
 from keeper.common.units import ChainId
 from keeper.guard.chain_names import unread_text
 from keeper.guard.wiring import request_balance_refresh
+from keeper.network.claims import KeeperClaim
 from keeper.node.holdings import (
     ROLE_BY_ACCOUNT_NAME,
     AccountBalances,
@@ -37,7 +49,7 @@ async def withdraw(
     to: Annotated[str, typer.Argument(help="Address that receives the funds.")],
     chain: Annotated[str, typer.Option(help="Only on this chain: an ID or a name.")] = "",
     account: Annotated[
-        str, typer.Option(help="Only this account: guard, operator or housekeeping (a spare one).")
+        str, typer.Option(help="Only this account: guard, operator, housekeeping or margin.")
     ] = "",
     token: Annotated[
         str, typer.Option(help="Only this token: a symbol, an address or native.")
@@ -51,45 +63,43 @@ async def withdraw(
 
     The transfers are listed for confirmation first. This works in every mode, and beside a running
     keeper, which then has less to protect its accounts with.
+
+    In a network, the keepers pay out the margin account once its request is final. The command
+    names what is left, keeps the gas to collect it, and then exits with 1.
     """
     settings, recipient = config.load(home.expanduser().resolve()), parse_address_option(to, "TO")
     chains = evm_chains(settings)
     if chain:
         chains = [chain_of(chain, chains, "--chain")]
     extra = [parse_address_option(token, "--token")] if token.lower().startswith("0x") else []
-    names = [account_name(account)] if account else list(ROLE_BY_ACCOUNT_NAME)
+    is_margin, is_everything = account.strip().lower() == MARGIN, not (account or token)
     own_keys = keys.load_from_config(settings)
-    accounts = {name: account_of(own_keys, ROLE_BY_ACCOUNT_NAME[name]) for name in names}
-    own_account = next((name for name, at in accounts.items() if at == recipient), "")
-    accounts.pop(own_account, None)
+    addresses = {name: account_of(own_keys, role) for name, role in ROLE_BY_ACCOUNT_NAME.items()}
+    names = [account_name(account)] if account and not is_margin else list(addresses)
+    own_account = next((name for name in names if addresses[name] == recipient), "")
+    accounts = {name: addresses[name] for name in names if name != own_account}
     if not accounts:
         raise _own_address_error(own_account)
     holdings = await read_holdings(session_of(settings), settings, accounts, chains, extra)
-    unread = {holding.chain: holding.error for holding in holdings if holding.error}
-    for chain_id, error in unread.items():
-        console(err=True).print(unread_text(chain_id, error), markup=False, soft_wrap=True)
-    # `incoming` is the µUSD that the guard's bridge transfers have not yet delivered there.
-    with_incoming = [holding for holding in holdings if holding.incoming]
-    for holding in with_incoming:
-        gas_note = (
-            "" if token else " That gas is not withdrawn now; repeat this command afterwards."
-        )
-        console(err=True).print(holding.incoming_text + gas_note, markup=False)
-    planned = plan(holdings, token, amount, own_account)
-    if any(
-        recipient == wallet_token.address
-        for holding in holdings
-        for wallet_token, _ in holding.tokens
-    ):
-        raise ConfigError(f"{to} is a token contract", where="TO", remedy="give a wallet's address")
-    if not yes:
-        for transfer in planned:
-            row = _row(transfer, transfer.units) | {
-                "chain": known.chain_name(transfer.holding.chain)
-            }
-            console(err=True).print("  ".join(map(str, row.values())), markup=False)
-        typer.confirm(f"Send this to {to_checksum_address(recipient)}?", abort=True, err=True)
-    rows = await _send_all(settings, own_keys, planned, recipient)
+    claims, unread = await claims_of(settings, addresses)
+    has_claims = bool(claims or unread)
+    unread |= {holding.chain: holding.error for holding in holdings if holding.error}
+    _print_obstacles(holdings, unread, keeps_gas=not token)
+    _refuse_token_contract(recipient, holdings, claims)
+    collected = [claim for claim in collectable(claims, recipient) if claim.chain in chains]
+    if is_margin:
+        planned, collected = [], margin_balances(collected, token, amount)
+        if not collected:
+            print_claims("Not collected yet", claims, err=True)
+            raise ConfigError("the margin account has no funds to request now", where="--account")
+    else:
+        planned = plan(holdings, token, amount, own_account, has_claims=has_claims)
+        collected = collected if is_everything else []
+    if not yes and (collected or planned):
+        listed = [*map(claim_row, collected), *(_row(step, step.units) for step in planned)]
+        _confirm(listed, recipient)
+    rows = [await collect(settings, own_keys, claim, recipient) for claim in collected]
+    rows += await _send_all(settings, own_keys, planned, recipient)
     try:
         request_balance_refresh(settings)
     except StoreError as error:
@@ -97,18 +107,68 @@ async def withdraw(
         console(err=True).print(text, markup=False)
     if as_json:
         print_json(rows)
-    else:
+    elif rows:
         print_table(tuple(rows[0]), [tuple(row.values()) for row in rows], "Withdrawals")
-    if unread or (with_incoming and not token) or any(row["error"] for row in rows):
+    if has_claims:
+        await _print_rest(settings, addresses, chains if not (token or is_margin) else [])
+    is_unfinished = (has_claims and is_everything) or (
+        not token and any(holding.incoming for holding in holdings)
+    )
+    if unread.keys() & set(chains) or is_unfinished or any(row["error"] for row in rows):
         raise typer.Exit(1)
 
 
+def _print_obstacles(
+    holdings: Sequence[AccountBalances], unread: Mapping[ChainId, str], *, keeps_gas: bool = False
+) -> None:
+    """Name the unread chains, and the guard's funds that are still in a bridge."""
+    for chain, error in unread.items():
+        console(err=True).print(unread_text(chain, error), markup=False, soft_wrap=True)
+    gas_note = " That gas is not withdrawn now; repeat this command afterwards." * keeps_gas
+    for holding in holdings:
+        if holding.incoming:
+            console(err=True).print(holding.incoming_text + gas_note, markup=False)
+
+
+def _refuse_token_contract(
+    recipient: bytes, holdings: Sequence[AccountBalances], claims: Sequence[KeeperClaim]
+) -> None:
+    if any(item.token.address == recipient for item in (*wallet_items(holdings), *claims)):
+        cause = f"{to_checksum_address(recipient)} is a token contract"
+        raise ConfigError(cause, where="TO", remedy="give a wallet's address")
+
+
+def _confirm(rows: Sequence[dict[str, Any]], recipient: bytes) -> None:
+    for row in rows:
+        cells = row | {"chain": known.chain_name(row["chain"])}
+        console(err=True).print("  ".join(map(str, cells.values())), markup=False)
+    typer.confirm(f"Send this to {to_checksum_address(recipient)}?", abort=True, err=True)
+
+
+async def _print_rest(
+    settings: config.Config, accounts: Mapping[str, bytes], emptied: Sequence[ChainId]
+) -> None:
+    """Name the remaining claims, and what the wallets keep on the emptied chains."""
+    claims, unread = await claims_of(settings, accounts)
+    holdings = await read_holdings(session_of(settings), settings, accounts, emptied)
+    _print_obstacles((), unread)
+    print_claims("Not collected yet. Keep this home, whose keys own it:", claims, err=True)
+    heading = "Left in the wallets. `--token native` also withdraws the gas that is kept:"
+    print_claims(heading, wallet_items(holdings), err=True)
+
+
 def plan(
-    holdings: Sequence[AccountBalances], token: str, amount: str, own_account: str = ""
+    holdings: Sequence[AccountBalances],
+    token: str,
+    amount: str,
+    own_account: str = "",
+    *,
+    has_claims: bool = False,
 ) -> list[WalletTransfer]:
     """Return the selected transfers; an account's native token comes last, because it pays the gas.
 
-    The gas that must still deliver a bridge transfer stays, unless `token` selects it.
+    The gas that must still deliver a bridge transfer stays, unless `token` selects it. So does the
+    recommended gas of the sending accounts while the keeper `has_claims` outside its wallets.
     `own_account` names the keeper's account that is the recipient, if it is one.
 
     Raises:
@@ -122,6 +182,8 @@ def plan(
         if units and (not selector or selector in _names(wallet_token, holding.chain))
         if selector or wallet_token is not NATIVE or not holding.incoming
     ]
+    if has_claims and not selector and amount.strip().lower() == "all":
+        return [transfer for transfer in map(_keeping_gas, transfers) if transfer.units > 0]
     if not transfers and own_account:
         raise _own_address_error(own_account)
     if not transfers:
@@ -149,6 +211,13 @@ def plan(
             remedy="leave the option out to withdraw all of it",
         )
     return [WalletTransfer(transfer.holding, transfer.token, units, everything=False)]
+
+
+def _keeping_gas(transfer: WalletTransfer) -> WalletTransfer:
+    if transfer.token is not NATIVE or transfer.holding.name == "housekeeping":
+        return transfer
+    kept = transfer.holding.recommended
+    return replace(transfer, units=transfer.units - kept, kept_wei=kept)
 
 
 def _names(token: WalletToken, chain: ChainId) -> tuple[str, str]:

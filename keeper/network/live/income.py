@@ -21,6 +21,7 @@ from keeper.contracts.records.events import (
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.node.income.ledger import IncomeLedger, native_cost
 from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.snapshot.decision_fields import TransferFields, fields_of
 from keeper.snapshot.derive import Snapshot
 from policies.api import Kind
 from policies.records.income import IncomeEntry, IncomeKind
@@ -146,11 +147,11 @@ class PublicIncome:
 
     def _decided_payouts(self, snapshot: Snapshot) -> Iterator[Payout]:
         for decision in (*snapshot.state.outstanding, *snapshot.decisions):
-            if decision.kind == "Transfer" and decision.fields[0] in self._pools:
-                match decision.fields[:4]:
-                    case bytes(pool), bytes(account), bytes(token), int(amount):
-                        place = decision.chain, decision.contract, decision.leaf
-                        yield *place, pool, account, token, amount
+            if decision.kind == "Transfer":
+                payout = fields_of(decision, TransferFields)
+                if payout.account in self._pools:
+                    place = decision.chain, decision.contract, decision.leaf
+                    yield *place, payout.account, payout.to, payout.token, payout.amount
 
     def _logged_payouts(self, tables: Tables) -> Iterator[Payout]:
         """Yield the payouts that a vault has logged, which include those of skipped views."""

@@ -79,6 +79,13 @@ class PayoutState:
 _CODEC = Codec[PayoutState](PayoutState)
 
 
+def refunds_owed(state: bytes, keeper: bytes) -> int:
+    """Return the µUSD of a keeper's gas refunds that the rule's state has not decided to pay."""
+    payouts = _CODEC.decode(state) if state else PayoutState()
+    due = payouts.track_records.get(keeper, _EMPTY_RECORD).gas
+    return max(0, due - dict(payouts.refunded).get(keeper, 0))
+
+
 @dataclass(frozen=True, slots=True)
 class Payment:
     """One transfer of a pool and what it is worth, µUSD."""

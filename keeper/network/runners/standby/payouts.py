@@ -32,6 +32,12 @@ MAX_RETRIES = 8
 _TABLE = "CREATE TABLE standby_payers (id BLOB PRIMARY KEY, chain INTEGER NOT NULL) WITHOUT ROWID"
 
 
+def served_orders(store: Store) -> dict[bytes, int]:
+    """Return the funding chain of each order that may still pay this keeper."""
+    store.table("standby_payers", 1, _TABLE, added=True)
+    return dict(store.read("SELECT id, chain FROM standby_payers"))
+
+
 class StandbyPayouts:
     """The orders that may owe one payee something.
 
@@ -52,8 +58,7 @@ class StandbyPayouts:
     ) -> None:
         self._contracts, self._watchers, self._known = contracts, watchers, known
         self._executor, self._store, self._payee = executor, store, payee
-        store.table("standby_payers", 1, _TABLE, added=True)
-        self._orders: dict[bytes, int] = dict(store.read("SELECT id, chain FROM standby_payers"))
+        self._orders = served_orders(store)
         self.refused: dict[bytes, str] = {}
         """The orders whose payout is still unpaid, with the cause."""
 

@@ -1,0 +1,150 @@
+"""Show and collect what a network's keeper owns outside its wallets."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from keeper.bridges import known
+from keeper.bridges.quotes import amount_text
+from keeper.cli.common.amounts import parse_units
+from keeper.cli.common.onchain import session_of
+from keeper.cli.common.output import console
+from keeper.common.abi import calldata
+from keeper.common.clock import CLOCK
+from keeper.common.errors import ConfigError, FlowkeeperError
+from keeper.common.units import ChainId
+from keeper.contracts import encode_call
+from keeper.network.claims import ClaimKind, KeeperClaim
+from keeper.network.margin_requests import MarginRequest, add_request
+from keeper.node.holdings import ROLE_BY_ACCOUNT_NAME, AccountBalances
+from keeper.node.withdrawal import NATIVE
+from keeper.settings.config import Config
+from keeper.settings.keys import Keys
+from keeper.transactions.accounts import account_of, sender_for
+from keeper.transactions.calls import BatchCall
+
+MARGIN = "margin"
+"""The margin account's name in `--account`."""
+
+
+async def claims_of(
+    settings: Config, accounts: Mapping[str, bytes]
+) -> tuple[list[KeeperClaim], dict[ChainId, str]]:
+    """Return a home's claims, and why a chain could not be read."""
+    if settings.standalone:
+        return [], {}
+    from keeper.network.claim_reader import read_claims  # loads the network's rules
+
+    return await read_claims(session_of(settings), settings, accounts)
+
+
+def claim_json(claim: KeeperClaim) -> dict[str, Any]:
+    """Return a claim for `--json`."""
+    return {
+        "kind": claim.kind.value,
+        "symbol": claim.token.symbol,
+        "decimals": claim.token.decimals,
+        "units": claim.units,
+        "requested_units": claim.request.units if claim.request else 0,
+        "remedy": claim.remedy,
+    }
+
+
+def print_claims(heading: str, claims: Sequence[KeeperClaim], *, err: bool = False) -> None:
+    """Print each claim with the way to collect it."""
+    out = console(err=err)
+    if claims:
+        out.print(heading, style="bold")
+    for claim in claims:
+        amount = f": {amount_text(claim.units, claim.token.decimals)} {claim.token.symbol}"
+        name = f"{claim.account} account" if claim.kind is ClaimKind.WALLET else claim.kind
+        place = f"{name.replace('_', ' ')} on {known.chain_name(claim.chain)}"
+        out.print(f"  {place}{amount if claim.units else ''}", markup=False, soft_wrap=True)
+        if claim.remedy:
+            out.print(f"    {claim.remedy}", markup=False, soft_wrap=True)
+
+
+def wallet_items(holdings: Sequence[AccountBalances]) -> list[KeeperClaim]:
+    """Return the wallets' balances, to be listed beside the claims."""
+    return [
+        KeeperClaim(ClaimKind.WALLET, holding.name, holding.chain, token, units, "")
+        for holding in holdings
+        for token, units in (*holding.tokens, (NATIVE, holding.native))
+        if units
+    ]
+
+
+def collectable(claims: Sequence[KeeperClaim], recipient: bytes) -> list[KeeperClaim]:
+    """Return the claims that a transaction collects now. An open request is not repeated."""
+    has_positions = any(claim.kind is ClaimKind.POSITIONS for claim in claims)
+    return [
+        claim
+        for claim in claims
+        if claim.contract and not (claim.request and claim.request.recipient == recipient)
+        if not (has_positions and claim.kind is ClaimKind.MARGIN)
+    ]
+
+
+def margin_balances(claims: Sequence[KeeperClaim], token: str, amount: str) -> list[KeeperClaim]:
+    """Return the margin balances that `--token` and `--amount` select.
+
+    Raises:
+        ConfigError: an amount does not fit exactly one balance.
+    """
+    balances = [
+        claim
+        for claim in claims
+        if claim.kind is ClaimKind.MARGIN
+        and token.strip().lower()
+        in ("", claim.token.symbol.lower(), f"0x{claim.token.address.hex()}")
+    ]
+    if amount.strip().lower() == "all":
+        return balances
+    if len(balances) != 1:
+        raise ConfigError(
+            "an amount needs exactly one balance that is not requested yet",
+            where="--amount",
+            remedy="select it with --token and --chain; see `keeper wallet balances`",
+        )
+    (balance,) = balances
+    units = parse_units(amount, balance.token.decimals, "--amount")
+    if units > balance.units:
+        held = f"{amount_text(balance.units, balance.token.decimals)} {balance.token.symbol}"
+        remedy = "leave the option out to withdraw all of it"
+        raise ConfigError(f"the balance is only {held}", where="--amount", remedy=remedy)
+    return [replace(balance, units=units)]
+
+
+def claim_row(claim: KeeperClaim) -> dict[str, Any]:
+    """Return a claim as a row of the withdrawals."""
+    return {
+        "account": MARGIN if claim.kind is ClaimKind.MARGIN else claim.account,
+        "chain": claim.chain,
+        "amount": amount_text(claim.units, claim.token.decimals),
+        "token": claim.token.symbol,
+    }
+
+
+async def collect(
+    settings: Config, keys: Keys, claim: KeeperClaim, recipient: bytes
+) -> dict[str, Any]:
+    """Send a claim to the recipient, or request that, and return its row with the outcome."""
+    role, token = ROLE_BY_ACCOUNT_NAME[claim.account], claim.token.address
+    if claim.kind is ClaimKind.MARGIN:
+        data = encode_call("Vault", "request_withdraw", 0, token, claim.units, recipient)
+        calls = [BatchCall(claim.contract, data)]
+    elif claim.kind is ClaimKind.REPORTS:
+        calls = [BatchCall(claim.contract, encode_call("Bonds", "claim", recipient))]
+    else:
+        data = encode_call("Intents", "collect", account_of(keys, role), token)
+        transfer = calldata("transfer(address,uint256)", recipient, claim.units)
+        calls = [BatchCall(claim.contract, data), BatchCall(token, transfer)]
+    try:
+        *_, receipt = await session_of(settings).send(claim.chain, sender_for(keys, role), calls)
+    except FlowkeeperError as error:
+        return claim_row(replace(claim, units=0)) | {"transaction": "", "error": str(error)}
+    if claim.kind is ClaimKind.MARGIN:
+        balance, block = (claim.chain, claim.contract, token), receipt.block.number
+        request = MarginRequest(*balance, claim.units, recipient, block, CLOCK.unix_s())
+        add_request(settings.home, request)
+    return claim_row(claim) | {"transaction": f"0x{receipt.transaction.hex()}", "error": ""}

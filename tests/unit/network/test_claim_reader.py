@@ -1,0 +1,109 @@
+"""Every amount that a contract holds for a keeper is listed, and a failed read is not a zero."""
+
+from contextlib import closing
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.common.abi import word
+from keeper.common.store import Store
+from keeper.contracts import encode_call
+from keeper.contracts.records.events import GIVEN_TOPIC
+from keeper.network.claim_reader import read_claims
+from keeper.network.live.income import delivery_entry
+from keeper.network.margin_requests import MarginRequest, add_request
+from keeper.network.runners.standby.payouts import StandbyPayouts
+from keeper.node.income.ledger import IncomeLedger
+from keeper.settings import network
+from tests.support.clearing_model import NETWORK, USD, A, B, address
+
+OPERATOR, FILLER, ORDER = b"o" * 20, b"f" * 20, b"r" * 32
+ACCOUNT, TOKEN = NETWORK.account(OPERATOR), NETWORK.chain(A).tokens[0].address
+
+
+class Contracts:
+    """One chain, on which every view function returns zeros unless it is given an answer."""
+
+    def __init__(self) -> None:
+        self.answers, self.logs = dict[bytes, bytes](), []
+
+    def answer(self, function: str, arguments: tuple, *results: int | bytes) -> None:
+        self.answers[encode_call(*function.split("."), *arguments)] = words(*results)
+
+    async def head(self):
+        return SimpleNamespace(ref=SimpleNamespace(number=9), timestamp=9)
+
+    async def calls(self, reads, block):
+        outputs = (self.answers.get(read.data, bytes(512)) for read in reads)
+        return [SimpleNamespace(ok=bool(output), output=output) for output in outputs]
+
+    async def history(self, *query):
+        return self.logs
+
+
+def words(*values: int | bytes) -> bytes:
+    return b"".join(
+        word(value) if isinstance(value, bytes) else value.to_bytes(32) for value in values
+    )
+
+
+@pytest.fixture
+def chains():
+    return {chain.id: Contracts() for chain in NETWORK.chains}
+
+
+@pytest.fixture
+def read(tmp_path, monkeypatch, chains):
+    def completed(chain):
+        added = {name: address(chain.id, name) for name in ("Intents", "Standby")}
+        return replace(chain, contracts=tuple((dict(chain.contracts) | added).items()))
+
+    spec = replace(NETWORK, chains=tuple(map(completed, NETWORK.chains)))
+    monkeypatch.setattr(network, "load", lambda _: spec)
+    settings = SimpleNamespace(home=tmp_path, store_file=tmp_path / "keeper.db", network_file=None)
+    session = SimpleNamespace(read=lambda chain, work: work(chains[chain]))
+
+    async def read():
+        claims, errors = await read_claims(
+            session, settings, {"operator": OPERATOR, "guard": FILLER}
+        )
+        return [(claim.kind, claim.chain, claim.units) for claim in claims], errors
+
+    return read
+
+
+async def test_unpaid_work_is_listed_on_the_chain_that_pays_it(tmp_path, chains, read):
+    with closing(Store(tmp_path / "keeper.db")) as store:
+        IncomeLedger(store).book(delivery_entry(ORDER, A, 5 * USD, 0))
+        StandbyPayouts({}, {}, None, None, store, FILLER).expect({ORDER: A})
+    assert await read() == ([], {})
+    chains[B].answer("Perps.realised", (ACCOUNT,), 20 * USD)
+    chains[A].answer("Intents.orders", (ORDER,), 1, TOKEN, 1_005 * USD, *[0] * 8)
+    chains[A].answer("Intents.owed", (FILLER, TOKEN), 7 * USD)
+    chains[B].answer("Standby.earned", (ORDER, FILLER), 300 * USD)
+    chains[A].answer("Standby.claimed", (ORDER, FILLER), 100 * USD, 0)
+    chains[A].answer("Standby.unpaid", (ORDER, FILLER), 40 * USD)
+    claims, _ = await read()
+    assert claims == [
+        ("unpaid_bonuses", B, 20 * USD),
+        ("unpaid_deliveries", A, 1_005 * USD),
+        ("refused_payment", A, 7 * USD),
+        ("unpaid_standby_fills", A, 240 * USD),
+    ]
+
+
+async def test_a_withdrawal_stays_listed_while_the_vault_delays_it(tmp_path, chains, read):
+    vault, leaf = NETWORK.chain(A).vault, b"l" * 32
+    add_request(tmp_path, MarginRequest(A, vault, TOKEN, 9 * USD, FILLER, 1, 1))
+    topics, data = (GIVEN_TOPIC, leaf, ACCOUNT), words(1, 0, TOKEN, 9 * USD)
+    chains[A].logs = [SimpleNamespace(address=vault, topics=topics, data=data)]
+    assert await read() == ([], {})
+    chains[A].answer("Vault.queued", (leaf,), 99, *[0] * 9)
+    assert await read() == ([("queued_payment", A, 9 * USD)], {})
+
+
+async def test_a_failed_read_is_reported_and_does_not_hide_the_other_chain(chains, read):
+    chains[B].answer("Perps.realised", (ACCOUNT,))
+    chains[A].answer("Vault.balance_of", (NETWORK.account(OPERATOR, 3), TOKEN), USD)
+    assert await read() == ([("margin_account", A, USD)], {B: "Perps.realised failed"})
