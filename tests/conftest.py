@@ -7,7 +7,7 @@ import fcntl
 import gc
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
@@ -123,6 +123,19 @@ def _own_client_state(tmp_path_factory: pytest.TempPathFactory) -> None:
     Test networks share ids and keys, so one worker would otherwise resend another's transaction.
     """
     os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("state"))
+
+
+@pytest.fixture(autouse=True)
+def _no_leaked_sockets() -> Iterator[None]:
+    """Collect garbage after a test that left a file open, so that a leak fails that test."""
+    before = _open_files()
+    yield
+    if _open_files() - before:
+        gc.collect()
+
+
+def _open_files() -> set[str]:
+    return {path.name for path in Path("/dev/fd").iterdir()}
 
 
 @pytest.fixture
