@@ -288,3 +288,20 @@ def test_a_loan_request_is_served_only_once() -> None:
     assert total_balance(env, LENA) == 700 * USD
     with pytest.raises(Refused):
         env.bring(next(decision for decision in env.sealed if decision.kind == "Transfer"))
+
+
+def test_a_new_lender_gains_nothing_when_a_small_bad_debt_is_paid_after_all() -> None:
+    env = ClearingEnv()
+    for account in (LENA, LEO):
+        env.deposit(account, A, 100_000 * USD)
+    env.request_pool(LENA, lend=100_000 * USD)
+    run_views(env)
+    env.chains[B].set_position(ALICE, ETH, UNIT, -2_500 * USD)  # she cannot pay this loss of 500
+    env.request_pool(LEO, lend=100_000 * USD)
+    run_views(env)
+    assert lenders(env) == {LENA, LEO}
+    env.deposit(ALICE, A, 1_000 * USD)
+    env.close(ALICE)
+    env.request_pool(LEO, part=ALL)
+    run_views(env, 30)
+    assert 99_999 * USD < total_balance(env, LEO) <= 100_000 * USD

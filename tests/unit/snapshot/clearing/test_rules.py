@@ -264,3 +264,21 @@ def test_a_retired_feed_locks_only_the_worst_loss_of_its_positions(
     env.chains[B].elapse(env.parameters.clearing.credit_blocks + 1)
     env.request_withdraw(ALICE, A, asked * USD)
     assert (kinds(env.view(skip=1_000).decisions) == ["Release"]) is answered
+
+
+@pytest.mark.parametrize(("each", "released"), [(400, 2), (600, 1)])
+def test_two_withdrawals_in_one_view_count_against_each_other(each, released):
+    env = ClearingEnv()
+    env.chains[B].set_position(ALICE, ETH, 5 * UNIT, -10_000 * USD)  # it needs $900
+    for chain in (A, B):
+        env.deposit(ALICE, chain, 1_000 * USD)
+        env.request_withdraw(ALICE, chain, each * USD)
+    assert kinds(env.view().decisions).count("Release") == released
+
+
+@pytest.mark.parametrize(("pool", "counted"), [(1_000, 900), (400, 360), (0, 0)])
+def test_initial_equity_has_nine_tenths_of_the_gain_that_the_pool_can_pay(pool, counted):
+    env = ClearingEnv()
+    env.deposit(HOUSE, B, pool * USD)
+    env.chains[B].set_position(ALICE, ETH, UNIT, -1_000 * USD)
+    assert env.view().margins[ALICE].initial_equity == counted * USD
