@@ -40,6 +40,7 @@ class Attacker:
         self.seed, self.me = seed, peer_id_of(seed)
         self.address, self.victim = address, victim
         self.host: Any = None
+        self._dialled: list[Any] = []
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator["Attacker"]:
@@ -60,14 +61,21 @@ class Attacker:
         self.host._schedule_identify = lambda peer_id, *, reason: None
         self.host.set_stream_handler(TProtocol(StreamProtocol.CONSENSUS), answer_pings)
         async with self.host.run([]):
-            yield self
-            with trio.move_on_after(0.5):
-                await self.host.close()
+            try:
+                yield self
+                with trio.move_on_after(0.5):
+                    await self.host.close()
+            finally:  # on a busy machine, the library has not closed every socket in that time
+                with trio.CancelScope(shield=True):
+                    for connection in self._dialled:
+                        await connection.muxed_conn.secured_conn.close()
 
     async def connect(self) -> Any:
         """Open one more connection and return it."""
         with fail_after(5):
-            return await self.host.get_network().dial_addr(Multiaddr(self.address), ID(self.victim))
+            swarm = self.host.get_network()
+            self._dialled.append(await swarm.dial_addr(Multiaddr(self.address), ID(self.victim)))
+        return self._dialled[-1]
 
     async def stream(self, protocol: str = StreamProtocol.CONSENSUS) -> Any:
         """Open a stream of a protocol, connecting first if need be."""
