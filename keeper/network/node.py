@@ -255,7 +255,9 @@ class Node(BaseNode):
         return (
             NetworkConditions(self.parts, self.epochs, self._network_status),
             ConsensusConditions(self.parts, self.epochs),
-            IndexConditions(self.watchers, lambda: self.epochs.work and self.epochs.work.state),
+            IndexConditions(
+                self.watchers, lambda: work.state if (work := self.epochs.work) else None
+            ),
             self._backlog,
             CoverReport(lambda: self.epochs.snapshots, self.metrics),
             self._standby_report,

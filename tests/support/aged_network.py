@@ -85,7 +85,7 @@ async def aged_cluster(folder: Path, events: int) -> AsyncIterator[Cluster]:
 
 def add_views(cluster: Cluster, views: int) -> None:
     """Extend the final chain of the stopped members."""
-    newest = []
+    newest, committee = [], None
     for keeper in cluster.keepers:
         with _store_of(keeper) as store:
             stored = Archive(store).state()

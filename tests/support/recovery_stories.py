@@ -120,7 +120,7 @@ class Stories:
             The times from the wrong answer until the member reports it and until it is ready again,
             and the report.
         """
-        keeper, endpoint, reports = self.cluster.keepers[3], self.endpoints[0], []
+        keeper, endpoint, reports = self.cluster.keepers[3], self.endpoints[0], list[str]()
         traders = make_traders(self.cluster, 1, 9, FIRST_PRICES["ETH-USD"])[8:]
         actions = TraderActions(self.cluster, traders)
         await actions.fund()

@@ -66,6 +66,8 @@ class OwnerCopier:
                 blocks.append(block)
                 if len(rows) < PAGE_OWNERS:
                     return min(blocks)
+                if rows[-1][0][:32] <= after:
+                    break
                 after = rows[-1][0][:32]
                 await trio.sleep(PART_INTERVAL_S)
         return -1
