@@ -75,7 +75,7 @@ class HttpConnection:
 
     def __init__(self, stream: trio.abc.Stream, url: EndpointUrl, silence_s: float) -> None:
         self._stream, self._url, self._silence_s = stream, url, silence_s
-        self._http = h11.HttpConnection(h11.CLIENT, _MAX_HEAD_BYTES)
+        self._http = h11.Connection(h11.CLIENT, _MAX_HEAD_BYTES)
         self.has_answered = False
         """Whether any byte has arrived since the last request."""
 
