@@ -104,6 +104,12 @@ def advise_on_doubt(position: Position, venue: str, stop: FundingSource) -> Orde
             " once. To keep the loan, replace the stop loss by a sale as the last resort:"
         )
         return OrderAdvice(remedy=Remedy(text, drop))
+    if not stop.capacity or stop.below_ppm < position.rule.unwind_below_ppm:
+        text = (
+            f"The stop loss may come too late for this loan. Keep it with `{confirm}`, or replace"
+            " it by a sale as the last resort:"
+        )
+        return OrderAdvice(remedy=Remedy(text, drop))
     text = f"Replace the stop loss by a last resort with `{drop}`, or confirm it for this loan:"
     return OrderAdvice(remedy=Remedy(text, confirm))
 

@@ -18,6 +18,8 @@ TRIGGER, SALE_TRIGGER, TARGET = 1.12, 1.10, 1.5
 """The documented defaults for ether against dollars."""
 MAX_COST = 0.01
 """The share of the funds in use that a bridge and a deep pool may take."""
+MAX_INTEREST = 1e-5
+"""The share that ether which is lent out can earn between two checks. It is no rescue."""
 MOSTLY_REPAID = 0.49
 """Below this share of its highest debt, a loan is not to be closed without a confirmation."""
 
@@ -104,6 +106,7 @@ class LifeChecker:
         for venue, before in self._before.items():
             now, is_stopped = self._market.loan(venue), price <= self.stops.get(venue, 0)
             repaid, sold = before.debt - now.debt, (before.ether - now.ether) * price
+            sold = 0 if 0 < now.ether - before.ether < MAX_INTEREST * now.ether else sold
             change = f"the loan at {venue} went from {before} to {now}"
             # A deposit without debt can be the funds of an order for the other loan.
             if sold > 1 and not (venue == AAVE and before.debt < 1 and sold <= aid):

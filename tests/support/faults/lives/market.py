@@ -190,6 +190,7 @@ class BorrowersMarket(Story):
         """Let another user borrow Aave's ether, so that no collateral can be withdrawn or sold."""
         send, user = partial(self.base.send, self._admin, self._pool), raw(self._admin)
         (cash,) = self.base.read(self._stage.weth.address, "balanceOf(address)", raw(self._a_weth))
+        cash -= ETHER // 10**6  # Aave lends no more than its aTokens, without accrued fees
         send("supply(address,uint256,address,uint16)", self._usdc, 10**9 * USD, user, 0)
         send("borrow(address,uint256,uint256,uint16,address)", self._weth, cash, 2, 0, user)
 

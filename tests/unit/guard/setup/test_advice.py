@@ -5,7 +5,10 @@ from decimal import Decimal
 
 import pytest
 
-from keeper.guard.setup.advice import AccountNeed, advise
+from keeper.guard.loans.stop_loss import stop_source
+from keeper.guard.port import FundingSource
+from keeper.guard.rescue import RescueMethod
+from keeper.guard.setup.advice import AccountNeed, advise, advise_on_doubt
 from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_difference import signed
 from tests.unit.guard.setup.test_plan import BASE, OWNER, USD, VAULT, held, in_vault
@@ -120,3 +123,13 @@ def test_a_protected_loan_needs_no_signature_for_an_empty_wallet():
     assert advise(owner.facts, owner.loans["base"], AccountNeed("base")).remedy
     owner.funds = (held("USDC", 0),)
     assert not advise(owner.facts, owner.loans["base"], AccountNeed("base")).remedy
+
+
+@pytest.mark.parametrize(
+    ("price", "verb"), [(1_400, "add"), (1_500, "add"), (1_700, "confirm"), (2_100, "add")]
+)
+def test_a_confirmation_is_advised_only_if_it_protects_the_loan_and_sells_nothing_now(price, verb):
+    position = Owner().loans["base"].position
+    sale = FundingSource(RescueMethod.UNWIND, "", "", 19_000 * USD, 0, asset="WETH")
+    stop = stop_source(sale, position, price * 500, "its loan was repaid")
+    assert advise_on_doubt(position, "base", stop).remedy.command.split()[2] == verb
