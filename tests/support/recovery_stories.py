@@ -53,11 +53,11 @@ class PrunedEndpoint(Provider):
         return answers
 
 
-async def _seconds_until(holds: Callable[[], Awaitable[bool]]) -> float:
+async def _seconds_until(holds: Callable[[], Awaitable[bool]], poll_s: float = 0.25) -> float:
     began = trio.current_time()
     with trio.fail_after(scaled_timeout(TIMEOUT_S)):
         while not await holds():  # noqa: ASYNC110 - it polls another process
-            await trio.sleep(0.25)
+            await trio.sleep(poll_s)
     return trio.current_time() - began
 
 
@@ -133,7 +133,7 @@ class Stories:
             reports.extend(it["text"] for it in reasons if it["code"] == "index_differs")
             return bool(reports)
 
-        await _seconds_until(is_reported)
+        await _seconds_until(is_reported, poll_s=0.05)  # a repair can take less than a second
         assert endpoint.omitted_at is not None
         noticed_s = trio.current_time() - endpoint.omitted_at
         return noticed_s, noticed_s + await _until_ready(keeper), reports[0]
