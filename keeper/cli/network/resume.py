@@ -1,5 +1,6 @@
 """`keeper network committee resume`: end a halt after members have lost their vote logs."""
 
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -12,7 +13,7 @@ from keeper.settings import config
 
 
 def resume(
-    home: Home,
+    home: Home = Path(),
     yes: Annotated[bool, typer.Option("--yes", help="Accept the risk without asking.")] = False,
 ) -> None:
     """End a halt after members have lost their vote logs. The keeper must be running.

@@ -271,7 +271,7 @@ class ConsensusSession:
     def last_error(self) -> str:
         """Why this member cannot take part, and for how long; empty if it can."""
         view = self.core.unlogged_vote_view
-        if self._abstention() is not Abstention.LOST_LOG:
+        if not self.core.has_lost_log:
             return self.state.last_error
         cause = (
             f"this keeper's key voted in view {view}, but its database has no record of that vote:"
@@ -279,9 +279,9 @@ class ConsensusSession:
             if view
             else "this keeper lost its vote log"
         )
-        advice = "; if they are too few, see `keeper network committee resume`"
+        advice = "; if too few members vote, see `keeper network committee resume`"
         return (
-            f"{cause}. It stays passive until the others have finalized new views without it"
+            f"{cause}. It has recovered once the committee has finalized new views"
             + advice * self.core.is_stalled
         )
 
@@ -430,7 +430,7 @@ class ConsensusSession:
             for chain, watcher in self.parts.watchers.items():
                 watcher.others_reached(participation.indexed_height(chain, self.committee.faults))
             if abstention := self._abstention():
-                heads = ((ABSTENTION_CHAIN, int(abstention)), *heads)[:MAX_HEADS]
+                heads = ((ChainId(ABSTENTION_CHAIN), int(abstention)), *heads)[:MAX_HEADS]
             await self.consensus.call(partial(self._set_heads, heads))
             await aligned_sleep(HEARTBEAT_S if abstention else HEADS_REFRESH_S)
 
