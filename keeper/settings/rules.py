@@ -231,6 +231,9 @@ class Rules:
     share_limit_breaks_ties: bool = since(5)
     """A keeper above its share of the recent awards yields only to an equal bid. Otherwise it
     yields within `rival_ppm`, and the lower bidder pays the third bid."""
+    expects_replays: bool = since(5)
+    """A decision that a cursed chain executes proves no theft of the key, because its new branch
+    may repeat the transactions of the old one."""
 
     # Orders and flows
 

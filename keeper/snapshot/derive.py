@@ -33,6 +33,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import rules_of
 from keeper.snapshot import block_rate, dust, forgery, governance
+from keeper.snapshot.clearing.breakers import is_cursed
 from keeper.snapshot.clearing.outstanding import deducted_releases
 from keeper.snapshot.clearing.recovery import collateral_corrections
 from keeper.snapshot.clearing.valuation import COVER_KEY, covers_in, encode_covers, with_covers
@@ -394,8 +395,15 @@ def _prepare(
         (decision.leaf for decision in in_flight), forgery.unspent_leaves(unspent)
     )
     queued = before.get(forgery.QUEUED_KEY, b"") if rules.tracks_queued_forgeries else None
+    replaying = [chain for chain in cut if rules.expects_replays and is_cursed(before, chain)]
     forged = forgery.advance(
-        before.get(forgery.STATE_KEY, b""), network, at_cut, legitimate, now_ms // 1000, queued
+        before.get(forgery.STATE_KEY, b""),
+        network,
+        at_cut,
+        legitimate,
+        now_ms // 1000,
+        queued,
+        replaying,
     )
     sources = LegSources(at_cut, before.get(LEDGER_STATE, b""))  # the ledger of settled PnL
     if rules.reverses_forged_payments:

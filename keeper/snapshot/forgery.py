@@ -14,7 +14,7 @@ leaves prove no theft. Anyone can leave more of them unspent than the state coul
 """
 
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import TypeVar
@@ -132,6 +132,7 @@ def advance(
     legitimate: Iterable[bytes],
     now_s: int,
     queued_state: bytes | None = None,
+    replaying: Collection[ChainId] = (),
 ) -> Forgery:
     """Return the known forgeries after a view.
 
@@ -143,10 +144,12 @@ def advance(
             needed.
         now_s: the view's time.
         queued_state: the parent's state under `QUEUED_KEY`; None before rule set 3.
+        replaying: chains that may execute past decisions again, after reverting final blocks.
     """
     effects = [
         effect
         for chain, table in sorted(tables.items())
+        if chain not in replaying
         for effect in logged_effects(chain, table)
         if effect.contract != network.chain(chain).contract("Standby")
     ]

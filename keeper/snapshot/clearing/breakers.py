@@ -146,6 +146,13 @@ _CODEC = Codec[BreakerMemory](BreakerMemory)
 decode = lru_cache(maxsize=8)(_CODEC.decode)
 
 
+def is_cursed(states: Mapping[str, bytes], chain: ChainId) -> bool:
+    """Return whether a chain is cursed, given the rules' states after a view."""
+    state = states.get(BreakerRule().name)
+    trips = decode(state).board if state else ()
+    return any(trip.rule is TripRule.CURSE and trip.scope == chain_scope(chain) for trip in trips)
+
+
 def _within_slots(context: Context, changes: list[Decision]) -> list[Decision]:
     """Return the changes that fit among the decisions in flight, in order.
 
