@@ -18,6 +18,7 @@ from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.archive import Archive
+from keeper.snapshot.clearing.breakers import is_cursed
 from keeper.snapshot.derive import Snapshot
 from keeper.transactions.executor import Executor
 from p2p.consensus.voting import Evidence
@@ -70,4 +71,5 @@ class NodeComponents:
     def announce_cut(self, snapshot: Snapshot) -> None:
         """Tell each watcher which of its blocks is in the cut of a finalized snapshot."""
         for ref in snapshot.header.cut:
+            self.watchers[ref.chain].is_cursed = is_cursed(snapshot.state.rules, ref.chain)
             self.watchers[ref.chain].on_final_cut(ref.head)

@@ -60,6 +60,8 @@ class AccountIndex:
         """Set if a state proof contradicts the records. The keeper then stops using the index."""
         self.differs_at: int | None = None
         """A block at which members have agreed on another root. Any thread may set it."""
+        self.disputed: tuple[SeenHead, ...] | None = None
+        """What observations report while the chain contradicts the index or the agreed cut."""
         self.missing_hashes: set[int] = set()
         """Blocks whose hash a caller needed. Any thread may add to it."""
         self._initial_table = initial_table(folds=folds)
@@ -152,15 +154,27 @@ class AccountIndex:
         return None
 
     def hash_at(self, number: int) -> bytes | None:
-        """Return the hash of a final block, or None if it is not in the index."""
+        """Return the hash of a final block, or None if it is unknown or disputed."""
         block = self._find(number)
-        return None if block is None else block.hash
+        return None if block is None or self.disputed is not None else block.hash
+
+    def hashed_blocks(self) -> list[IndexedBlock]:
+        """Return the blocks whose hash is known, oldest first."""
+        return [block for block in (*self._pinned.values(), *self._blocks.values()) if block.hash]
+
+    def head_of(self, block: IndexedBlock) -> SeenHead:
+        """Return a block as an observation names it."""
+        return SeenHead(self.chain, block.number, block.hash, block.root, block.timestamp)
+
+    def conflict_with(self, agreed: SeenHead) -> tuple[SeenHead] | None:
+        """Return this index's block at the height of an agreed one, if it has another hash."""
+        block = self._find(agreed.number)
+        return None if block is None or block.hash == agreed.hash else (self.head_of(block),)
 
     def recent(self) -> tuple[SeenHead, ...]:
         """Return the newest blocks for this keeper's signed observation, oldest first."""
+        if self.disputed is not None:
+            return self.disputed
         count = 0 if self.distrusted else HEADS_PER_CHAIN
         blocks = list(islice(reversed(self._blocks.values()), count))[::-1]
-        return tuple(
-            SeenHead(self.chain, block.number, block.hash, block.root, block.timestamp)
-            for block in blocks
-        )
+        return tuple(map(self.head_of, blocks))

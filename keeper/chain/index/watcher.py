@@ -4,7 +4,7 @@
     past logs ─▶ range by range ─▶ disk (`store.py`) ─▶ the table at the newest archived view's cut
     Chain.run ─▶ FinalizedBlock ─▶ headers back to the newest indexed block, by parent hash
                                  ├▶ their logs, a range at a time ─▶ AccountIndex, disk
-                                 └▶ a different block at that height: report it and stop
+                                 └▶ a different block at that height: `reverted.py`
     refresh ─▶ prices (`price_feeds.py`)
     periodically ─▶ check some entries against state proofs ─▶ distrust the index on a mismatch
 
@@ -30,6 +30,7 @@ from keeper.chain.index.audit_loop import AuditLoop
 from keeper.chain.index.lag import CutLag
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead, SeenPrice
 from keeper.chain.index.price_feeds import PriceFeeds
+from keeper.chain.index.reverted import last_common_block, must_change_branch
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.successors import merge_successors
 from keeper.chain.index.table import IndexedLog, Table
@@ -123,6 +124,10 @@ class Watcher:
         self._audits = AuditLoop(spec, chain, lambda: self.index)
         self._confirmed: IndexedBlock | None = None
         """The newest agreed block whose root the index had."""
+        self._abandoned: AccountIndex | None = None
+        """The index of a reverted branch, until an agreed cut is on the new one."""
+        self.is_cursed = False
+        """Whether the newest final view has cursed this chain."""
         self.last_difference = -1
         """The block at which the last replaced index differed from the agreed root, or -1."""
         self._awaits_table = self._reads_again = False
@@ -230,7 +235,7 @@ class Watcher:
         """Whether the index is empty or wrong, or lags by more than two steps of finality."""
         newest, final = self.index.newest, self._health.final
         if final is None or self._finality_error:
-            return False
+            return final is not None and self._reads_again
         if newest is None or self.needs_repair:
             return True
         return final.number - newest.number > 2 * self.index.pinned_blocks
@@ -238,7 +243,7 @@ class Watcher:
     def would_adopt(self, certified: SeenHead) -> bool:
         """Return whether the table of a certified block is better than reading on."""
         newest = self.index.newest
-        if newest is None or self.needs_repair:
+        if newest is None or self.needs_repair or self._finality_error:
             return True
         return certified.timestamp - newest.timestamp > RETAINED_S
 
@@ -269,7 +274,7 @@ class Watcher:
         if own.ref.hash != certified.hash:
             detail = f"its endpoints have another block {certified.number} than the members"
             raise RemoteFault(f"chain {self.spec.id}", Reason.MISSING_BLOCK, detail)
-        if self.would_adopt(certified) and not self._finality_error:
+        if self.would_adopt(certified) and (self._reads_again or not self._finality_error):
             number = certified.number
             await self._restart(IndexedBlock(number, certified.hash, certified.timestamp, table))
             log.info("table_adopted", chain=self.spec.id, block=number, records=len(table))
@@ -286,31 +291,35 @@ class Watcher:
         self._reading.cancel()
         async with self._writing, self._folding:
             self.allow_history()  # the next read starts once the lock is free
-            if block is None:  # the old index names the peers until the new one is complete
-                self._store.delete_from(self.spec.start_block)
-                self._reads_again = True
-                return
-            number, table = block.number, block.table
-            await trio.to_thread.run_sync(self._store.replace, number, block.hash, table)
-            index = AccountIndex(self.spec.id, folds=self.spec.folds)
-            head = SeenHead(self.spec.id, number, block.hash, block.root, block.timestamp)
-            self._begin(index, head, table)
-            self._replace_index(index)
-            self._confirmed = block
-            self._cut = max(head, self._cut or head)
+            await self._start_at(block)
+            if block is not None:
+                self._confirmed, head = block, self.index.head_of(block)
+                self._cut = max(head, self._cut or head)
+
+    async def _start_at(self, block: IndexedBlock | None) -> None:
+        if block is None:  # the old index names the peers until the new one is complete
+            self._store.delete_from(self.spec.start_block)
+            self._reads_again = True
+            return
+        number, table = block.number, block.table
+        await trio.to_thread.run_sync(self._store.replace, number, block.hash, table)
+        index = AccountIndex(self.spec.id, folds=self.spec.folds)
+        self._begin(index, index.head_of(block), table)
+        self._replace_index(index)
 
     def _replace_index(self, index: AccountIndex) -> None:
         if self.index.differs_at is not None:
             self.last_difference = self.index.differs_at
             log.error("index_differs", chain=self.spec.id, block=self.last_difference)
         self.index, self._reads_again, self._audit_error = index, False, ""
+        self._finality_error = ""
         self._notify()
 
     # the index -------------------------------------------------------------------------------
 
     async def _follow_finals(self) -> None:
         """Index every final block, retrying until an endpoint responds."""
-        while not self._finality_error:
+        while True:
             await self._finalized.wait()
             self._finalized = trio.Event()
             final = self._health.final
@@ -330,6 +339,10 @@ class Watcher:
     async def _index_up_to(self, ref: BlockRef) -> bool:
         """Index the final blocks up to `ref`, and return whether that succeeded."""
         try:
+            if self._finality_error and not self._reads_again:
+                await self._resolve_violation()
+                self._finalized.set()
+                return True
             newest = self.index.newest
             if newest is None or self._reads_again:
                 index = AccountIndex(self.spec.id, folds=self.spec.folds)
@@ -341,7 +354,7 @@ class Watcher:
                 while 2 * HEADS_PER_CHAIN < ref.number - newest.number <= skip_from:
                     (current,) = await self.chain.by_number([newest.number])
                     if current.ref.hash != newest.hash:
-                        await self._handle_finality_violation(newest, current)
+                        self._handle_finality_violation(newest, current)
                         return True
                     newest = await self._append_without_headers(newest, ref)
             if ref.number - newest.number > skip_from:
@@ -349,7 +362,7 @@ class Watcher:
             if ref.number > newest.number:
                 first, *following = await self.chain.ancestors(ref, newest.number)
                 if first.ref.hash != newest.hash:
-                    await self._handle_finality_violation(newest, first)
+                    self._handle_finality_violation(newest, first)
                     return True
                 await self._append(self.index, following)
         except BlockNotDue as wait:  # a Bitcoin block waits for a later final block on the hub
@@ -389,11 +402,12 @@ class Watcher:
         if cut is not None and cut.number <= ref.number:
             at = BlockRef(self.spec.id, BlockNumber(cut.number), cut.hash)
             try:
-                return await self._read_to(index, at)
+                if (await self.chain.by_number([cut.number]))[0].ref == at:
+                    return await self._read_to(index, at)
             except RemoteFault as fault:
                 if fault.reason is not Reason.MISSING_BLOCK or isinstance(fault, BlockNotDue):
                     raise
-                log.warning("cut_is_gone", chain=self.spec.id, block=str(at))
+            log.warning("cut_is_gone", chain=self.spec.id, block=str(at))
         return await self._read_to(index, ref)
 
     async def _read_to(self, index: AccountIndex, ref: BlockRef) -> IndexedBlock:
@@ -531,7 +545,9 @@ class Watcher:
     def table_at(self, agreed: SeenHead) -> Table | None:
         """Return the table after a block of a cut, or None. Any thread may call this."""
         index = self.index
-        block = index.compare(agreed)
+        block, abandoned = index.compare(agreed), self._abandoned
+        if block is None and abandoned is not None:
+            return abandoned.at(agreed.number, agreed.hash, agreed.account_root)
         return None if block is None or index.distrusted else block.table
 
     def on_final_cut(self, agreed: SeenHead) -> None:
@@ -541,7 +557,11 @@ class Watcher:
             block = self.index.compare(head)
             if block and (self._confirmed is None or self._confirmed.number < block.number):
                 self._confirmed = block
+                if not self._finality_error:
+                    self._abandoned = None
         self._cut = max(agreed, self._cut or agreed)
+        if not self._finality_error:
+            self.index.disputed = None if self.is_cursed else self.index.conflict_with(self._cut)
         self.mark_agreed(agreed.number)
 
     def mark_agreed(self, number: int) -> None:
@@ -575,29 +595,28 @@ class Watcher:
         self.moved.set()
         self.moved = trio.Event()
 
-    async def _handle_finality_violation(self, newest: IndexedBlock, current: Header) -> None:
-        """Handle a finality violation: index the conflicting blocks, then stop following.
-
-        Keepers that report the conflict make the network halt the chain until governance lifts the
-        halt (a curse, `margin/breaker.py`). `current` is the block at the height of `newest`.
-        """
-        indexed = {head.number: head.hash for head in self.index.recent()}
-        changed = [current]
-        while indexed.get(changed[0].ref.number - 1, changed[0].parent) != changed[0].parent:
-            changed.insert(0, await self._header(changed[0].parent))
-        known = indexed.get(changed[0].ref.number - 1) is not None
-        self._store.delete_from(changed[0].ref.number if known else self.spec.start_block)
-        index = AccountIndex(self.spec.id, folds=self.spec.folds)
-        await self._read_to(index, changed[0].ref)
-        if changed[1:]:
-            await self._append(index, changed[1:])
-        index.distrusted = self.index.distrusted
-        self.index = index
+    def _handle_finality_violation(self, newest: IndexedBlock, current: Header) -> None:
+        """Stop indexing, because the chain has `current` at the height of `newest`."""
+        self.index.disputed = ()
         self._finality_error = (
-            f"the chain broke its finality: block {newest.number} was 0x{newest.hash.hex()}"
-            f" and is 0x{current.ref.hash.hex()}; restart the keeper once one of them is canonical"
+            f"the chain broke its finality: block {newest.number} was 0x{newest.hash.hex()} and is"
+            f" 0x{current.ref.hash.hex()}; this keeper changes branch once the members agree"
         )
         log.error("finality_broken", chain=self.spec.id, block=newest.number)
+        self._finalized.set()
+
+    async def _resolve_violation(self) -> None:
+        """Continue on the branch that `reverted.py` chooses."""
+        old = self.index
+        if not await must_change_branch(self.chain, old, lambda: self._cut, lambda: self.is_cursed):
+            old.disputed, self._finality_error = None, ""
+            return
+        common = await last_common_block(self.chain, old, self._cut)
+        self._abandoned = self._abandoned or old
+        log.warning("branch_changed", chain=self.spec.id, block=common and common.number)
+        with trio.CancelScope(shield=True):  # the store and the index must change together
+            async with self._folding:
+                await self._start_at(common)
 
     async def _header(self, block_hash: bytes) -> Header:
         header = await self.chain.block(block_hash)

@@ -182,28 +182,67 @@ async def until(holds: Callable[[], bool]) -> None:
         await trio.sleep(0.1)
 
 
-async def test_a_finality_violation_is_reported_and_stops_indexing(
+@pytest.fixture
+def _without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Virtual time would run on while a thread works."""
+
+    async def run_sync(function: Callable[..., Any], *arguments: Any) -> Any:
+        return function(*arguments)
+
+    monkeypatch.setattr(trio.to_thread, "run_sync", run_sync)
+
+
+async def revert_blocks_11_and_12(chain: Chain, watcher: Watcher, cut_number: int) -> SeenHead:
+    """Return the agreed cut, once the watcher has noticed the new branch."""
+    await until(lambda: watcher.index.newest is not None)
+    chain.mine(4)
+    await until(lambda: watcher.index.recent()[-1].number == 12)
+    cut = watcher.index.head_of(watcher.index.block(cut_number))
+    watcher.on_final_cut(cut)
+    chain.reorg(4)
+    chain.mine(3)
+    await until(lambda: "broke its finality" in watcher.last_error)
+    return cut
+
+
+@pytest.mark.usefixtures("_without_threads")
+async def test_a_reverted_cut_is_reported_until_the_curse_and_keeps_its_table(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     chain = Chain()
     chain.mine(6)
     async with watched(chain) as watcher:
-        await until(lambda: watcher.index.newest is not None)
-        chain.mine(4)
-        await until(lambda: watcher.index.recent()[-1].number == 12)
-        before = watcher.index.recent()
-        assert watcher.last_error == ""
-        chain.reorg(4)
-        chain.mine(3)
-        await until(lambda: "broke its finality" in watcher.last_error)
-        after = watcher.index.recent()
-        assert [head.number for head in after] == [11, 12], "block 10 is as it was"
-        assert {head.hash for head in after}.isdisjoint({head.hash for head in before})
-        assert after[-1].hash == (await chain.by_number([12]))[0].ref.hash
-        chain.mine(5)
-        await trio.sleep(5)
-        assert watcher.index.recent() == after, "until a person has looked"
-        assert "broke its finality" in watcher.last_error
+        cut = await revert_blocks_11_and_12(chain, watcher, 11)
+        await trio.sleep(14)
+        (reported,) = watcher.index.recent()
+        assert (reported.number, reported.hash) == (11, (await chain.by_number([11]))[0].ref.hash)
+        assert watcher.table_at(cut) is not None
+        assert watcher.index.hash_at(11) is None, "no member is accused by the old branch"
+        watcher.is_cursed = True
+        await until(lambda: watcher.index.newest.number == 15)
+        assert not watcher.is_contradicted
+        assert watcher.index.hashed_blocks()[0].number == 10, "older logs are not read again"
+        assert watcher.table_at(cut) is not None
+        watcher.on_final_cut(watcher.index.recent()[-1])
+        assert watcher.table_at(cut) is None
+
+
+@pytest.mark.usefixtures("_without_threads")
+async def test_reverted_blocks_above_the_cut_need_no_curse_unless_a_late_view_names_one(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    chain = Chain()
+    chain.mine(6)
+    async with watched(chain) as watcher:
+        await revert_blocks_11_and_12(chain, watcher, 10)
+        late = watcher.index.head_of(watcher.index.newest)
+        assert watcher.index.recent() == ()
+        await until(lambda: watcher.index.newest.number == 15)
+        assert watcher.index.recent()[-1].number == 15
+        watcher.on_final_cut(late)
+        (reported,) = watcher.index.recent()
+        assert (reported.number, reported.hash != late.hash) == (12, True)
+        assert watcher.table_at(late) is not None
 
 
 async def test_a_final_block_that_vanishes_does_not_stop_the_watcher(
