@@ -1,4 +1,7 @@
-"""Run the scenario `arena` with one stop and continuation, and follow every process's memory.
+"""Sweep a bid against one to four rivals, and run the scenario `arena` with a keeper that joins.
+
+`--part sweep` or `--part devnet` runs one of the two. With `--virtual`, the devnet runs on virtual
+time, where no keeper waits for a CPU. Otherwise the benchmark follows every process's memory.
 
 `scripts/bench arena --minutes N` sets another duration than an hour, and `--prices FILE` another
 day than the invented one. The devnet is stopped after a third of the time, so the last half belongs
@@ -14,6 +17,7 @@ import json
 import shutil
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 from collections import defaultdict
@@ -22,11 +26,13 @@ from contextlib import suppress
 from pathlib import Path
 
 from keeper.devnet.cluster import keeper_command
-from keeper.devnet.scenarios.arena import REPORTING
+from keeper.devnet.scenarios.arena import MAX_PROFIT_ERROR, REPORTING
+from scripts.benches._bid_sweep import print_sweep
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._resource_usage import FLAT, private_mb, progress
 
 SAMPLE_S = 2.0
+VIRTUAL_KEEPER = (sys.executable, "-m", "tests.support.virtual_devnet")
 
 Samples = dict[str, list[tuple[float, float]]]
 """A process's name → (time, MB) in order. A keeper's children, its policies, are added up."""
@@ -94,28 +100,46 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=60.0)
     parser.add_argument("--prices")
+    parser.add_argument("--part", choices=("sweep", "devnet"))
+    parser.add_argument("--virtual", action="store_true")
     options = parser.parse_args()
+    if options.part != "devnet":
+        print_sweep()
+    if options.part != "sweep":
+        _run_devnet(options)
+
+
+def _run_devnet(options: argparse.Namespace) -> None:
+    program = VIRTUAL_KEEPER if options.virtual else keeper_command()
     seconds, folder = options.minutes * 60, Path(tempfile.mkdtemp(prefix="flowkeeper-arena-"))
     report_file, output = folder / "report.json", folder / "output"
     command = [
-        *keeper_command(), "devnet", "up", "--scenario", "arena", "--duration", f"{seconds:g}",
+        *program, "devnet", "up", "--scenario", "arena", "--duration", f"{seconds:g}",
         "--dir", str(folder / "net"), "--report", str(report_file), "--json",
         *(["--prices", options.prices] if options.prices else []),
     ]  # fmt: skip
     with output.open("wb") as file, subprocess.Popen(command, stdout=file) as devnet:
         try:
             samples, end = _watch(devnet, output)
-            _print_memory(samples, end, seconds / 2)
+            if not options.virtual:
+                _print_memory(samples, end, seconds / 2)
             devnet.wait()
         finally:
             devnet.terminate()
     if not report_file.exists():
         raise SystemExit(f"the arena ended without a report; its logs are in {folder}")
     report = json.loads(report_file.read_text())
-    for key in ("auctions", "late_auctions", "orders_filled", "joiner_wins"):
+    for key in ("auctions", "last_third_auctions", "orders_filled", "joiner_wins"):
         at_least(f"arena.{key}", report[key], "in all", 1)
     for key in ("resumed", "conserved"):
         at_least(f"arena.{key}", int(report[key]), "1 for yes", 1)
+    for kind in ("liquidation", "filling"):
+        error = abs(report["backtest_profit_ratios"].get(kind, 0) - 1)
+        at_most(f"arena.backtest_profit_error.{kind}", 100 * error, "%", 100 * MAX_PROFIT_ERROR)
+    compared, awards = report["backtest_auctions"], report["joiner_awards"]
+    at_most("arena.backtest_mismatches", report["backtest_mismatches"], f"of {compared}", 0)
+    unrivalled = 100 * report["joiner_awards_without_rival"] / max(1, awards)
+    figure("arena.wins_without_rival", unrivalled, f"% of {awards}", "< 10", unrivalled < 10)
     if at_most("arena.failed_assertions", len(report["failed"]), "assertions", 0):
         shutil.rmtree(folder)
     else:

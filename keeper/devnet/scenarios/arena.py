@@ -3,8 +3,8 @@
     prices replay ─▶ traders open positions and send orders ─▶ auctions ─▶ …
     without --keep   a keeper joins ─▶ the devnet stops and continues ─▶ the day ends ─▶ report
 
-The new keeper joins with the README's policy, through `keeper network join`. The devnet continues
-from its directory alone, as it does for `keeper devnet up`.
+The new keeper joins with the README's policy and a filling policy, through `keeper network join`.
+The devnet continues from its directory alone, as it does for `keeper devnet up`.
 """
 
 import shutil
@@ -31,7 +31,6 @@ from keeper.devnet.scenarios.liquidation import Announce, until
 from keeper.devnet.scenarios.report import conserved
 from keeper.devnet.traders import venue_chain
 from keeper.settings import config
-from policies.sandbox.process import PolicySpec
 
 JOIN = "keeper network join . --policy keen.py:Keen --policy keen.py:KeenFiller"
 STEP_PAUSE_S = 1.0
@@ -43,6 +42,8 @@ HISTORY = 64
 INSURANCE_TOKENS = 1_000_000
 STOP_AT = 1 / 3
 """The share of a run after which the devnet is stopped and continued."""
+MAX_PROFIT_ERROR = 0.05
+"""The share by which a backtest's profit may differ from the keeper's."""
 REPORTING = "computing the report"
 
 Start = Callable[[], AbstractAsyncContextManager[Cluster]]
@@ -188,43 +189,45 @@ async def _settled_facts(cluster: Cluster) -> tuple[list[ChainFacts], bool]:
     return list(facts.values()), conserved(cluster, facts, store)
 
 
-async def _backtest(joiner: Operator, folder: Path) -> tuple[int, int]:
-    """Stop the new keeper; return the auctions with its bid, and those that its backtest misses."""
-    from policies.backtest.own_record import count_mismatches  # loads the backtester
-
-    await joiner.stop()
-    policy = PolicySpec("keen", f"{folder / 'keen.py'}:Keen")
-    return await count_mismatches(policy, folder / "joiner" / "records")
-
-
 async def _report(
     cluster: Cluster, joiner: Operator, stop_block: int, *, resumed: bool
 ) -> dict[str, Any]:
+    from keeper.devnet.scenarios.arena_record import figures_of  # loads the backtester
+
     venue = venue_chain(cluster)
     last_block, _ = (await _heads(cluster))[venue.id]
     facts, is_conserved = await _settled_facts(cluster)
     executed = next(it for it in facts if it.spec == venue).events("Awards", EXECUTED_TOPIC)
-    compared, mismatches = await _backtest(joiner, cluster.folder)
+    await joiner.stop()
+    record = await figures_of(cluster.folder / "joiner" / "records", cluster.folder / "keen.py")
     own = word(bytes.fromhex(joiner.address[2:]))
-    late_block = (stop_block + last_block) // 2
-    report = {
+    in_last_third = sum(log.block > (stop_block + last_block) // 2 for log in executed)
+    report: dict[str, Any] = {
         "auctions": len(executed),
-        "late_auctions": sum(log.block > late_block for log in executed),
+        "last_third_auctions": in_last_third,
+        "late_auctions": in_last_third,
         "winners": len({log.topics[3] for log in executed}),
         "orders": sum(len(chain.events("Intents", OPEN_TOPIC)) for chain in facts),
         "orders_filled": sum(len(chain.events("Intents", FILLED_TOPIC)) for chain in facts),
         "joiner_wins": sum(log.topics[3] == own for log in executed),
+        "joiner_awards": record.awards,
+        "joiner_awards_without_rival": record.unrivalled,
         "resumed": resumed,
-        "backtest_auctions": compared,
-        "backtest_mismatches": mismatches,
+        "backtest_auctions": record.compared,
+        "backtest_mismatches": record.mismatches,
+        "backtest_profit_ratio": record.worst_ratio,
+        "backtest_profit_ratios": record.profit_ratios,
         "conserved": is_conserved,
     }
     checks = {
-        "auctions went on after the continuation": report["late_auctions"] > 0,
+        "auctions went on after the continuation": in_last_third > 0,
         "orders were filled": report["orders_filled"] > 0,
         "the new keeper won an auction": report["joiner_wins"] > 0,
         "the chains continued from their last blocks": resumed,
-        "a backtest on its record gives the live outcomes": compared > 0 and not mismatches,
+        "a backtest on its record gives the live outcomes": record.compared > 0
+        and not record.mismatches,
+        "a backtest on its record gives its profit": abs(record.worst_ratio - 1)
+        <= MAX_PROFIT_ERROR,
         "funds add up on all chains": is_conserved,
     }
     failed = [assertion for assertion, holds in checks.items() if not holds]

@@ -249,15 +249,24 @@ _STANDBY: Lines = {
 }
 _ARENA: Lines = {
     "auctions": ("Liquidations auctioned and executed", _number),
-    "late_auctions": ("Of these, in the last third", _number),
+    "last_third_auctions": ("Of these, in the last third", _number),
     "winners": ("Keepers that won", _number),
     "orders": ("Cross-chain orders", _number),
     "orders_filled": ("Of these, filled", _number),
     "joiner_wins": ("Wins of the keeper that joined", _number),
+    "joiner_awards": ("Its awards, with voided ones", _number),
+    "joiner_awards_without_rival": ("Of these, without a rival's bid", _number),
     "resumed": ("Stopped and continued", _yes_or_no),
     "backtest_auctions": ("Auctions backtested on its record", _number),
     "backtest_mismatches": ("Of these, with another outcome", _number),
+    "backtest_profit_ratio": ("Backtested relative to real profit", "{:.3f}".format),
+    "backtest_profit_ratios": (
+        "The same for each policy",
+        lambda ratios: ", ".join(f"{kind} {ratio:.3f}" for kind, ratio in ratios.items()),
+    ),
 }
+ALIAS_KEYS = ("late_auctions",)
+"""Released names of figures that a report also has under a clearer one."""
 LINES: Mapping[str, Lines] = {
     "arena": {**_SHARED, **_ARENA},
     "cross-chain-liquidation": {**_SHARED, **_LIQUIDATION},
@@ -285,6 +294,6 @@ def report_rows(scenario: str, report: Mapping[str, Any]) -> Iterator[tuple[str,
     A figure without a line is shown as JSON under its key, so that no result of a run is lost.
     """
     for key, value in report.items():
-        if key not in VERDICT_KEYS:
+        if key not in (*VERDICT_KEYS, *ALIAS_KEYS):
             label, format_value = LINES[scenario].get(key, (key, json.dumps))
             yield label, format_value(value)

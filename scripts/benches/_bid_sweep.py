@@ -1,0 +1,45 @@
+"""Measure whether the bid that a sweep recommends is also good against other numbers of rivals."""
+
+from unittest.mock import patch
+
+from policies.api import LiquidationPolicy, MarketView, TaskQuote, setting
+from policies.backtest.sweep import sweep
+from policies.data.sources import Opening
+from policies.records.auction import AuctionRules
+from scripts.benches._figure import at_least, figure
+
+PERCENTS = [85, 91, 93, 95, 97, 99, 100]
+RIVALS = (1, 2, 3, 4)
+
+
+class Share(LiquidationPolicy):
+    """The tutorials' policy, with its share as a setting."""
+
+    percent = setting(99, "Percent of the profit to bid.")
+
+    def bid(self, quote: TaskQuote, view: MarketView) -> int:
+        """Return the bid."""
+        return quote.profit * self.percent // 100
+
+
+def _profits(rivals: int) -> dict[int, int]:
+    """Return each setting's profit with rewards against a number of `closer`s."""
+    day, against = Opening(accounts=200, step_s=60), ["closer"] * rivals
+    found = sweep(
+        "sample", Share, {"percent": PERCENTS}, against=against, rivals="crowd", opening=day
+    )
+    return {row["percent"]: row["total"] for row in found.best()}
+
+
+def _worst_percent() -> float:
+    """Return the lowest profit of any sweep's best setting in another, relative to its best."""
+    sweeps = [_profits(rivals) for rivals in RIVALS]
+    chosen = {max(profits, key=profits.__getitem__) for profits in sweeps}
+    return min(100 * profits[best] / max(profits.values()) for profits in sweeps for best in chosen)
+
+
+def print_sweep() -> None:
+    """Print the figure, and as its baseline the same under the ranking of rule set 4."""
+    at_least("arena.sweep.best_setting", _worst_percent(), "% of the best profit", 90)
+    with patch("policies.backtest.trial.RULES", AuctionRules(rival_ppm=50_000)):
+        figure("arena.sweep.best_setting.rule_set_4", _worst_percent(), "% of the best profit")
