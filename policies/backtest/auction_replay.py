@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from keeper.common.second_price import AuctionOutcome
+from keeper.common.second_price import AuctionOutcome, scaled_bid
 from keeper.common.units import PPM
 from policies.api import MAX_AUCTIONS, Act, MarketView, PastAuction
 from policies.records.auction import AuctionBid, AuctionRecord, OwnBids
@@ -61,9 +61,8 @@ class _ViewActs:
 
     def at_award(self, auction: AuctionRecord, price: int) -> int:
         """Return what a bid on this view comes to in an auction."""
-        if auction.bids_are_shares and (bonus := self.bonuses.get(auction.task)):
-            price = price * PPM // bonus * auction.max_bid // PPM
-        return min(price, auction.max_bid)
+        seen_bonus = self.bonuses.get(auction.task, 0) if auction.bids_are_shares else 0
+        return scaled_bid(price, seen_bonus, auction.max_bid)
 
 
 class AuctionReplay:

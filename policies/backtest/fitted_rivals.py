@@ -43,7 +43,7 @@ def fit(path: Path) -> tuple[tuple[Rival, ...], tuple[str, ...]]:
             first_round = min(entry.rounds or profits)
             for bid in entry.bids:
                 if bid.counted and bid.bidder != keeper:
-                    # The task's size changes with the price, and a bid in dollars does not.
+                    # The task's size changes with the price, and a bid of a fixed amount does not.
                     nearest = min((abs(view - bid.round), view) for view in profits)[1]
                     profit = awarded_profit if entry.bids_are_shares else profits[nearest]
                     share = min(PPM, bid.price * PPM // profit)

@@ -45,6 +45,7 @@ from policies.records.format import (
 )
 
 RULES = AuctionRules()
+"""Those of a new network."""
 
 
 class Settings(msgspec.Struct, frozen=True):

@@ -149,3 +149,13 @@ def test_a_duty_is_recorded_once_with_the_winner_of_a_tie() -> None:
     ]
     for auction in env.recorded:
         assert_reproduces(auction)
+
+
+def test_a_bid_that_the_rules_lowered_to_its_bond_is_recorded_as_it_counted() -> None:
+    env, (task,) = liquidatable()
+    poor = b"p" * 20
+    env.bond(poor, 40 * USD * env.parameters.competition.bond_per_unit)
+    env.auction({KEEPERS[0]: {task: 45 * USD}, poor: {task: 50 * USD}})
+    (auction,) = env.recorded
+    assert [bid.price for bid in auction.bids] == [45 * USD, 40 * USD]
+    assert_reproduces(auction)
