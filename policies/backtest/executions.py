@@ -9,7 +9,7 @@ from policies.records.income import OWN, IncomeEntry, IncomeKind
 
 
 @dataclass(frozen=True, slots=True)
-class Execution:
+class PaidWork:
     """A liquidation or a delivery. `income` is its bonus or fee, and `gas` is None if unknown."""
 
     is_own: bool
@@ -42,10 +42,10 @@ class Executions:
         """Its policy's rewards and refunds, less its penalties."""
         self._mean_gas = -own[IncomeKind.GAS] // self.own_count if self.own_count else None
 
-    def of(self, key: bytes) -> Execution | None:
+    def of(self, key: bytes) -> PaidWork | None:
         """Return the execution of a liquidation's award or of an order, if there was one."""
         entry = self._work.get(key)
         if entry is None or entry.uusd is None:
             return None
         is_own, gas = entry.keeper in (OWN, self._keeper), self._gas.get(key, self._mean_gas)
-        return Execution(is_own, entry.uusd + entry.price, entry.price, gas)
+        return PaidWork(is_own, entry.uusd + entry.price, entry.price, gas)

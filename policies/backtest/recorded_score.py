@@ -13,7 +13,7 @@ from keeper.common.units import PPM, symbol_text
 from policies.api import DEBT, Account, Act, Decision, Duty, MarketView, Order, Price, Task
 from policies.backtest.acts import executable_acts, kind_of
 from policies.backtest.auction_replay import AuctionReplay, ReplayedAuction
-from policies.backtest.executions import Execution, Executions
+from policies.backtest.executions import Executions, PaidWork
 from policies.backtest.rewards import RewardPool
 from policies.backtest.score import AwardResult, Score
 from policies.lib import sizing
@@ -119,7 +119,7 @@ class RecordedScore:
             self.score.lost += 1
         self._end(auction.task)
 
-    def _book_execution(self, replayed: ReplayedAuction, execution: Execution | None) -> None:
+    def _book_execution(self, replayed: ReplayedAuction, execution: PaidWork | None) -> None:
         """Book an award by its real end. Whoever missed a turn misses it in the backtest too."""
         act, outcome, winner = replayed.act, replayed.outcome, replayed.auction.winner
         if act is None or outcome is None:
@@ -207,13 +207,13 @@ class RecordedScore:
     def _end(self, task: bytes) -> None:
         """Forget what concerns only the auction that has ended."""
 
-    def _win(self, act: Act, price: int, execution: Execution | None = None) -> None:
+    def _win(self, act: Act, price: int, execution: PaidWork | None = None) -> None:
         task = self._tasks[act.task]
         gross = self._book_gross(act, execution, task.chain, task.gas_units)
         self._earned[act.task] = self._earned.get(act.task, 0) + gross - price
         self._execute(act, gross, price, kind_of(task), task.market, int(act.size), task.account)
 
-    def _book_gross(self, act: Act, execution: Execution | None, chain: int, units: int) -> int:
+    def _book_gross(self, act: Act, execution: PaidWork | None, chain: int, units: int) -> int:
         """Book a win's gas, and return its profit before the price."""
         if execution is None:
             return act.profit
@@ -286,10 +286,10 @@ class _OrderScore(RecordedScore):
     def _end(self, task: bytes) -> None:
         del self._offered[task]
 
-    def _win(self, act: Act, price: int, execution: Execution | None = None) -> None:
+    def _win(self, act: Act, price: int, execution: PaidWork | None = None) -> None:
         self._deliver(self._offered[act.task], act, price, execution)
 
-    def _deliver(self, order: Order, act: Act, price: int, execution: Execution | None) -> None:
+    def _deliver(self, order: Order, act: Act, price: int, execution: PaidWork | None) -> None:
         if execution is not None and order.order in self._delivered:
             return
         self._delivered.add(order.order)
@@ -324,7 +324,7 @@ class _DutyScore(RecordedScore):
     def _end(self, task: bytes) -> None:
         del self._offered[task]
 
-    def _win(self, act: Act, price: int, execution: Execution | None = None) -> None:
+    def _win(self, act: Act, price: int, execution: PaidWork | None = None) -> None:
         score, duty, profit = self.score, self._offered[act.task], act.profit - price
         score.duties += 1
         score.premiums += duty.premium - price
