@@ -279,6 +279,9 @@ class Causes:
 
     def follows(self, side: GroupSide) -> str:
         """Return why the other side may not follow the rest of a side's loss, if that is so."""
+        has_followed = side.declared > 0 and self._caused(side) <= self._caused(self.sides[1])
+        if has_followed and self.reason == WITHDRAWN:  # the kept record lacks the guard's own sale
+            return WITHDRAWN
         return "" if self._caused(side) else self._wait(side)
 
     def _gap(self, side: GroupSide, other: GroupSide, change: Decimal) -> _Gap:
