@@ -73,4 +73,4 @@ def test_a_flight_record_is_replayed_with_the_timeouts_of_its_release() -> None:
     (header,) = entries(io.BytesIO(pack_header(committee, 0, TIMING, Start())))
     assert read_header(header)[2] == TIMING
     del header[4][6:]
-    assert read_header(header)[2] == replace(TIMING, max_steps=8)
+    assert read_header(header)[2] == replace(TIMING, max_steps=8, skips=False)

@@ -1,0 +1,30 @@
+"""Four whole members recover from lost vote logs and from reverted final blocks."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.anvil import pinned_anvil
+from tests.support.shared_data import ROOT
+
+pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
+
+
+@pytest.mark.parametrize(
+    "incident",
+    [
+        "two-restores",
+        "lost-transactions",
+        pytest.param("reverted-while-stopped", marks=pytest.mark.long),
+        pytest.param("replayed-transactions", marks=pytest.mark.long),
+    ],
+)
+def test_the_network_works_again(incident: str, tmp_path: Path) -> None:
+    pinned_anvil()
+    command = [sys.executable, "-m", "tests.support.virtual_devnet.incidents", incident, tmp_path]
+    done = subprocess.run(
+        command, cwd=ROOT, capture_output=True, text=True, timeout=600, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr

@@ -1,0 +1,179 @@
+"""Put four whole members through an incident on virtual time. A failed check raises.
+
+python -m tests.support.virtual_devnet.incidents NAME FOLDER
+"""
+
+# ruff: noqa: E402
+from tests.support.faults import clock
+
+clock.install()
+
+import json
+import shutil
+import sys
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import trio
+
+from keeper.common.units import symbol
+from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
+from keeper.devnet.feeds import first_prices, publishing_prices
+from keeper.devnet.launch import run_cluster
+from keeper.devnet.traders import USD, TraderActions, make_trader, venue_chain
+from keeper.margin.breaker import RestrictedAction
+from keeper.network.deploy.contract_calls import transaction, view
+from keeper.node import backup
+from tests.support.faults.anvil_client import AnvilClient, NodeError
+from tests.support.faults.inline_policy import instant_policies
+from tests.support.virtual_devnet.anvils import virtual_anvils
+from tests.support.virtual_devnet.keepers import keepers_as_tasks
+from tests.support.virtual_devnet.socket_clock import SocketClock
+
+
+async def until(cluster: Cluster, name: str, holds: Callable[[], Awaitable[Any]]) -> None:
+    for seconds in range(0, 150, 2):
+        if await holds():
+            sys.stdout.write(f"{name}: after {seconds} s\n")
+            return
+        await trio.sleep(2)
+    raise AssertionError(f"never: {name}: {[await member.ready() for member in cluster.keepers]}")
+
+
+async def all_are_ready(cluster: Cluster) -> bool:
+    return all([(await member.ready() or {}).get("ready") for member in cluster.keepers])
+
+
+async def all_say(cluster: Cluster, *texts: str) -> bool:
+    pages = [json.dumps(await member.status()) for member in cluster.keepers]
+    return all(text in page for page in pages for text in texts)
+
+
+async def resume(member: KeeperProcess) -> tuple[int, str]:
+    words = "network", "committee", "resume", "--yes", "--home", str(member.home)
+    with patch("keeper.cli.common.keeper_api.is_running"):  # these nodes do not lock their homes
+        done = await trio.run_process([*keeper_command(), *words])
+    return done.returncode, " ".join((done.stdout + done.stderr).decode().split())
+
+
+async def two_restores(cluster: Cluster) -> None:
+    """Two members restore backups. All four report the halt, and the command ends it."""
+    restored = cluster.keepers[2:]
+    status, text = await resume(restored[0])
+    assert (status != 0, "has not halted" in text) == (True, True), text
+    for member in restored:
+        await member.stop()
+        backup.save(member.home, file := cluster.folder / f"{member.index}.tar.gz")
+        shutil.rmtree(member.home)
+        backup.restore(file, member.home)
+    for member in restored:
+        await member.start()
+    causes = [f"{one.keys.address.hex()}) does not vote: it lost its vote log" for one in restored]
+    await until(cluster, "halted", partial(all_say, cluster, "has halted", *causes))
+    for member in restored:
+        status, text = await resume(member)
+        assert (status, "Risk:" in text) == (0, True), text
+    await until(cluster, "ready again", partial(all_are_ready, cluster))
+    await trade(cluster, 0)
+
+
+async def trade(cluster: Cluster, number: int) -> None:
+    """Open a position with a credit, which a member must relay to the venue."""
+    trader = make_trader(cluster, number, 10_000 * USD, 2_000_000, first_prices(cluster)["ETH-USD"])
+    actions = TraderActions(cluster, [trader])
+    await actions.fund()
+    await actions.deposit_and_request_credit()
+    await until(cluster, f"trader {number} has its credit", actions.credited)
+    async with publishing_prices(cluster):
+        await actions.open()
+    rpc, perps = cluster.chains[actions.venue.id].rpc, actions.venue.contract("Perps")
+    position = await view(rpc, "Perps", perps, "position", trader.account, symbol("ETH-USD"))
+    assert position[0] == trader.size
+
+
+async def reverted_block(cluster: Cluster, *, restarts: bool, replays: bool) -> None:
+    """The venue's chain reverts final blocks with a trade and with the members' transactions."""
+    venue = venue_chain(cluster)
+    node, governor = AnvilClient(cluster.chains[venue.id].port), cluster.wallets[venue.id]
+    saver = make_trader(cluster, 0, 10_000 * USD, 0, first_prices(cluster)["ETH-USD"])
+    savings = TraderActions(cluster, [saver])
+    await savings.fund()
+    await savings.deposit()
+    mark, fork = node.call("evm_snapshot"), int(node.call("eth_blockNumber"), 16)
+    await trade(cluster, 1)
+    await trio.sleep(8)
+    for member in cluster.keepers if restarts else ():
+        await member.stop()
+    for raw in revert(node, mark, fork):
+        if replays:
+            node.call("eth_sendRawTransaction", raw)
+    for member in cluster.keepers if restarts else ():
+        await member.start()
+    breaker = venue.contract("Breaker")
+    lifts = [
+        transaction("Breaker", breaker, "lift", bytes(32), int(one)) for one in RestrictedAction
+    ]
+
+    async def is_cursed() -> bool:
+        call = {"from": "0x" + governor.address.hex(), "to": "0x" + breaker.hex()}
+        try:
+            return all(
+                node.call("eth_call", call | {"data": "0x" + lift.data.hex()}) for lift in lifts
+            )
+        except NodeError:
+            return False
+
+    async def is_paid() -> bool:
+        return await savings.tokens_of([saver]) > before
+
+    await until(cluster, "the curse is on the chain", is_cursed)
+    before = await savings.tokens_of([saver])
+    await savings.request_withdrawals([saver], 100_000)
+    await until(cluster, "the other chain pays a withdrawal", is_paid)
+    await governor.send(*reversed(lifts))
+    await trade(cluster, 2)
+    await until(cluster, "ready again", partial(all_are_ready, cluster))
+    logs = "".join((member.home / "keeper.log").read_text() for member in cluster.keepers)
+    assert replays or "nonces_lost" in logs, "no member lost a transaction"
+    assert not [event for event in ('"accused"', "rule_failed", "index_differs") if event in logs]
+
+
+def revert(node: AnvilClient, mark: str, fork: int) -> list[str]:
+    """Replace the blocks after a snapshot by empty ones, and return their transactions."""
+    numbers = range(fork + 1, int(node.call("eth_blockNumber"), 16) + 1)
+    blocks = [node.call("eth_getBlockByNumber", hex(number), False) for number in numbers]
+    hashes = [sent for block in blocks for sent in block["transactions"]]
+    lost = [node.call("eth_getRawTransactionByHash", sent) for sent in hashes]
+    node.call("evm_revert", mark)
+    node.call("anvil_setCoinbase", "0x" + "77" * 20)
+    for block in blocks:
+        node.call("evm_mine", {"timestamp": int(block["timestamp"], 16)})
+    return lost
+
+
+INCIDENTS = {
+    "two-restores": two_restores,
+    "lost-transactions": partial(reverted_block, restarts=False, replays=False),
+    "reverted-while-stopped": partial(reverted_block, restarts=True, replays=False),
+    "replayed-transactions": partial(reverted_block, restarts=False, replays=True),
+}
+
+
+async def main(name: str, folder: Path) -> None:
+    cache = Path.home() / ".cache" / "flowkeeper"
+    options = {"keepers": 4, "chains": 2, "tick_ms": 1_000, "announce": lambda _: None}
+    async with run_cluster(folder, cache, **options) as cluster:
+        await until(cluster, "ready", partial(all_are_ready, cluster))
+        await INCIDENTS[name](cluster)
+        for member in cluster.keepers:
+            status = await member.status()
+            assert (status["evidence"], status["epoch"]) == (0, 1), "a double vote, or a new key"
+
+
+if __name__ == "__main__":
+    with virtual_anvils(), keepers_as_tasks(), instant_policies():
+        virtual = clock.go_virtual(clock.now(), SocketClock())
+        trio.run(main, sys.argv[1], Path(sys.argv[2]), clock=virtual)
