@@ -10,7 +10,7 @@ SEEDS = 1_000
 
 
 def run() -> None:
-    """Print the figures. It takes about six minutes of CPU time."""
+    """Print the figures. It takes about five minutes of CPU time."""
     outcomes = [incident(seed) for seed in range(SEEDS)]
     commanded = [outcome for outcome in outcomes if outcome.needed_command]
     automatic = [outcome for outcome in outcomes if not outcome.needed_command]
