@@ -195,7 +195,7 @@ async def check_finality_and_forks(
     *,
     must_verify: bool,
 ) -> list[Finding]:
-    """Check the next fork, block finality, and state proofs of finalized blocks."""
+    """Check the next fork, block finality, and state proofs."""
     findings = []
     for endpoint in responding:
         name = redact_url(endpoint.url)
@@ -210,7 +210,7 @@ async def check_finality_and_forks(
         lag = int(latest["timestamp"], 16) - int(final["timestamp"], 16)
         findings.append(grade_finality(chain, name, lag, max_state_age_s))
         try:
-            await rpc(endpoint.url, "eth_getProof", ("0x" + "00" * 20, [], final["number"]))
+            await rpc(endpoint.url, "eth_getProof", ("0x" + "00" * 20, [], "latest"))
         except RemoteFault as fault:
             findings.append(_no_state_proofs(chain, name, str(fault)))
     head = await rpc(responding[0].url, "eth_getBlockByNumber", ("latest", False))
@@ -236,8 +236,8 @@ def _no_state_proofs(chain: ChainId, name: str, reason: str) -> Finding:
     """Report an endpoint without state proofs, which are needed to verify the event index."""
     return warning(
         f"chain_{chain}_proofs",
-        f"{name} serves no state proofs for finalized blocks: {reason}",
-        "reth: --rpc.eth-proof-window 100000; or use an endpoint with archive state",
+        f"{name} serves no state proofs: {reason}",
+        "use an endpoint that serves eth_getProof",
     )
 
 
