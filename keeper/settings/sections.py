@@ -118,7 +118,9 @@ class P2p(Section, frozen=True):
     ] = ""
     bootstrap: Annotated[
         tuple[str, ...],
-        msgspec.Meta(description="Bootstrap peers. One is enough to discover the others."),
+        msgspec.Meta(
+            description="Bootstrap peers. The keeper discovers the others, and stores them."
+        ),
     ] = ()
     announce: Annotated[
         tuple[str, ...],
