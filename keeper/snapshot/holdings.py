@@ -175,7 +175,8 @@ def changed_accounts(
         old_table = before.tables[chain]
         if table.events is old_table.events:
             continue
-        for event, rows in table.events.items():
+        for event in {*table.events, *old_table.events}:  # a reverted block can remove an event
+            rows = table.events.get(event, _NO_ROWS)
             old_rows = old_table.events.get(event, _NO_ROWS)
             if rows is old_rows:
                 continue
