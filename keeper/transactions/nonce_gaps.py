@@ -21,17 +21,22 @@ class NonceGaps:
 
     def confirmed(self, pairs: Sequence[tuple[LedgerTask, ChainObservation]]) -> list[int]:
         """Return the next nonces to fill, given the observations of a round."""
-        unmined = [(task, observed) for task, observed in pairs if observed.receipt is None]
-        gap: list[int] = []
-        if unmined:
-            last, observed = max(unmined, key=lambda pair: pair[0].nonce or 0)
-            taken = observed.held_nonces | {task.nonce for task, _ in pairs}
-            if observed.head > last.attempts[0].block:  # otherwise the endpoint may only lag
-                below = range(observed.nonce, last.nonce or 0)[:MAX_IN_FLIGHT]
-                gap = [nonce for nonce in below if nonce not in taken]
-        if not gap:
+        if not (gap := _unused_nonces(pairs)):
             self._seen_at = None
             return []
+        now = pairs[0][1].time
         if self._seen_at is None:
-            self._seen_at = observed.time
-        return gap if observed.time - self._seen_at >= CONFIRM_S else []
+            self._seen_at = now
+        return gap if now - self._seen_at >= CONFIRM_S else []
+
+
+def _unused_nonces(pairs: Sequence[tuple[LedgerTask, ChainObservation]]) -> list[int]:
+    unmined = [(task, observed) for task, observed in pairs if observed.receipt is None]
+    if not unmined:
+        return []
+    last, observed = max(unmined, key=lambda pair: pair[0].nonce or 0)
+    if observed.head <= last.attempts[0].block:  # the endpoint may only lag
+        return []
+    taken = observed.held_nonces | {task.nonce for task, _ in pairs}
+    below = range(observed.nonce, last.nonce or 0)[:MAX_IN_FLIGHT]
+    return [nonce for nonce in below if nonce not in taken]

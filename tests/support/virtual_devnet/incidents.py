@@ -71,7 +71,8 @@ async def two_restores(cluster: Cluster) -> None:
         backup.restore(file, member.home)
     for member in restored:
         await member.start()
-    causes = [f"{one.keys.address.hex()}) does not vote: it lost its vote log" for one in restored]
+    addresses = [member.keys.address.hex() for member in restored if member.keys]
+    causes = [f"{address}) does not vote: it lost its vote log" for address in addresses]
     await until(cluster, "halted", partial(all_say, cluster, "has halted", *causes))
     for member in restored:
         status, text = await resume(member)
@@ -113,8 +114,10 @@ async def reverted_block(cluster: Cluster, *, restarts: bool, replays: bool) -> 
     for member in cluster.keepers if restarts else ():
         await member.start()
     breaker = venue.contract("Breaker")
+    assert breaker is not None
     lifts = [
-        transaction("Breaker", breaker, "lift", bytes(32), int(one)) for one in RestrictedAction
+        transaction("Breaker", breaker, "lift", bytes(32), int(action))
+        for action in RestrictedAction
     ]
 
     async def is_cursed() -> bool:
@@ -154,7 +157,7 @@ def revert(node: AnvilClient, mark: str, fork: int) -> list[str]:
     return lost
 
 
-INCIDENTS = {
+INCIDENTS: dict[str, Callable[[Cluster], Awaitable[None]]] = {
     "two-restores": two_restores,
     "lost-transactions": partial(reverted_block, restarts=False, replays=False),
     "reverted-while-stopped": partial(reverted_block, restarts=True, replays=False),
@@ -164,12 +167,13 @@ INCIDENTS = {
 
 async def main(name: str, folder: Path) -> None:
     cache = Path.home() / ".cache" / "flowkeeper"
-    options = {"keepers": 4, "chains": 2, "tick_ms": 1_000, "announce": lambda _: None}
-    async with run_cluster(folder, cache, **options) as cluster:
+    async with run_cluster(
+        folder, cache, keepers=4, chains=2, tick_ms=1_000, announce=lambda _: None
+    ) as cluster:
         await until(cluster, "ready", partial(all_are_ready, cluster))
         await INCIDENTS[name](cluster)
         for member in cluster.keepers:
-            status = await member.status()
+            status = await member.status() or {}
             assert (status["evidence"], status["epoch"]) == (0, 1), "a double vote, or a new key"
 
 
