@@ -48,6 +48,10 @@ async def test_it_shows_the_code_the_losses_the_inventory_and_the_profit(tmp_pat
         with chromium(tmp_path) as browser:
             browser.open(url)
             browser.wait(READY)
+            browser.look(320)
+            assert browser.run("return document.documentElement.scrollWidth") <= 320
+            page = browser.text("body")
+            assert page.index("My policies") < page.index("Accounts of the network")
             return browser.text("#policies")
 
     async with served(shop.overview) as url:
