@@ -97,18 +97,9 @@ class CompetitionRecorder(Recorder):
         self._income_id = max(booked, default=self._income_id)
         if valued := tuple(entry for entry in booked.values() if entry.uusd is not None):
             self.put(Booked(valued))
-        for entry in valued:
-            if entry.keeper == OWN and entry.kind is not IncomeKind.GAS:
-                log.info(
-                    "income_booked",
-                    kind=entry.kind.value,
-                    chain=entry.chain,
-                    uusd=entry.uusd,
-                    gwei=entry.gwei,
-                    price_uusd=entry.price,
-                    cancelled=not entry.count,
-                    net_uusd=self.income.net(),
-                )
+        own = [entry for entry in valued if entry.keeper == OWN]
+        if logged := [entry for entry in own if entry.kind is not IncomeKind.GAS]:
+            _log_income(logged, self.income.net())
 
     async def on_award_run(
         self, award: OpenAward, rank: int, outcome: TaskOutcome, native_price: int
@@ -144,6 +135,23 @@ class CompetitionRecorder(Recorder):
                 self._expected.get(target.subject, 0) - price,
                 earned(award, rank, receipt, native_price),
             )
+        )
+
+
+def _log_income(entries: Sequence[IncomeEntry], last_net: int) -> None:
+    """Log each entry with the net result after it."""
+    net = last_net - sum(entry.uusd or 0 for entry in entries)
+    for entry in entries:
+        net += entry.uusd or 0
+        log.info(
+            "income_booked",
+            kind=entry.kind.value,
+            chain=entry.chain,
+            uusd=entry.uusd,
+            gwei=entry.gwei,
+            price_uusd=entry.price,
+            cancelled=not entry.count,
+            net_uusd=net,
         )
 
 
