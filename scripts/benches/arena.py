@@ -2,6 +2,7 @@
 
 `--part sweep` or `--part devnet` runs one of the two. With `--virtual`, the devnet runs on virtual
 time, where no keeper waits for a CPU. Otherwise the benchmark follows every process's memory.
+`--part money` compares the members' ledgers with the chains, and withdraws a keeper's funds.
 
 `scripts/bench arena --minutes N` sets another duration than an hour, and `--prices FILE` another
 day than the invented one. The devnet is stopped after a third of the time, so the last half belongs
@@ -27,6 +28,7 @@ from pathlib import Path
 
 from keeper.devnet.cluster import keeper_command
 from keeper.devnet.scenarios.arena import MAX_PROFIT_ERROR, REPORTING
+from keeper.devnet.scenarios.arena_money import MAX_ERROR_USD
 from scripts.benches._bid_sweep import print_sweep
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._resource_usage import FLAT, private_mb, progress
@@ -100,12 +102,16 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=60.0)
     parser.add_argument("--prices")
-    parser.add_argument("--part", choices=("sweep", "devnet"))
+    parser.add_argument("--part", choices=("sweep", "money", "devnet"))
     parser.add_argument("--virtual", action="store_true")
     options = parser.parse_args()
-    if options.part != "devnet":
+    if options.part in (None, "sweep"):
         print_sweep()
-    if options.part != "sweep":
+    if options.part in (None, "money"):
+        for finality_s in ("0", "960"):
+            module = "scripts.benches._arena_money"
+            subprocess.run([sys.executable, "-m", module, "--finality", finality_s], check=True)
+    if options.part in (None, "devnet"):
         _run_devnet(options)
 
 
@@ -131,6 +137,7 @@ def _run_devnet(options: argparse.Namespace) -> None:
     report = json.loads(report_file.read_text())
     for key in ("auctions", "last_third_auctions", "orders_filled", "joiner_wins"):
         at_least(f"arena.{key}", report[key], "in all", 1)
+    at_most("arena.ledger_error", report["ledger_error_usd"], "USD", MAX_ERROR_USD)
     for key in ("resumed", "conserved"):
         at_least(f"arena.{key}", int(report[key]), "1 for yes", 1)
     for kind in ("liquidation", "filling"):

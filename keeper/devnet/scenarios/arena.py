@@ -26,6 +26,7 @@ from keeper.devnet.feeds import Feeds, published_prices
 from keeper.devnet.operators import Operator
 from keeper.devnet.results import EXECUTED_TOPIC, ChainFacts, read_balances, read_store
 from keeper.devnet.scenarios.arena_market import MARKET, PriceReplay
+from keeper.devnet.scenarios.arena_money import MAX_ERROR_USD, MoneyReading, read_money
 from keeper.devnet.scenarios.arena_traders import ArenaTraders
 from keeper.devnet.scenarios.liquidation import Announce, until
 from keeper.devnet.scenarios.report import conserved
@@ -116,6 +117,7 @@ class Arena:
             self.market(cluster) as feeds,
         ):
             await _wait_until_joined(joiner)
+            money = await read_money(cluster, cluster.folder / "joiner")
             await self._play(cluster, feeds, STOP_AT, seconds)
             self.announce("stopping the devnet")
             await cluster.finish_auctions(self.announce)
@@ -130,7 +132,7 @@ class Arena:
             await self._play(cluster, feeds, 1 - STOP_AT, seconds)
             self.announce(REPORTING)
             stop_block, _ = heads[venue_chain(cluster).id]
-            return await _report(cluster, joiner, stop_block, resumed=resumed)
+            return await _report(cluster, joiner, stop_block, money, resumed=resumed)
 
 
 async def _heads(
@@ -190,13 +192,14 @@ async def _settled_facts(cluster: Cluster) -> tuple[list[ChainFacts], bool]:
 
 
 async def _report(
-    cluster: Cluster, joiner: Operator, stop_block: int, *, resumed: bool
+    cluster: Cluster, joiner: Operator, stop_block: int, money: MoneyReading, *, resumed: bool
 ) -> dict[str, Any]:
     from keeper.devnet.scenarios.arena_record import figures_of  # loads the backtester
 
     venue = venue_chain(cluster)
     last_block, _ = (await _heads(cluster))[venue.id]
     facts, is_conserved = await _settled_facts(cluster)
+    ledger_error = (await read_money(cluster, cluster.folder / "joiner")).error_usd(money)
     executed = next(it for it in facts if it.spec == venue).events("Awards", EXECUTED_TOPIC)
     await joiner.stop()
     record = await figures_of(cluster.folder / "joiner" / "records", cluster.folder / "keen.py")
@@ -217,6 +220,7 @@ async def _report(
         "backtest_mismatches": record.mismatches,
         "backtest_profit_ratio": record.worst_ratio,
         "backtest_profit_ratios": record.profit_ratios,
+        "ledger_error_usd": round(ledger_error, 2),
         "conserved": is_conserved,
     }
     checks = {
@@ -228,6 +232,7 @@ async def _report(
         and not record.mismatches,
         "a backtest on its record gives its profit": abs(record.worst_ratio - 1)
         <= MAX_PROFIT_ERROR,
+        "its ledger agrees with its holdings": ledger_error <= MAX_ERROR_USD,
         "funds add up on all chains": is_conserved,
     }
     failed = [assertion for assertion, holds in checks.items() if not holds]

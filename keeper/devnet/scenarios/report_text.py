@@ -257,6 +257,7 @@ _ARENA: Lines = {
     "joiner_awards": ("Its awards, with voided ones", _number),
     "joiner_awards_without_rival": ("Of these, without a rival's bid", _number),
     "resumed": ("Stopped and continued", _yes_or_no),
+    "ledger_error_usd": ("Its ledger differs from its holdings by", _dollars),
     "backtest_auctions": ("Auctions backtested on its record", _number),
     "backtest_mismatches": ("Of these, with another outcome", _number),
     "backtest_profit_ratio": ("Backtested relative to real profit", "{:.3f}".format),
