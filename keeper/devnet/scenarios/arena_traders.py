@@ -34,8 +34,12 @@ from keeper.web.client import get_json
 TURN_S, ORDER_S = 2.0, 10.0
 """The time between the starts of two turns, and between two orders."""
 TURN_TIMEOUT_S, POLL_S = 90.0, 1.5
+FILL_S = 20.0
+"""After this time, a trader fills or cancels its own order, as a bankrupt one has to."""
 SEAL_S = 4.0
 """The usual time until a sealed view shows a fill."""
+MIN_HOLD_S = 20.0
+"""A position stays open long enough to be liquidated, also if there are few traders."""
 MAX_TURNS = 12
 """Turns at one time. A network that is slow therefore gets fewer positions, not a longer queue."""
 MAX_UNSEALED, MAX_AWARDS = 4, 40
@@ -47,6 +51,8 @@ The rest covers fees and one step of the price.
 """
 MIN_EQUITY = 1_000 * USD
 """A trader with less equity deposits more."""
+MAX_CREDIT = 5_000 * USD
+"""Gains raise a credit and deposits replace losses, so positions would otherwise grow for ever."""
 ORDER_ACCOUNT = 2
 """The mnemonic's account that sends the orders."""
 ORDER_FEE_PPM, ORDER_FEE, ORDER_LIFE_S = 2_000, 3 * USD, 180
@@ -86,8 +92,9 @@ class ArenaTraders:
 
         async def turn(at: int) -> None:
             await self._attempt(f"the turn of trader {at}", partial(self._turn, at))
-            busy.remove(at)
             places.release()
+            await trio.sleep(MIN_HOLD_S)
+            busy.remove(at)
 
         async with trio.open_nursery() as nursery:
             for number in count(self._replay.played):
@@ -126,32 +133,46 @@ class ArenaTraders:
         rpc = self._cluster.chains[self._venue.id].rpc
         return (await bulk_view(rpc, "Perps", self._perps, function, [account]))[0]
 
-    async def _equity(self, account: bytes) -> int:
-        """Return an account's sealed equity, or 0 if no keeper knows the account."""
+    async def _sealed(self, account: bytes) -> dict[str, Any]:
+        """Return an account's sealed state, which is empty if no keeper knows the account."""
         for keeper in self._cluster.keepers:
             seen = await get_json("127.0.0.1", keeper.http_port, f"/account?id=0x{account.hex()}")
             if isinstance(seen, dict):
-                return int(seen.get("equity_uusd") or 0)
-        return 0
+                return seen
+        return {}
 
-    async def _close(self, wallet: BatchSender, account: bytes) -> None:
-        """Close an account's position, and wait until it has no pending order."""
+    async def _wait_for_fills(self, wallet: BatchSender, account: bytes) -> None:
+        """Wait until an account has no pending order, and end one that the keepers have left."""
+        overdue = trio.current_time() + FILL_S
+        while await self._view("waiting", account):
+            if trio.current_time() >= overdue:
+                await wallet.send(
+                    transaction("Perps", self._perps, "fill", account, account, gas=GAS)
+                )
+            await trio.sleep(POLL_S)
+
+    async def _close(self, wallet: BatchSender, account: bytes) -> int:
+        """Close an account's position, and return its equity once that is sealed."""
+        await self._wait_for_fills(wallet, account)
         size, *_ = await view(wallet.rpc, "Perps", self._perps, "position", account, symbol(MARKET))
         if size:
             await wallet.send(self._at_venue("order", symbol(MARKET), abs(size), True, 0))
-        while await self._view("waiting", account):  # noqa: ASYNC110  # the chain is polled
+            await self._wait_for_fills(wallet, account)
+            await trio.sleep(SEAL_S)
+        while True:
+            sealed = await self._sealed(account)
+            if not any(leg["market"] == MARKET and leg["size"] for leg in sealed.get("legs", ())):
+                return int(sealed.get("equity_uusd") or 0)
             await trio.sleep(POLL_S)
-        await trio.sleep(SEAL_S if size else 0)
 
     async def _turn(self, at: int) -> None:
         wallet = self._wallet(FIRST_ACCOUNT + at, self._venue.id)
         account = self._cluster.spec.account(wallet.address)
-        await self._close(wallet, account)
-        equity = await self._equity(account)
-        if deposit := deposit_for(equity, self._rng):
+        equity = await self._close(wallet, account)
+        last_limit, granted, *_ = await self._view("credit", account)
+        if deposit := deposit_for(equity, last_limit, self._rng):
             await self._deposit(at, deposit)
-        limit = (equity + deposit) * CREDIT_PPM // PPM
-        _, granted, *_ = await self._view("credit", account)
+        limit = min(MAX_CREDIT, (equity + deposit) * CREDIT_PPM // PPM)
         await wallet.send(self._at_venue("request_credit", limit))
         while True:
             await trio.sleep(POLL_S)
@@ -203,9 +224,13 @@ class ArenaTraders:
         )
 
 
-def deposit_for(equity: int, rng: random.Random) -> int:
-    """Return what a trader deposits before its turn. A bankrupt one also covers its debt."""
-    return rng.randrange(500, 1_500) * USD + max(0, -equity) if equity < MIN_EQUITY else 0
+def deposit_for(equity: int, last_limit: int, rng: random.Random) -> int:
+    """Return what a trader deposits before its turn.
+
+    It covers any debt and the last credit, which counts against a request until it has expired.
+    """
+    fresh = rng.randrange(500, 1_500) * USD + max(0, -equity) if equity < MIN_EQUITY else 0
+    return max(fresh, last_limit * PPM // CREDIT_PPM - equity)
 
 
 def _mint_and_approve(token: bytes, owner: bytes, spender: bytes, amount: int) -> list[BatchCall]:

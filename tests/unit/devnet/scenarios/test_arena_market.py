@@ -61,9 +61,10 @@ def test_a_keepers_settings_are_valid_and_bid_less_than_the_template(strategy):
 
 
 @pytest.mark.parametrize("equity_usd", [-50_000, -600, 0, 999, 5_000])
-def test_even_a_bankrupt_trader_begins_its_turn_with_equity(equity_usd):
+def test_even_a_bankrupt_trader_begins_its_turn_with_equity_for_its_last_credit(equity_usd):
     equity = equity_usd * PPM
-    assert equity + deposit_for(equity, random.Random(1)) >= 500 * PPM
+    assert equity + deposit_for(equity, 0, random.Random(1)) >= 500 * PPM
+    assert equity + deposit_for(equity, 6_000 * PPM, random.Random(1)) > 6_000 * PPM
 
 
 def test_a_bad_row_is_named_without_an_option_that_the_devnet_lacks(tmp_path):
