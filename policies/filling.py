@@ -21,6 +21,7 @@ import msgspec
 
 from keeper.common.units import PPM, ceil_div, symbol_text
 from policies.api import (
+    USD,
     Act,
     Decision,
     Defer,
@@ -196,7 +197,10 @@ def _decide(
         numbers=(("amount", order.asked_amount),),
         blobs=(("order", order.order), ("asset", order.asked)),
     )
-    reason = f"deliver {name} for {order.given_amount} {symbol_text(order.given)} on {order.origin}"
+    reason = (
+        f"deliver {value / USD:,.2f} USD of {symbol_text(order.asked)} on chain {order.destination}"
+        f" for {(value + quote.fee) / USD:,.2f} USD of {symbol_text(order.given)} on {order.origin}"
+    )
     if order.needed_ms:
         reason += ", to top up an account near liquidation"
     rebate = min(price, order.max_rebate)

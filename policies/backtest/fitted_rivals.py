@@ -1,7 +1,8 @@
 """Estimate simulated rivals from the other keepers' bids in a record's liquidation auctions."""
 
+from fractions import Fraction
+from math import sqrt
 from pathlib import Path
-from statistics import pstdev
 
 from keeper.common.units import PPM
 from policies.backtest.recorded_score import max_profit_of
@@ -23,7 +24,7 @@ def fit(path: Path) -> tuple[tuple[Rival, ...], tuple[str, ...]]:
     shown: dict[bytes, dict[int, int]] = {}
     """The profit of each task in the views since its last auction."""
     gas_costs: dict[bytes, int] = {}
-    bids: dict[str, list[tuple[int, int]]] = {}
+    bids: dict[str, list[tuple[int, int, int]]] = {}
     for entry in entries_with_auctions(path):
         if isinstance(entry, Viewed) and not entry.desk:
             view, index = entry.view, ViewIndex(entry.view)
@@ -48,7 +49,8 @@ def fit(path: Path) -> tuple[tuple[Rival, ...], tuple[str, ...]]:
                     profit = awarded_profit if entry.bids_are_shares else profits[nearest]
                     share = min(PPM, bid.price * PPM // profit)
                     wait = max(0, bid.round - first_round)
-                    bids.setdefault(bid.bidder.hex()[:12], []).append((share, wait))
+                    weight = profit if entry.bids_are_shares else 1
+                    bids.setdefault(bid.bidder.hex()[:12], []).append((share, wait, weight))
     lacking = tuple(sorted(lacks - {""}))
     if not bids:
         problem = f"{path}: holds no bid of another keeper in its {auctions} auctions"
@@ -57,13 +59,18 @@ def fit(path: Path) -> tuple[tuple[Rival, ...], tuple[str, ...]]:
     return tuple(rivals), lacking
 
 
-def _rival(name: str, bids: list[tuple[int, int]], auctions: int) -> Rival:
-    """Return the rival with these bids, each a share of the profit and a wait in views."""
-    shares = [share for share, _ in bids]
+def _rival(name: str, bids: list[tuple[int, int, int]], auctions: int) -> Rival:
+    """Return the rival with these bids, each a share of the profit, a wait in views and a weight.
+
+    Fixed costs lower the shares of small tasks, so a bid weighs its awarded profit if known.
+    """
+    total = sum(weight for _, _, weight in bids)
+    mean = Fraction(sum(share * weight for share, _, weight in bids), total)
+    variance = sum((share - mean) ** 2 * weight for share, _, weight in bids) / total
     return Rival(
         name,
-        share_ppm=sum(shares) // len(shares),
-        spread_ppm=min(PPM, round(pstdev(shares) * 3**0.5)),  # uniform: half-width = σ·√3
-        delay=max(wait for _, wait in bids),
+        share_ppm=int(mean),
+        spread_ppm=min(PPM, round(sqrt(3 * variance))),  # uniform: half-width = σ·√3
+        delay=max(wait for _, wait, _ in bids),
         missed_ppm=max(0, PPM - len(bids) * PPM // auctions),
     )
