@@ -11,10 +11,14 @@ from tests.support.shared_data import ROOT
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 
 
-def test_keepers_recover_on_an_aged_network(anvil_binary, tmp_path):
+@pytest.mark.parametrize(
+    ("events", "views"), [(20_000, 300), pytest.param(1_000_000, 20_000, marks=pytest.mark.long)]
+)
+def test_keepers_recover_on_an_aged_network(anvil_binary, tmp_path, record_property, events, views):
     command = [sys.executable, "-m", "tests.support.virtual_devnet.recovery", str(tmp_path)]
-    output = subprocess.check_output(command, cwd=ROOT, timeout=900)
+    output = subprocess.check_output([*command, str(events), str(views)], cwd=ROOT, timeout=900)
     results = json.loads(output.splitlines()[-1])
+    record_property("seconds", results["seconds"])
     assert max(results["seconds"]) < 30, "in virtual time"
     assert results["endpoint"].removeprefix("http://") in results["report"]
     assert results["old_queries"] == 0

@@ -1,4 +1,7 @@
-"""Play the recovery stories on virtual time in a given folder, and print the results as JSON."""
+"""Play the recovery stories on virtual time and print the results as JSON.
+
+The arguments are a folder, and the numbers of past events and of past views.
+"""
 
 # ruff: noqa: E402
 from tests.support.faults import clock
@@ -19,8 +22,8 @@ from tests.support.virtual_devnet.keepers import keepers_as_tasks
 from tests.support.virtual_devnet.socket_clock import SocketClock
 
 
-async def _play(folder: Path) -> None:
-    async with aged_network(folder, events=20_000, views=300) as stories:
+async def _play(folder: Path, events: int, views: int) -> None:
+    async with aged_network(folder, events, views) as stories:
         join_s, newcomer = await stories.join()
         restore_s = await stories.restore()
         noticed_s, repaired_s, report = await stories.omit_logs()
@@ -40,4 +43,4 @@ async def _play(folder: Path) -> None:
 if __name__ == "__main__":
     virtual = clock.go_virtual(clock.now(), SocketClock())
     with virtual_anvils(), keepers_as_tasks(), instant_policies():
-        trio.run(_play, Path(sys.argv[1]), clock=virtual)
+        trio.run(_play, Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3]), clock=virtual)
