@@ -54,7 +54,7 @@ from tests.support.virtual_devnet.keepers import keepers_as_tasks
 from tests.support.virtual_devnet.socket_clock import SocketClock
 
 OWNER = b"\x11" * 20
-TRADERS, PLAY_S, AWAY_S = 10, 50, 30
+TRADERS, PLAY_S, AWAY_S = 10, 70, 45
 MAX_FEES_USD = 20
 """The gas of the withdrawals, and of a running member meanwhile."""
 ROUTING = "\n[policy.routing]\nfloor = 120_000_000_000\nmax_security = 3\n"
