@@ -27,6 +27,8 @@ SERIOUS_URGENCIES = (Urgency.ACT, Urgency.SOON)
 """Critical alerts and warnings stay visible for `RESOLVE_AFTER_S`. Others clear immediately."""
 NEW_ADVICE = Backoff(10, 3_600)
 """How long other remedies must apply before they are sent, by the messages about their alert."""
+STEADY_S = 6 * 3_600
+"""That backoff starts anew after the remedies have not changed for this long."""
 SAME_AMOUNT = 0.2
 """An amount in a remedy moves with the prices, so it counts as the same within this fraction."""
 _AMOUNT = re.compile(r"\b\d[\d,]*(?:\.\d+)?\b")
@@ -69,13 +71,18 @@ class _TrackedAlert:
     resolve_after_s: float = RESOLVE_AFTER_S
     advised: tuple[Remedy, ...] = ()
     outdated_since: float = math.inf
+    last_outdated: float = -math.inf
     messages: int = 1
 
     def has_new_advice(self, now: float) -> bool:
         """Return whether the remedies of the last message have been outdated for long enough."""
         remedies = self.alert.remedies
-        is_current = not remedies or _is_same_advice(self.advised, remedies)
-        self.outdated_since = math.inf if is_current else min(self.outdated_since, now)
+        if not remedies or _is_same_advice(self.advised, remedies):
+            self.outdated_since = math.inf
+            return False
+        if now - self.last_outdated > STEADY_S:
+            self.messages = 1
+        self.outdated_since, self.last_outdated = min(self.outdated_since, now), now
         return now - self.outdated_since >= NEW_ADVICE.pause_s(self.messages)
 
 

@@ -157,6 +157,21 @@ def test_changed_advice_is_sent_again_but_a_drift_or_a_flicker_is_not() -> None:
     assert [one.alert.remedies[0].text for one in sent] == ["Wait.", "Add $9,110.", "Add $30,320."]
 
 
+@pytest.mark.parametrize(("period_s", "max_messages"), [(60, 5), (1_800, 10), (3_700, 25)])
+def test_alternating_advice_is_bounded_and_delays_no_later_advice(
+    period_s: int, max_messages: int
+) -> None:
+    day_s, tracker = 86_400, AlertTracker()
+
+    def found(now: int) -> list[Alert]:
+        step = ("Wait.", "Sign.")[min(now, day_s) // period_s % 2] if now < 2 * day_s else "Repay."
+        return [Alert("unprotected", "0x12", "it lacks funds", (Remedy(step),))]
+
+    assert len(announcements(tracker, range(0, 2 * day_s, 20), found)) <= max_messages
+    (sent,) = announcements(tracker, range(2 * day_s, 2 * day_s + 15), found)
+    assert sent.alert.remedies == (Remedy("Repay."),)
+
+
 def test_an_unprotected_loan_is_shown_before_the_orders_of_a_protected_one() -> None:
     watch = AlertTracker()
     watch.step(0, reported([Alert("orders", "a", "x"), Alert("unprotected", "b", "y")]))
