@@ -6,30 +6,17 @@ from keeper.guard.position import Position, find_token
 
 REPAID, MOSTLY_REPAID = "its loan was repaid", "most of its loan was repaid"
 CHANGED = "the keeper cannot show that this is the loan that it was signed for"
-INTEREST_PERCENT = 2
-"""A record of release 0.4 has no shares. It applies to a debt that has grown by at most this."""
-
-
-class KnownToken(msgspec.Struct, frozen=True):
-    """A debt or a collateral; see `TokenPosition`."""
-
-    token: bytes
-    symbol: str
-    decimals: int
-    amount: int
 
 
 class KnownLoan(msgspec.Struct, frozen=True):
     """The debt of one stop loss, at the last reading that raised no doubt.
 
     Args:
-        debts, collaterals, block: only release 0.4 wrote them.
         ended: a doubt that no reading removes.
+        block: that reading's, in a record of release 0.4, which has no shares.
         shares, highest_shares: the debt's shares, and their maximum since the owner's consent.
     """
 
-    debts: tuple[KnownToken, ...] = ()
-    collaterals: tuple[KnownToken, ...] = ()
     ended: str = ""
     block: int = 0
     shares: int = 0
@@ -48,6 +35,4 @@ class KnownLoan(msgspec.Struct, frozen=True):
             return self.ended or REPAID
         if 2 * debt.shares < self.highest_shares:
             return MOSTLY_REPAID
-        owed = sum(part.amount for part in self.debts if part.token == token)
-        is_accrued = 0 <= (debt.amount - owed) * 100 <= owed * INTEREST_PERCENT
-        return "" if is_followed or is_accrued or debt.shares == self.shares else CHANGED
+        return "" if debt.shares and (is_followed or debt.shares == self.shares) else CHANGED

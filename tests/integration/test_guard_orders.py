@@ -50,7 +50,7 @@ from keeper.guard.protection import ProtectionState
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, RescueState
 from keeper.guard.sources.port import GuardedLoan, LendingReading
 from keeper.guard.sources.signed_order import RETRIED
-from keeper.guard.store import GuardStore
+from keeper.guard.store import GuardStore, encode
 from keeper.node.monitoring.conditions import readiness
 from keeper.settings.sections import GuardSection
 from keeper.transactions.executor import Executor
@@ -108,12 +108,19 @@ class Loaned:
         return sign(order, self.harness.anvil.key(OWNER))
 
     @asynccontextmanager
-    async def guard(self, *orders, venue="aave", others=None, bridges=(), market=None, ended=()):
+    async def guard(
+        self, *orders, venue="aave", others=None, bridges=(), market=None, ended=(), known=None
+    ):
+        """Yield a guard. `known` is the loan as release 0.4 stored it."""
         book = GuardStore(store := Store(":memory:"))
         account = GuardedAccount(raw(self.owner), venue, GuardSettings(0, AUTO, 10**12))
         book.save_account(account)
         book.save_signed(account, *orders)
         book.end_signed(ended, 1)
+        if known:
+            with store.durable() as connection:
+                row = account.key, encode(known)
+                connection.execute("INSERT INTO guard_known_loan VALUES (?, ?)", row)
         guard, _, chains = guard_of(self.env, others or {}, bridges, book, store, market=market)
         try:
             yield guard
@@ -486,6 +493,43 @@ async def test_two_keepers_bridge_once_to_the_owner_over_across(anvil_binary):
         assert await env.usdc.call("balanceOf", it.owner) < 10 * USD
 
 
+async def stop_loss(it):
+    """Return a signed stop loss at $1,800."""
+    weth, aave = it.env.weth, it.env.aave
+    stop = it.order(
+        Funds(Source.COLLATERAL, weth.raw, (await aave.a_token(weth)).raw, aave.pool.raw),
+        action=OrderAction.CLOSE, limits=replace(ETHER_LIMITS, fee_fixed=20 * USD),
+        below_ppm=ANY_HEALTH, above_ppm=ANY_HEALTH, stop_price=1_800 * USD * PRICE_SCALE // ETHER,
+    )  # fmt: skip
+    return await it.approved(stop)
+
+
+async def replace_loan(it, dollars):
+    usdc, pool = it.env.usdc, it.env.aave.pool
+    await usdc.tx("mint", it.owner, 10 * USD)
+    await usdc.tx("approve", pool.address, MAX_UINT, sender=it.owner)
+    await pool.tx("repay", usdc.address, MAX_UINT, 2, it.owner, sender=it.owner)
+    await pool.tx("borrow", usdc.address, dollars * USD, 2, 0, it.owner, sender=it.owner)
+
+
+async def test_similar_amounts_do_not_identify_the_loan_of_a_stop_loss(anvil_binary):
+    async with loaned(anvil_binary) as it:
+        stop = await stop_loss(it)
+        await it.env.fall(1_790)
+        debt = {"token": it.env.usdc.raw, "symbol": "USDC", "decimals": 6, "amount": 12_000 * USD}
+        record = {"debts": [debt], "block": await it.harness.w3.eth.block_number}
+        assert "stop price" in (await it.status(stop, known=record)).decision.why
+        unreadable = await it.status(stop, known=record | {"block": 1})
+        assert "last resort" in unreadable.protection.reason
+
+        async with it.guard(stop) as guard:
+            assert "stop price" in (await read(guard)).decision.why
+            await replace_loan(it, 12_001)
+            with patch("keeper.guard.loans.stop_loss.GAP_S", -1):
+                assert "last resort" in (await read(guard)).protection.reason
+        assert "last resort" in (await it.status(stop, known=record)).protection.reason
+
+
 async def serving(it, chains, home, count=1):
     """Start the service for published orders, and return it after one scan and one reading."""
     aave, dex = it.env.aave, it.env.dex
@@ -504,14 +548,8 @@ async def serving(it, chains, home, count=1):
 
 async def test_a_published_stop_loss_closes_only_its_own_loan(anvil_binary, tmp_path_factory):
     async with loaned(anvil_binary) as it:
-        env, pool, new_home = it.env, it.env.aave.pool, partial(tmp_path_factory.mktemp, "home")
-        share = (await env.aave.a_token(env.weth)).raw
-        stop = it.order(
-            Funds(Source.COLLATERAL, env.weth.raw, share, pool.raw), action=OrderAction.CLOSE,
-            limits=replace(ETHER_LIMITS, fee_fixed=20 * USD), below_ppm=ANY_HEALTH,
-            above_ppm=ANY_HEALTH, stop_price=1_800 * USD * PRICE_SCALE // ETHER,
-        )  # fmt: skip
-        await it.send(calls.publish_call(await it.approved(stop)), it.owner)
+        env, new_home = it.env, partial(tmp_path_factory.mktemp, "home")
+        await it.send(calls.publish_call(await stop_loss(it)), it.owner)
         await env.fall(1_790)
         chains, home = {it.chain: EvmChain(it.chain, [it.harness.anvil.url])}, new_home()
         with patch("keeper.guard.orders.funding.published.MAX_QUERIES", 1):
@@ -522,10 +560,7 @@ async def test_a_published_stop_loss_closes_only_its_own_loan(anvil_binary, tmp_
             assert [condition.state for condition in service.conditions()] == [State.OK]
             assert "stop price" in (await prepared(guard)).why
 
-        await env.usdc.tx("mint", it.owner, 10 * USD)
-        await env.usdc.tx("approve", pool.address, MAX_UINT, sender=it.owner)
-        await pool.tx("repay", env.usdc.address, MAX_UINT, 2, it.owner, sender=it.owner)
-        await pool.tx("borrow", env.usdc.address, 11_999 * USD, 2, 0, it.owner, sender=it.owner)
+        await replace_loan(it, 11_999)
         for folder in (home, new_home()):
             with closing((await serving(it, chains, folder)).guard) as guard:
                 assert not (await read(guard)).decision.actions

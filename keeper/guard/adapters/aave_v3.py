@@ -320,9 +320,13 @@ class AaveMarket:
         """Return the borrower of a `LiquidationCall` event."""
         return log.topics[3][12:] if len(log.topics) == 4 else b""
 
+    def shares_read(self, owner: bytes, token: bytes) -> Call:
+        """Return the read of a debt's shares. The cached ones miss a change of a small amount."""
+        return aave_v3.user_reserve_read(self._all_reserves, token, owner)
+
     async def debt_shares(self, owner: bytes, token: bytes, block: BlockRef) -> int:
         """Return the shares of a debt at an earlier block, or raise `RemoteFault`."""
-        read = aave_v3.user_reserve_read(self._all_reserves, token, owner)
+        read = self.shares_read(owner, token)
         return aave_v3.decode_debt_shares(await self.chain.call(read.to, read.data, block))
 
 

@@ -77,12 +77,20 @@ class StopLoans:
                 del self._known[key]
                 self._last.pop(key, None)
 
+    def block_to_read(self, key: OrderKey) -> int:
+        """Return the block whose shares a record of release 0.4 lacks, or 0."""
+        known = self._known.get(key) or self._stored.get(key)
+        return known.block if known and not known.ended else 0
+
+    def add_shares(self, key: OrderKey, shares: int) -> None:
+        """Complete that record, unless the owner has confirmed a loan meanwhile."""
+        if self.block_to_read(key):
+            self._known[key] = KnownLoan(shares=shares, highest_shares=shares)
+
     def observe(self, key: OrderKey, reading: StopReading) -> str:
         """Take a reading, and return why its stop loss is in doubt, or an empty string."""
         position, token, last = reading.position, reading.token, self._last.get(key)
         is_followed = last is not None and reading.follows(last)
-        if position.is_reloading and not position.is_repaid:  # its shares may be outdated
-            return "" if is_followed else CHANGED
         known = self._known.get(key) or self._stored.get(key) or self._unknown
         if known is None or (last and is_followed and 0 < reading.total_left < last.total_left):
             # A stop loss that has sold a part of the loan goes on with the rest.

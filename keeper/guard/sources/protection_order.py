@@ -1,5 +1,6 @@
 """Repay a loan or add collateral with an owner's funds or collateral, under a protection order."""
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
@@ -10,9 +11,14 @@ from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
 from keeper.chain.sequence import in_sequence
 from keeper.common.condition import Condition
+from keeper.common.errors import RemoteFault
+from keeper.common.schedule import Schedule
 from keeper.common.units import PPM, ceil_div
-from keeper.guard.background import repeat
+from keeper.guard.adapters.aave_v3 import AaveMarket
+from keeper.guard.adapters.morpho_blue import MorphoMarket
+from keeper.guard.background import RECHECK, repeat
 from keeper.guard.formatting import NO_DEBT, USD, approx_dollars
+from keeper.guard.known_loan import CHANGED
 from keeper.guard.loans import funding
 from keeper.guard.loans.balances import Balances
 from keeper.guard.loans.stop_loss import StopLoans, StopReading, stop_source
@@ -40,6 +46,7 @@ from keeper.guard.sources.port import Debt, GuardedLoan, LendingReading, SourceO
 from keeper.guard.sources.signed_order import SignedOrders
 from keeper.guard.store import GuardStore, OrderKey
 from keeper.guard.unwind.routes import lifetime_s, urgency_of
+from keeper.venues.aave_v3.calls import decode_debt_shares
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.underlyings import underlying_of
 
@@ -59,6 +66,7 @@ class ProtectionOrders(SignedOrders[LoanOrder]):
         self._in_use: set[OrderKey] = set()
         """The orders with a pending rescue, which a rehearsal would race."""
         self._stops = StopLoans(is_foreign=services.for_fee)
+        self._old_reads = defaultdict[OrderKey, Schedule](lambda: Schedule(RECHECK))
 
     def load(self, store: GuardStore) -> None:
         """Read the loans that the stop losses are for."""
@@ -75,24 +83,45 @@ class ProtectionOrders(SignedOrders[LoanOrder]):
         return bool(rescue.order) and rescue.method is not RescueMethod.TRANSFER
 
     def reads(self, markets: Mapping[bytes, LendingMarket], debts: Collection[Debt]) -> list[Call]:
-        """Return the reads of the supply caps."""
-        return self.book.supply_reads(markets)
+        """Return the reads of the supply caps and the debts' shares."""
+        return list(self.book.aave_reads(markets))
 
     def offers(self, loan: GuardedLoan, reading: LendingReading) -> Iterator[SourceOffer]:
         """Yield an offer for each of a loan's orders."""
         for order in self.book.protection_orders(loan, reading.outputs):
-            one = self._with_doubt(loan.account.key, order, reading.funds.timestamp)
+            one = self._with_doubt(loan.account.key, order, reading)
             terms = source_of(one, self.balances, reading.seconds, for_fee=self.services.for_fee)
             offer = self.offer(loan, one, terms, one)
             warned = funding.with_refusal(offer.terms, reading.refusal)
             gas = one.watched.gas_limit
             yield replace(offer, terms=warned, steps=() if gas else (CallKind.UNWIND,), gas=gas)
 
-    def _with_doubt(self, account: bytes, loan: LoanOrder, timestamp: int) -> LoanOrder:
+    def _with_doubt(self, account: bytes, loan: LoanOrder, reading: LendingReading) -> LoanOrder:
         if not (loan.is_sale and loan.order.stop_price):
             return loan
-        reading = StopReading(loan.position, timestamp, loan.order.token, loan.view.total_left)
-        return replace(loan, doubt=self._stops.observe((account, loan.watched.digest), reading))
+        position, token = loan.position, loan.order.token
+        if isinstance(loan.market, AaveMarket) and (debt := find_token(position.debts, token)):
+            if not (output := reading.outputs.get(loan.market.shares_read(position.owner, token))):
+                return replace(loan, doubt=CHANGED)
+            position = replace(position, debts=(replace(debt, shares=decode_debt_shares(output)),))
+        stop = StopReading(position, reading.funds.timestamp, token, loan.view.total_left)
+        return replace(loan, doubt=self._stops.observe((account, loan.watched.digest), stop))
+
+    async def refresh(self) -> None:
+        """Rehearse the orders that are due, and read the shares that release 0.4 did not store."""
+        await super().refresh()
+        for key, loan in list(self.latest.items()):
+            block, market = self._stops.block_to_read(key), loan.market
+            if block and loan.doubt and self._old_reads[key].is_due():
+                assert isinstance(market, AaveMarket | MorphoMarket)
+                try:
+                    (old,) = await market.chain.by_number([block])
+                    shares = await market.debt_shares(
+                        loan.position.owner, loan.order.token, old.ref
+                    )
+                    self._stops.add_shares(key, shares)
+                except (RemoteFault, ValueError) as error:  # the endpoint may keep no old state
+                    self._old_reads[key].fail(str(error))
 
     def conditions(self) -> Iterator[Condition]:
         """Report the cancellations that a reorg has undone."""

@@ -45,7 +45,7 @@ ADDED = {
         "fee": 0, "cost": 0, "price": 0, "limit": 0, "fill_price": 0, "fair": 0, "units": 0,
         "debt": 0,
     },
-    # The stored amounts identify the loan until a reading supplies its shares.
+    # The stop loss is in doubt until the guard has read the shares at the stored block.
     "KnownLoan": {"shares": 0, "highest_shares": 0},
     # A perpetual or a loan in the group's own asset.
     "GroupLeg": {"asset": "", "ratio": 1, "spot": False},
@@ -66,6 +66,8 @@ ADDED = {
     },
 }  # fmt: skip
 """By type, the fields that some released record lacks, with the value that it gets."""
+DROPPED = {"KnownLoan.debts", "KnownLoan.collaterals"}
+"""The stored fields that nothing reads. Amounts cannot identify a loan."""
 
 
 def stored_bodies(release, table, folder):
@@ -105,7 +107,7 @@ def test_every_field_that_a_released_record_lacks_has_a_reviewed_value(tmp_path)
             decoded = msgspec.msgpack.decode(body, type=kind, strict=False)
             compare(msgspec.msgpack.decode(body), decoded, added, dropped)
     assert added == ADDED
-    assert not dropped, "no type reads these stored fields"
+    assert dropped == DROPPED, "no type reads these stored fields"
 
 
 @pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])

@@ -1,6 +1,6 @@
 """Keep the accounts' protection orders and bridge orders in the chains' readings."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -122,21 +122,20 @@ class OrderFunding:
             spare_wei = max(funds.native - need.advised_wei, 0)
         return watched.view(funds, spare_wei)
 
-    def supply_reads(self, markets: Mapping[bytes, LendingMarket]) -> list[Call]:
-        """Return the reads that show how much collateral the accounts' venues accept."""
-        return [
-            call
-            for key, group in self._watched.items()
-            if isinstance(market := markets.get(key), AaveMarket)
-            for one in group
-            if isinstance(one.order, ProtectionOrder) and one.order.action == OrderAction.SUPPLY
-            for call in market.supply_reads(one.order.token)
-        ]
+    def aave_reads(self, markets: Mapping[bytes, LendingMarket]) -> Iterator[Call]:
+        """Yield the reads of the supply caps, and of the debts of the stop losses."""
+        for key, group in self._watched.items():
+            if isinstance(market := markets.get(key), AaveMarket):
+                for order in (one.order for one in group if isinstance(one.order, ProtectionOrder)):
+                    if order.action == OrderAction.SUPPLY:
+                        yield from market.supply_reads(order.token)
+                    if order.stop_price:
+                        yield market.shares_read(order.loan.borrower, order.token)
 
     def protection_orders(
         self, loan: GuardedLoan, outputs: Mapping[Call, bytes]
     ) -> list[LoanOrder]:
-        """Return a loan's protection orders, with its prices and the outputs of `supply_reads`."""
+        """Return a loan's protection orders, with its prices and the outputs of `aave_reads`."""
         account, market, position = loan.account, loan.market, loan.position
         return [
             loan_order(watched, self.view(watched), account, market, position).within_cap(outputs)

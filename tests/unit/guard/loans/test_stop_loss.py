@@ -9,14 +9,13 @@ import pytest
 from keeper.common.store import Store
 from keeper.guard.known_loan import CHANGED, MOSTLY_REPAID, REPAID, KnownLoan
 from keeper.guard.loans.stop_loss import StopLoans, StopReading, stop_source
-from keeper.guard.orders.model import SignedProtectOrder
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.planner import PlannedAccount, plan
 from keeper.guard.port import FundingSource
 from keeper.guard.position import Position
 from keeper.guard.rescue import RescueMethod
 from keeper.guard.setup.records import save_stopped_loans
-from keeper.guard.store import GuardStore, encode
+from keeper.guard.store import GuardStore
 from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_plan import ACCOUNT, BASE, OWNER, USD, token
 
@@ -78,17 +77,6 @@ def test_a_confirmation_reaches_a_running_guard(store):
 @pytest.mark.parametrize(("is_foreign", "doubt"), [(False, ""), (True, CHANGED)])
 def test_a_stop_loss_without_a_known_loan(store, is_foreign, doubt):
     assert read(started(store, is_foreign=is_foreign), 0, 5, key=(b"a", b"b")) == doubt
-
-
-@pytest.mark.parametrize(("dollars", "doubt"), [(12_050, ""), (11_900, CHANGED), (13_000, CHANGED)])
-def test_a_record_without_shares_allows_only_for_interest(store, dollars, doubt):
-    order = Owner().plan(stop_loss=Decimal(1_650)).orders[0].order
-    store.save_signed(ACCOUNT, SignedProtectOrder(order))
-    debt = {"token": USDC, "symbol": "USDC", "decimals": 6, "amount": 12_000 * USD}
-    with store.database.durable() as connection:
-        row = ACCOUNT.key, encode({"debts": [debt], "collaterals": [], "ended": "", "block": 9})
-        connection.execute("INSERT INTO guard_known_loan VALUES (?, ?)", row)
-    assert read(started(store), 0, 7, key=(ACCOUNT.key, digest(order)), dollars=dollars) == doubt
 
 
 @pytest.mark.parametrize(("options", "doubt"), [({}, CHANGED), ({"stop_loss": Decimal(1_650)}, "")])
