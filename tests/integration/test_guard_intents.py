@@ -1,5 +1,6 @@
 """The guard follows an address, and each advised command ends its alert."""
 
+import json
 import shlex
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -19,7 +20,7 @@ from keeper.guard.setup.watch import IntentWatch
 from keeper.node.dashboard.guard_alerts import AccountConditions
 from keeper.transactions.session import open_session
 from keeper.venues.deployments import section_of
-from tests.integration.test_guard_setup import OWNER, borrower, stored, while_mining
+from tests.integration.test_guard_setup import OWNER, borrower, create_home, stored, while_mining
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.lending import CACHE, ETHER, USD
 from tests.support.morpho import deploy_morpho
@@ -158,6 +159,39 @@ async def test_a_stop_loss_serves_only_its_own_loan(anvil_binary, tmp_path, monk
         assert "cancel 2 earlier orders" in output
         assert "WETH at 1,650 is suspended" in output
         assert "no signed stop loss" in await keeper("guard", "confirm", owner)
+
+
+async def test_a_doubt_is_copied_and_a_confirmation_names_its_limits(
+    anvil_binary, tmp_path, monkeypatch
+):
+    async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
+        owner, usdc, pool = stage.harnesses[BASE].accounts[OWNER], stage.usdc[BASE], stage.aave.pool
+        add, key, copy = ("guard", "add", owner), f"--key={tmp_path / 'key'}", tmp_path / "copy"
+        await add_swap_pool(stage)
+        await stage.aave.borrow(owner, stage.weth, 100 * ETHER, usdc, 90_000 * USD)
+        await keeper(*add, key, "--stop-loss=1650", "--publish")
+        (exported,) = printed_json(await keeper("guard", "export", owner))
+
+        async def is_copy_in_doubt(name, account):
+            second = await create_home(stage, tmp_path / name)
+            await stage.harnesses[BASE].anvil.rpc.call("anvil_setBalance", [second, hex(ETHER)])
+            copy.write_text(json.dumps([account]))
+            words = *add, "--orders", copy, "--home", tmp_path / name
+            return "guard confirm" in await while_mining(stage, keeper, *words)
+
+        assert not await is_copy_in_doubt("same", exported)
+        released = {name: value for name, value in exported.items() if name != "stop_shares"}
+        assert await is_copy_in_doubt("released", released)
+        await usdc.tx("approve", pool.address, 2**255, sender=owner)
+        await pool.tx("repay", usdc.address, 60_000 * USD, 2, owner, sender=owner)
+        assert await is_copy_in_doubt("later", exported)
+
+        for words in ((*add, key), ("guard", "confirm", owner)):
+            assert "--stop-loss 1650 publishes it" in await keeper(*words)
+        await usdc.tx("mint", owner, 1_000 * USD)
+        await pool.tx("repay", usdc.address, 2**256 - 1, 2, owner, sender=owner)
+        await pool.tx("borrow", stage.weth.address, 10 * ETHER, 2, 0, owner, sender=owner)
+        assert "owes another token" in await keeper("guard", "confirm", owner)
 
 
 async def test_an_order_stays_until_a_swap_reaches_the_largest_debt(

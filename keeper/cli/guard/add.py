@@ -36,12 +36,11 @@ from keeper.guard.setup.copies import read_orders, save_copies, usable_copies
 from keeper.guard.setup.difference import OrderPlan, options_of, plan_orders
 from keeper.guard.setup.drafts import draft_file, forget_draft
 from keeper.guard.setup.edits import NONE, IntentEdit
-from keeper.guard.setup.facts import is_stop_loss
 from keeper.guard.setup.grant import grant_orders
 from keeper.guard.setup.intent import ChosenTerms
 from keeper.guard.setup.keeper_orders import plan_keeper_orders, save_keeper_orders
 from keeper.guard.setup.loan_ends import read_confirmed_facts
-from keeper.guard.setup.records import confirm_stops, save_accounts
+from keeper.guard.setup.records import save_accounts
 from keeper.guard.setup.search import find_accounts, read_facts, stored_intent, takes_orders
 from keeper.guard.setup.signers import payer_proposal, signer_of, validate_plan
 
@@ -248,7 +247,8 @@ async def add(
     names = [one.venue for one in await find_accounts(guard, owner)] if is_whole else names
     accounts, reports, copies = [], [], []
     for name in names:
-        defaults, orders = copied.get(name, (None, []))
+        source, orders = copied.get(name, (None, []))
+        defaults = source.settings if source else None
         account, rows = await settings.account(guard, intent, name, defaults, fit=signs or is_whole)
         accounts.append(account)
         reports.append(rows)
@@ -286,10 +286,8 @@ async def add(
     with guard.open_database() as store:
         save_accounts(store, intent, guarded)
         save_keeper_orders(store, own)
-        for account, orders in zip(accounts, copies, strict=True) if copied else ():
-            if stops := [signed.order for signed in orders if is_stop_loss(signed.order)]:
-                confirm_stops(store, account, await guard.position(account), stops)
-            save_copies(store, account, orders)
+        for name, account, orders in zip(names, accounts, copies, strict=True) if copied else ():
+            save_copies(store, account, orders, copied[name][0])
     if plan and not plan.differences:
         print_progress("note: no order needs to change")
     if plan and not await grant_orders(guard, plan, wallet):

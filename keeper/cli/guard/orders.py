@@ -23,15 +23,18 @@ from keeper.common.errors import ConfigError
 from keeper.common.formatting import chain_name
 from keeper.common.hex_input import parse_address_option
 from keeper.common.text import printable
+from keeper.guard.known_loan import KnownLoan
 from keeper.guard.loans.protocols import BUILT_IN
 from keeper.guard.orders.condition import condition_text
+from keeper.guard.orders.model import ProtectionOrder
+from keeper.guard.orders.typed_data import digest
+from keeper.guard.position import find_token
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.copies import exported_accounts
 from keeper.guard.setup.facts import is_stop_loss
-from keeper.guard.setup.records import confirm_stops
 from keeper.guard.setup.revocation import Revocation
 from keeper.guard.setup.search import stored_intent
-from keeper.guard.setup.text import loan_row
+from keeper.guard.setup.text import loan_row, publication_warnings
 from keeper.settings.editing import change_settings
 from keeper.transactions.addresses import account_addresses
 from keeper.transactions.request import SenderRole
@@ -48,8 +51,8 @@ async def confirm(address: Address, venue: OneVenue = "", home: Home = Path()) -
     with guard.open_database() as store:
         stored, stops = store.signed_orders(), {}
         for account in accounts:
-            orders = (signed.order for signed in stored.get(account.key, ()))
-            if own := list(filter(is_stop_loss, orders)):
+            orders = filter(is_stop_loss, (signed.order for signed in stored.get(account.key, ())))
+            if own := [order for order in orders if isinstance(order, ProtectionOrder)]:
                 stops[account] = own
         if not stops:
             remedy = "sign one with `keeper guard add --stop-loss`"
@@ -61,7 +64,13 @@ async def confirm(address: Address, venue: OneVenue = "", home: Home = Path()) -
         if (position := await guard.position(account)).is_repaid:
             remedy = "confirm the stop loss after you have borrowed"
             raise ConfigError("the loan has no debt", where=account.venue, remedy=remedy)
-        confirm_stops(store, account, position, own)
+        if not (own := [order for order in own if find_token(position.debts, order.token)]):
+            remedy = "sign a new stop loss with `keeper guard add --stop-loss`"
+            raise ConfigError("the loan owes another token now", where=account.venue, remedy=remedy)
+        for order in own:
+            store.save_known_loan((account.key, digest(order)), KnownLoan.of(position, order.token))
+        for clause in publication_warnings(stored_intent(store, account.owner).of(account.venue)):
+            print_progress(f"warning: {clause}")
     console().print(printable(": ".join(loan_row(position))), markup=False)
     for order in own:
         console().print(printable(f"Confirmed: {condition_text(order, position)}."), markup=False)

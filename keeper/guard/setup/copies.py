@@ -13,11 +13,12 @@ from keeper.common.errors import ConfigError
 from keeper.common.files import read_text
 from keeper.common.formatting import chain_name
 from keeper.guard.discovery.search import known_name
+from keeper.guard.known_loan import KnownLoan
 from keeper.guard.orders.model import Order, ProtectionOrder, SignedProtectOrder
 from keeper.guard.orders.typed_data import digest, dumps, loads
 from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.setup.facts import is_sale
+from keeper.guard.setup.facts import is_sale, is_stop_loss
 from keeper.guard.setup.intent import LoanIntent
 from keeper.guard.setup.search import loan_of, stored_intent
 from keeper.guard.setup.text import date_text
@@ -27,7 +28,7 @@ MAX_FILE_BYTES = 1 << 20
 """A file of orders has about 2,000 bytes for each."""
 
 
-class ExportedAccount(msgspec.Struct, frozen=True):
+class ExportedAccount(msgspec.Struct, frozen=True, omit_defaults=True):
     """One guarded account in a file of orders. A known deployment's `venue` is KIND@PLACE."""
 
     account: str
@@ -36,6 +37,8 @@ class ExportedAccount(msgspec.Struct, frozen=True):
     target_ppm: int
     daily_limit_uusd: int
     orders: list[dict[str, Any]]
+    stop_shares: dict[str, tuple[int, int]] = {}
+    """By digest of a stop loss, the shares and the highest shares of its `KnownLoan`."""
 
     @property
     def settings(self) -> GuardSettings:
@@ -66,6 +69,7 @@ def exported_accounts(guard: GuardContext, owner: bytes) -> list[ExportedAccount
         ConfigError: there is none.
     """
     with guard.open_database() as store:
+        known = store.known_loans()
         orders = {
             account: owners_orders(store, [account])
             for account in store.guarded_accounts()
@@ -75,11 +79,16 @@ def exported_accounts(guard: GuardContext, owner: bytes) -> list[ExportedAccount
     for account, signed in orders.items():
         section, slash, market = account.venue.partition("/")
         venue = (known_name(guard.settings.venues.get(section, {})) or section) + slash + market
-        settings = account.settings
+        settings, digests = account.settings, (digest(one.order) for one in signed)
+        shares = {
+            key.hex(): (loan.shares, loan.highest_shares)
+            for key in digests
+            if (loan := known.get((account.key, key))) and loan.shares
+        }
         exported.append(
             ExportedAccount(
                 to_checksum_address(owner), venue, settings.floor_ppm, settings.target_ppm,
-                settings.daily_limit, [json.loads(dumps(one)) for one in signed],
+                settings.daily_limit, [json.loads(dumps(one)) for one in signed], shares,
             )
         )  # fmt: skip
     if not any(orders.values()):
@@ -93,8 +102,8 @@ def exported_accounts(guard: GuardContext, owner: bytes) -> list[ExportedAccount
 
 def read_orders(
     path: Path, owner: bytes
-) -> Mapping[str, tuple[GuardSettings, list[SignedProtectOrder[Order]]]]:
-    """Return the settings and the orders of each venue in a file of `keeper guard export`.
+) -> Mapping[str, tuple[ExportedAccount, list[SignedProtectOrder[Order]]]]:
+    """Return the account and the orders of each venue in a file of `keeper guard export`.
 
     Raises:
         ConfigError: it is another file, or has the orders of another address.
@@ -102,7 +111,7 @@ def read_orders(
     try:
         text = read_text(path.expanduser(), MAX_FILE_BYTES)
         by_venue = {
-            row.venue: (row.settings, [loads(json.dumps(order)) for order in row.orders])
+            row.venue: (row, [loads(json.dumps(order)) for order in row.orders])
             for row in msgspec.json.decode(text, type=list[ExportedAccount])
         }
         orders = [one.order for _, some in by_venue.values() for one in some]
@@ -160,9 +169,16 @@ def _purpose_of(order: Order) -> object:
 
 
 def save_copies(
-    store: GuardStore, account: GuardedAccount, orders: Sequence[SignedProtectOrder[Order]]
+    store: GuardStore,
+    account: GuardedAccount,
+    orders: Sequence[SignedProtectOrder[Order]],
+    source: ExportedAccount,
 ) -> None:
     """Store copied orders in place of the account's earlier ones for the same purposes."""
+    for stop in (digest(signed.order) for signed in orders if is_stop_loss(signed.order)):
+        if (key := (account.key, stop)) not in store.known_loans():  # a copy removes no doubt
+            shares, highest = source.stop_shares.get(stop.hex(), (0, 0))
+            store.save_known_loan(key, KnownLoan(shares=shares, highest_shares=highest))
     purposes = {_purpose_of(signed.order) for signed in orders}
     earlier = [signed.order for signed in owners_orders(store, [account])]
     store.remove_signed(account, *(digest(one) for one in earlier if _purpose_of(one) in purposes))

@@ -112,11 +112,11 @@ def _general_terms(signer: str) -> text.Rows:
 
 def sale_warnings(plan: OrderPlan) -> list[str]:
     """Return the clauses on its sales that an owner must see before signing, with any wallet."""
-    clauses = [
-        "a stop loss sells only as a last resort until you run `keeper guard confirm`"
-        for planned in plan.standing
-        if planned.doubt
-    ]
+    clauses = []
+    for venue in (planned.account.venue for planned in plan.standing if planned.doubt):
+        clauses += text.publication_warnings(plan.intent.of(venue)) or [
+            "a stop loss sells only as a last resort until you run `keeper guard confirm`"
+        ]
     positions = {loan.account.key: loan.position for loan in plan.facts.loans}
     for planned in plan.orders:
         order, position = planned.order, positions[planned.account.key]

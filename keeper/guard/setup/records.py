@@ -1,14 +1,13 @@
 """Change an address's stored intent together with its accounts and orders."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 
 from eth_utils.address import to_checksum_address
 from msgspec.structs import replace
 
 from keeper.guard.known_loan import KnownLoan
-from keeper.guard.orders.model import Order, ProtectionOrder
+from keeper.guard.orders.model import ProtectionOrder
 from keeper.guard.orders.typed_data import digest
-from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.difference import OrderPlan
 from keeper.guard.setup.facts import is_sale, is_stop_loss
@@ -75,14 +74,6 @@ def save_stopped_loans(store: GuardStore, plan: OrderPlan) -> None:
         key, position = (planned.account.key, digest(planned.order)), positions[planned.account.key]
         if planned.doubt and key not in known:
             store.save_known_loan(key, KnownLoan(ended=planned.doubt))
-        elif position and key not in known:
-            confirm_stops(store, planned.account, position, [planned.order])
-
-
-def confirm_stops(
-    store: GuardStore, account: GuardedAccount, position: Position, orders: Iterable[Order]
-) -> None:
-    """Store that the stop losses among some orders are for a loan."""
-    for order in orders:
-        if isinstance(order, ProtectionOrder) and is_stop_loss(order):
-            store.save_known_loan((account.key, digest(order)), KnownLoan.of(position, order.token))
+        elif position and key not in known and is_stop_loss(planned.order):
+            assert isinstance(planned.order, ProtectionOrder)
+            store.save_known_loan(key, KnownLoan.of(position, planned.order.token))

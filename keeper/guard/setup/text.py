@@ -22,6 +22,7 @@ from keeper.guard.orders.model import (
     Source,
 )
 from keeper.guard.position import Position, TokenPosition
+from keeper.guard.setup.intent import LoanIntent
 from keeper.guard.setup.plan import OrderPlanner, PlannedOrder, number_text, place_of
 
 Rows = list[tuple[str, str]]
@@ -36,6 +37,16 @@ def token_text(token: TokenPosition, units: int) -> str:
 
 def _percent(ppm: int) -> str:
     return f"{ppm / 10_000:g} %"
+
+
+def publication_warnings(chosen: LoanIntent) -> list[str]:
+    """Return the clause that a confirmation does not reach other people's keepers."""
+    return [
+        "other keepers apply a published stop loss to the loan at its last publication; `keeper"
+        f" guard add` with --stop-loss {sale.stop_loss:f} publishes it for this loan"
+        for sale in chosen.sales
+        if sale.stop_loss and sale.terms.publish
+    ]
 
 
 def date_text(seconds: int) -> str:
