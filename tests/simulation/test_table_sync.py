@@ -20,6 +20,7 @@ from keeper.contracts import selector
 from keeper.contracts.records.committee import committee_of
 from keeper.contracts.records.compaction import COMPACTION_TOPIC
 from keeper.network.sync.service import TableSync
+from keeper.network.sync.table_client import ask
 from keeper.network.sync.table_server import REQUEST_CODEC, ROWS_CODEC, TableRequest, TableServer
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.archive import Archive
@@ -286,3 +287,17 @@ async def test_a_peers_request_for_another_root_starts_no_repair(autojump_clock)
         with pytest.raises(RemoteFault, match="not a table request"):
             await server.table(b"", b"\x01")
         assert not rig.right.needs_table
+
+
+async def test_the_downloads_of_five_chains_stay_within_a_followers_rate(autojump_clock):
+    async with networks(1, followers=1) as (member, follower):
+        member.serve(StreamProtocol.TABLE, lambda *_: b"rows")
+
+        async def download():
+            for _ in range(20):
+                assert await ask(follower, member.me, StreamProtocol.TABLE, b"") == b"rows"
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(5):
+                nursery.start_soon(download)
+        assert [row.drops for row in member.peers() if row.peer == follower.me] == [()]

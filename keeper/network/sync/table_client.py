@@ -10,6 +10,7 @@ not, and it limits how much a member can send.
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
+from weakref import WeakKeyDictionary
 
 import structlog
 import trio
@@ -43,11 +44,23 @@ log = structlog.get_logger(__name__)
 TIMEOUT_S = 10.0
 """The timeout for one response: a megabyte at 1 Mbit/s."""
 REFUSED_PAUSE_S = 1.0
+REQUEST_INTERVAL_S, REQUEST_BURST = 0.4, 6
+"""The rate of requests to one peer, for all chains together. A peer disconnects a follower that
+opens more than five streams a second, and following the views takes two."""
+_busy_until: WeakKeyDictionary[Network, dict[bytes, float]] = WeakKeyDictionary()
+"""For each member, the time at which its requests so far fit that rate."""
+
+
+async def _wait_for_turn(network: Network, peer: bytes) -> None:
+    until = _busy_until.setdefault(network, {})
+    until[peer] = max(until.get(peer, 0), trio.current_time()) + REQUEST_INTERVAL_S
+    await trio.sleep_until(until[peer] - REQUEST_BURST * REQUEST_INTERVAL_S)
 
 
 async def ask(network: Network, peer: bytes, protocol: StreamProtocol, frame: bytes) -> bytes:
     """Return a peer's unverified answer, or empty bytes. A busy peer is asked again."""
     for _ in range(MAX_REFUSALS):
+        await _wait_for_turn(network, peer)
         try:
             with trio.fail_after(TIMEOUT_S):
                 return await network.request(peer, protocol, frame)
