@@ -253,6 +253,35 @@ async def test_only_coins_that_were_sold_are_followed(
     assert env.size(SHORT) == short
 
 
+async def test_a_sale_that_goes_on_between_two_requests_is_no_withdrawal(autojump_clock, env):
+    binance, rest = await coins_on_binance(env), [Decimal(-10)]
+
+    def fill_the_rest(request):
+        if request.path.endswith("myTrades") and rest:
+            binance.trade_coins("ETH", rest.pop())
+
+    binance.intercept = fill_the_rest
+    async with env.running():
+        await trio.sleep(4)
+        binance.trade_coins("ETH", Decimal(-10))
+        await trio.sleep(25)
+    assert (rest, env.size(SHORT)) == ([], -30)
+
+
+@pytest.mark.parametrize("filled", ["1", "0.8"])
+async def test_a_sale_from_a_grown_side_waits_for_one_grace_period(autojump_clock, env, filled):
+    binance = await long_on_binance(env, grace_s=30)
+    env.exchange.fill_fraction = Decimal(filled)
+    async with env.running():
+        binance.open("ETH", 60)
+        await trio.sleep(15)
+        binance.close("ETH", 30)
+        await trio.sleep(29)
+        assert env.size(SHORT) == -50
+        await trio.sleep(25)
+    assert round(env.size(SHORT)) == -30
+
+
 async def test_a_forced_fill_does_not_end_the_alert_about_a_withdrawal(autojump_clock, env):
     binance = await coins_on_binance(env)
     async with env.running() as guard:

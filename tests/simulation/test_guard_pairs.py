@@ -119,8 +119,6 @@ async def test_a_group_still_follows_after_a_change_of_mode(autojump_clock, env)
 
 async def test_the_partner_of_a_liquidated_leg_is_closed_even_after_a_restart(autojump_clock, env):
     await env.open_pair()
-    async with env.running():
-        await trio.sleep(2)
     env.exchange.set_mark("ETH", 2_400)
     async with env.running():
         await trio.sleep(20)
@@ -129,8 +127,6 @@ async def test_the_partner_of_a_liquidated_leg_is_closed_even_after_a_restart(au
 
 async def test_a_delta_from_before_a_restart_is_overdue_until_it_is_closed(autojump_clock, env):
     await env.open_pair()
-    async with env.running():
-        await trio.sleep(2)
     env.exchange.deleverage(SHORT, "ETH", 30)
     env.exchange.fill_fraction = Decimal(0)
     async with env.running() as guard:

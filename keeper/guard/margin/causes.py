@@ -100,11 +100,11 @@ class Causes:
         self.band = group.band_at(legs, self.price)
         self._fresh = all(key in inputs.fresh for key in self.keys)
         self._closing = group.id in inputs.slices
+        if not group.counted_s:  # an earlier release's scale includes all up to its last order
+            causes = (cause for state in legs for cause in self._causes_of(state))
+            ended = {cause.id: cause.at_s for cause in causes if cause.is_own and cause.ended_s}
+            self._store(counted_s=max([0, *ended.values()]) + RECENT_S + 1, counted=tuple(ended))
         self._recent = [cause for state in legs for cause in self._causes_of(state)]
-        if not group.counted_s:  # the scale that an earlier release stored includes its orders
-            ended = [cause for cause in self._recent if cause.is_own and cause.ended_s]
-            at_s = max((cause.at_s for cause in ended), default=1)
-            self._store(counted_s=at_s, counted=tuple(cause.id for cause in ended))
         self.uncounted = [cause for cause in self._recent if cause.id not in self.group.counted]
         self.reason, self.is_offset, self.keeps_record = "", False, False
         size = net_size(group, accounts, inputs, self.price)
@@ -146,7 +146,7 @@ class Causes:
         long, short = self.sides = self._with_move(self.sides[0]), self._with_move(self.sides[1])
         excess, net = self.group.excess_ppm, self._owners_change(long) - self._owners_change(short)
         if self._fresh and self.uncounted and net * excess > 0:  # a follower keeps what is left
-            self._store(excess_ppm=excess - min(excess, micro(net), key=abs))
+            self.group = self.group.without_excess(min(excess, micro(net), key=abs))
         losses = self._owners_change(long), self._owners_change(short)
         net = losses[0] - losses[1]  # what is closed of both sides leaves no delta
         is_changed = self._exceeds_band(long, net)

@@ -4,7 +4,7 @@ The list is requested after a loss of size or any change of a leg's coins, until
 that. The results are stored, so that a restarted keeper and a command know them too.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
 
@@ -13,6 +13,7 @@ import msgspec
 from keeper.common.clock import CLOCK, Instant
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Schedule
+from keeper.guard.history import DAY_S
 from keeper.guard.margin.rule import RECENT_S
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.store import MarginStore
@@ -32,8 +33,6 @@ _CAUSES = {
     FillCause.DELISTING: "the settlement of its market",
 }
 _PRESUMED = "presumed "
-LegMarket = tuple[str, str]
-"""The underlying and the kind of a leg's holdings."""
 
 
 class _Record(msgspec.Struct):
@@ -59,6 +58,10 @@ class _Loss:
 
 def _name(holding: MarginHolding) -> str:
     return f"{holding.kind} {holding.symbol} {holding.side}"
+
+
+def _is_part(holding: MarginHolding, legs: Sequence[MarginHolding]) -> bool:
+    return any((holding.underlying, holding.kind) == (leg.underlying, leg.kind) for leg in legs)
 
 
 class AccountFills:
@@ -93,22 +96,27 @@ class AccountFills:
             if name in self._now and (name not in self._losses or self._losses[name].is_listed)
         }
 
-    def holding(self, leg: LegMarket) -> MarginHolding | None:
+    def holding(self, leg: MarginHolding) -> MarginHolding | None:
         """Return a leg's largest holding, which may have been closed."""
-        found = (held for held in self._now.values() if (held.underlying, held.kind) == leg)
+        found = (held for held in self._now.values() if _is_part(held, [leg]))
         return max(found, key=lambda held: abs(held.value), default=None)
 
-    def observe(self, state: MarginState, legs: Collection[LegMarket], *, ordered: bool) -> bool:
+    def observe(self, state: MarginState, legs: Sequence[MarginHolding], *, ordered: bool) -> bool:
         """Take a reading; return whether it shows a new loss of size without an order of the guard.
 
-        Coins are watched only if they are one of the account's `legs`.
+        `legs` have the sizes that their groups record. Other coins are not watched.
         """
         held = {
             _name(holding): holding
             for holding in state.account.holdings
-            if holding.kind == "perp" or (holding.underlying, holding.kind) in legs
+            if holding.kind == "perp" or _is_part(holding, legs)
         }
         is_new, now_s = False, self._clock()
+        for leg in (leg for leg in legs if leg.kind == "perp" and not self._is_stored):
+            parts = [holding for holding in held.values() if _is_part(holding, [leg])]
+            if (lost := leg.size - sum(part.size for part in parts)) * leg.size > 0:
+                before = replace(parts[0], size=parts[0].size + lost) if parts else leg
+                self._now[_name(before)], self._read_s = before, now_s - DAY_S
         for name in (name for name in held if held[name].kind == "spot"):
             self._record.traded.setdefault(name, (ZERO, int(now_s * 1000) - 1))
         for name, before in self._now.items():
@@ -123,7 +131,7 @@ class AccountFills:
                 loss.is_listed = False
                 if not ordered:
                     loss.look_ups = Schedule()
-            if name in self._losses or (before.underlying, before.kind) in legs:
+            if name in self._losses or _is_part(before, legs):
                 held.setdefault(name, replace(before, size=ZERO))
         self._now, self._read_s, self._has_read = held, now_s, True
         self._was_endangered = state.health_ppm < state.rule.unwind_below_ppm
@@ -191,8 +199,9 @@ class AccountFills:
         if held.kind == "spot":
             total, until_ms = self._record.traded.get(_name(held), (ZERO, 0))
             total += sum(fill.size for fill in fills if fill.time_ms > until_ms)
-            until_ms = max([until_ms, *(fill.time_ms for fill in fills)])
-            self._record.traded[_name(held)], loss.is_listed = (total, until_ms), True
+            last_ms = max([until_ms, *(fill.time_ms for fill in fills)])
+            self._record.traded[_name(held)] = total, last_ms
+            loss.is_listed = last_ms == until_ms  # a new fill can be later than the reading
         for client_id in {fill.client_id for fill in fills if fill.client_id}:
             own = [fill for fill in fills if fill.client_id == client_id]
             if size := sum(fill.size for fill in own):

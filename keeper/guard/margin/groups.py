@@ -208,6 +208,11 @@ class HedgeGroup(msgspec.Struct, frozen=True):
                 )
         return ""
 
+    def without_excess(self, ppm: int) -> "HedgeGroup":
+        """Return the group with less excess. That is no further change by the owner."""
+        changed = self.changed_ppm and self.changed_ppm - ppm
+        return structs.replace(self, excess_ppm=self.excess_ppm - ppm, changed_ppm=changed)
+
     def without_surplus(self) -> "HedgeGroup":
         """Return the group after the size beyond its declared target delta is gone."""
         legs = tuple(leg.with_baseline(surplus=ZERO) for leg in self.legs)

@@ -18,7 +18,8 @@ import trio
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import utc_time
 from keeper.common.schedule import Schedule
-from keeper.guard.margin.fills import AccountFills, LegMarket
+from keeper.common.units import PPM
+from keeper.guard.margin.fills import AccountFills
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.port import AccountReading, FundingSource, VenueReading
@@ -141,11 +142,12 @@ class MarketWatch:
         ordered: Collection[bytes],
     ) -> VenueReading:
         """Return a reading with what is known. The guard has recent orders for `ordered`."""
-        legs: dict[bytes, dict[str, LegMarket]] = {account.key: {} for account in accounts}
+        legs: dict[bytes, dict[str, MarginHolding]] = {account.key: {} for account in accounts}
         for group in self._store.groups():
             for leg in group.legs:
-                market = group.asset_of(leg), "spot" if leg.spot else "perp"
-                legs.get(leg.account, {})[group.source_id(leg)] = market
+                asset, size = group.asset_of(leg), leg.size * group.matched_ppm / PPM
+                held = MarginHolding(asset, asset, size, ZERO, kind="spot" if leg.spot else "perp")
+                legs.get(leg.account, {})[group.source_id(leg)] = held
         self._fills = {key: fills for key, fills in self._fills.items() if key in legs}
         self._legs, shrunk = {}, set()
         for account in accounts:
@@ -156,7 +158,7 @@ class MarketWatch:
                 self._fills[key] = AccountFills(key, self._store, self._clock)
             fills, reader = self._fills[key], self._reader_of(account)
             fills.stores = self._nursery is not None
-            if fills.observe(read.state, legs[key].values(), ordered=key in ordered):
+            if fills.observe(read.state, [*legs[key].values()], ordered=key in ordered):
                 shrunk.add(key)
             if fills.is_due:
                 await self._start("fills", (key, ""), partial(fills.look_up, reader))

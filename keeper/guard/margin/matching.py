@@ -371,6 +371,8 @@ class _Match:
         if self._plans_reduction(large.legs):  # the fill would hide that this side had grown
             high = group.grown_scale(large, self.band)
             scales = self._long_first(min(recorded, high), high)
+            if recorded > high:
+                group = group.without_excess(micro((recorded - high).copy_sign(small.declared)))
             status = replace(status, group=self._recorded(group, *scales))
         return replace(status, text=f"{text} is being reduced", is_rebalancing=True)
 
