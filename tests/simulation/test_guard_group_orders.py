@@ -292,8 +292,30 @@ async def test_a_forced_fill_does_not_end_the_alert_about_a_withdrawal(autojump_
         assert ("delta" in alerts(guard), binance.log) == (True, [])
         binance.wallet["ETH"] += 20
         await trio.sleep(15)
+        assert (alerts(guard), binance.log) == ({"uneven"}, [])
+        env.exchange.trade(SHORT, "ETH", Decimal(-20), Decimal(2_000))
+        await trio.sleep(8)
         assert not alerts(guard)
-    assert binance.wallet["ETH"] == 30
+
+
+@pytest.mark.parametrize("trades", [[(0, -40)], [(20, -40)], [(0, -40), (0, 45)]])
+async def test_a_fill_beside_a_withdrawal_explains_no_later_change(autojump_clock, env, trades):
+    binance = await coins_on_binance(env, grace_s=None)
+    async with env.running() as guard:
+        await trio.sleep(4)
+        binance.wallet["ETH"] -= 20
+        await trio.sleep(8)
+        env.exchange.deleverage(SHORT, "ETH", 40)
+        await trio.sleep(15)
+        assert binance.wallet["ETH"] == 10
+        for coins, short in trades:
+            if coins:
+                binance.trade_coins("ETH", Decimal(coins))
+            env.exchange.trade(SHORT, "ETH", Decimal(short), Decimal(2_000))
+            sizes = binance.wallet["ETH"], env.size(SHORT)
+            await trio.sleep(15)
+            assert (binance.wallet["ETH"], env.size(SHORT)) == sizes
+            assert alerts(guard) & {"delta", "uneven"}
 
 
 async def test_coins_that_leave_through_earn_are_not_followed(autojump_clock, env):

@@ -30,7 +30,7 @@ ESTIMATE_TOLERANCE = Decimal("1.25")
 _EFFECTIVE = RescueState.OPEN, RescueState.DONE, RescueState.SUPERSEDED
 """The states of an order that has filled or may fill, or whose sale another keeper has made."""
 AFTER_A_MOVE = "move it back, or add it to the group as a leg if a guarded account can trade it"
-WITHDRAWN = "coins have left without a trade that the guard can read, which it never follows"
+WITHDRAWN = "coins have left without a trade; return them, or declare the pair again"
 COIN_STEPS = 20
 """Interest changes the coins in every block, so they are stored in steps of the band over this."""
 SETTLED_S = 20
@@ -113,6 +113,8 @@ class Causes:
         self.added = added if abs(added) > size.inexact * DRIFT else ZERO
         self._withdrawn = self._measure_withdrawn(size.coins)
         self._hold()
+        if self.group.withdrawn_ppm and not self._closing:
+            self.reason, self.is_offset = WITHDRAWN, False
         is_read = self._fresh and self.price and not inputs.unread
         if group.outside is None and is_read and not self.group.changed_s:
             self._store(outside=self._outside)
@@ -123,10 +125,12 @@ class Causes:
     def _measure_withdrawn(self, coins: Decimal | None) -> Decimal | None:
         """Return the size withdrawn since the long side was last whole; None if it is unknown."""
         long, known = self.sides[0], self.group.coins
-        is_whole = self._fresh and not self._owners_change(long)
+        is_whole = self._fresh and not (self._owners_change(long) or self.group.withdrawn_ppm)
         if coins is None or known is None:
             self._store(coins=coins if is_whole else known)
             return None
+        if self._fresh and micro((known - coins) * self.price) <= self.band:
+            self._store(withdrawn_ppm=0)
         is_current = coins > known or (is_whole and not self._inputs.unread)
         if is_current and self._exceeds_band(long, (coins - known) * COIN_STEPS / long.declared):
             self._store(coins=coins)
@@ -165,8 +169,7 @@ class Causes:
         if not is_changed or self._closing:
             return
         if net > gaps[0].moved and self._caused(short) and self._has_withdrawal(long):
-            # Only the owner ends a withdrawal, also if a fill makes the legs equal.
-            self.keeps_record, self.reason, self.is_offset = True, WITHDRAWN, False
+            self._store(withdrawn_ppm=max(self.group.withdrawn_ppm, micro(net) * self._fresh))
         elif net * self.group.excess_ppm > 0:  # the owner may yet close as much of the other side
             age_s = self._inputs.now_s - self.group.changed_s
             self.keeps_record = age_s <= (self.group.grace_s or 0)
@@ -279,9 +282,6 @@ class Causes:
 
     def follows(self, side: GroupSide) -> str:
         """Return why the other side may not follow the rest of a side's loss, if that is so."""
-        has_followed = side.declared > 0 and self._caused(side) <= self._caused(self.sides[1])
-        if has_followed and self.reason == WITHDRAWN:  # the kept record lacks the guard's own sale
-            return WITHDRAWN
         return "" if self._caused(side) else self._wait(side)
 
     def _gap(self, side: GroupSide, other: GroupSide, change: Decimal) -> _Gap:

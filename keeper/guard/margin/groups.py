@@ -102,6 +102,7 @@ class HedgeGroup(msgspec.Struct, frozen=True):
             time, and those with these ids.
         last_price: its asset's rough price, which values an open delta once no leg is left.
         coins: the highest `NetSize.coins` since the long side was last whole; None if unknown.
+        withdrawn_ppm: the scale of withdrawn coins whose short a fill closed, until they return.
         reduced_ppm, trimmed_s, trimmed_ppm: unused; earlier releases stored them.
     """
 
@@ -128,6 +129,7 @@ class HedgeGroup(msgspec.Struct, frozen=True):
     last_price: Decimal = ZERO
     reduced_ppm: int = 0
     coins: Decimal | None = None
+    withdrawn_ppm: int = 0
 
     @property
     def name(self) -> str:

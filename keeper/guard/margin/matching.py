@@ -22,7 +22,7 @@ from keeper.common.units import PPM
 from keeper.guard.formatting import approx_dollars
 from keeper.guard.history import due_s
 from keeper.guard.margin.allowance import allowed_reduction, follow_problem, obstacle_of
-from keeper.guard.margin.causes import WITHDRAWN, Causes, is_order_for
+from keeper.guard.margin.causes import Causes, is_order_for
 from keeper.guard.margin.closing import RAISE_LIMIT, Closing
 from keeper.guard.margin.group_status import GroupStatus, HedgeInputs
 from keeper.guard.margin.groups import HedgeGroup, LegState
@@ -150,15 +150,14 @@ class _Match:
         """The signed size by which the legs are unmatched, or else the sides with what moved."""
         if abs(micro(self.net * self.price)) <= self.band and self.is_held:
             self.net = (self.large.scale - self.small.scale) * self.large.declared or self.net
-        if abs(micro(self.net * self.price)) <= self.band and causes.reason == WITHDRAWN:
-            self.net = group.changed_ppm * sides[0].declared / PPM
+        if abs(micro(self.net * self.price)) <= self.band and group.withdrawn_ppm:
+            self.net = group.withdrawn_ppm * sides[0].declared / PPM
 
     def status(self) -> GroupStatus:
         self._price_rescues()
         gap = self.large.value(self.large.scale - self.small.scale, self.price)
         status = self._matched() if gap <= self.band else self._open()
-        is_trading = self._plans_reduction(self.legs) and self.causes.reason != WITHDRAWN
-        if self.causes.keeps_record and not is_trading:
+        if self.causes.keeps_record and not self._plans_reduction(self.legs):
             status = replace(status, group=self.group)
         elif gap <= self.band or self._has_only_grown() or self._is_stranded():
             recorded = _scales(status.group) != _scales(self.group)
