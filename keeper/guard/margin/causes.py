@@ -17,7 +17,7 @@ from keeper.common.units import PPM
 from keeper.guard.formatting import duration
 from keeper.guard.margin.group_status import HedgeInputs
 from keeper.guard.margin.groups import GroupSide, HedgeGroup, LegState
-from keeper.guard.margin.net_delta import DRIFT, net_size, outside_change
+from keeper.guard.margin.net_delta import DRIFT, net_size
 from keeper.guard.margin.rule import CONFIRM_S, MOVED_SHARE, RECENT_S, SHRUNK_PPM
 from keeper.guard.planner import PlannedAccount
 from keeper.guard.portfolio.view import micro, size_text
@@ -109,7 +109,7 @@ class Causes:
         self.reason, self.is_offset, self.keeps_record = "", False, False
         size = net_size(group, accounts, inputs, self.price)
         self._outside, self._inexact = size.outside, size.inexact
-        added = outside_change(group, size.outside, ZERO)
+        added = ZERO if group.outside is None else size.outside - group.outside
         self.added = added if abs(added) > size.inexact * DRIFT else ZERO
         self._withdrawn = self._measure_withdrawn(size.coins)
         self._hold()
@@ -176,9 +176,10 @@ class Causes:
 
     def _offsets(self, side: GroupSide) -> tuple[Decimal, Decimal, Decimal]:
         """Return the scale that all outside holdings offset, that new ones do, and that both do."""
-        changes = (outside_change(self.group, self._outside, drift) for drift in (ZERO, DRIFT))
-        held, added, clear = (max(size / side.declared, ZERO) for size in (self._outside, *changes))
-        return held, added, min(held, clear)
+        before = self._outside if self.group.outside is None else self.group.outside
+        change = self._outside - before
+        held, added = (max(size / side.declared, ZERO) for size in (self._outside, change))
+        return held, added, min(held, added) if abs(change) > abs(before) * DRIFT else ZERO
 
     def _covered(self, side: GroupSide, scale: Decimal, cover: Decimal) -> Decimal:
         """Return the part of a scale that some outside holdings cover."""

@@ -42,13 +42,9 @@ def estimate(state: LegState, slice_uusd: int) -> int:
     usual = state.source.cost(state.value)
     if state.is_loan:
         return usual + state.source.fixed_cost * (ceil_div(state.value, slice_uusd) - 1)
-    amount, price = (
-        min(slice_uusd, state.value, state.depth or slice_uusd),
-        state.price * state.leg.ratio,
-    )
-    size = Decimal(amount) / PPM / price
+    price, fair = state.price * state.leg.ratio, state.fair * state.leg.ratio
+    size = Decimal(min(slice_uusd, state.value, state.depth or slice_uusd)) / PPM / price
     average = state.book.average_price(size, buy=state.buys) if state.book else None
-    fair = state.fair * state.leg.ratio
     usual += int(state.value * loss(state, price, fair))
     return max(usual, int(state.value * (loss(state, average or price, fair) + _fee(state))))
 
@@ -99,11 +95,8 @@ class Closing:
 
     def next_slice(self) -> tuple[int, str]:
         """Return the µUSD that every leg can trade within the cost limit, or 0 and the reason."""
-        limit = (
-            f"the cost limit of {approx_dollars(self._limit.amount)}"
-            if self._limit
-            else "the cost limit"
-        )
+        limit = "the cost limit"
+        limit += f" of {approx_dollars(self._limit.amount)}" if self._limit else ""
         if self._rate <= 0:
             spent = approx_dollars(max(self.spent, 0))
             return 0, f"it has cost {spent}, and the rest would exceed {limit}; {RAISE_LIMIT}"

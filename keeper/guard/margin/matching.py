@@ -121,10 +121,6 @@ def _venues(legs: Sequence[LegState]) -> str:
     return " and ".join(dict.fromkeys(state.leg.venue for state in legs))
 
 
-def _scales(group: HedgeGroup) -> tuple[int, int]:
-    return group.matched_ppm, group.excess_ppm
-
-
 class _Match:
     """One group within one plan. `status` adds the group's order to `decisions`."""
 
@@ -160,8 +156,9 @@ class _Match:
         if self.causes.keeps_record and not self._plans_reduction(self.legs):
             status = replace(status, group=self.group)
         elif gap <= self.band or self._has_only_grown() or self._is_stranded():
-            recorded = _scales(status.group) != _scales(self.group)
-            status = replace(status, group=self.causes.counted(status.group, recorded=recorded))
+            old, new = self.group, status.group
+            recorded = (old.matched_ppm, old.excess_ppm) != (new.matched_ppm, new.excess_ppm)
+            status = replace(status, group=self.causes.counted(new, recorded=recorded))
         if gap <= self.band and (self.is_held or self.causes.reason):
             status = self._held(status)
         return status if status.text and not status.is_warning else self._with_net_size(status)
@@ -361,7 +358,7 @@ class _Match:
             status = replace(status, stall=(cause, large.scale))
         else:
             cause = self.causes.follows(small)
-        if cause or not usable:
+        if cause:
             return replace(status, text=f"{text} is left as it is: {cause}")
         if not self._is_busy(large.keys):
             follower = max(usable, key=lambda state: state.value)

@@ -39,12 +39,6 @@ class NetSize:
     coins: Decimal | None
 
 
-def outside_change(group: HedgeGroup, outside: Decimal, drift: Decimal = DRIFT) -> Decimal:
-    """Return how the net size outside a group has changed, if that is more than its drift."""
-    change = ZERO if group.outside is None else outside - group.outside
-    return change if abs(change) > abs(group.outside or ZERO) * drift else ZERO
-
-
 def _accounts(accounts: Mapping[bytes, PlannedAccount], inputs: HedgeInputs) -> list[MarginAccount]:
     """Return each account once: its own reading, or else the latest one that lists it."""
     listed: dict[tuple[object, str], MarginAccount] = {}

@@ -113,12 +113,8 @@ class MarginState:
         Raises:
             ValueError: it has none.
         """
-        holdings = [
-            holding
-            for holding in self.account.holdings
-            if (holding.underlying, holding.kind) == (underlying, kind)
-        ]
-        if not holdings:
+        of_kind = (holding for holding in self.account.holdings if holding.kind == kind)
+        if not (holdings := [holding for holding in of_kind if holding.underlying == underlying]):
             raise ValueError(f"the account has no position in {underlying}")
         return max(holdings, key=lambda holding: abs(holding.value))
 
