@@ -1,7 +1,7 @@
 """Store each view's events and each epoch's committee, for `keeper audit view` and `evidence`.
 
 A note is one consensus event, such as a timeout. The journal does not affect safety, so it is not
-fsynced and a crash may lose the last few notes. Only the newest `VIEWS_KEPT` views are kept.
+fsynced and a crash may lose the last few notes. Only the newest `NOTES_KEPT` notes are kept.
 "Agreement" in the table names means consensus.
 """
 
@@ -13,8 +13,8 @@ from keeper.common.store import Store
 from p2p.consensus.effects import Noted
 from p2p.types import Committee, Member
 
-VIEWS_KEPT = 20_000
-"""About five hours at one view a second, some 30 MB with 31 members."""
+NOTES_KEPT = 100_000
+"""About five hours at one view a second. Notes are counted, because view numbers jump at a skip."""
 _SCHEMA = (
     "CREATE TABLE agreement_journal (id INTEGER PRIMARY KEY, epoch INTEGER, view INTEGER,"
     " at_ms INTEGER, event TEXT, members BLOB, detail TEXT)",
@@ -83,16 +83,18 @@ class Journal:
         pending, self._pending = self._pending, []
         if not pending:
             return
-        epoch, newest = max((row[0], row[1]) for row in pending)
+        epoch = max(row[0] for row in pending)
         with self._store.cached() as connection:
             connection.executemany(
                 "INSERT INTO agreement_journal (epoch, view, at_ms, event, members, detail)"
                 " VALUES (?, ?, ?, ?, ?, ?)",
                 pending,
             )
+            connection.execute("DELETE FROM agreement_journal WHERE epoch < ?", (epoch - 1,))
             connection.execute(
-                "DELETE FROM agreement_journal WHERE epoch < ? OR (epoch = ? AND view < ?)",
-                (epoch - 1, epoch, newest - VIEWS_KEPT),
+                "DELETE FROM agreement_journal"
+                " WHERE id <= (SELECT max(id) FROM agreement_journal) - ?",
+                (NOTES_KEPT,),
             )
 
     def entries(self, epoch: int, view: int) -> tuple[JournalEntry, ...]:

@@ -215,7 +215,10 @@ def test_a_damaged_row_is_not_taken_for_a_vote(tmp_path: Path) -> None:
     store.close()
 
 
-def test_the_journal_keeps_notes_and_committees(tmp_path: Path) -> None:
+def test_the_journal_keeps_notes_and_committees(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("p2p.consensus.journal.NOTES_KEPT", 64)
     store = Store(tmp_path / "keeper.db")
     journal = Journal(store)
     committee = make_committee(4)
@@ -234,12 +237,13 @@ def test_the_journal_keeps_notes_and_committees(tmp_path: Path) -> None:
     assert (first.at_ms, first.event, first.members) == (100_500, "entered", (2,))
     assert (second.at_ms, second.detail) == (101_250, "why")
     assert journal.last() == (1, 7)
-    journal.note(1, Noted(30_000, "entered"), 1.0)
+    journal.note(1, Noted(10**12, "entered"), 1.0)
     journal.flush()
-    assert journal.entries(1, 7) == (), "old views make room"
+    assert journal.entries(1, 7) == (first, second), "a skip keeps the notes of the halt"
     for view in range(64):
         journal.note(2, Noted(view, "entered"), 1.0)
     assert journal.entries(2, 0) != (), "many notes are written without being asked"
+    assert journal.entries(1, 7) == (), "old notes make room"
     store.close()
 
 
