@@ -8,6 +8,7 @@ are not checked, and consensus does not use it.
 
 from enum import IntEnum
 
+from p2p.consensus.recovery import is_skip_view
 from p2p.types import Heartbeat, Kind, Message, Vote
 
 MISSING_S = 10.0
@@ -47,7 +48,11 @@ class Participation:
         if isinstance(message, Vote) and message.signer == sender:
             self._any_vote_at[sender] = now
             is_own_nullify = sender == self._me and message.kind is Kind.NULLIFY
-            if is_own_nullify and message.view > self._nullifying[0]:
+            if (
+                is_own_nullify
+                and message.view > self._nullifying[0]
+                and not is_skip_view(message.view)
+            ):
                 self._nullifying = message.view, now
         if not isinstance(message, Vote) or message.kind is not Kind.NOTARIZE:
             return

@@ -1,5 +1,6 @@
 """A member's votes are missing only if it stays silent while this keeper keeps voting."""
 
+from p2p.consensus.recovery import SLOT_VIEWS
 from p2p.participation import Participation
 from p2p.types import Heartbeat, Kind, Vote
 
@@ -42,6 +43,7 @@ def test_members_that_do_not_help_to_end_a_view_are_missing():
     for now in range(60, 71):
         assert participation.missing() == ()
         cast(participation, 1, now, (0, 1), Kind.NULLIFY)
+        cast(participation, now // 10 * SLOT_VIEWS, now, (0,), Kind.NULLIFY)  # a vote to skip
     assert participation.missing() == (2, 3)
 
 
