@@ -24,7 +24,7 @@ It follows Simplex (Chan, Pass, eprint 2023/463) and Commonware's specification 
     with trio.move_on_after(core.deadline - now): sender, message = await inbox.receive()
     perform(core.receive(sender, message, now))        or, if nothing came: perform(core.tick(now))
 
-`now` is unix time in seconds. Safety does not depend on the clock, but a clock jump can cost views.
+`now` is unix time in seconds. Safety needs clocks only after a lost log (`recovery.py`).
 Effects must be performed in order: `Persist` comes first and must be durable before the rest.
 """
 
@@ -643,7 +643,8 @@ class Consensus:
             self._refuse(sender, Reason.WRONG_CONFIG, f"epoch {received.epoch}")
             return
         if self._lost_log is not None:
-            self._lost_log.claim(sender, received.view)
+            stated_tick = self.timing.tick_at(received.clock_ms / 1000)
+            self._lost_log.claim(sender, received.view, stated_tick)
             self._changed = True
         if (
             self._own_vote_check is not None
@@ -743,7 +744,9 @@ class Consensus:
         lacks_quorum = skips.is_view_stuck and self._timers.is_set(TimerKind.RESEND)
         if not (lacks_quorum or skips.has_consent):
             return
-        for view in sorted(skips.requested() | ({skips.view} if self._needs_skip() else set())):
+        # If this keeper sees no way to resume, an honest member must be among those that ask.
+        requested = skips.requested(by=1 if self._can_resume() else self.committee.faults + 1)
+        for view in sorted(requested | ({skips.view} if self._needs_skip() else set())):
             if view > self.view:
                 signature = self._sign(Kind.NULLIFY, view, NO_DIGEST)
                 vote = Vote(self.committee.epoch, Kind.NULLIFY, view, NO_DIGEST, self.me, signature)
@@ -754,9 +757,12 @@ class Consensus:
         skips, lost = self._skips, self._lost_log
         if lost is None or lost.skipped_to is not None:
             return skips.awaits_skip
+        return self._can_resume() and lost.is_unused(skips.view)
+
+    def _can_resume(self) -> bool:
+        """Return whether members without their logs could vote for a block after a skip."""
         voters = self._tally.count(Kind.NULLIFY, self.view)
-        can_resume = skips.has_consent or voters >= witnesses_needed(self.committee)
-        return can_resume and lost.is_unused(skips.view)
+        return self._skips.has_consent or voters >= witnesses_needed(self.committee)
 
     def _count_skip(self, vote: Vote) -> None:
         if self._skips.votes.add(vote).count >= self.committee.quorum:

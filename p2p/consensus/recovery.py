@@ -64,10 +64,10 @@ class Skips:
         """Return whether this is a vote or certificate to skip in this slot or a neighbour."""
         return kind is Kind.NULLIFY and is_skip_view(view) and abs(view - self.view) <= SLOT_VIEWS
 
-    def requested(self) -> set[int]:
-        """Return the skip views of this slot and the previous one that have a vote."""
+    def requested(self, by: int) -> set[int]:
+        """Return the skip views of this slot and the previous one with at least `by` votes."""
         views = (self.view - SLOT_VIEWS, self.view)
-        return {view for view in views if self.votes.count(Kind.NULLIFY, view)}
+        return {view for view in views if self.votes.count(Kind.NULLIFY, view) >= by}
 
     @property
     def is_stalled(self) -> bool:
@@ -115,12 +115,17 @@ class LostLog:
     is n views above those that a quorum claims, which needs no clock and gives a second keeper with
     the same key time to show itself. A claim counts only once a certificate proves its view, so
     Byzantine members cannot prolong the wait.
+
+    A tick counts as later than the loss only by this keeper's clock and by those of f + 1 peers,
+    because the clock of a new machine may be behind.
     """
 
     def __init__(self, committee: Committee, tick: int, *, needs_new_block: bool) -> None:
         """`tick` is the present. `needs_new_block` is False in the replay of old recordings."""
         self._committee, self._tick = committee, tick
         self._claims: dict[int, int] = {}
+        self._peer_ticks: dict[int, int] = {}
+        """Member → the earliest time that it has stated since the loss."""
         self._claimed_bound: int | None = None
         self._proven_bound = None if needs_new_block else 0
         self.skipped_to: int | None = None
@@ -132,7 +137,11 @@ class LostLog:
 
     def is_unused(self, skip_view: int) -> bool:
         """Return whether no honest member can have voted in a skip view before the loss."""
-        return skip_view // SLOT_VIEWS >= self._tick // SLOT_TICKS + 2
+        return self._is_slot_after_loss(skip_view // SLOT_VIEWS * SLOT_TICKS)
+
+    def _is_slot_after_loss(self, tick: int) -> bool:
+        peers = sum(tick > stated + SLOT_TICKS for stated in self._peer_ticks.values())
+        return tick > self._tick + SLOT_TICKS and peers > self._committee.faults
 
     def on_skip(self, view: int) -> None:
         """Record a current skip certificate."""
@@ -141,12 +150,13 @@ class LostLog:
 
     def on_final(self, view: int, block_tick: int) -> None:
         """Record that a block became final."""
-        if self._proven_bound is None and block_tick > self._tick + SLOT_TICKS:
+        if self._proven_bound is None and self._is_slot_after_loss(block_tick):
             self._proven_bound = view + 1
 
-    def claim(self, member: int, view: int) -> None:
-        """Record the view that a member claims to be in. Only its first claim counts."""
+    def claim(self, member: int, view: int, tick: int) -> None:
+        """Record the view and the time that a member states. Only its first view counts."""
         self._claims.setdefault(member, view)
+        self._peer_ticks[member] = min(tick, self._peer_ticks.get(member, tick))
 
     def is_over(self, highest_certified: int, final_view: int) -> bool:
         """Return whether all lost votes are below the final view."""

@@ -7,8 +7,11 @@ import pytest
 from p2p.consensus.chain import Start
 from p2p.consensus.core import Consensus
 from p2p.consensus.history import answer_sync
-from p2p.consensus.recovery import SLOT_VIEWS
-from p2p.types import Certificate, Kind, Message, Vote
+from p2p.consensus.recovery import SLOT_TICKS, SLOT_VIEWS
+from p2p.consensus.signing import vote_hash
+from p2p.consensus.voting import certificate_of
+from p2p.types import NO_DIGEST, Certificate, Heartbeat, Kind, Message, Vote
+from tests.simulation.byzantine.equivocator import Equivocator
 from tests.support.consensus_cluster import Keeper, NetworkFaults
 from tests.support.lost_logs import (
     NODE_TIMING,
@@ -18,6 +21,7 @@ from tests.support.lost_logs import (
     incident,
     lose_log,
 )
+from tests.support.memory_log import MemoryLog
 
 CALM = NetworkFaults(calm_at=0.0)
 
@@ -43,13 +47,13 @@ def test_two_of_five_resume_without_the_command() -> None:
 @pytest.mark.parametrize(("lost", "down"), [(2, 0), (1, 1), (3, 0)])
 def test_each_halt_with_too_few_logs_needs_the_command(lost: int, down: int) -> None:
     cluster = running()
-    for keeper in cluster.keepers[lost : lost + down]:
+    for keeper in cluster.keepers[4 - down :]:
         keeper.crash()
     for _ in range(2):
         for keeper in cluster.keepers[:lost]:
             lose_log(keeper)
         assert not cluster.recovers(45)
-        for keeper in cluster.keepers[:lost]:
+        for keeper in cluster.keepers[: max(lost, cluster.committee.faults + 1)]:
             give_command(keeper)
         assert_recovers_whole(cluster)
 
@@ -95,17 +99,70 @@ def test_a_skip_keeps_a_block_that_only_an_absent_member_knows_as_final(
     assert_recovers_whole(cluster)
 
 
-def test_replayed_history_does_not_end_the_wait() -> None:
+@pytest.mark.parametrize("clock_at_start", [[30.5], [0.0], [30.5, 0.0]])
+def test_replayed_history_does_not_end_the_wait(clock_at_start: list[float]) -> None:
     cluster = running()
     cluster.run(30.5)
     keeper, liar = cluster.keepers[0], cluster.keepers[3]
-    cluster.cut(0)
-    lose_log(keeper)
-    for member in (1, 3):
-        keeper.deliver(member, replace(liar.core.heartbeat(cluster.now), view=1))
+    keeper.log = MemoryLog()
+    keeper.boot()
+    keeper.core.start(clock_at_start[0])
+    keeper.core.tick(clock_at_start[-1])
+    for member, clock in ((1, cluster.now), (3, 0.0)):
+        keeper.deliver(member, replace(liar.core.heartbeat(clock), view=1))
     keeper.deliver(3, answer_sync(liar.log, 1, 0, limit=15))
     assert keeper.core.final.view == 15
     assert not keeper.core.may_vote
+
+
+def test_a_false_clock_does_not_prolong_the_wait() -> None:
+    class Ahead(Keeper):
+        def send(self, to: int | None, message: Message) -> None:
+            is_heartbeat = isinstance(message, Heartbeat)
+            super().send(to, replace(message, clock_ms=2**63) if is_heartbeat else message)
+
+    cluster = running(byzantine_members={3: Ahead})
+    lose_log(cluster.keepers[0])
+    cluster.run(30)
+    assert cluster.keepers[0].core.may_vote
+
+
+def skip_vote(keeper: Keeper, view: int) -> Vote:
+    digest = vote_hash(keeper.cluster.committee, Kind.NULLIFY, view, NO_DIGEST)
+    return Vote(1, Kind.NULLIFY, view, NO_DIGEST, keeper.index, keeper.signer.sign(digest))
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_skips_at_any_moment_keep_every_final_block(seed: int) -> None:
+    """A Byzantine member has withheld skip certificates, and shows each to one member."""
+    faults = NetworkFaults(calm_at=8.0, loss=0.15, jitter_s=0.05, crash=0.01, outage=0.1)
+    cluster = SplitCluster(4 + seed % 2, seed, byzantine_members={0: Equivocator}, faults=faults)
+    for slot in range(1, 8):
+        cluster.run(slot + cluster.random.random())
+        votes = [skip_vote(keeper, slot * SLOT_VIEWS) for keeper in cluster.keepers]
+        cluster.random.choice(cluster.honest).deliver(0, certificate_of(votes))
+    assert cluster.recovers(45)
+    assert (cluster.auditor.guilty - {0}, cluster.abandoned_blocks()) == (set(), 0)
+
+
+class SkipRequester(Keeper):
+    """Sends only heartbeats, and with each a vote to skip."""
+
+    def send(self, to: int | None, message: Message) -> None:
+        view = self.cluster.timing.tick_at(self.cluster.now) // SLOT_TICKS * SLOT_VIEWS
+        if isinstance(message, Heartbeat) and view:
+            super().send(to, message)
+            super().send(to, skip_vote(self, view))
+
+
+@pytest.mark.parametrize("old_members", [0, 1])
+def test_one_member_cannot_force_a_skip_while_another_restarts(old_members: int) -> None:
+    cluster = mixed(old_members, 0, byzantine_members={0: SkipRequester})
+    cluster.keepers[3].crash()
+    cluster.run(40)
+    cluster.keepers[3].restart()
+    assert_recovers_whole(cluster)
+    assert cluster.keepers[1].core.view < SLOT_VIEWS
 
 
 def test_the_command_does_nothing_to_a_running_committee() -> None:
@@ -120,7 +177,7 @@ def test_the_command_does_nothing_to_a_running_committee() -> None:
     assert cluster.keepers[0].core.view < SLOT_VIEWS
 
 
-def mixed(old_members: int, first_view: int) -> SplitCluster:
+def mixed(old_members: int, first_view: int, **options: object) -> SplitCluster:
     """Return a committee whose last members behave like release 0.4.0."""
 
     class Mixed(Keeper):
@@ -130,7 +187,7 @@ def mixed(old_members: int, first_view: int) -> SplitCluster:
             parts = self.cluster.committee, self.index, self.signer, self.application, self.log
             self.core = Consensus(*parts, timing, Start(first_view))
 
-    return running(keeper=Mixed)
+    return running(keeper=Mixed, **options)
 
 
 @pytest.mark.parametrize("old_members", range(4))

@@ -18,8 +18,8 @@ def resume(
 ) -> None:
     """End a halt after members have lost their vote logs. The keeper must be running.
 
-    Run it on each member that lost its log, and on all members if the halt lasts another minute.
-    Final views that only absent or lying members hold are abandoned.
+    Run it on at least a third of the members, including each that lost its log, and on all if the
+    halt lasts another minute. Final views that only absent or lying members hold are abandoned.
     """
     settings = config.load(home.resolve())
     status = ask_keeper(settings)
@@ -48,4 +48,7 @@ def resume(
     if not yes:
         typer.confirm("Resume?", abort=True)
     write_request(settings.home, status["epoch"], view)
-    typer.echo("Views become final within a minute once a quorum takes part; see `keeper status`.")
+    typer.echo(
+        "Views become final within a minute once at least a third of the members, including all"
+        " that lost their logs, have run this command; see `keeper status`."
+    )

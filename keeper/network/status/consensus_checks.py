@@ -29,7 +29,8 @@ SEAL_GAP = 20
 """Alert threshold for final views without a seal. A healthy committee has one or two."""
 CHECK_PEERS = Remedy("See which peers are missing:", "keeper network peers")
 RESUME = Remedy(
-    "If no member with a vote log can return, the members that lost theirs run:",
+    "If no member with a vote log can return, at least a third of the members, including all that"
+    " lost theirs, run:",
     "keeper network committee resume",
 )
 _FINAL_KINDS = ("halted", "stuck", "no_final_view")
