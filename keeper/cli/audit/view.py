@@ -18,6 +18,7 @@ from keeper.common.store import Store
 from keeper.settings import config
 from p2p.consensus.effects import ViewEvent
 from p2p.consensus.journal import Journal, JournalEntry
+from p2p.consensus.recovery import is_reserved
 from p2p.consensus.voting import leader_of
 from p2p.consensus.wal import StoreLog
 from p2p.types import Certificate, Committee, Kind
@@ -77,7 +78,7 @@ def explain_view(
             verdict += ", but late"
     elif Kind.NULLIFY in certificates:
         proof = certificates[Kind.NULLIFY]
-        verdict = "skipped: " + _skip_reason(entries)
+        verdict = "skipped: " + _skip_reason(entries, view)
     elif proof is not None:
         verdict = "notarized, not final"
         if ViewEvent.STATE_MISSING in events:
@@ -95,7 +96,9 @@ def explain_view(
     return Explanation(verdict, leader, lines, tuple(m for m in members if m not in signed))
 
 
-def _skip_reason(entries: tuple[JournalEntry, ...]) -> str:
+def _skip_reason(entries: tuple[JournalEntry, ...], view: int) -> str:
+    if is_reserved(view):
+        return "it has no block, because it is reserved for the recovery from lost vote logs"
     for entry in entries:
         if entry.event.startswith(ViewEvent.INVALID_BLOCK):
             return f"the leader's block is {entry.event} {entry.detail}".rstrip()

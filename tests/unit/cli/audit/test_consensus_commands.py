@@ -24,6 +24,7 @@ from p2p.consensus.chain import Start
 from p2p.consensus.effects import Noted, Persist, Timing
 from p2p.consensus.journal import Journal
 from p2p.consensus.recorder import FlightRecorder, RecordedConsensus
+from p2p.consensus.recovery import SLOT_VIEWS
 from p2p.consensus.signing import EcdsaSigner, sign_observation, vote_hash
 from p2p.consensus.voting import Evidence
 from p2p.consensus.wal import OpenedLog, StoreLog
@@ -229,3 +230,8 @@ def test_a_mismatched_record_is_detected(tmp_path: Path, monkeypatch: pytest.Mon
     assert code == 1
     with pytest.raises(ConfigError, match="cannot read"):
         run(replay.app, tmp_path / "none")
+
+
+def test_a_skip_view_is_not_blamed_on_its_leader() -> None:
+    certificates = {Kind.NULLIFY: Mock(signers=(0, 1, 2))}
+    assert "reserved" in explain.explain_view(None, (), certificates, False, SLOT_VIEWS).verdict
