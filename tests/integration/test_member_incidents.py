@@ -19,9 +19,13 @@ pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
         "lost-transactions",
         pytest.param("reverted-while-stopped", marks=pytest.mark.long),
         pytest.param("replayed-transactions", marks=pytest.mark.long),
+        pytest.param("reverted-hub", marks=pytest.mark.long),
+        pytest.param("slow-finality", marks=pytest.mark.long),
+        pytest.param("open-auctions", marks=pytest.mark.long),
+        pytest.param("all-restored", marks=pytest.mark.long),
     ],
 )
-def test_the_network_works_again(incident: str, tmp_path: Path) -> None:
+def test_the_members_handle_an_incident(incident: str, tmp_path: Path) -> None:
     pinned_anvil()
     command = [sys.executable, "-m", "tests.support.virtual_devnet.incidents", incident, tmp_path]
     done = subprocess.run(

@@ -4,14 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from p2p.consensus.chain import Start
+from p2p.consensus.chain import ConsensusChain, Start
 from p2p.consensus.core import Consensus
 from p2p.consensus.history import answer_sync
 from p2p.consensus.recovery import SLOT_TICKS, SLOT_VIEWS
 from p2p.consensus.signing import vote_hash
 from p2p.consensus.voting import certificate_of
-from p2p.types import NO_DIGEST, Certificate, Heartbeat, Kind, Message, Vote
-from tests.simulation.byzantine.equivocator import Equivocator
+from p2p.types import NO_DIGEST, Certificate, Heartbeat, History, Kind, Message, Vote
 from tests.support.consensus_cluster import Keeper, NetworkFaults
 from tests.support.lost_logs import (
     NODE_TIMING,
@@ -132,11 +131,32 @@ def skip_vote(keeper: Keeper, view: int) -> Vote:
     return Vote(1, Kind.NULLIFY, view, NO_DIGEST, keeper.index, keeper.signer.sign(digest))
 
 
+class Omitter(Keeper):
+    """After a skip, it proposes and votes for blocks that omit notarized ones."""
+
+    class Chain(ConsensusChain):
+        def before_skip(self) -> list[int]:
+            return []
+
+    def boot(self) -> None:
+        super().boot()
+        self.core.chain = self.Chain(self.core.final)
+
+
+class HiddenFinality(SplitCluster):
+    """Until the faults end, only member 1 learns that blocks are final."""
+
+    def carry(self, source: int, member: int, message: Message) -> None:
+        is_final = isinstance(message, Vote | Certificate) and message.kind is Kind.FINALIZE
+        if self.is_calm() or member == 1 or not (is_final or isinstance(message, History)):
+            super().carry(source, member, message)
+
+
 @pytest.mark.parametrize("seed", range(8))
 def test_skips_at_any_moment_keep_every_final_block(seed: int) -> None:
     """A Byzantine member has withheld skip certificates, and shows each to one member."""
-    faults = NetworkFaults(calm_at=8.0, loss=0.15, jitter_s=0.05, crash=0.01, outage=0.1)
-    cluster = SplitCluster(4 + seed % 2, seed, byzantine_members={0: Equivocator}, faults=faults)
+    faults = NetworkFaults(calm_at=8.0, loss=0.05, jitter_s=0.02, crash=0.005, outage=0.05)
+    cluster = HiddenFinality(4 + seed % 2, seed, byzantine_members={0: Omitter}, faults=faults)
     for slot in range(1, 8):
         cluster.run(slot + cluster.random.random())
         votes = [skip_vote(keeper, slot * SLOT_VIEWS) for keeper in cluster.keepers]

@@ -23,6 +23,7 @@ from keeper.common.units import symbol
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
 from keeper.devnet.feeds import first_prices, publishing_prices
 from keeper.devnet.launch import run_cluster
+from keeper.devnet.scenarios import liquidation
 from keeper.devnet.traders import USD, TraderActions, make_trader, venue_chain
 from keeper.margin.breaker import RestrictedAction
 from keeper.network.deploy.contract_calls import transaction, view
@@ -61,9 +62,15 @@ async def resume(member: KeeperProcess) -> tuple[int, str]:
 
 async def two_restores(cluster: Cluster) -> None:
     """Two members restore backups. All four report the halt, and the command ends it."""
-    restored = cluster.keepers[2:]
-    status, text = await resume(restored[0])
+    status, text = await resume(cluster.keepers[2])
     assert (status != 0, "has not halted" in text) == (True, True), text
+    await halt_and_resume(cluster)
+    await trade(cluster, 0)
+
+
+async def restore(cluster: Cluster, restored: list[KeeperProcess]) -> None:
+    for member in restored:
+        member.kill()
     for member in restored:
         await member.stop()
         backup.save(member.home, file := cluster.folder / f"{member.index}.tar.gz")
@@ -71,6 +78,10 @@ async def two_restores(cluster: Cluster) -> None:
         backup.restore(file, member.home)
     for member in restored:
         await member.start()
+
+
+async def halt_and_resume(cluster: Cluster) -> None:
+    await restore(cluster, restored := cluster.keepers[2:])
     addresses = [member.keys.address.hex() for member in restored if member.keys]
     causes = [f"{address}) does not vote: it lost its vote log" for address in addresses]
     await until(cluster, "halted", partial(all_say, cluster, "has halted", *causes))
@@ -78,7 +89,30 @@ async def two_restores(cluster: Cluster) -> None:
         status, text = await resume(member)
         assert (status, "Risk:" in text) == (0, True), text
     await until(cluster, "ready again", partial(all_are_ready, cluster))
-    await trade(cluster, 0)
+
+
+async def open_auctions(cluster: Cluster) -> None:
+    """View numbers jump as far as in a year-old network, while accounts await liquidation."""
+
+    async def interrupt() -> None:
+        await cluster.wait("a task", lambda seen: any(page["tasks"] for page in seen.values()), 150)
+        await halt_and_resume(cluster)
+
+    with patch("p2p.consensus.recovery.SLOT_VIEWS", 10**11):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(interrupt)
+            options = liquidation.Options(traders=12, kill=False)
+            report = await liquidation.run(cluster, options, print)
+    assert (report["failed"], report["liquidated"]) == ([], 3), report
+    assert (await cluster.keepers[0].status() or {})["sealed_view"] > 10**11
+
+
+async def all_restored(cluster: Cluster) -> None:
+    """No member has an agreed state, so the command refuses to continue from an empty one."""
+    await restore(cluster, cluster.keepers)
+    await until(cluster, "halted", partial(all_say, cluster, "has halted"))
+    status, text = await resume(cluster.keepers[0])
+    assert (status != 0, "no agreed state" in text) == (True, True), text
 
 
 async def trade(cluster: Cluster, number: int) -> None:
@@ -95,16 +129,20 @@ async def trade(cluster: Cluster, number: int) -> None:
     assert position[0] == trader.size
 
 
-async def reverted_block(cluster: Cluster, *, restarts: bool, replays: bool) -> None:
-    """The venue's chain reverts final blocks with a trade and with the members' transactions."""
-    venue = venue_chain(cluster)
-    node, governor = AnvilClient(cluster.chains[venue.id].port), cluster.wallets[venue.id]
+async def reverted_block(
+    cluster: Cluster, *, restarts: bool = False, replays: bool = False, on_hub: bool = False
+) -> None:
+    """A chain reverts final blocks with a trader's and the members' transactions."""
+    chain = cluster.spec.chains[0] if on_hub else venue_chain(cluster)
+    node, governor = AnvilClient(cluster.chains[chain.id].port), cluster.wallets[chain.id]
     saver = make_trader(cluster, 0, 10_000 * USD, 0, first_prices(cluster)["ETH-USD"])
     savings = TraderActions(cluster, [saver])
     await savings.fund()
     await savings.deposit()
     mark, fork = node.call("evm_snapshot"), int(node.call("eth_blockNumber"), 16)
     await trade(cluster, 1)
+    if on_hub:
+        await savings.request_withdrawals([saver], 100_000)
     await trio.sleep(8)
     for member in cluster.keepers if restarts else ():
         await member.stop()
@@ -113,7 +151,7 @@ async def reverted_block(cluster: Cluster, *, restarts: bool, replays: bool) -> 
             node.call("eth_sendRawTransaction", raw)
     for member in cluster.keepers if restarts else ():
         await member.start()
-    breaker = venue.contract("Breaker")
+    breaker = chain.contract("Breaker")
     assert breaker is not None
     lifts = [
         transaction("Breaker", breaker, "lift", bytes(32), int(action))
@@ -135,8 +173,10 @@ async def reverted_block(cluster: Cluster, *, restarts: bool, replays: bool) -> 
     await until(cluster, "the curse is on the chain", is_cursed)
     before = await savings.tokens_of([saver])
     await savings.request_withdrawals([saver], 100_000)
-    await until(cluster, "the other chain pays a withdrawal", is_paid)
+    if not on_hub:
+        await until(cluster, "the other chain pays a withdrawal", is_paid)
     await governor.send(*reversed(lifts))
+    await until(cluster, "the withdrawal is paid", is_paid)
     await trade(cluster, 2)
     await until(cluster, "ready again", partial(all_are_ready, cluster))
     logs = "".join((member.home / "keeper.log").read_text() for member in cluster.keepers)
@@ -159,16 +199,26 @@ def revert(node: AnvilClient, mark: str, fork: int) -> list[str]:
 
 INCIDENTS: dict[str, Callable[[Cluster], Awaitable[None]]] = {
     "two-restores": two_restores,
-    "lost-transactions": partial(reverted_block, restarts=False, replays=False),
-    "reverted-while-stopped": partial(reverted_block, restarts=True, replays=False),
-    "replayed-transactions": partial(reverted_block, restarts=False, replays=True),
+    "lost-transactions": reverted_block,
+    "open-auctions": open_auctions,
+    "all-restored": all_restored,
+    "reverted-hub": partial(reverted_block, on_hub=True),
+    "slow-finality": reverted_block,
+    "reverted-while-stopped": partial(reverted_block, restarts=True),
+    "replayed-transactions": partial(reverted_block, replays=True),
 }
 
 
 async def main(name: str, folder: Path) -> None:
     cache = Path.home() / ".cache" / "flowkeeper"
     async with run_cluster(
-        folder, cache, keepers=4, chains=2, tick_ms=1_000, announce=lambda _: None
+        folder,
+        cache,
+        keepers=4,
+        chains=2,
+        tick_ms=1_000,
+        announce=lambda _: None,
+        finality_s=40 if name == "slow-finality" else 0,
     ) as cluster:
         await until(cluster, "ready", partial(all_are_ready, cluster))
         await INCIDENTS[name](cluster)
