@@ -161,6 +161,24 @@ async def test_a_stop_loss_serves_only_its_own_loan(anvil_binary, tmp_path, monk
         assert "no signed stop loss" in await keeper("guard", "confirm", owner)
 
 
+async def test_the_alert_for_an_unguarded_loan_ends_with_it(anvil_binary, tmp_path, monkeypatch):
+    monkeypatch.setattr("keeper.guard.background.TICK_S", 0.2)
+    monkeypatch.setattr("keeper.guard.setup.watch.UNGUARDED", Backoff(1, 1))
+    async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
+        harness, usdc, pool = stage.harnesses[BASE], stage.usdc[BASE], stage.aave.pool
+        owner, blue = harness.accounts[OWNER], section_of("morpho_blue@base")["blue"]
+        morpho = await deploy_morpho(harness, usdc, stage.weth, 10**12, CACHE, at=blue)
+        await morpho.price(ETHER, 2_000 * USD)
+        await morpho.borrow(owner, 10 * ETHER, 11_000 * USD)
+        await keeper("guard", "add", owner, f"--key={tmp_path / 'key'}")
+        await stage.aave.borrow(owner, stage.weth, 10 * ETHER, usdc, 11_000 * USD)
+        async with watching(stage, tmp_path / "home") as alerts:
+            await alerts("unguarded")
+            await usdc.tx("approve", pool.address, 2**255, sender=owner)
+            await pool.tx("repay", usdc.address, 2**256 - 1, 2, owner, sender=owner)
+            await alerts()
+
+
 async def test_a_doubt_is_copied_and_a_confirmation_names_its_limits(
     anvil_binary, tmp_path, monkeypatch
 ):

@@ -65,6 +65,19 @@ async def test_a_route_with_a_problem_is_checked_again_soon(
     assert times == checks
 
 
+async def test_a_route_is_checked_at_once_when_its_first_gas_arrives(env, monkeypatch):
+    async def check_routes(*_, **__):
+        reason = "" if env.balances.funds[AWAY].native else "no gas"
+        return [SimpleNamespace(reason=reason, warning="", token_in=USDC)]
+
+    monkeypatch.setattr("keeper.guard.loans.quotes.check_routes", check_routes)
+    env.routes.keep_checked(route := env.routes.routes[0])
+    for wei, reason in ((0, "no gas"), (10**18, "")):
+        env.hold(AWAY, native=wei, read_at=0)
+        await env.routes.refresh()
+        assert route.quote.reason == reason
+
+
 def test_a_route_for_another_token_of_the_same_name_is_listed_as_unusable(env):
     terms = transfer(env, replace(POSITION, debts=(replace(DEBT, token=b"\x99" * 20),))).terms
     assert terms.capacity == 0
