@@ -1,23 +1,22 @@
 """Follow one chain: add its final blocks to the index, and read its price feeds.
 
     a peer's table ─▶ `adopt` ─▶ disk, and a new index that starts at its block
-    past logs ─▶ range by range ─▶ disk (`store.py`) ─▶ the table at the newest archived view's cut
+    past logs (`log_reader.py`) ─▶ the table at the newest archived view's cut
     Chain.run ─▶ FinalizedBlock ─▶ headers back to the newest indexed block, by parent hash
                                  ├▶ their logs, a range at a time ─▶ AccountIndex, disk
                                  └▶ a different block at that height: `reverted.py`
     refresh ─▶ prices (`price_feeds.py`)
     periodically ─▶ check some entries against state proofs ─▶ distrust the index on a mismatch
 
-The index holds tables of the contracts' events (`table.py`). To fold is to delete superseded and
-finished events from disk. A view is archived once this keeper has stored its result. An observation
-is this keeper's signed input to consensus, which names its newest `HEADS_PER_CHAIN` final blocks.
+The index holds tables of the contracts' events (`table.py`). A view is archived once this keeper
+has stored its result. An observation is this keeper's signed input to consensus, which names its
+newest `HEADS_PER_CHAIN` final blocks.
 
 The index starts at the cut of the newest archived view, if there is one. A view that was agreed but
 not archived before a shutdown can then still be derived, without any endpoint if the events up to
 that cut are on disk.
 """
 
-from collections.abc import Sequence
 from contextlib import suppress
 from typing import Protocol, runtime_checkable
 
@@ -28,28 +27,18 @@ from keeper.chain.health import ChainHealth
 from keeper.chain.index.accounts import RETAINED_S, AccountIndex, IndexedBlock
 from keeper.chain.index.audit_loop import AuditLoop
 from keeper.chain.index.lag import CutLag
+from keeper.chain.index.log_reader import LogReader
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead, SeenPrice
 from keeper.chain.index.price_feeds import PriceFeeds
 from keeper.chain.index.reverted import last_common_block, must_change_branch
 from keeper.chain.index.store import IndexStore
-from keeper.chain.index.successors import merge_successors
-from keeper.chain.index.table import IndexedLog, Table
-from keeper.chain.port import (
-    BlockNotDue,
-    BlockRef,
-    Chain,
-    ChainEvent,
-    FinalizedBlock,
-    Header,
-    Log,
-)
+from keeper.chain.index.table import Table
+from keeper.chain.port import BlockNotDue, BlockRef, Chain, ChainEvent, FinalizedBlock, Header
 from keeper.chain.rate_limit import Priority, priority
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.schedule import Backoff, Schedule
 from keeper.common.store import Store
-from keeper.common.units import BlockNumber
-from keeper.contracts.records.vault import Events, vaults
 from keeper.settings.network import ChainSpec
 
 log = structlog.get_logger(__name__)
@@ -60,8 +49,6 @@ block of the fastest supported chain."""
 _SKIP_AHEAD_FACTOR = 8
 """A lag of this many times the index's retained blocks skips most of them. It exceeds any rollup's
 finality lag."""
-_BLOCKS_PER_APPEND = 100
-"""Blocks indexed at once. A failed request loses no more, and progress is visible in between."""
 _HEADERS_PER_REQUEST = 10
 """Headers fetched on demand in one request, which every provider accepts as a batch."""
 
@@ -117,7 +104,6 @@ class Watcher:
             chain.allow_sampling()  # it then skips headers if its finality is slow
         self.spec, self.chain, self._cut = spec, chain, cut
         self._store = store or IndexStore(Store(":memory:"), spec)
-        self._fold_sender, self._fold_receiver = trio.open_memory_channel[int](1)
         self.index = AccountIndex(spec.id, folds=spec.folds)
         self.moved = trio.Event()
         """Set and replaced whenever the index changes."""
@@ -132,7 +118,7 @@ class Watcher:
         """The block at which the last replaced index differed from the agreed root, or -1."""
         self._awaits_table = self._reads_again = False
         self._reading = trio.CancelScope()
-        self._writing, self._folding = trio.Lock(), trio.Lock()
+        self._writing = trio.Lock()
         self._health = ChainHealth(chain, self._on_event)
         self._finalized, self._sampling_began = trio.Event(), trio.Event()
         self._feeds = PriceFeeds(spec, chain, self._health)
@@ -142,7 +128,14 @@ class Watcher:
         """Describes an expected wait for the next final block, which is not an error."""
         self._lag = CutLag()
         self._polled = chain if isinstance(chain, PolledChain) else None
-        self._addresses = self._contracts(self._store)
+        self._logs = LogReader(
+            spec,
+            chain,
+            self._store,
+            cut=lambda: self._cut,
+            on_indexed=self._notify,
+            on_progress=self._on_progress,
+        )
 
     @property
     def time(self) -> int:
@@ -210,9 +203,9 @@ class Watcher:
 
     async def run(self) -> None:
         """Follow the chain and its feeds until cancelled."""
-        self._resume()
+        self._confirmed = self._logs.resume(self.index)
         async with trio.open_nursery() as nursery:
-            for task in (self._feeds.run, self._audit, self._fold):
+            for task in (self._feeds.run, self._audit, self._logs.run_folds):
                 nursery.start_soon(task)
             with priority(Priority.CONSENSUS):  # a member's votes wait for these tasks
                 for task in (self._follow_finals, self._health.run, self._fetch_missing_headers):
@@ -289,7 +282,7 @@ class Watcher:
     async def _restart(self, block: IndexedBlock | None) -> None:
         """Stop the current read, and start at an agreed block or at the deployment."""
         self._reading.cancel()
-        async with self._writing, self._folding:
+        async with self._writing, self._logs.folding:
             self.allow_history()  # the next read starts once the lock is free
             await self._start_at(block)
             if block is not None:
@@ -304,7 +297,7 @@ class Watcher:
         number, table = block.number, block.table
         await trio.to_thread.run_sync(self._store.replace, number, block.hash, table)
         index = AccountIndex(self.spec.id, folds=self.spec.folds)
-        self._begin(index, index.head_of(block), table)
+        self._logs.begin(index, index.head_of(block), table)
         self._replace_index(index)
 
     def _replace_index(self, index: AccountIndex) -> None:
@@ -346,7 +339,7 @@ class Watcher:
             newest = self.index.newest
             if newest is None or self._reads_again:
                 index = AccountIndex(self.spec.id, folds=self.spec.folds)
-                newest = await self._read_history(index, ref)
+                newest = await self._logs.read_history(index, ref)
                 self._replace_index(index)
             skip_from = _SKIP_AHEAD_FACTOR * self.index.retained_blocks
             if isinstance(self.chain, SampledChain) and self.chain.is_sampled:
@@ -356,15 +349,15 @@ class Watcher:
                     if current.ref.hash != newest.hash:
                         self._handle_finality_violation(newest, current)
                         return True
-                    newest = await self._append_without_headers(newest, ref)
+                    newest = await self._logs.append_without_headers(self.index, newest, ref)
             if ref.number - newest.number > skip_from:
-                newest = await self._skip_ahead(newest, ref)
+                newest = await self._logs.skip_ahead(self.index, newest, ref)
             if ref.number > newest.number:
                 first, *following = await self.chain.ancestors(ref, newest.number)
                 if first.ref.hash != newest.hash:
                     self._handle_finality_violation(newest, first)
                     return True
-                await self._append(self.index, following)
+                await self._logs.append(self.index, following)
         except BlockNotDue as wait:  # a Bitcoin block waits for a later final block on the hub
             self._indexing.succeed()
             self._history_progress = ""
@@ -382,140 +375,6 @@ class Watcher:
         self._history_progress = ""
         return True
 
-    def _resume(self) -> None:
-        """Resume at the cut of the newest archived view, if the stored events match its root."""
-        cut = self._cut
-        if cut is None:
-            return
-        table = self._store.table(cut.number)
-        # `account_root` is the agreed hash of the events up to that block.
-        if table.root == cut.account_root and self._store.folded_to <= cut.number:
-            self._store.advance_to(cut.number, cut.hash)
-            self._confirmed = self._begin(self.index, cut, table)
-        elif self._store.until >= cut.number:
-            log.warning("index_read_again", chain=self.spec.id, block=cut.number)
-            self._store.delete_from(self.spec.start_block)
-
-    async def _read_history(self, index: AccountIndex, ref: BlockRef) -> IndexedBlock:
-        """Read history up to the cut of the newest archived view, or to the final block `ref`."""
-        cut = self._cut
-        if cut is not None and cut.number <= ref.number:
-            at = BlockRef(self.spec.id, BlockNumber(cut.number), cut.hash)
-            try:
-                if (await self.chain.by_number([cut.number]))[0].ref == at:
-                    return await self._read_to(index, at)
-            except RemoteFault as fault:
-                if fault.reason is not Reason.MISSING_BLOCK or isinstance(fault, BlockNotDue):
-                    raise
-            log.warning("cut_is_gone", chain=self.spec.id, block=str(at))
-        return await self._read_to(index, ref)
-
-    async def _read_to(self, index: AccountIndex, ref: BlockRef) -> IndexedBlock:
-        """Fetch the events up to a final block that are not on disk, and index that block."""
-        header = await self._header(ref.hash)
-        await self._check_store(ref)
-        self._addresses = self._contracts(self._store)
-        await self._fold_history(ref)
-        while self._store.until < ref.number:
-            with priority(Priority.HISTORY):
-                # `span` returns the last block that fits into one response, and the logs up to it.
-                read = await self.chain.span(self._addresses, self._store.until + 1, ref)
-            until, logs = await self._with_successors(*read)
-            self._store.add(until, logs, ref.hash if until == ref.number else b"")
-            self._indexing.succeed()
-            self._history_progress = f"reading history: block {until} of {ref.number}"
-            await self._fold_history(ref)
-        table = self._store.table(ref.number)
-        at = SeenHead(ref.chain, ref.number, ref.hash, table.root, header.timestamp)
-        return self._begin(index, at, table)
-
-    async def _fold_history(self, ref: BlockRef) -> None:
-        """Fold the events that no view needs, so that memory does not grow with the history."""
-        agreed = self._cut.number if self._cut else ref.number - self.index.retained_blocks
-        await self._fold_batches(min(agreed, ref.number))
-
-    async def _fold_batches(self, limit: int) -> None:
-        while (number := self._store.next_fold(limit)) is not None:
-            async with self._folding:
-                await trio.to_thread.run_sync(self._store.fold, number)
-
-    async def _check_store(self, ref: BlockRef) -> None:
-        """Delete the stored events if they are folded beyond a block, or of a different branch."""
-        store = self._store
-        if ref.number < store.folded_to:
-            store.delete_from(self.spec.start_block)
-        elif store.hash and store.until <= ref.number:
-            (current,) = await self.chain.by_number([store.until])
-            if current.ref.hash != store.hash:
-                log.warning("index_read_again", chain=self.spec.id, block=store.until)
-                store.delete_from(self.spec.start_block)
-
-    async def _skip_ahead(self, newest: IndexedBlock, ref: BlockRef) -> IndexedBlock:
-        """After a long downtime, skip the blocks that no cut will name.
-
-        The blocks just above the newest indexed one are kept, because cuts that were agreed
-        earlier may name them. So are the retained blocks below `ref`.
-        """
-        near, low = await self.chain.by_number(
-            [newest.number + self.index.pinned_blocks, ref.number - self.index.retained_blocks]
-        )
-        first, *following = await self.chain.ancestors(near.ref, newest.number)
-        if first.ref.hash != newest.hash:
-            return newest  # the caller detects and reports the mismatch
-        await self._append(self.index, following)
-        return await self._read_to(self.index, low.ref)
-
-    def _begin(self, index: AccountIndex, at: SeenHead, table: Table) -> IndexedBlock:
-        index.begin(at.number, at.hash, at.timestamp, table)
-        self._addresses = self._contracts(table)
-        self._notify()
-        assert index.newest is not None
-        return index.newest
-
-    async def _append(self, index: AccountIndex, headers: Sequence[Header]) -> None:
-        """Index the next final blocks with their logs."""
-        while headers:
-            stretch = headers[:_BLOCKS_PER_APPEND]
-            # `chain.stretch` returns the logs of these consecutive blocks.
-            read = await self.chain.stretch(self._addresses, stretch)
-            until, new_logs = await self._with_successors(stretch[-1].ref.number, read)
-            logs = _by_block(new_logs)
-            block_count = until + 1 - headers[0].ref.number
-            self._store.add(until, new_logs, headers[block_count - 1].ref.hash)
-            for header in headers[:block_count]:
-                ref = header.ref
-                index.append(ref.number, ref.hash, header.timestamp, logs.get(ref.number, ()))
-            headers = headers[block_count:]
-            self._notify()
-
-    async def _append_without_headers(self, newest: IndexedBlock, ref: BlockRef) -> IndexedBlock:
-        """Index final blocks up to `ref`, fetching only the headers that an observation names.
-
-        It stops early at a block in which a vault hands over to its successor.
-        """
-        addresses, first = self._addresses, BlockNumber(newest.number + 1)
-        try:
-            # The headers come first, because the client checks an empty answer by their blooms.
-            headers = await self.chain.ancestors(ref, ref.number - HEADS_PER_CHAIN + 1)
-            read = await self.chain.history(addresses, first, ref)
-            until, new_logs = await self._with_successors(ref.number, read)
-            if until != ref.number:
-                last = (await self.chain.by_number([until]))[0].ref
-                headers = await self.chain.ancestors(last, max(first, until - HEADS_PER_CHAIN + 1))
-        except RemoteFault:
-            self._addresses = addresses
-            raise
-        logs = _by_block(new_logs)
-        known = {
-            int(header.ref.number): (header.ref.hash, int(header.timestamp)) for header in headers
-        }
-        self._store.add(until, new_logs, headers[-1].ref.hash)
-        for number in range(first, until + 1):
-            self.index.append(number, *known.get(number, (b"", 0)), logs.get(number, ()))
-        self._notify()
-        assert self.index.newest is not None
-        return self.index.newest
-
     async def _fetch_missing_headers(self) -> None:
         """Fetch the headers of indexed blocks that other members have named."""
         await self._sampling_began.wait()
@@ -527,20 +386,6 @@ class Watcher:
                     for header in await self.chain.by_number(numbers):
                         index.set_header(header.ref.number, header.ref.hash, header.timestamp)
                     self._notify()
-
-    def _contracts(self, records: Events) -> tuple[bytes, ...]:
-        """Return the contracts to index: those in `network.json`, and vaults that replace them."""
-        successors = [vault.vault for vault in vaults(self.spec, records)[1:]]
-        return (*(address for _, address in self.spec.contracts), *successors)
-
-    async def _with_successors(self, until: int, logs: Sequence[Log]) -> tuple[int, Sequence[Log]]:
-        """Merge a successor vault's logs, and truncate the result at its handover block."""
-
-        async def past(successor: bytes, at: BlockRef) -> Sequence[Log]:
-            return await self.chain.history([successor], BlockNumber(self.spec.start_block), at)
-
-        until, logs, self._addresses = await merge_successors(until, logs, self._addresses, past)
-        return until, logs
 
     def table_at(self, agreed: SeenHead) -> Table | None:
         """Return the table after a block of a cut, or None. Any thread may call this."""
@@ -570,9 +415,7 @@ class Watcher:
         if self._polled is not None and number > self._lag.cut:
             self._polled.expect_final(number)
         self._lag.on_cut(number, trio.current_time())
-        if self._store.is_fold_due(number):
-            with suppress(trio.WouldBlock):  # the previous fold is still running
-                self._fold_sender.send_nowait(number)
+        self._logs.fold_soon(number)
 
     def others_reached(self, number: int) -> None:
         """Record a block that other members have indexed.
@@ -583,11 +426,9 @@ class Watcher:
         if self._polled is not None and self._polled.bottleneck():
             self._lag.on_others(number, trio.current_time())
 
-    async def _fold(self) -> None:
-        async for number in self._fold_receiver:
-            await self._fold_batches(number)
-            async with self._folding:
-                await trio.to_thread.run_sync(self._store.fold, number)
+    def _on_progress(self, progress: str) -> None:
+        self._indexing.succeed()
+        self._history_progress = progress
 
     def _notify(self) -> None:
         if self.index.newest is not None:
@@ -615,14 +456,8 @@ class Watcher:
         self._abandoned = self._abandoned or old
         log.warning("branch_changed", chain=self.spec.id, block=common and common.number)
         with trio.CancelScope(shield=True):  # the store and the index must change together
-            async with self._folding:
+            async with self._logs.folding:
                 await self._start_at(common)
-
-    async def _header(self, block_hash: bytes) -> Header:
-        header = await self.chain.block(block_hash)
-        if header is None:
-            raise RemoteFault(f"chain {self.spec.id}", Reason.MISSING_BLOCK, block_hash.hex())
-        return header
 
     async def _audit(self) -> None:
         """Distrust the index after a mismatch with a state proof, until it is replaced."""
@@ -650,11 +485,3 @@ class Watcher:
     async def refresh(self) -> None:
         """Wait until `prices` is current, or the read has failed. It is safe to cancel."""
         await self._feeds.refresh()
-
-
-def _by_block(logs: Sequence[Log]) -> dict[int, list[IndexedLog]]:
-    by_block: dict[int, list[IndexedLog]] = {}
-    for log in logs:
-        row = IndexedLog(log.address, log.topics, log.data, log.block.number)
-        by_block.setdefault(log.block.number, []).append(row)
-    return by_block
