@@ -96,7 +96,7 @@ class Transfer:
         id: the bridge's ID for it, 32 bytes.
         crossing: its asset, origin and destination.
         recipient: 20 bytes on the destination.
-        amount: the amount that arrives.
+        amount: the least amount that arrives; in a `Delivery`, the amount that has arrived.
         payload: the data that the bridge needs to deliver it.
     """
 

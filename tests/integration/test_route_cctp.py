@@ -21,6 +21,8 @@ from keeper.devnet import playground
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.cluster import Cluster
 from keeper.network.runners.routing.runner import RoutingRunner
+from keeper.node.dashboard.event_log import EventLog
+from keeper.node.dashboard.routing_history import RoutingHistory
 from keeper.settings.parameters import Parameters
 from keeper.settings.sections import RoutingLimits
 from keeper.transactions.calls import BatchCall
@@ -100,4 +102,7 @@ async def test_a_transfer_is_attested_and_delivered_once_across_a_restart(anvil_
             balances.append(int.from_bytes(raw, "big"))
             await chains[one.id].aclose()
         assert balances[0] == 90_000 * USD
-        assert 109_998 * USD <= balances[1] <= 110_000 * USD
+        assert balances[1] == 109_999 * USD, "the bridge charges half of the maximum fee"
+        events = EventLog(store)
+        RoutingHistory(book, events).poll()
+        assert events.income.net() == -USD

@@ -272,7 +272,7 @@ class Cctp(DeployedBridge[CctpDeployment]):
         return (self._deployments[transfer.crossing.destination].transmitter,)
 
     def delivery(self, transfer: Transfer, logs: Sequence[Log]) -> Delivery | None:
-        """Return the transaction that minted it."""
+        """Return the transaction that minted it, with the amount after the charged fee."""
         destination = self._deployments[transfer.crossing.destination]
         nonce = decode(transfer.payload[32:]).nonce
         for log in logs:
@@ -280,7 +280,10 @@ class Cctp(DeployedBridge[CctpDeployment]):
                 nonce,
             )
             if log.address == destination.transmitter and matches_nonce and any(nonce):
-                return Delivery(transfer, log.block, log.transaction)
+                *_, body = decode_output(("uint32", "bytes32", "bytes"), log.data)
+                burn = decode(transfer.payload[32 : 32 + HEADER_BYTES] + body)
+                minted = replace(transfer, amount=burn.amount - burn.fee)
+                return Delivery(minted, log.block, log.transaction)
         return None
 
 

@@ -38,7 +38,7 @@ LABELS: dict[str, str] = {
     IncomeKind.AWARD_REWARDS: "Rewards for executed awards",
     IncomeKind.GAS_REFUNDS: "Gas refunds",
     IncomeKind.GUARD_BRIDGE_FEES: "Guard bridge fees (upper bound)",
-    IncomeKind.ROUTING_BRIDGE_FEES: "Routing bridge fees (upper bound)",
+    IncomeKind.ROUTING_BRIDGE_FEES: "Routing bridge fees",
     IncomeKind.RPC_CALLS: "RPC calls, at the configured price",
     IncomeKind.STANDBY_FEES: "Fees for filling standby orders",
     IncomeKind.PREMIUMS: "Premiums for standby duties",

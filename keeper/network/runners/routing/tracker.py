@@ -21,7 +21,7 @@ from typing import Any
 import structlog
 import trio
 
-from keeper.bridges.port import AttestedBridge, Bridge, BridgeRead, Stage, Transfer
+from keeper.bridges.port import AttestedBridge, Bridge, BridgeRead, Delivery, Stage, Transfer
 from keeper.bridges.reader import read_all, read_heads
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import (
@@ -128,7 +128,7 @@ class ShipmentTracker:
         self._sent_by_this_run: set[bytes] = set()
         self._written_off = False
         self._effects: dict[bytes, tuple[int, int]] | None = None
-        self._delivery_blocks: dict[bytes, int] = {}
+        self._proofs: dict[bytes, Delivery] = {}
         self._searches: dict[bytes, tuple[int, int]] = {}
         self._errors: dict[bytes, str] = {}
         self._ended = metrics.counter(
@@ -351,10 +351,9 @@ class ShipmentTracker:
         bridge = self._bridge(shipment)
         if bridge is None or transfer is None or last is None:
             return None
-        block, (due_ms, pause_ms) = (
-            self._delivery_blocks.get(shipment.id),
-            self._searches.get(shipment.id, (0, 0)),
-        )
+        proof = self._proofs.get(shipment.id)
+        block = None if proof is None else proof.block.number
+        due_ms, pause_ms = self._searches.get(shipment.id, (0, 0))
         if block is not None and block > last.number:
             return None
         if block is None and now_ms < due_ms:
@@ -374,8 +373,8 @@ class ShipmentTracker:
         received = net_flows([receipt] if receipt else [], self._account).get(token, 0)
         paid = received >= transfer.amount
         if delivery is not None and paid:
-            self._delivery_blocks[shipment.id] = delivery.block.number
-        elif self._delivery_blocks.pop(shipment.id, None) is None:
+            self._proofs[shipment.id] = delivery
+        elif self._proofs.pop(shipment.id, None) is None:
             # The delivery was never found, as opposed to removed by a reorg.
             pause_ms = min(max(2 * pause_ms, SEARCH_MS), MAX_SEARCH_MS)
             self._searches[shipment.id] = now_ms + pause_ms, pause_ms
@@ -405,6 +404,8 @@ class ShipmentTracker:
             if text and not after.warned:
                 log.warning("shipment_late", trouble=text, **_log_fields(after))
                 after = replace(after, warned=True)
+            if after.state is ShipmentState.ARRIVED:  # the fee may have been below its maximum
+                after = replace(after, transfer=self._proofs[shipment.id].transfer)
             if not after.open:
                 after = replace(after, latency_measured=shipment.id in self._sent_by_this_run)
                 self._log_end(after)
@@ -431,7 +432,7 @@ class ShipmentTracker:
         """Log and count the end of a shipment."""
         for ids in (self._sent_by_this_run, self._sending):
             ids.discard(shipment.id)
-        self._delivery_blocks.pop(shipment.id, None)
+        self._proofs.pop(shipment.id, None)
         self._searches.pop(shipment.id, None)
         self._tracked.pop(shipment.id, None)
         self._ended.labels(shipment.state.value).inc()
