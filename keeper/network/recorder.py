@@ -1,6 +1,6 @@
 """Add a network's seals, auctions, receipts of awards and income to the node's record."""
 
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
@@ -21,15 +21,12 @@ from keeper.snapshot.competition.state import OpenAward
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.header import HEADER_CODEC
 from keeper.transactions.request import TaskOutcome
-from policies.api import Act
 from policies.records.auction import AuctionRecord
-from policies.records.format import KIND_OF_DESK, Decided, Entry, ReceiptEntry, Sealed, Sent
+from policies.records.format import KIND_OF_DESK, ReceiptEntry, Sealed, Sent
 from policies.records.income import OWN, Booked, IncomeEntry, IncomeKind
 
 log = structlog.get_logger(__name__)
 
-MAX_REMEMBERED = 4_096
-"""Expected profits remembered: more than a keeper can bid for before it executes the first."""
 MAX_RECENT = 256
 """Auctions kept in memory: those of five full views."""
 
@@ -57,18 +54,6 @@ class CompetitionRecorder(Recorder):
         """Returns the mode of this keeper's policy of a kind."""
         stored = archive.state()
         self._previous = None if stored is None else stored[1]
-        self._expected: OrderedDict[bytes, int] = OrderedDict()
-
-    def put(self, entry: Entry) -> None:
-        """Queue one entry, and remember a decision's expected profit for its receipt."""
-        if isinstance(entry, Decided):
-            self._remember_expected_profit(entry)
-        super().put(entry)
-
-    def _remember_expected_profit(self, entry: Decided) -> None:
-        for decision in entry.decisions:
-            if isinstance(decision, Act):
-                _remember(self._expected, decision.task, decision.profit)
 
     def on_seal(self, view: int) -> None:
         """Write a sealed view."""
@@ -102,7 +87,7 @@ class CompetitionRecorder(Recorder):
             _log_income(logged, self.income.net())
 
     async def on_award_run(
-        self, award: OpenAward, rank: int, outcome: TaskOutcome, native_price: int
+        self, award: OpenAward, rank: int, outcome: TaskOutcome, native_price: int, predicted: int
     ) -> None:
         """Record the transaction that executed an award, and its profit.
 
@@ -111,6 +96,7 @@ class CompetitionRecorder(Recorder):
             rank: this keeper's place in the award. Only the winner, rank 0, pays its bid.
             outcome: the transaction's outcome.
             native_price: the native token's price in 10**-8 USD, or 0 if it is unknown.
+            predicted: the expected profit, µUSD.
         """
         if not outcome.transaction:
             return
@@ -125,14 +111,13 @@ class CompetitionRecorder(Recorder):
             self.income.book(_income_of(award, rank, receipt))
         if receipt is None or not native_price:
             return  # without a price, the gas would be recorded as free
-        price = award.price if rank == 0 else 0
         self.put(
             ReceiptEntry(
                 *place,
                 int(receipt.succeeded),
                 receipt.gas_used,
                 receipt.gas_price,
-                self._expected.get(target.subject, 0) - price,
+                predicted,
                 earned(award, rank, receipt, native_price),
             )
         )
@@ -168,10 +153,3 @@ def _income_of(award: OpenAward, rank: int, receipt: Receipt) -> IncomeEntry:
         if receipt.succeeded and event.topics[:2] == (EXECUTED_TOPIC, award.task.id)
     )
     return liquidation_entry(award.task.id, award.task.target.chain, bonus, award.price, rank)
-
-
-def _remember(cache: OrderedDict[bytes, int], key: bytes, value: int) -> None:
-    cache[key] = value
-    cache.move_to_end(key)
-    while len(cache) > MAX_REMEMBERED:
-        cache.popitem(last=False)

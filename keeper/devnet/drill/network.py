@@ -45,6 +45,7 @@ from keeper.network.runners.auction.market_view import (
     market_view,
     read_bonuses,
 )
+from keeper.network.runners.auction.predictions import ProfitPredictions
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import rules_of
@@ -114,6 +115,7 @@ class DrillSession:
         self._system_accounts = system_accounts(self.network)
         self._native_market = native_token_market(setting.parameters)
         self._acts: dict[bytes, Act] = {}
+        self._predictions = ProfitPredictions()
         self._executed: set[bytes] = set()
         self.results: dict[bytes, AccountResult] = {}
         self.bonuses: dict[Place, int] = {}
@@ -179,6 +181,7 @@ class DrillSession:
         )
         outcome = await self.host.outcome(view)
         tasks = {task.target.subject: task for task in state.tasks}
+        self._predictions.add(outcome.decisions, tasks)
         for decision in outcome.decisions:
             task = tasks.get(decision.task)
             if isinstance(decision, Act) and task is not None:
@@ -253,7 +256,7 @@ class DrillSession:
         tally.closes += 1
         tally.why = act.why
         price = self.committee.snapshot.state.prices.get(self._native_market)
-        tally.predicted += act.profit - award.price  # less the µUSD that the winner pays
+        tally.predicted += self._predictions.profit(award, 0)
         tally.realised += earned(award, 0, receipt, 0 if price is None else price.price_e8)
 
     def report(self) -> Drill:

@@ -33,6 +33,7 @@ from keeper.network.runners.auction.bidder import Bidder, DesiredBid
 from keeper.network.runners.auction.deleveraging_checks import DeleveragingChecks
 from keeper.network.runners.auction.gas_funds import BidderGas
 from keeper.network.runners.auction.market_view import ExecutionCosts, desired_bids_of, market_view
+from keeper.network.runners.auction.predictions import ProfitPredictions
 from keeper.network.runners.auction.store import BidStorage
 from keeper.network.runners.context import NodeContext
 from keeper.network.runners.filling.runner import Filler
@@ -125,6 +126,7 @@ class AuctionRunner:
         self._tasks: dict[bytes, LiquidationTask] = {}
         self._shown_tasks = self._tasks
         """The tasks as the policy last saw them. Views become final while it decides."""
+        self._predictions = ProfitPredictions()
         self._near_liquidation: frozenset[bytes] = frozenset()
         self._collecting_round = 0
         self._newest: Snapshot | None = None
@@ -312,7 +314,9 @@ class AuctionRunner:
             await self.costs.refresh()
             view = self._market_view(self._newest)
         self._shown_tasks = self._tasks
-        return (await self.policy.decide(view)).decisions
+        decisions = (await self.policy.decide(view)).decisions
+        self._predictions.add(decisions, self._shown_tasks)
+        return decisions
 
     def _other_bidders(self) -> list[Filler | DutyBidder]:
         """Return those of the filler and the duty bidder that have something to bid for."""
@@ -346,7 +350,8 @@ class AuctionRunner:
         self._executed.add(award.task.id)
         newest, chain = self._newest, award.task.target.chain
         native_price = 0 if newest is None else self.costs.native_price(chain, newest)
-        await self._node.recorder.on_award_run(award, rank, outcome, native_price)
+        predicted = self._predictions.profit(award, rank)
+        await self._node.recorder.on_award_run(award, rank, outcome, native_price, predicted)
 
     def _with_gas(self, bid: DesiredBid) -> DesiredBid:
         chain = self._tasks[bid.subject].target.chain
