@@ -5,15 +5,20 @@ from pathlib import Path
 import pytest
 import trio
 
+from keeper.contracts import encode_call
+from keeper.contracts.port import Call
+from keeper.network.runners import orders
 from keeper.network.runners.auction.market_view import market_view
 from keeper.network.runners.deleverage import DeleverageRunner
 from keeper.snapshot.derive import Snapshot
+from keeper.transactions.profiles import DELEVERAGE_PROFILE
 from policies import api
 from policies.records.format import Decided, Entry
 from policies.sandbox.process import PolicySpec
 from tests.support.anvil import anvil_binary
 from tests.support.own_positions import Holdings, OwnKeeper, keeper_with
 from tests.support.policy_network import ETH, PRICE, USD, VENUE
+from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil]
 __all__ = ["anvil_binary"]
@@ -76,3 +81,29 @@ async def check_reduction(keeper: OwnKeeper, home: Path) -> None:
     size = {leg.market: leg.size for leg in before.legs[account] if leg.size and leg.chain == VENUE}
     left = {leg.market: leg.size for leg in after.legs[account] if leg.size and leg.chain == VENUE}
     assert 0 < left[ETH] < size[ETH]
+
+
+async def test_a_keeper_ends_its_own_order_that_pays_no_member(anvil_binary, monkeypatch):
+    monkeypatch.setattr(orders, "OWN_FILL_S", 0.2)
+    monkeypatch.setattr(orders, "POLL_S", 0.05)
+    holdings = Holdings(10_000 * USD, 60_000 * USD, {VENUE: 60_000 * USD})
+    async with keeper_with(anvil_binary, holdings) as keeper, trio.open_nursery() as nursery:
+        fork = keeper.forks.by_chain[VENUE]
+        perps = fork.spec.contract("Perps")
+
+        async def mine():
+            while True:
+                await fork.mine_to((await fork.chain.head()).timestamp + 5)
+                await trio.sleep(0.1)
+
+        close = Call(VENUE, perps, encode_call("Perps", "order", 0, ETH, 10**6, True, 2 * PRICE))
+        deadline = (await fork.chain.head()).timestamp + 600
+        request = DELEVERAGE_PROFILE.request(b"k" * 32, close, deadline, "close")
+        nursery.start_soon(mine)
+        with fail_after(30):
+            placed = await keeper.executor.submit(request, wait_for_finality=False)
+            outcome = await orders.wait_for_order(
+                keeper.executor, DELEVERAGE_PROFILE, fork.chain, perps, keeper.account, placed
+            )
+        nursery.cancel_scope.cancel()
+    assert outcome.cancelled == "perps: beyond the price limit"

@@ -35,7 +35,7 @@ TURN_S, ORDER_S = 2.0, 10.0
 """The time between the starts of two turns, and between two orders."""
 TURN_TIMEOUT_S, POLL_S = 90.0, 1.5
 FILL_S = 20.0
-"""After this time, a trader fills or cancels its own order, as a bankrupt one has to."""
+"""After this time, a trader ends its own order. Members skip the close of a liquidated position."""
 SEAL_S = 4.0
 """The usual time until a sealed view shows a fill."""
 MIN_HOLD_S = 20.0

@@ -184,7 +184,9 @@ class DeleverageRunner(PolicyLoop):
         if fills_immediately or not outcome.succeeded:
             return outcome
         account = next(key for key, index in self._accounts.items() if index == reduction.index)
-        result = await wait_for_order(chain, leg.venue, account, outcome)
+        result = await wait_for_order(
+            self._executor, DELEVERAGE_PROFILE, chain, leg.venue, account, outcome
+        )
         if result.cancelled:  # counts as a failed attempt, so that the next one gets a new key
             log.warning("own_act_cancelled", chain=leg.chain, error=result.cancelled)
             return None

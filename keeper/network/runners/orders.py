@@ -5,17 +5,23 @@ from dataclasses import dataclass
 import structlog
 import trio
 
-from keeper.chain.port import BlockRef, Chain
-from keeper.common.errors import RemoteFault
+from keeper.chain.port import BlockRef, Chain, Header
+from keeper.common.errors import LocalError, RemoteFault
+from keeper.common.hashing import keccak
 from keeper.common.text import printable
 from keeper.common.units import BlockNumber
 from keeper.contracts import encode_call, topic
+from keeper.contracts.port import Call
 from keeper.contracts.records.events import signed, unsigned
+from keeper.transactions.executor import Executor
+from keeper.transactions.profiles import TransactionProfile
 from keeper.transactions.request import TaskOutcome
 
 log = structlog.get_logger(__name__)
 
 POLL_S = 2.0
+OWN_FILL_S = 30.0
+"""The wait before each of the keeper's own attempts to fill its order."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,17 +33,40 @@ class OrderOutcome:
 
 
 async def wait_for_order(
-    chain: Chain, venue: bytes, account: bytes, placed: TaskOutcome
+    executor: Executor,
+    profile: TransactionProfile,
+    chain: Chain,
+    venue: bytes,
+    account: bytes,
+    placed: TaskOutcome,
 ) -> OrderOutcome:
-    """Wait until an account has no pending order, and return the outcome of the one in `placed`."""
+    """Wait until an account has no pending order, and return the outcome of the one in `placed`.
+
+    Members skip an order that pays less than the full fee, such as the close of a position that was
+    liquidated meanwhile. The keeper therefore fills an overdue order itself.
+    """
     query, last_error = encode_call("Perps", "waiting", account), ""
+    overdue = trio.current_time() + OWN_FILL_S
+
+    async def fill(head: Header) -> None:
+        call = Call(chain.id, venue, encode_call("Perps", "fill", account, account))
+        deadline, why = head.timestamp + profile.lifetime_s, "fill an own order"
+        subject = b"own fill" + placed.transaction + head.ref.hash
+        await executor.submit(
+            profile.request(keccak(subject), call, deadline, why), wait_for_finality=False
+        )
+
     while True:
         try:
-            head = (await chain.head()).ref
-            if head.number >= placed.block and not any(await chain.call(venue, query, head)):
-                cause = await _cancellation(chain, venue, account, placed, head)
-                return OrderOutcome(head.number, cause)
-        except RemoteFault as fault:
+            head = await chain.head()
+            if head.ref.number >= placed.block:
+                if not any(await chain.call(venue, query, head.ref)):
+                    cause = await _cancellation(chain, venue, account, placed, head.ref)
+                    return OrderOutcome(head.ref.number, cause)
+                if trio.current_time() >= overdue:
+                    overdue = trio.current_time() + OWN_FILL_S
+                    await fill(head)
+        except (LocalError, RemoteFault) as fault:
             if str(fault) != last_error:
                 last_error = str(fault)
                 log.warning("order_outcome_unknown", chain=chain.id, error=last_error)

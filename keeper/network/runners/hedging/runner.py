@@ -238,7 +238,9 @@ class Hedger(PolicyLoop):
         if not outcome.succeeded:
             self._orders.mark_rejected(order)
             return
-        result = await wait_for_order(chain, step.venue, account, outcome)
+        result = await wait_for_order(
+            self._executor, HEDGE_PROFILE, chain, step.venue, account, outcome
+        )
         if result.cancelled:
             trade.state = f"cancelled: {result.cancelled}"
             log.warning("hedge_cancelled", chain=chain_id, error=result.cancelled)
