@@ -94,7 +94,7 @@ def auctions_of(
             lacks="" if is_child else SKIPPED_VIEWS,
         )
         auctions.append(_with_bids(auction, [at for at in rounds if at.concluded == award.view]))
-    liquidations = [_with_lowered_bid(auction) for auction in auctions if not auction.desk]
+    liquidations = [auction for auction in auctions if not auction.desk]
     liquidations = _with_recent_wins(liquidations, before, after)
     return [_with_counted_bids(at) for at in (*liquidations, *(at for at in auctions if at.desk))]
 
@@ -245,24 +245,15 @@ def _lowered_bids(
     The rules have lowered them to what their bonds cover, which the state does not keep.
     """
     lowered, ceiling = {}, auction.price
+    is_explained = auction.price in (auction.reserve, *(bid.price for bid in bids.values()))
     for rank, bidder in enumerate(auction.ranks):
-        if rank and bidder in bids and bidder not in auction.in_cooldown:
+        has_set_price = rank == 1 and not is_explained
+        if rank and bidder in bids and (has_set_price or bidder not in auction.in_cooldown):
             if bids[bidder].price > ceiling:
                 ceiling = max(auction.reserve, ceiling - (rank > 1))
                 lowered[bidder] = replace(bids[bidder], price=ceiling)
             ceiling = min(ceiling, bids[bidder].price)
     return lowered
-
-
-def _with_lowered_bid(auction: AuctionRecord) -> AuctionRecord:
-    """Lower the second rank's bid to a price that no bid explains, since its bond has set it."""
-    second = auction.bid_of(auction.ranks[1]) if len(auction.ranks) > 1 else None
-    prices = {auction.reserve, *(bid.price for bid in auction.bids)}
-    if not auction.bids_are_shares or second is None or auction.price in prices:
-        return auction
-    lowered = replace(second, price=min(second.price, auction.price))
-    bids = (lowered if bid is second else bid for bid in auction.bids)
-    return replace(auction, bids=tuple(sorted(bids, key=lambda bid: (-bid.price, bid.bidder))))
 
 
 def _with_recent_wins(
