@@ -1,6 +1,7 @@
 """ERC-7683 orders: locked on the origin, filled on the destination, settled by an attestation."""
 
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -8,14 +9,21 @@ from eth_abi.abi import encode
 from eth_account import Account
 from eth_account.messages import encode_typed_data
 
+from keeper.cli.wallet import claims
+from keeper.common.errors import LocalError
 from keeper.common.hashing import abi_hash, keccak, type_hash
 from keeper.contracts import leaves
 from keeper.contracts.order import filled_event
+from keeper.network.claims import ClaimKind, KeeperClaim
+from keeper.node.holdings import WalletToken
+from keeper.transactions.key_derivation import role_address
+from keeper.transactions.request import SenderRole
 from tests.support.contracts import (
     EPOCH,
     NETWORK,
     ContractEnv,
     Receipt,
+    Reverted,
     account_id,
     build_env,
     hexed,
@@ -372,3 +380,31 @@ def test_a_token_that_rejects_its_receiver_does_not_block_settlement(
     with origin.reverts("intents: nothing owed"):
         origin.call("Intents", "collect", filler, picky)
     assert token_balance(destination, "recipient") == 180
+
+
+async def test_a_keepers_withdrawal_collects_a_refused_payment(chains: Chains, monkeypatch) -> None:
+    origin, owner = chains[0], b"o" * 20
+    keys = SimpleNamespace(operator=b"k" * 32, signer=SimpleNamespace(accounts={}))
+    filler = role_address(keys.operator, SenderRole.SETTLEMENT)
+    picky = origin.deploy_source("PickyToken", HOSTILE / "PickyToken.vy")
+    origin.deploy("Intents", origin.at["Snapshots"], ESCAPE, [(picky, 1)])
+    origin.call("PickyToken", "mint", origin.actor("user"), 100)
+    origin.call("PickyToken", "approve", origin.at["Intents"], 100, sender="user")
+    origin.call("PickyToken", "refuse", filler, 0)
+    claim(chains, *open_order(chains, inputToken=picky), filler)
+
+    async def send(_chain, sender, calls):
+        try:
+            for call in calls:
+                origin.send(call.to, call.data, sender.address)
+        except Reverted as error:
+            raise LocalError(str(error)) from error
+        return [SimpleNamespace(transaction=b"hash")]
+
+    monkeypatch.setattr(claims, "session_of", lambda _: SimpleNamespace(send=send))
+    token, settler = WalletToken(picky, "PICKY", 0), origin.at["Intents"]
+    owed = KeeperClaim(ClaimKind.REFUSED, "guard", origin.chain, token, 100, "", settler)
+    assert "token refused" in (await claims.collect(None, keys, owed, owner))["error"]
+    origin.call("PickyToken", "refuse", bytes(20), 0)
+    assert (await claims.collect(None, keys, owed, owner))["amount"] == "100"
+    assert origin.call("PickyToken", "balanceOf", owner).value == 100

@@ -6,11 +6,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from keeper.bridges.port import Crossing
+from keeper.bridges.shipment_store import ShipmentStore
+from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.common.abi import word
 from keeper.common.store import Store
 from keeper.contracts import encode_call
 from keeper.contracts.records.events import GIVEN_TOPIC
 from keeper.network.claim_reader import read_claims
+from keeper.network.claims import ClaimKind
 from keeper.network.live.income import delivery_entry
 from keeper.network.margin_requests import MarginRequest, add_request
 from keeper.network.runners.standby.payouts import StandbyPayouts
@@ -107,3 +111,17 @@ async def test_a_failed_read_is_reported_and_does_not_hide_the_other_chain(chain
     chains[B].answer("Perps.realised", (ACCOUNT,))
     chains[A].answer("Vault.balance_of", (NETWORK.account(OPERATOR, 3), TOKEN), USD)
     assert await read() == ([("margin_account", A, USD)], {B: "Perps.realised failed"})
+
+
+@pytest.mark.parametrize(
+    ("state", "left_ms", "is_listed"),
+    [("wanted", 2, True), ("sent", 2, True), ("arrived", 2, False), ("dropped", 0, False)],
+)
+async def test_a_transfer_is_listed_until_it_ends(tmp_path, read, state, left_ms, is_listed):
+    shipment = Shipment(
+        ORDER, b"task", Crossing(A, B, b"USDC"), bytes(20), b"", 9 * USD, 8 * USD, 9 * USD, 1, 1, 1,
+        state=ShipmentState(state), left_ms=left_ms,
+    )  # fmt: skip
+    with closing(Store(tmp_path / "keeper.db")) as store:
+        ShipmentStore(store).put(shipment)
+    assert await read() == ([(ClaimKind.TRANSFER, B, 9 * USD)] * is_listed, {})
