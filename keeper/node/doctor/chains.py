@@ -134,7 +134,11 @@ async def _check_chain(
         findings.findings += await endpoints.check_finality_and_forks(
             chain.id, responding, max_age_s, gloas_epoch_missing, rpc, must_verify=must_verify
         )
-        findings.findings += await endpoints.check_log_history(chain, responding, rpc)
+        # The scan of a Bitcoin-family chain reads the hub's old logs.
+        is_needed = settings.node.full_history or (spec.has_bitcoin_chain and chain.id == spec.hub)
+        findings.findings += await endpoints.check_log_history(
+            chain, responding, rpc, is_needed=is_needed
+        )
         head = dict(await call("eth_getBlockByNumber", "latest", False))
         if network is not None:
             findings.findings += await network.contracts(chain, best, head, keys, call)

@@ -163,9 +163,12 @@ def is_provider_limit(error: Exception) -> bool:
 
 
 async def check_log_history(
-    chain: ChainSpec, responding: Sequence[EndpointSample], rpc: RpcCall
+    chain: ChainSpec, responding: Sequence[EndpointSample], rpc: RpcCall, *, is_needed: bool
 ) -> list[Finding]:
-    """Check that the logs since the contracts' first block can be read."""
+    """Check that the logs since the contracts' first block can be read.
+
+    Unless they are needed, recent logs suffice, because peers supply the index.
+    """
     addresses = [to_checksum_address(at) for _, at in chain.contracts]
     first = hex(chain.start_block)
     query = {"address": addresses, "fromBlock": first, "toBlock": first}
@@ -180,10 +183,24 @@ async def check_log_history(
                 f"{redact_url(endpoint.url)} is at block {endpoint.number}, but has no logs of"
                 f" block {chain.start_block}, where the contracts were deployed: {fault}"
             )
-            findings.append(
-                failure(f"chain_{chain.id}_history", text, "use an endpoint that keeps all logs")
-            )
+            grade, remedy = failure, "use an endpoint that keeps all logs"
+            if not is_needed and await _has_recent_logs(endpoint, addresses, rpc):
+                grade = warning
+                remedy += " for `keeper network verify`, or while members run 0.4.0 or earlier"
+            findings.append(grade(f"chain_{chain.id}_history", text, remedy))
     return findings
+
+
+async def _has_recent_logs(
+    endpoint: EndpointSample, addresses: Sequence[str], rpc: RpcCall
+) -> bool:
+    block = hex(endpoint.number)
+    query = {"address": addresses, "fromBlock": block, "toBlock": block}
+    try:
+        await rpc(endpoint.url, "eth_getLogs", (query,))
+    except RemoteFault:
+        return False
+    return True
 
 
 async def check_finality_and_forks(

@@ -576,6 +576,27 @@ async def test_a_faulty_or_malformed_rpc_reply_gets_a_grade(
     assert by_check[check].grade is grade
 
 
+@pytest.mark.parametrize(("full_history", "grade"), [("false", ODD), ("true", BAD)])
+async def test_only_a_keeper_that_reads_all_history_needs_old_logs(
+    folder: Path, spec: NetworkSpec, full_history: str, grade: Grade
+) -> None:
+    def prune(endpoint: Any) -> None:
+        answer, first = endpoint.answer, hex(spec.chain(A).start_block)
+
+        def pruned(method: str, params: Sequence[Any]) -> Any:
+            if method == "eth_getLogs" and params[0].get("fromBlock") == first:
+                raise RpcError("x", 4444, "pruned history")
+            return answer(method, params)
+
+        endpoint.answer = pruned
+
+    file = folder / "keeper.toml"
+    file.write_text(
+        file.read_text().replace("[node]\n", f"[node]\nfull_history = {full_history}\n")
+    )
+    assert (await worst_findings(folder, spec, prune))[f"chain_{A}_history"].grade is grade
+
+
 async def test_a_malformed_contract_response_does_not_crash(
     folder: Path, spec: NetworkSpec
 ) -> None:
