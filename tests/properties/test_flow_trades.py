@@ -1,11 +1,14 @@
 """A flow's trade passes the checks of an order, and members leave no due call to its owner."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from keeper.chain.index.table import IndexedLog
 from keeper.common.abi import word
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
 from keeper.contracts.records import perps
 from keeper.contracts.records.escrow import ZERO_ADDRESS, ZERO_WORD, Flow, FlowTerms
 from keeper.network.duties.due_calls.orders import fills
@@ -214,10 +217,21 @@ async def test_a_new_member_finds_an_opening_that_was_committed_long_ago(autojum
     logs = net.escrow(("owner", net.trade_leg(LARGE, "owner", 50 * E8), "prepare"))
     net.wait(3)
 
+    pruned_to, opened_at, final = 900_000, 975_000, 1_000_000
+
     class Pruned(StubChain):
         newest = replace(
-            StubChain().newest, number=len(logs), table=net.chains[LARGE].table.prune(2**62)
+            StubChain().newest, number=final, table=net.chains[LARGE].table.prune(2**62)
         )
+
+        async def by_number(self, numbers):
+            return [SimpleNamespace(ref=replace(self.ref, number=number)) for number in numbers]
+
+        async def span(self, addresses, first, last, topics):
+            if first < pruned_to:
+                raise RemoteFault("endpoint", Reason.RPC_ERROR, "pruned")
+            _, found = await super().span(addresses, 0, last, topics)
+            return last.number, found * (first <= opened_at <= last.number)
 
     setting = replace(net.setting, network=replace(net.network, chains=(net.chains[LARGE].spec,)))
     chain = Pruned([IndexedLog(*log) for log in logs], mines=False)

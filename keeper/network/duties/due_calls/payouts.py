@@ -36,6 +36,8 @@ KEEP_S = 3_600
 """How long members try a flow's calls after every chain has its outcome in a final block."""
 MAX_SETTLED = 4 * MAX_FLOWS
 """Such flows that are kept, the newest ones. Nearly all of them were paid long before."""
+SEARCH_BLOCKS = 10_000
+"""The step of the search for an opening. It goes backwards, because endpoints prune old logs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,25 +156,33 @@ def _reserves_credit(spec: ChainSpec, escrowed: EscrowedLeg) -> bool:
     )
 
 
+def search_ranges(first: int, last: int) -> Iterator[range]:
+    """Yield ranges of blocks that cover `first` to `last`, newest first."""
+    for end in range(last, first - 1, -SEARCH_BLOCKS):
+        yield range(max(first, end + 1 - SEARCH_BLOCKS), end + 1)
+
+
 async def find_openings(
-    network: NetworkSpec, chain: Chain, final: BlockRef, accounts: Collection[bytes]
-) -> dict[bytes, DueCall]:
-    """Return account → the call for its last opening, from all of the escrow's logs.
+    network: NetworkSpec, chain: Chain, final: BlockRef, blocks: range, accounts: Collection[bytes]
+) -> dict[bytes, DueCall | None]:
+    """Return account → the call for its last opening in some blocks, or None if members send none.
 
     Raises:
         RemoteFault: the chain cannot be read.
     """
     spec, last = network.chain(final.chain), dict[bytes, EscrowedLeg]()
-    address, until = spec.contract("Escrow") or b"", spec.start_block - 1
-    while until < final.number:
-        until, logs = await chain.span([address], until + 1, final, [PREPARED_TOPIC])
+    address, until = spec.contract("Escrow") or b"", blocks.start - 1
+    end = final if final.number in blocks else (await chain.by_number([blocks[-1]]))[0].ref
+    while until < end.number:
+        until, logs = await chain.span([address], until + 1, end, [PREPARED_TOPIC])
         rows = ((log.topics[1:], log.data) for log in logs)
         for (flow, index), data in well_formed(rows, topics=2, words=12):
             one = escrow.decoded(spec.id, address, flow, index, data)
             account = network.account(one.leg.payer, one.leg.account)
             if account in accounts and _reserves_credit(spec, one):
                 last[account] = one
-    listed, calls = {token.address for token in spec.tokens}, {}
+    listed = {token.address for token in spec.tokens}
+    calls: dict[bytes, DueCall | None] = dict.fromkeys(last)
     for account, one in last.items():
         if one.leg.deposit and one.leg.token not in listed:  # an abort would call that token
             outcome = await chain.call(address, encode_call("Escrow", "outcome", one.flow), final)

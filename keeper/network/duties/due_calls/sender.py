@@ -162,14 +162,23 @@ class DueCallSender:
                 if lasting := (reserves & before) - chain.found.keys():
                     at = BlockRef(spec.id, BlockNumber(final.number), final.hash)
                     try:
-                        calls = await payouts.find_openings(
-                            network, chain.watcher.chain, at, dict(lasting)
-                        )
-                        chain.found |= {key: calls.get(key[0]) for key in lasting}
+                        await self._find_openings(chain, at, dict(lasting))
                     except RemoteFault as fault:
                         log.warning("openings_not_read", chain=spec.id, error=str(fault))
                 before = reserves
             await aligned_sleep(POLL_S if final is None else SEARCH_S)
+
+    async def _find_openings(
+        self, chain: _ChainCalls, final: BlockRef, reserves: dict[bytes, int]
+    ) -> None:
+        network, client = self._setting.network, chain.watcher.chain
+        for blocks in payouts.search_ranges(chain.spec.start_block, final.number):
+            calls = await payouts.find_openings(network, client, final, blocks, reserves)
+            for account, call in calls.items():
+                chain.found[account, reserves.pop(account)] = call
+            if not reserves:
+                return
+        chain.found |= dict.fromkeys(reserves.items())
 
     async def _send(self, chain: _ChainCalls, call: DueCall, output: bytes) -> None:
         try:
