@@ -134,6 +134,10 @@ async def test_other_chains_are_governed_separately(founder):
     assert await founder.shown("cursed") == [[], ["sign"]]
     await founder.run(f"governor lift --chain {COINS} --key 0.key")
     assert await founder.shown("cursed") == [[], []]
+    await founder.run(f"governor pause --chain {COINS} --key 0.key")
+    assert f"--chain {COINS}" in await founder.run("governor resume --key 0.key", fails=True)
+    await founder.run(f"governor resume --chain {COINS} --key 0.key")
+    assert await founder.shown("paused") == [False, False]
 
 
 async def test_a_safe_and_a_timelock_execute_the_printed_calls(founder, monkeypatch):

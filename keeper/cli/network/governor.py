@@ -92,9 +92,16 @@ def resume(
 ) -> None:
     """End a pause. Liquidations resume after a grace period, so that traders can add margin."""
     require_key_or_print(key, call_format)
-    _perform(
-        Governor.resume, "resume", connect(network, home, rpc, key), chain, call_format, as_json
-    )
+    connection = connect(network, home, rpc, key)
+    _perform(Governor.resume, "resume", connection, chain, call_format, as_json)
+    left_out = [spec.id for spec in connection.spec.chains if spec.ledger and chain is None]
+    statuses, errors = run_async(_on_chains, connection, left_out, lambda _, role: role.status())
+    errors += [
+        f"chain {other} has a pause of its own: repeat the command with --chain {other}"
+        for other, status in statuses.items()
+        if status["paused"]
+    ]
+    _raise_errors(errors)
 
 
 @app.command()
