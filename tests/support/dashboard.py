@@ -76,6 +76,7 @@ class Watched:
         self._at, self._errors = at, chain_errors
         self.chain, self.index = SimpleNamespace(calls_a_day=0, progress=""), None
         self.behind = self.waiting = ""
+        self.is_fetching_table = False
 
     @property
     def last_error(self) -> str:

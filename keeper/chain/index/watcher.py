@@ -49,6 +49,7 @@ block of the fastest supported chain."""
 _SKIP_AHEAD_FACTOR = 8
 """A lag of this many times the index's retained blocks skips most of them. It exceeds any rollup's
 finality lag."""
+_FETCHING = "fetching its table from peers"
 _HEADERS_PER_REQUEST = 10
 """Headers fetched on demand in one request, which every provider accepts as a batch."""
 
@@ -185,6 +186,11 @@ class Watcher:
         return bool(self._history_progress) and not self.is_contradicted
 
     @property
+    def is_fetching_table(self) -> bool:
+        """Whether the endpoints work, and `last_error` only reports the wait for a first table."""
+        return self.last_error == _FETCHING and not self._health.stall_error
+
+    @property
     def behind(self) -> str:
         """The lag behind the agreed cut with its cause, or an empty string if it is ordinary."""
         lag = self._lag.report(trio.current_time()) if self.index.newest else ""
@@ -317,7 +323,7 @@ class Watcher:
             self._finalized = trio.Event()
             final = self._health.final
             if self._awaits_table and self.index.newest is None:
-                self._history_progress = self._history_progress or "fetching its table from peers"
+                self._history_progress = self._history_progress or _FETCHING
                 continue
             is_indexed = True
             with trio.CancelScope() as self._reading:

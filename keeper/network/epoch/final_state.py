@@ -123,6 +123,8 @@ class FinalState:
         self.final_at: float | None = None
         self.validated_at: float | None = None
         """When a view last became final whose snapshot this keeper had derived itself."""
+        self.fetching_since: float | None = None
+        """When the first of the views after that one became final."""
         self.sealed_at: float | None = None
         self.restored = trio.Event()
         self.sealed = trio.Event()
@@ -201,7 +203,9 @@ class FinalState:
         self._archive.add(block.digest, snapshot, CLOCK.unix_ms())
         self.final_at = trio.current_time()
         if snapshot.book is not NO_BOOK:
-            self.validated_at = self.final_at
+            self.validated_at, self.fetching_since = self.final_at, None
+        elif self.fetching_since is None:
+            self.fetching_since = self.final_at
         self._advance_to(snapshot)
         if snapshot.failures != self._rule_failures:
             self._rule_failures = snapshot.failures

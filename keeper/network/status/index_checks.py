@@ -43,13 +43,15 @@ class IndexConditions:
         state = self._state()
         if state is None or state.final_at is None:
             return unknown("not_validating")
-        if state.validated_at is None:
-            since = "yet"
-        elif (age_s := state.final_at - state.validated_at) > VALIDATED_S:
-            since = f"for {age_s:.0f} s"
-        else:
+        if state.validated_at is not None and state.final_at - state.validated_at <= VALIDATED_S:
             return ok("not_validating")
-        cause = f"this keeper has validated no final view {since}, and takes its state from peers"
+        fetching_s = state.final_at - (state.fetching_since or state.final_at)
+        if fetching_s <= VALIDATED_S:  # the first views after a start or a pause are often fetched
+            return unknown("not_validating", "", "this keeper has validated no recent view yet")
+        cause = (
+            f"this keeper has validated no final view for {fetching_s:.0f} s, and takes its state"
+            " from peers"
+        )
         step = Remedy("See which chain lags or differs:", "keeper status")
         return bad("not_validating", "", cause, step)
 

@@ -78,6 +78,8 @@ class NetworkConditions:
         for chain, watcher in self._parts.watchers.items():
             subject, name = str(chain), chain_name(chain)
             read = chain_condition(chain, self._status.last_error(chain))
+            if watcher.is_fetching_table:
+                read = unknown(read.kind, subject, read.cause)
             lags = {"chain_behind": watcher.behind, "slow_endpoints": ""}
             if read.state is State.OK and isinstance(watcher.chain, EvmChain):
                 lags["slow_endpoints"] = self._latency_problem(watcher.chain)

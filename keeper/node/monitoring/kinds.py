@@ -316,6 +316,7 @@ _NETWORK = {
         " state from peers, and cannot bid.",
         "`keeper status` shows which chain lags or differs. If none does, the machine is too slow.",
         raise_after_s=20.0,
+        starting_code="starting",
     ),
     "index_differs": AlertKind(
         SOON, MAY_FAIL, "index_differs", "An endpoint gave wrong logs.",

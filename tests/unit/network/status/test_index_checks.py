@@ -9,7 +9,10 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.index.watcher import Watcher
 from keeper.common.condition import State
 from keeper.network.status.index_checks import REMEMBERED_S, IndexConditions
+from keeper.network.status.network_checks import NetworkConditions
+from keeper.node.monitoring.conditions import alerts_of, readiness
 from keeper.settings.network import ChainSpec
+from tests.support.dashboard import DashboardFixture
 from tests.support.manual_clock import ManualClock
 
 
@@ -17,11 +20,29 @@ def problems(reporter):
     return [found for found in reporter.conditions() if found.state is State.BAD]
 
 
-@pytest.mark.parametrize(("validated_at", "fails"), [(None, True), (70, True), (90, False)])
-def test_final_views_from_peers_alone_are_not_enough(validated_at, fails):
-    state = SimpleNamespace(final_at=100, validated_at=validated_at)
-    kinds = [found.kind for found in problems(IndexConditions({}, lambda: state))]
-    assert kinds == ["not_validating"] * fails
+@pytest.mark.parametrize(
+    ("validated_at", "fetching_since", "codes"),
+    [
+        (None, 70, ["not_validating"]),
+        (70, 71, ["not_validating"]),
+        (None, 100, ["starting"]),
+        (10, 99, ["starting"]),
+        (90, 91, []),
+    ],
+)
+def test_final_views_from_peers_alone_are_not_enough(validated_at, fetching_since, codes):
+    state = SimpleNamespace(final_at=100, validated_at=validated_at, fetching_since=fetching_since)
+    health = readiness(IndexConditions({}, lambda: state).conditions())
+    assert [code for code, _ in health.reasons] == codes
+
+
+async def test_the_first_fetch_of_a_table_is_no_urgent_alert(tmp_path):
+    page = DashboardFixture(tmp_path)
+    chain, watcher = next(iter(page.parts.watchers.items()))
+    page.chain_errors[chain], watcher.is_fetching_table = "fetching its table from peers", True
+    conditions = NetworkConditions(page.parts, page.epochs, page.status).conditions()
+    assert {alert.kind for alert in alerts_of(conditions)} & {"chain", "starting"} == {"starting"}
+    page.store.close()
 
 
 async def test_a_differing_root_names_the_endpoint_and_is_remembered_after_the_repair():
