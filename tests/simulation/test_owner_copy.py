@@ -1,6 +1,7 @@
 """A newcomer copies the owners' public keys from members, one of whom may lie."""
 
 import pytest
+import trio
 from coincurve import PrivateKey
 
 from keeper.flows.standing.margin_table import AccountOwner
@@ -18,6 +19,7 @@ LIES = {
     "has searched nothing": (-1, ()),
     "another's key": (100, ((ROWS[0][0], ROWS[1][1], 0),)),
     "no key": (100, ((ROWS[0][0], b"\2", 0),)),
+    "slow pages": None,
     "repeats a page": (100, ROWS[:2]),
 }
 
@@ -30,8 +32,11 @@ async def test_a_lying_member_changes_neither_the_keys_nor_the_searched_block(mo
     def honestly(_, frame):
         return PAGE_CODEC.encode((100, tuple(row for row in ROWS if row[0] > frame[20:])[:2]))
 
-    def falsely(_, frame):
+    async def falsely(_, frame):
         lies.append(frame)
+        if LIES[lie] is None:
+            await trio.sleep(8)
+            return PAGE_CODEC.encode((100, ((min(len(lies), 2).to_bytes(32), b"", 0),) * 2))
         return PAGE_CODEC.encode(LIES[lie])
 
     async with networks(4) as nodes:
@@ -39,5 +44,5 @@ async def test_a_lying_member_changes_neither_the_keys_nor_the_searched_block(mo
             node.serve(StreamProtocol.OWNERS, handler)
         members = tuple(Member(node.me[-20:], node.me) for node in nodes)
         copier = OwnerCopier(nodes[3], lambda: Committee(NETWORK, 1, members, bytes(32)))
-        assert await copier.copy(bytes(20), OWNERS) == (100, OWNERS)
+        assert await copier.copy(bytes(20), OWNERS, 90) == (100, OWNERS)
     assert 1 <= len(lies) <= 2

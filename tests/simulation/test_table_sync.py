@@ -126,11 +126,11 @@ class Rig:
             StoreLog(self.stores[seat]).write((block, proof, Final(1, view, digest)))
             Archive(self.stores[seat]).add(digest, snapshot, 0)
 
-    async def start(self, **options):
+    async def start(self, seconds=40, **options):
         sync = TableSync(NETWORK, {CHAIN: self.watcher}, self.nodes[3], **options)
         self.nursery.start_soon(sync.run)
         self.nursery.start_soon(self.watcher.run)
-        await trio.sleep(40)
+        await trio.sleep(seconds)
 
     async def mine(self, blocks):
         for chain in (self.right.chain, self.endpoint):
@@ -206,6 +206,50 @@ async def test_a_lying_member_only_delays_the_table(autojump_clock, lie):
         await rig.start()
         await rig.mine(20)
         assert rig.is_right
+
+
+async def test_a_silent_member_costs_only_seconds(autojump_clock):
+    async def silently(*_):
+        await trio.sleep_forever()
+
+    async with rig_of(1, 2) as rig:
+        for protocol in (StreamProtocol.CHECKPOINT, StreamProtocol.TABLE):
+            rig.nodes[0].serve(protocol, silently)
+        await rig.start(seconds=8)
+        assert rig.is_right
+
+
+async def test_a_member_that_stalls_until_the_block_is_dropped_is_not_first_again(autojump_clock):
+    async with rig_of() as rig:
+        honest, dropped = rig.serve(0, 1, 2), set()
+
+        async def slowly(peer, frame):
+            await trio.sleep(0.5)
+            is_dropped = REQUEST_CODEC.decode(frame).number in dropped
+            return b"" if is_dropped else await honest.table(peer, frame)
+
+        async def stalling(peer, frame):
+            if (request := REQUEST_CODEC.decode(frame)).start < 0:
+                return await honest.table(peer, frame)
+            dropped.add(request.number)
+            await rig.mine(1)
+            rig.certify(rig.head)
+            return b""
+
+        for node, handler in zip(rig.nodes, (stalling, slowly, slowly), strict=False):
+            node.serve(StreamProtocol.TABLE, handler)
+        rig.endpoint.pruned_to = AGE
+        await rig.start()
+        assert (rig.is_right, dropped) == (True, {AGE})
+
+
+async def test_only_the_wait_for_a_table_counts_as_starting(autojump_clock):
+    async with rig_of() as rig:
+        rig.endpoint.pruned_to = AGE
+        await rig.start(seconds=4)
+        assert rig.watcher.is_fetching_table
+        await trio.sleep(20)
+        assert not rig.watcher.is_fetching_table
 
 
 @pytest.mark.parametrize("cause", ["expired", "one member", "other block", "not final", "auditor"])

@@ -134,7 +134,7 @@ class OwnerKeyStore:
         if self._copier is not None and last - max(start, searched) > COPY_BLOCKS:
             topics = BALANCE_TOPIC, ACCOUNT_OWNER_TOPIC
             accounts = {row[0][0] for topic in topics for row in table.records(vault, topic)}
-            block, owners = await self._copier.copy(vault, accounts)
+            block, owners = await self._copier.copy(vault, accounts, last - COPY_BLOCKS)
             self._save(vault, max(searched, min(block, last)), owners)
 
     async def _scan(self, vault: bytes, start: int, last: BlockRef) -> None:

@@ -8,16 +8,14 @@ block counts as searched once f + 1 members have searched it.
 
 from collections.abc import Callable, Container
 from contextlib import suppress
-from functools import partial
 
 import trio
 
-from keeper.chain.concurrent import gather
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.codec import Codec
 from keeper.flows.standing.margin_table import MAX_INDEX, AccountOwner
 from keeper.network.epoch.state_transfer import PART_INTERVAL_S
-from keeper.network.sync.table_client import ask
+from keeper.network.sync.table_client import ask, until_enough
 from p2p.port import Network, StreamProtocol
 from p2p.types import Committee
 
@@ -37,12 +35,16 @@ class OwnerCopier:
         self._p2p, self._committee = p2p, committee
 
     async def copy(
-        self, vault: bytes, accounts: Container[bytes]
+        self, vault: bytes, accounts: Container[bytes], enough: int
     ) -> tuple[int, dict[bytes, AccountOwner]]:
-        """Return the block up to which a vault is searched, or -1, and these accounts' owners."""
+        """Return the block up to which a vault is searched, or -1, and these accounts' owners.
+
+        Slow members are not awaited once that block has reached `enough`.
+        """
         while (committee := self._committee()) is None:
             await aligned_sleep(1)
         owners: dict[bytes, AccountOwner] = {}
+        blocks = [-1] * committee.size
 
         def keep(page: OwnerPage) -> None:
             for account, key, index in page[1]:
@@ -51,9 +53,15 @@ class OwnerCopier:
                     if owner.account(committee.network) == account:
                         owners[account] = owner
 
+        async def collect(peer: bytes) -> None:
+            blocks.append(await self._read(peer, vault, keep))
+
+        def searched() -> int:
+            return sorted(blocks, reverse=True)[committee.faults]
+
         peers = [member.peer_id for member in committee.members if member.peer_id != self._p2p.me]
-        blocks = await gather([partial(self._read, peer, vault, keep) for peer in peers])
-        return sorted([*blocks, -1], reverse=True)[committee.faults], owners
+        await until_enough(peers, collect, lambda: searched() >= enough)
+        return searched(), owners
 
     async def _read(self, peer: bytes, vault: bytes, keep: Callable[[OwnerPage], None]) -> int:
         """Pass on a member's pages, and return the block that all of them cover, or -1."""

@@ -7,6 +7,7 @@ Each chain recovers on its own. A Bitcoin-family chain is always read from its d
 next records follow from the scan's ledger, which no root covers.
 """
 
+from collections import Counter
 from collections.abc import Mapping
 from functools import partial
 
@@ -21,7 +22,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.committee import registered_committee
 from keeper.network.epoch.ceremony import fetch_committee
 from keeper.network.sync.committees import Seats, read_seats
-from keeper.network.sync.table_client import fetch_checkpoint, fetch_table
+from keeper.network.sync.table_client import connected_members, fetch_checkpoint, fetch_table
 from keeper.settings.network import NetworkSpec
 from p2p.identity import is_peer_id
 from p2p.port import Network
@@ -63,6 +64,7 @@ class TableSync:
         """The committees of the chains that are recovering."""
         self._seat_reads = {chain: Schedule() for chain in watchers}
         self._rereads = {chain: Schedule(BACKGROUND) for chain in watchers}
+        self._first_turns = {chain: Counter[bytes]() for chain in watchers}
         for watcher in watchers.values():
             watcher.wait_for_table()
 
@@ -119,16 +121,15 @@ class TableSync:
         block = next((block for block in header.cut if block.chain == chain), None)
         if block is None or not watcher.would_adopt(block.head):
             return False
-        await watcher.adopt(block.head, await fetch_table(self._p2p, committee, block))
+        table = await fetch_table(self._p2p, committee, block, self._first_turns[chain])
+        await watcher.adopt(block.head, table)
         return True
 
     async def _until_connected(self, committee: Committee) -> None:
         """Give the links to enough members some time, because the keeper may have just started."""
-        members = {member.peer_id for member in committee.members}
         with trio.move_on_after(CONNECT_S):
             while True:
-                connected = {row.peer for row in self._p2p.peers() if row.connected}
-                if len(connected & members) > committee.faults:
+                if len(connected_members(self._p2p, committee)) > committee.faults:
                     return
                 await trio.sleep(POLL_S / 4)
 

@@ -7,7 +7,8 @@ At most f members are Byzantine, so the summary is true. It covers the marks, wh
 not, and it limits how much a member can send.
 """
 
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from weakref import WeakKeyDictionary
@@ -44,6 +45,8 @@ log = structlog.get_logger(__name__)
 TIMEOUT_S = 10.0
 """The timeout for one response: a megabyte at 1 Mbit/s."""
 REFUSED_PAUSE_S = 1.0
+GRACE_S = 2.0
+"""How long further answers are awaited once enough have arrived. They may be newer."""
 REQUEST_INTERVAL_S, REQUEST_BURST = 0.4, 6
 """The rate of requests to one peer, for all chains together. A peer disconnects a follower that
 opens more than five streams a second, and following the views takes two."""
@@ -73,20 +76,26 @@ async def ask(network: Network, peer: bytes, protocol: StreamProtocol, frame: by
     return b""
 
 
-async def _ask_members(
-    network: Network, committees: Iterable[Committee], protocol: StreamProtocol, frame: bytes
-) -> dict[bytes, bytes]:
-    """Return the answers of the connected members that have one, fastest first."""
+async def until_enough(
+    peers: Iterable[bytes],
+    collect: Callable[[bytes], Awaitable[None]],
+    is_enough: Callable[[], bool],
+) -> None:
+    """Run `collect` for all peers at once. Stop the slow ones soon after the results suffice."""
+
+    async def run(peer: bytes) -> None:
+        await collect(peer)
+        if is_enough():
+            scope.deadline = min(scope.deadline, trio.current_time() + GRACE_S)
+
+    with trio.CancelScope() as scope:
+        await gather([partial(run, peer) for peer in peers])
+
+
+def connected_members(network: Network, *committees: Committee) -> list[bytes]:
+    """Return the peer ids of the members that can be asked."""
     members = {member.peer_id for committee in committees for member in committee.members}
-    answers = {}
-
-    async def collect(peer: bytes) -> None:
-        if answer := await ask(network, peer, protocol, frame):
-            answers[peer] = answer
-
-    peers = [row.peer for row in network.peers() if row.connected and row.peer in members]
-    await gather([partial(collect, peer) for peer in peers])
-    return answers
+    return [row.peer for row in network.peers() if row.connected and row.peer in members]
 
 
 async def fetch_checkpoint(
@@ -97,38 +106,58 @@ async def fetch_checkpoint(
     Raises:
         RemoteFault: no member has sent one.
     """
-    certified = []
-    for raw in (await _ask_members(network, committees, StreamProtocol.CHECKPOINT, b"")).values():
+    certified: list[tuple[Committee, SnapshotHeader]] = []
+
+    async def collect(peer: bytes) -> None:
+        raw = await ask(network, peer, StreamProtocol.CHECKPOINT, b"")
         with suppress(RemoteFault):
-            if isinstance(history := decode(raw), History):
-                certified += [
+            if raw and isinstance(history := decode(raw), History):
+                certified.extend(
                     (committee, payload[0])
                     for committee in committees
                     if verify_history(committee, Ecdsa(), history)
                     and (payload := decode_payload(history.blocks[-1].payload))
-                ]
+                )
+
+    peers = connected_members(network, *committees)
+    faults = sum(committee.faults for committee in committees)
+    await until_enough(peers, collect, lambda: len(certified) > faults)
     if not certified:
         raise RemoteFault("members", Reason.UNREACHABLE, "none has sent a certified block")
     return max(certified, key=lambda entry: (entry[1].epoch, entry[1].view))
 
 
-async def fetch_table(network: Network, committee: Committee, block: CutBlock) -> Table:
+async def fetch_table(
+    network: Network, committee: Committee, block: CutBlock, first_turns: Counter[bytes]
+) -> Table:
     """Return the table after a block of a certified cut.
+
+    `first_turns` counts how often each member was the first source, so that they take turns. A
+    first source can delay its download until the others no longer have the block.
 
     Raises:
         RemoteFault: too few members have it, or none has sent all of it.
     """
-    request = _request(block, SUMMARY_START)
-    answers = await _ask_members(network, [committee], StreamProtocol.TABLE, request)
-    summaries = list(answers.values())
-    for peer, raw in answers.items():
-        if summaries.count(raw) > committee.faults:
-            with suppress(ValueError):
-                if (table := await _download(network, peer, block, raw)) is not None:
-                    return table
-            log.warning("table_refused", chain=block.chain, peer=peer_id_text(peer))
+    summaries: dict[bytes, bytes] = {}
+
+    async def collect(peer: bytes) -> None:
+        if raw := await ask(network, peer, StreamProtocol.TABLE, _request(block, SUMMARY_START)):
+            summaries[peer] = raw
+
+    def agreeing() -> list[bytes]:
+        counts = Counter(summaries.values())
+        return [peer for peer, raw in summaries.items() if counts[raw] > committee.faults]
+
+    await until_enough(connected_members(network, committee), collect, lambda: bool(agreeing()))
+    sources = sorted(agreeing(), key=first_turns.__getitem__)  # among equals, the fastest first
+    first_turns.update(sources[:1])
+    for peer in sources:
+        with suppress(ValueError):
+            if (table := await _download(network, peer, block, summaries[peer])) is not None:
+                return table
+        log.warning("table_refused", chain=block.chain, peer=peer_id_text(peer))
     detail = (
-        f"{len(answers)} offer the table of block {block.number};"
+        f"{len(summaries)} offer the table of block {block.number};"
         f" {committee.faults + 1} must agree on it, and one must send it"
     )
     raise RemoteFault("members", Reason.NO_QUORUM, detail)
