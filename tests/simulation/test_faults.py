@@ -40,8 +40,8 @@ def test_a_bridged_rescue_survives_a_slice_of_the_sweep():
 
 
 def test_the_guard_follows_lives_of_a_borrower():
-    """In life 0, a loan moves. In life 13, the keeper stops for two days soon after a sale."""
-    figures = {row["name"]: row["value"] for row in harness("--seeds=0,13", bench="lives")}
+    """In life 2, two loans share short funds. In life 13, the keeper stops soon after a sale."""
+    figures = {row["name"]: row["value"] for row in harness("--seeds=2,13", bench="lives")}
     assert all(
         figures[f"lives_{name}"] for name in ("rescues", "moved_loans", "outages", "confirmations")
     )

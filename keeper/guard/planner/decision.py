@@ -44,9 +44,13 @@ def finish(draft: PlanInProgress, reserves: Mapping[str, int]) -> AccountPlan:
     usable = [source for source in account.sources if not source.unusable]
     limitations = [source.limitation for source in usable if available < draft.full_rescue]
     obstacles += [(Shortage.FUNDS, text) for text in limitations if text]
+    sales = sale_cover(state, usable, tolerated(state, state.rule.unwind_below_ppm))
+    if sales.ppm >= PPM:  # a limit that allows a full rescue is then no reason for an alert
+        funds = (source for source in usable if source.method is not RescueMethod.UNWIND)
+        ample = {source.limitation for source in funds if source.capacity >= draft.full_rescue}
+        limitations = [text for text in limitations if text not in ample]
     warnings = *limitations, *(source.warning for source in usable)
     warnings += *account.warnings, *draft.warnings
-    sales = sale_cover(state, usable, tolerated(state, state.rule.unwind_below_ppm))
     if available < draft.full_rescue:
         warnings += (sales.warning,)
     shortage = Shortage.NONE
