@@ -54,7 +54,7 @@ from tests.support.virtual_devnet.keepers import keepers_as_tasks
 from tests.support.virtual_devnet.socket_clock import SocketClock
 
 OWNER = b"\x11" * 20
-TRADERS, PLAY_S, AWAY_S = 10, 70, 45
+TRADERS, PLAY_S, AUCTION_S, AWAY_S = 20, 40, 15, 45
 MAX_FEES_USD = 20
 """The gas of the withdrawals, and of a running member meanwhile."""
 ROUTING = "\n[policy.routing]\nfloor = 120_000_000_000\nmax_security = 3\n"
@@ -73,19 +73,24 @@ async def _next_winner(cluster: Cluster) -> KeeperProcess:
     keepers = {
         f"0x{keeper.keys.address.hex()}": keeper for keeper in cluster.keepers if keeper.keys
     }
-    with trio.fail_after(300):
-        while True:
-            page = await get_json("127.0.0.1", cluster.keepers[0].http_port, "/network/state")
-            assert isinstance(page, dict)
-            newest = max(row["view"] for row in page["views"])
-            for row in page["auctions"]:
-                if (row["kind"], row["award_view"]) == ("liquidation", newest):
-                    return keepers[row["winner"].lower()]
-            await trio.sleep(0.1)
+    while True:
+        page = await get_json("127.0.0.1", cluster.keepers[0].http_port, "/network/state")
+        assert isinstance(page, dict)
+        newest = max(row["view"] for row in page["views"])
+        for row in page["auctions"]:
+            if (row["kind"], row["award_view"]) == ("liquidation", newest):
+                return keepers[row["winner"].lower()]
+        await trio.sleep(0.1)
 
 
-async def _miss_a_turn_and_route(cluster: Cluster) -> KeeperProcess:
-    keeper = await _next_winner(cluster)
+async def _miss_a_turn_and_route(cluster: Cluster, feeds: Feeds) -> KeeperProcess:
+    """Kill a winner after a price fall. Nobody trades, because a void award has no penalty."""
+    await cluster.finish_auctions(progress)
+    keeper = None
+    while keeper is None:
+        feeds.prices[arena_market.MARKET] = feeds.prices[arena_market.MARKET] * 98 // 100
+        with trio.move_on_after(AUCTION_S):
+            keeper = await _next_winner(cluster)
     keeper.kill()
     await trio.sleep(AWAY_S)
     path = keeper.home / "keeper.toml"
@@ -111,8 +116,9 @@ async def _play(cluster: Cluster) -> None:
         starts = await _read_all(cluster)
         async with arena.trading(cluster, feeds):
             await trio.sleep(PLAY_S)
-            penalised = await _miss_a_turn_and_route(cluster)
-            await trio.sleep(PLAY_S / 2)
+        with trio.fail_after(300):
+            penalised = await _miss_a_turn_and_route(cluster, feeds)
+        await trio.sleep(PLAY_S / 2)
         counts = Counter[str]()
         for keeper, start, end in zip(
             cluster.keepers, starts, await _read_all(cluster), strict=True
