@@ -39,7 +39,7 @@ class Executions:
         self.own_net = own[work] + own[IncomeKind.GAS]
         """What the keeper's executions earned after their prices and gas."""
         self.own_other = own.total() - self.own_net
-        """Its policy's rewards and refunds, less its penalties."""
+        """Its policy's rewards, less its penalties."""
         self._mean_gas = -own[IncomeKind.GAS] // self.own_count if self.own_count else None
 
     def of(self, key: bytes) -> PaidWork | None:

@@ -176,8 +176,8 @@ class RecordedScore:
         return (
             f"A win counts what its execution paid, less the price and gas, without {omitted}. In"
             f" the whole record, the keeper's own executions ({live.own_count:,}) earned"
-            f" {live.own_net / PPM:,.2f} USD, and its rewards, refunds and penalties came to"
-            f" {live.own_other / PPM:,.2f}."
+            f" {live.own_net / PPM:,.2f} USD, and its rewards and penalties came to"
+            f" {live.own_other / PPM:,.2f}. Gas refunds belong to no policy."
         )
 
     def _acts(self, view: MarketView, decisions: tuple[Decision, ...]) -> dict[bytes, Act | None]:
