@@ -206,19 +206,21 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Read the file. For version 1, change the model too; tests that need another then fail."""
+    """Read the file. For older contracts, change the model too; tests that need others fail."""
     from tests.support import clearing_model  # it must import the replaced `derive`
 
     contracts, default = config.getoption("--contracts"), clearing_model.NETWORK
     _RECORDER.load(contracts)
     start = clearing_model.ClearingEnv.__post_init__
 
-    def on_version_1(env: clearing_model.ClearingEnv) -> None:
-        env.network = clearing_model.FIRST_NETWORK if env.network == default else env.network
+    older = {"1": clearing_model.FIRST_NETWORK, "2-3": clearing_model.SECOND_NETWORK}
+
+    def on_older(env: clearing_model.ClearingEnv) -> None:
+        env.network = older[contracts] if env.network == default else env.network
         start(env)
 
-    if contracts == "1":
-        pytest.MonkeyPatch().setattr(clearing_model.ClearingEnv, "__post_init__", on_version_1)
+    if contracts in older:
+        pytest.MonkeyPatch().setattr(clearing_model.ClearingEnv, "__post_init__", on_older)
 
 
 def pytest_runtest_setup(item: pytest.Function) -> None:
