@@ -61,7 +61,8 @@ def run() -> None:
     """Print every figure."""
     peaks = []
     for events in (100_000, 1_000_000):
-        peaks.append(float(subprocess.check_output([sys.executable, "-m", __name__, str(events)])))
+        output = subprocess.check_output([sys.executable, "-m", __name__, str(events)])
+        peaks.append(float(output.splitlines()[-1]))  # the watcher may log before it
         figure(f"recovery.history.memory.{events}", peaks[-1], "MB")
     at_most("recovery.history.memory.growth", peaks[1] / peaks[0], "x of a tenth", 1.2)
 
