@@ -255,6 +255,8 @@ class _Match:
             peak = scale
         elif change < 0 and len(led) < 2:  # what the guard only follows leaves its share
             peak = group.peak_ppm * scale // group.matched_ppm
+        kept_excess = sorted((0, excess, group.excess_ppm))[1]
+        group = group.without_excess(group.excess_ppm - kept_excess)
         return structs.replace(group, matched_ppm=scale, peak_ppm=peak, excess_ppm=excess)
 
     def _long_first(self, small: Decimal, large: Decimal) -> tuple[Decimal, Decimal]:
@@ -367,8 +369,6 @@ class _Match:
         if self._plans_reduction(large.legs):  # the fill would hide that this side had grown
             high = group.grown_scale(large, self.band)
             scales = self._long_first(min(recorded, high), high)
-            if recorded > high:
-                group = group.without_excess(micro((recorded - high).copy_sign(small.declared)))
             status = replace(status, group=self._recorded(group, *scales))
         return replace(status, text=f"{text} is being reduced", is_rebalancing=True)
 
