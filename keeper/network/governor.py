@@ -11,12 +11,18 @@ from typing import Any
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm import codec
+from keeper.chain.port import Chain
 from keeper.common.abi import address
 from keeper.common.errors import ConfigError
+from keeper.common.formatting import utc_time
 from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call
+from keeper.contracts.records.events import unsigned
 from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction, chain_scope
 from keeper.settings.network import NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.breaker_levels import GRADED_TOPIC
+from keeper.snapshot.clearing import pool_credit
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.session import Session
 from keeper.transactions.signer import Sender
@@ -43,7 +49,7 @@ class Governor:
     def __init__(self, session: Session, network: NetworkSpec, chain: ChainId) -> None:
         """Find the contract. Raises ConfigError if the network has none for this chain."""
         is_on_hub = bool(network.chain(chain).ledger)
-        self._session = session
+        self._session, self._network = session, network
         self.chain = network.hub if is_on_hub else chain
         """The chain that has the contract."""
         self._scope = chain_scope(chain) if is_on_hub else GLOBAL_SCOPE
@@ -72,9 +78,21 @@ class Governor:
         is_paused = await self._read("paused", self._scope)
         return await self._calls("unpause", [(self._scope,)] if is_paused else [])
 
-    async def lift(self) -> GovernorCalls:
-        """Return the calls that end a curse. `SIGN` is first, or keepers could renew the others."""
-        actions = reversed(await self._cursed_actions())
+    async def lift(self, *, is_immediate: bool = False) -> GovernorCalls:
+        """Return the calls that end a curse. `SIGN` is first, or keepers could renew the others.
+
+        Raises:
+            ConfigError: reverted decisions may still be valid, unless the lift `is_immediate`.
+        """
+        actions = (await self._cursed_actions())[::-1]
+        must_wait = actions and self._scope == GLOBAL_SCOPE and not is_immediate
+        if must_wait and (expiry := await self._session.read(self.chain, self._reverted_expiry)):
+            raise ConfigError(
+                f"decisions of the reverted blocks may be valid until {utc_time(expiry)}. If one"
+                " is sent again after the lift, keepers take it for forged, revoke the group key,"
+                " and charge or block its receiver",
+                remedy="repeat the command after that time, or accept this risk with --now",
+            )
         return await self._calls("lift", [(self._scope, int(action)) for action in actions])
 
     async def propose(self, proposal: bytes) -> GovernorCalls:
@@ -131,6 +149,23 @@ class Governor:
             for action in RestrictedAction
             if (await self._read("grades", self._scope, int(action)))[0] == BreakerLevel.CURSED
         ]
+
+    async def _reverted_expiry(self, chain: Chain) -> int | None:
+        """Return when all decisions from before the curse expire, or None if they have expired."""
+        clearing = Parameters.decode(self._network.parameters).clearing
+        lifetimes = clearing.credit_blocks, clearing.release_blocks, clearing.transfer_blocks
+        lifetime_s = max(pool_credit.LIFETIME_S, *lifetimes)
+        start = self._network.chain(self.chain).start_block
+        first = head = await chain.head()
+        while first.ref.number > start and first.timestamp + lifetime_s >= head.timestamp:
+            depth = 2 * (head.ref.number - first.ref.number) + 1
+            (first,) = await chain.by_number([max(start, head.ref.number - depth)])
+        logs = await chain.history([self._breaker], first.ref.number, head.ref, [GRADED_TOPIC])
+        for log in reversed(logs):
+            if log.topics[1] == self._scope and unsigned(log.data, 0) == BreakerLevel.CURSED:
+                expiry = (await chain.by_number([log.block.number]))[0].timestamp + lifetime_s
+                return expiry if expiry >= head.timestamp else None
+        return None
 
     async def _calls(self, function: str, arguments: Sequence[Sequence[object]]) -> GovernorCalls:
         data = tuple(encode_call("Breaker", function, *values) for values in arguments)

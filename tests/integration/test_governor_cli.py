@@ -10,8 +10,9 @@ import pytest
 
 from keeper.cli.main import app
 from keeper.common.encrypted_file import TEST_KDF_COST
+from keeper.common.formatting import utc_time
 from keeper.common.hashing import keccak
-from keeper.contracts import encode_call
+from keeper.contracts import encode_call, topic
 from keeper.devnet import packages
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.contract_harness import ZERO_ADDRESS, ContractHarness
@@ -70,6 +71,18 @@ class Founder:
             await self.anvil.rpc.call("anvil_setStorageAt", [self.breaker, *level])
         await self.anvil.mine(1)
 
+    async def log_grade(self, scope, level):
+        """Emit `Graded` from the breaker's address, and return the time of its block."""
+        call = self.anvil.rpc.call
+        code = await call("eth_getCode", [self.breaker, "latest"])
+        # MSTORE(0, level), then LOG3(0, 96, Graded, scope, 5)
+        emit = f"0x60{level:02x}5f5260057f{scope.hex()}7f{topic('Breaker', 'Graded').hex()}60605fa3"
+        await call("anvil_setCode", [self.breaker, emit])
+        await self.harness.send(self.breaker, "0x")
+        block = await call("eth_getBlockByNumber", ["latest", False])
+        await call("anvil_setCode", [self.breaker, code])
+        return int(block["timestamp"], 16)
+
 
 @pytest.fixture
 async def founder(anvil_binary, tmp_path, monkeypatch):
@@ -113,6 +126,22 @@ async def test_a_key_pauses_resumes_lifts_and_hands_over(founder):
     assert await founder.shown("nominee") == [second]
     await run("governor accept --key 1.key")
     assert await founder.shown("governor") == [second]
+
+
+async def test_a_lift_waits_until_reverted_decisions_have_expired(founder):
+    lift = f"governor lift --chain {HUB}"
+    expiry = await founder.log_grade(GLOBAL_SCOPE, BreakerLevel.CURSED) + 3_600
+    await founder.curse(GLOBAL_SCOPE, range(6))
+    await founder.anvil.rpc.call("evm_mine", [expiry])
+    for option in ("--key 0.key", "--print calls"):
+        assert utc_time(expiry) in await founder.run(f"{lift} {option}", fails=True)
+    assert len((await founder.run(f"{lift} --print calls --now"))["calls"]) == 6
+
+    await founder.log_grade(GLOBAL_SCOPE, BreakerLevel.STOP)
+    await founder.log_grade(chain_scope(COINS), BreakerLevel.CURSED)
+    await founder.anvil.rpc.call("evm_mine", [expiry + 600])
+    await founder.run(f"{lift} --key 0.key")
+    assert await founder.shown("cursed") == [[]]
 
 
 async def test_the_note_of_an_interrupted_pause_does_not_replace_a_later_one(founder, monkeypatch):

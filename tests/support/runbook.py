@@ -233,7 +233,8 @@ class Incidents:
         await until("the curse of the venue alone", lambda: has_cursed(0, 6), WAIT_S)
         hub_head = int(await hub.rpc.call("eth_blockNumber"), 16)
         await self.cluster.wait("the hub's progress", cut_passed(hub.chain, hub_head), WAIT_S)
-        await self.run(governor, lift)
+        await self.run(governor, lift, status=1)  # reverted decisions are valid for an hour
+        await self.run(governor, lift, "--now")
         await self._until_all(
             "the end of the curse",
             lambda status: "violated its finality" not in str(status["health"]),

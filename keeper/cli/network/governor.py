@@ -107,6 +107,9 @@ def resume(
 @app.command()
 def lift(
     chain: Annotated[int, chain_option("The cursed chain.", "--chain")],
+    now: Annotated[
+        bool, typer.Option("--now", help="Lift although reverted decisions may still be valid.")
+    ] = False,
     key: GovernorKey = None,
     call_format: Print = None,
     network: NetworkFile = None,
@@ -117,10 +120,11 @@ def lift(
     """End the curse of a chain that has reverted a final block.
 
     The network then trusts the chain's present state. Payments that relied on the reverted blocks
-    are not undone.
+    are not undone. The command refuses until their decisions have expired, usually for an hour.
     """
     require_key_or_print(key, call_format)
-    _perform(Governor.lift, "lift", connect(network, home, rpc, key), chain, call_format, as_json)
+    action = partial(Governor.lift, is_immediate=now)
+    _perform(action, "lift", connect(network, home, rpc, key), chain, call_format, as_json)
 
 
 @app.command()
