@@ -46,8 +46,8 @@ def finish(draft: PlanInProgress, reserves: Mapping[str, int]) -> AccountPlan:
     obstacles += [(Shortage.FUNDS, text) for text in limitations if text]
     sales = sale_cover(state, usable, tolerated(state, state.rule.unwind_below_ppm))
     if sales.ppm >= PPM:  # a limit that allows a full rescue is then no reason for an alert
-        funds = (source for source in usable if source.method is not RescueMethod.UNWIND)
-        ample = {source.limitation for source in funds if source.capacity >= draft.full_rescue}
+        payers = (source for source in usable if source.method is not RescueMethod.UNWIND)
+        ample = {source.limitation for source in payers if source.capacity >= draft.full_rescue}
         limitations = [text for text in limitations if text not in ample]
     warnings = *limitations, *(source.warning for source in usable)
     warnings += *account.warnings, *draft.warnings
