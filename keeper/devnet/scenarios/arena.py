@@ -180,9 +180,8 @@ async def _wait_until_joined(joiner: Operator) -> None:
     await until("a final view at the new keeper", follows, 120)
 
 
-async def _settled_facts(cluster: Cluster) -> tuple[list[ChainFacts], bool]:
-    """Return the chains' events once the auctions have ended, and whether the funds add up."""
-    await cluster.finish_auctions(lambda _: None)  # the sums also hold while transfers are pending
+async def _facts(cluster: Cluster) -> tuple[list[ChainFacts], bool]:
+    """Return the chains' events, and whether the funds add up, even with pending transfers."""
     store = await read_store(cluster.keepers[0])
     facts = {
         chain: await read_balances(anvil.rpc, cluster.spec.chain(chain))
@@ -198,8 +197,9 @@ async def _report(
 
     venue = venue_chain(cluster)
     last_block, _ = (await _heads(cluster))[venue.id]
-    facts, is_conserved = await _settled_facts(cluster)
+    await cluster.finish_auctions(lambda _: None)
     ledger_error = (await read_money(cluster, cluster.folder / "joiner")).error_usd(money)
+    facts, is_conserved = await _facts(cluster)
     executed = next(it for it in facts if it.spec == venue).events("Awards", EXECUTED_TOPIC)
     await joiner.stop()
     record = await figures_of(cluster.folder / "joiner" / "records", cluster.folder / "keen.py")
