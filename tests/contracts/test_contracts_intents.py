@@ -1,8 +1,8 @@
 """ERC-7683 orders: locked on the origin, filled on the destination, settled by an attestation."""
 
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from eth_abi.abi import encode
@@ -12,6 +12,7 @@ from eth_account.messages import encode_typed_data
 from keeper.cli.wallet import claims
 from keeper.common.errors import LocalError
 from keeper.common.hashing import abi_hash, keccak, type_hash
+from keeper.common.units import ChainId
 from keeper.contracts import leaves
 from keeper.contracts.order import filled_event
 from keeper.network.claims import ClaimKind, KeeperClaim
@@ -382,9 +383,11 @@ def test_a_token_that_rejects_its_receiver_does_not_block_settlement(
     assert token_balance(destination, "recipient") == 180
 
 
-async def test_a_keepers_withdrawal_collects_a_refused_payment(chains: Chains, monkeypatch) -> None:
+async def test_a_keepers_withdrawal_collects_a_refused_payment(
+    chains: Chains, monkeypatch: pytest.MonkeyPatch
+) -> None:
     origin, owner = chains[0], b"o" * 20
-    keys = SimpleNamespace(operator=b"k" * 32, signer=SimpleNamespace(accounts={}))
+    keys = Mock(operator=b"k" * 32, signer=Mock(accounts={}))
     filler = role_address(keys.operator, SenderRole.SETTLEMENT)
     picky = origin.deploy_source("PickyToken", HOSTILE / "PickyToken.vy")
     origin.deploy("Intents", origin.at["Snapshots"], ESCAPE, [(picky, 1)])
@@ -393,18 +396,18 @@ async def test_a_keepers_withdrawal_collects_a_refused_payment(chains: Chains, m
     origin.call("PickyToken", "refuse", filler, 0)
     claim(chains, *open_order(chains, inputToken=picky), filler)
 
-    async def send(_chain, sender, calls):
+    async def send(_chain: int, sender: Any, calls: Any) -> list[Mock]:
         try:
             for call in calls:
                 origin.send(call.to, call.data, sender.address)
         except Reverted as error:
             raise LocalError(str(error)) from error
-        return [SimpleNamespace(transaction=b"hash")]
+        return [Mock(transaction=b"hash")]
 
-    monkeypatch.setattr(claims, "session_of", lambda _: SimpleNamespace(send=send))
+    monkeypatch.setattr(claims, "session_of", lambda _: Mock(send=send))
     token, settler = WalletToken(picky, "PICKY", 0), origin.at["Intents"]
-    owed = KeeperClaim(ClaimKind.REFUSED, "guard", origin.chain, token, 100, "", settler)
-    assert "token refused" in (await claims.collect(None, keys, owed, owner))["error"]
+    owed = KeeperClaim(ClaimKind.REFUSED, "guard", ChainId(origin.chain), token, 100, "", settler)
+    assert "token refused" in (await claims.collect(Mock(), keys, owed, owner))["error"]
     origin.call("PickyToken", "refuse", bytes(20), 0)
-    assert (await claims.collect(None, keys, owed, owner))["amount"] == "100"
+    assert (await claims.collect(Mock(), keys, owed, owner))["amount"] == "100"
     assert origin.call("PickyToken", "balanceOf", owner).value == 100
