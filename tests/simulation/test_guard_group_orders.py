@@ -253,6 +253,16 @@ async def test_only_coins_that_were_sold_are_followed(
     assert env.size(SHORT) == short
 
 
+@pytest.mark.parametrize(("closure", "short"), [("deleverage", 0), ("close", -50)])
+async def test_a_leg_that_was_closed_before_the_first_reading_has_its_cause(
+    autojump_clock, env, closure, short
+):
+    getattr(await long_on_binance(env, grace_s=900), closure)("ETH", 50)
+    async with env.running():
+        await trio.sleep(20)
+    assert env.size(SHORT) == short
+
+
 async def test_a_sale_that_goes_on_between_two_requests_is_no_withdrawal(autojump_clock, env):
     binance, rest = await coins_on_binance(env), [Decimal(-10)]
 

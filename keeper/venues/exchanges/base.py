@@ -473,7 +473,11 @@ class Exchange(ABC):
         self._doubted.update(name for name in self._facts if name.startswith(prefixes))
 
     async def perp_market(self, symbol: str) -> ExchangeMarket:
-        """Return the market of a position, also of one that was closed before the first reading."""
+        """Return the market of a position, also of one that was closed before the first reading.
+
+        A group's leg names only its coin, which stands for that coin's USDT perpetual.
+        """
+        symbol = symbol if ":" in symbol else f"{symbol}/USDT:USDT"
         if symbol in self.markets:
             return self.markets[symbol]
         coin, (currency, _, expiry) = symbol.split("/")[0], symbol.split(":")[1].partition("-")
