@@ -8,6 +8,15 @@ REPAID, MOSTLY_REPAID = "its loan was repaid", "most of its loan was repaid"
 CHANGED = "the keeper cannot show that this is the loan that it was signed for"
 
 
+class KnownToken(msgspec.Struct, frozen=True):
+    """A debt or a collateral; see `TokenPosition`."""
+
+    token: bytes
+    symbol: str
+    decimals: int
+    amount: int
+
+
 class KnownLoan(msgspec.Struct, frozen=True):
     """The debt of one stop loss, at the last reading that raised no doubt.
 
@@ -15,12 +24,15 @@ class KnownLoan(msgspec.Struct, frozen=True):
         ended: a doubt that no reading removes.
         block: that reading's, in a record of release 0.4, which has no shares.
         shares, highest_shares: the debt's shares, and their maximum since the owner's consent.
+        debts, collaterals: unused; release 0.4 stored them.
     """
 
     ended: str = ""
     block: int = 0
     shares: int = 0
     highest_shares: int = 0
+    debts: tuple[KnownToken, ...] = ()
+    collaterals: tuple[KnownToken, ...] = ()
 
     @classmethod
     def of(cls, position: Position, token: bytes, highest_shares: int = 0) -> "KnownLoan":

@@ -66,8 +66,6 @@ ADDED = {
     },
 }  # fmt: skip
 """By type, the fields that some released record lacks, with the value that it gets."""
-DROPPED = {"KnownLoan.debts", "KnownLoan.collaterals"}
-"""The stored fields that nothing reads. Amounts cannot identify a loan."""
 
 
 def stored_bodies(release, table, folder):
@@ -107,7 +105,7 @@ def test_every_field_that_a_released_record_lacks_has_a_reviewed_value(tmp_path)
             decoded = msgspec.msgpack.decode(body, type=kind, strict=False)
             compare(msgspec.msgpack.decode(body), decoded, added, dropped)
     assert added == ADDED
-    assert dropped == DROPPED, "no type reads these stored fields"
+    assert not dropped, "no type reads these stored fields"
 
 
 @pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
