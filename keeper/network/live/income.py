@@ -37,6 +37,8 @@ MAX_MISSED = 256
 Tables = Mapping[ChainId, Table]
 Payout = tuple[ChainId, bytes, bytes, bytes, bytes, bytes, int]
 """(chain, vault, leaf, pool, receiving account, token, amount)."""
+OlderPayout = tuple[ChainId, bytes, bytes, bytes, int]
+"""(chain, vault, leaf, keeper, µUSD), as releases up to 0.4.0 stored a payout in flight."""
 
 
 class IncomeProgress(msgspec.Struct):
@@ -93,6 +95,13 @@ class PublicIncome:
         self.add(keeper, entry, only_public=only_public)
         gas = native_cost(IncomeKind.GAS, award, Kind.LIQUIDATION, chain, execution.spent)
         self.add(keeper, gas, only_public=True)  # the own account has the receipt's exact fee
+
+    def add_older_payouts(self, payouts: list[OlderPayout], tables: Tables) -> None:
+        """Add the payouts that arrived during an upgrade, unless `finish` finds them too."""
+        logged = {leaf for _, _, leaf, *_ in self._logged_payouts(tables)}
+        for chain, vault, leaf, keeper, uusd in payouts:
+            if leaf not in logged and chain in tables and leaf_used(tables[chain], vault, leaf):
+                self.add(keeper, IncomeEntry(IncomeKind.OTHER_WORK, leaf, uusd), only_public=True)
 
     def confirm(self, kind: IncomeKind, key: bytes, executor: bytes | None) -> None:
         """Cancel the income of an own receipt that a reorg has removed."""

@@ -24,7 +24,13 @@ from keeper.contracts.records.awards import VOIDED_TOPIC, Execution, executions
 from keeper.contracts.records.events import leaf_used
 from keeper.contracts.records.intents import find_order
 from keeper.contracts.records.positions import LEDGER_STATE, unsettled
-from keeper.network.live.income import IncomeProgress, PublicIncome, Tables, delivery_entry
+from keeper.network.live.income import (
+    IncomeProgress,
+    OlderPayout,
+    PublicIncome,
+    Tables,
+    delivery_entry,
+)
 from keeper.network.live.objects import AuctionStage, AuctionSubject, LiveRanking
 from keeper.network.live.ranking import NetHistory, scores
 from keeper.node.income.ledger import IncomeLedger, native_cost
@@ -95,13 +101,14 @@ class KeeperResults(msgspec.Struct):
 
 
 class StoredScoreboard(msgspec.Struct):
-    """The stored state. Releases up to 0.4.0 counted the penalties up to `hub_block`."""
+    """The stored state. Only releases up to 0.4.0 wrote `hub_block` and `rewards`."""
 
     since_view: int | None = None
     view: int = 0
     hub_block: int = -1
     results: dict[bytes, KeeperResults] = {}
     auctions: list[FollowedAuction] = []
+    rewards: list[OlderPayout] = []
     income: IncomeProgress = msgspec.field(default_factory=IncomeProgress)
     history: NetHistory = msgspec.field(default_factory=NetHistory)
 
@@ -190,6 +197,9 @@ class LiveScoreboard:
                 self._add(auction, tables)
         self._follow_liquidations(snapshot, awards, tables)
         self._follow_orders(awards.orders, tables)
+        if self.state.rewards and tables:
+            self._income.add_older_payouts(self.state.rewards, tables)
+            self.state.rewards = []
         self.revision += self._income.finish(snapshot, tables)
         now_ms = self._network.genesis_time_ms + snapshot.header.tick * self._network.tick_ms
         if state.history.is_due(now_ms):

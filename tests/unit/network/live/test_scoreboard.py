@@ -274,3 +274,13 @@ def test_the_plot_covers_a_year_with_a_bounded_number_of_samples():
     assert MAX_SAMPLES // 2 <= len(history.samples) <= MAX_SAMPLES
     assert history.samples[0][0] == 0
     assert history.samples[-1][0] > 350 * 24 * hour_ms
+
+
+def test_a_reward_that_arrives_during_an_upgrade_counts_once(env) -> None:
+    paid, expired = b"p" * 32, b"e" * 32
+    vault = address(A, "Vault")
+    env.board.state.rewards = [(A, vault, leaf, SECOND, 7 * USD) for leaf in (paid, expired)]
+    env.chains[A].use("Vault", paid)
+    env.view()
+    env.view()
+    assert env.scores()[SECOND] == (0, 7 * USD, 0)
