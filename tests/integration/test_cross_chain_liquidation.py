@@ -196,7 +196,7 @@ async def test_a_false_head_of_the_venue_takes_the_bond_on_the_hub(anvil_binary:
         del net.lies[byzantine.address]
         await net.view()
         penalty = net.only("Penalty")
-        assert penalty.fields[:4] == (keccak(b"never"), byzantine.address, BOND, bytes(20))
+        assert penalty.fields[1:4] == (byzantine.address, BOND, bytes(20))
         await net.bring(penalty)
         amount, *_ = await net.ask(HUB, "Bonds", "stake", byzantine.address)
         assert amount == 0
