@@ -503,7 +503,7 @@
       "severity": "warning"
      },
      "annotations": {
-      "summary": "Your keeper validates nothing.",
+      "summary": "No view is validated.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. `keeper status` shows which chain lags or differs. If none does, the machine is too slow. The keeper's dashboard shows the cause."
      }
     },

@@ -310,7 +310,7 @@ _NETWORK = {
         raise_after_s=20.0,
     ),
     "not_validating": AlertKind(
-        SOON, FAILS, "not_validating", "Your keeper validates nothing.",
+        SOON, FAILS, "not_validating", "No view is validated.",
         "Your keeper validates views again",
         "Views become final, but this keeper has derived none of them for 20 s. It takes their"
         " state from peers, and cannot bid.",
