@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -15,6 +15,7 @@ from keeper.chain.rate_limit import Priority, priority
 from keeper.chain.rpc import HttpStatusError, Request, Rpc, RpcError, endpoint_down
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
+from keeper.web.connections import ConnectionPool
 
 
 class Fake:
@@ -333,13 +334,12 @@ async def test_the_wait_for_a_connection_is_no_part_of_the_timeout(
     requests: int,
     round_trips: int,
 ) -> None:
-    async def answer(*_: object, pooled: bool) -> Mock:
+    async def answer(*_: object) -> tuple[Mock, bytes]:
         await trio.sleep(1.5)
-        return Mock(status=200, body=b'{"jsonrpc": "2.0", "id": 1, "result": "0x"}')
+        return Mock(status_code=200, headers=[]), (b'{"jsonrpc": "2.0", "id": 1, "result": "0x"}')
 
     rpc = HttpRpc("http://127.0.0.1:1")
-    monkeypatch.setattr(rpc, "_connect", AsyncMock())
-    monkeypatch.setattr(rpc, "_use", answer)
+    monkeypatch.setattr(ConnectionPool, "exchange", answer)
     endpoints = Endpoints([rpc], attempt_s=2)
     async with trio.open_nursery() as nursery:
         for _ in range(requests):

@@ -323,6 +323,7 @@ async def test_a_keeper_bids_only_for_liquidations_that_it_can_send(tmp_path, mo
         nursery.cancel_scope.cancel()
     task = SimpleNamespace(bonus=USD, value=100 * USD, target=SimpleNamespace(chain=B))
     runner._collecting_round, runner._tasks = 9, {bytes([at]) * 32: task for at in (1, 2, 3)}
+    runner._shown_tasks = runner._tasks
     await runner._bid(tuple(api.Act(subject, 1, 1, 1, "") for subject in runner._tasks), [])
     assert (len(runner.bidder.subjects()) if frames else 0) == bids
 
