@@ -515,7 +515,7 @@
       "severity": "warning"
      },
      "annotations": {
-      "summary": "An endpoint gave wrong logs.",
+      "summary": "An endpoint gave bad logs.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Replace the endpoint that the alert names, or add a second provider. The keeper's dashboard shows the cause."
      }
     },

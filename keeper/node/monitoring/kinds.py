@@ -319,7 +319,7 @@ _NETWORK = {
         starting_code="starting",
     ),
     "index_differs": AlertKind(
-        SOON, MAY_FAIL, "index_differs", "An endpoint gave wrong logs.",
+        SOON, MAY_FAIL, "index_differs", "An endpoint gave bad logs.",
         "The index has matched the agreed roots for ten minutes",
         "A chain's index has another root than the members agreed on. The keeper repairs the"
         " index, and is not ready until then.",
