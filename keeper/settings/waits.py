@@ -1,0 +1,89 @@
+"""Compute how long a trader can expect to wait for each step on a network.
+
+`keeper network verify`, the client's plans and the trader's page all show these durations.
+`scripts/bench trader` measures them.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from keeper.common.chain_finality import FINALITY
+from keeper.common.units import ChainId, ceil_div
+from keeper.settings.network import NetworkSpec
+from keeper.settings.parameters import ChainParameters, Parameters
+
+DECISION_S = 15
+"""The time in which members see an event, agree on a decision and have it mined."""
+FILL_S = 60
+"""The time from an order to its fill while the feed publishes no round. A round shortens it."""
+FIRST_REPORTING_VERSION = 5
+"""The first rule set, and the first contract version, with which unfinalized events count."""
+
+
+@dataclass(frozen=True, slots=True)
+class Waits:
+    """The expected waits on one chain in seconds, each from the block of the trader's transaction.
+
+    Args:
+        final_s: until a block is final. A deposit then counts for credit and withdrawals.
+        longest_final_s: the same at the worst moment of an ordinary day. Deadlines must allow it.
+        counts_reports: whether keepers act on this chain's unfinalized requests and answers.
+        fill_s: until an order that has its credit is filled, on a quiet feed.
+    """
+
+    final_s: int
+    longest_final_s: int
+    counts_reports: bool
+    fill_s: int = FILL_S
+
+    @property
+    def decision_s(self) -> int:
+        """Until keepers have acted on a final event, such as a request for a withdrawal."""
+        return self.final_s + DECISION_S
+
+    @property
+    def credit_s(self) -> int:
+        """Until a credit on final collateral is in force."""
+        return DECISION_S if self.counts_reports else self.decision_s
+
+    @property
+    def answer_s(self) -> int:
+        """Until a deposit or a filled reduction counts against a liquidation."""
+        return DECISION_S if self.counts_reports else self.final_s
+
+    @property
+    def close_to_cash_s(self) -> int:
+        """From a filled close until its collateral is in the wallet, apart from a new gain."""
+        return self.decision_s if self.counts_reports else 2 * self.decision_s
+
+
+def expected_waits(
+    network: NetworkSpec, parameters: Parameters | None = None, rule_set: int | None = None
+) -> Mapping[ChainId, Waits]:
+    """Return each chain's waits. The parameters and the rule set default to the founding ones."""
+    chains = (parameters or Parameters.decode(network.parameters)).margin.chain_of
+    rule_set = rule_set or network.rule_set
+    return {
+        spec.id: chain_waits(
+            chains[spec.id], counts_reports=min(rule_set, spec.version) >= FIRST_REPORTING_VERSION
+        )
+        for spec in network.chains
+        if spec.id in chains
+    }
+
+
+def chain_waits(chain: ChainParameters, *, counts_reports: bool) -> Waits:
+    """Return one chain's waits. Its `finality_s` has a reserve of a half."""
+    known = FINALITY.get(chain.chain)
+    if known and known.longest_s <= chain.finality_s <= 2 * known.longest_s:
+        return Waits(known.usual_s, known.longest_s, counts_reports)
+    return Waits(ceil_div(2 * chain.finality_s, 3), chain.finality_s, counts_reports)
+
+
+def wait_text(seconds: int) -> str:
+    """Format an expected wait: about 15 s, about 16 minutes, about 2.5 hours."""
+    if seconds < 120:
+        return f"about {seconds} s"
+    if seconds < 7_200:
+        return f"about {round(seconds / 60)} minutes"
+    return f"about {round(seconds / 3_600, 1):g} hours"
