@@ -30,7 +30,7 @@ ESTIMATE_TOLERANCE = Decimal("1.25")
 _EFFECTIVE = RescueState.OPEN, RescueState.DONE, RescueState.SUPERSEDED
 """The states of an order that has filled or may fill, or whose sale another keeper has made."""
 AFTER_A_MOVE = "move it back, or add it to the group as a leg if a guarded account can trade it"
-WITHDRAWN = "coins have left without a trade; return them, or declare the pair again"
+WITHDRAWN = "coins have left without a known trade; return them all, or declare the pair again"
 COIN_STEPS = 20
 """Interest changes the coins in every block, so they are stored in steps of the band over this."""
 SETTLED_S = 20
@@ -150,7 +150,7 @@ class Causes:
         long, short = self.sides = self._with_move(self.sides[0]), self._with_move(self.sides[1])
         excess, net = self.group.excess_ppm, self._owners_change(long) - self._owners_change(short)
         if self._fresh and self.uncounted and net * excess > 0:  # a follower keeps what is left
-            self.group = self.group.without_excess(min(excess, micro(net), key=abs))
+            self._store(excess_ppm=excess - min(excess, micro(net), key=abs))
         losses = self._owners_change(long), self._owners_change(short)
         net = losses[0] - losses[1]  # what is closed of both sides leaves no delta
         is_changed = self._exceeds_band(long, net)
@@ -160,7 +160,9 @@ class Causes:
         gaps = self._gap(long, short, max(net, ZERO)), self._gap(short, long, max(-net, ZERO))
         if self._fresh:
             unoffset = net - gaps[0].offset + gaps[1].offset if net else ZERO
-            self._note_change(micro(unoffset) if is_open and any(losses) else None)
+            grown = [max(side.scale, self.group.recorded_scale(side)) for side in self.sides]
+            difference = micro(unoffset + grown[1] - grown[0])
+            self._note_change(difference if is_open and any(losses) else None)
             moved = micro(long.held - short.held + (net if any(gap.is_move for gap in gaps) else 0))
             if not self._inputs.unread and abs(moved - self.group.moved_ppm) >= SHRUNK_PPM:
                 self._store(moved_ppm=moved)
@@ -250,7 +252,7 @@ class Causes:
         return ZERO if is_rounding or micro(rest) < SHRUNK_PPM else rest
 
     def _note_change(self, net_ppm: int | None) -> None:
-        """Start the grace period again whenever the owner changes what nothing offsets."""
+        """Start the grace period again whenever the owner changes the sides' difference."""
         group, now_s = self.group, self._inputs.now_s
         if net_ppm is None:
             self._store(changed_s=0, changed_ppm=0)
@@ -331,6 +333,8 @@ class Causes:
             if cause.ended_s is None:  # a loan's sale fills whole, and then waits for confirmations
                 account = self._accounts[cause.state.leg.account]
                 return recorded and isinstance(account.state, Position)
+            if self._fresh and self.is_offset and not cause.is_own:
+                return True  # only the owner can remove the offset, so the grace period applies
             wait_s = RECENT_S if cause.state.obstacle and cause.state.size else SETTLED_S
             return recorded or (self._fresh and abs(now_s - cause.ended_s) > wait_s)
 

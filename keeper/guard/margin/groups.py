@@ -96,7 +96,7 @@ class HedgeGroup(msgspec.Struct, frozen=True):
         grace_s: how long a change by the owner is not followed; None for ever.
         outside: the net size of its asset outside its legs when the keeper first saw it matched.
         changed_s, changed_ppm: when the owner last changed a side, or 0; and the scale by which the
-            owner has shrunk the long side more than the short one, as far as nothing offsets it.
+            owner has made the long side smaller than the short one, as far as nothing offsets it.
         moved_ppm: the scale that the owner has moved out of one side; positive if that is long.
         counted_s, counted: the fills that the recorded scale includes: those from long before this
             time, and those with these ids.
@@ -209,11 +209,6 @@ class HedgeGroup(msgspec.Struct, frozen=True):
                     " so a sale that repays it leaves the delta unchanged"
                 )
         return ""
-
-    def without_excess(self, ppm: int) -> "HedgeGroup":
-        """Return the group with less excess. That is no further change by the owner."""
-        changed = self.changed_ppm and self.changed_ppm - ppm
-        return structs.replace(self, excess_ppm=self.excess_ppm - ppm, changed_ppm=changed)
 
     def without_surplus(self) -> "HedgeGroup":
         """Return the group after the size beyond its declared target delta is gone."""

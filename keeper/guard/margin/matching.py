@@ -255,8 +255,6 @@ class _Match:
             peak = scale
         elif change < 0 and len(led) < 2:  # what the guard only follows leaves its share
             peak = group.peak_ppm * scale // group.matched_ppm
-        kept_excess = sorted((0, excess, group.excess_ppm))[1]
-        group = group.without_excess(group.excess_ppm - kept_excess)
         return structs.replace(group, matched_ppm=scale, peak_ppm=peak, excess_ppm=excess)
 
     def _long_first(self, small: Decimal, large: Decimal) -> tuple[Decimal, Decimal]:

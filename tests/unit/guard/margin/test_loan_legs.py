@@ -141,4 +141,4 @@ def test_a_sale_that_waits_for_confirmations_does_not_also_explain_a_withdrawal(
         _, decisions, (status,) = plan_hedged(accounts, {}, [group], inputs)
         previous, group = {group.id: status}, status.group
         assert not decisions[b"s"].actions, now_s
-    assert "coins have left without a trade" in status.text
+    assert "coins have left without a known trade" in status.text
