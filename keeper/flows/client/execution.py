@@ -12,7 +12,7 @@ from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError
 from keeper.contracts import topic
 from keeper.contracts.order import decode_order
-from keeper.flows.client import perps, protection, settler, vault
+from keeper.flows.client import account_steps, perps, protection, settler, vault
 from keeper.flows.client.account import vaults
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.flows.client.errors import RefusedError
@@ -90,6 +90,8 @@ class IntentExecution:
                 self._withdraw(step)
             case "trade":
                 self._trade(step)
+            case "deposit" | "lend" | "leave":
+                self._request(step)
             case "monitor":
                 # This protects the account from liquidation until the step's end time.
                 step.result["outcome"] = protection.monitor(self.connection, step, self._report)
@@ -118,6 +120,13 @@ class IntentExecution:
         step.result.pop("from_block", None)
         step.state, step.result = "sent", step.result | result
         self._save("running", step.text)
+
+    def _request(self, step: IntentStep) -> None:
+        if step.state == "planned":
+            calls, event = account_steps.possible_calls(self.connection, step)
+            earlier = self._earlier_attempt(step, calls, event)
+            sent = earlier.transaction if earlier else account_steps.send(self.connection, step)
+            self._sent(step, {"transaction": sent})
 
     def _withdraw(self, step: IntentStep) -> None:
         connection, terms = self.connection, step.terms

@@ -24,7 +24,8 @@ class IntentStep(msgspec.Struct):
     """One step of an intent.
 
     Args:
-        action: "withdraw" from a vault, "order" across chains, "trade", or "monitor" the health.
+        action: "withdraw" from a vault, "order" across chains, "trade", or "monitor" the health;
+            "deposit" into a vault, "lend" to a pool, or "leave" it.
         chain: where the step's first transaction is sent; 0 for "monitor".
         text: the step's description.
         terms: the step's inputs.
@@ -32,7 +33,7 @@ class IntentStep(msgspec.Struct):
         result: the step's observations, such as `transaction`, `order` and `filler`.
     """
 
-    action: Literal["withdraw", "order", "trade", "monitor"]
+    action: Literal["withdraw", "order", "trade", "monitor", "deposit", "lend", "leave"]
     chain: int
     text: str
     terms: dict[str, Any]

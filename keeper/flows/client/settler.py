@@ -31,6 +31,9 @@ _CALLS = {
     "withdraw": (CallKind.WITHDRAWAL_REQUEST,),
     "order": (CallKind.APPROVAL, CallKind.OPEN_ORDER),
     "trade": (CallKind.CREDIT_REQUEST, CallKind.TRADE),
+    "deposit": (CallKind.APPROVAL, CallKind.OPEN_ORDER),  # both lock tokens in a contract
+    "lend": (CallKind.CREDIT_REQUEST,),  # each of these requests writes one word and one event
+    "leave": (CallKind.CREDIT_REQUEST,),
     "fill": (CallKind.APPROVAL, CallKind.FILL_ORDER) * 3,
 }
 """The transactions of each action in a trader's plan. "monitor" only watches the health factor. A
