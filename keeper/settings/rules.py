@@ -94,6 +94,9 @@ class Rules:
 
     # Credits and withdrawals
 
+    counts_reports: bool = since(5)
+    """With contract version 5, members report unfinalized events: a request for credit is answered
+    at once, and deposits and reductions count against a liquidation."""
     ignores_unfunded_requests: bool = since(2)
     """Requests of empty accounts take no slots, and cannot block the retry of a withdrawal."""
     ignores_expired_credits: bool = since(3)

@@ -5,6 +5,7 @@
     commitments  the bid commitments received by gossip; `reveals` has the hashes of revealed bids
     next_key     the progress of the next committee's key generation, if one is running
     rule_set     the newest rule set of the keeper's release, while an older one is in force
+    reports      from rule set 5 on, unfinalized events, encoded by keeper/snapshot/reports
 
 Bids are committed, then revealed.
 
@@ -106,6 +107,7 @@ class ObservationBody:
     reveals: tuple[bytes, ...] = field(default=())
     next_key: NextKey | None = None
     rule_set: OmitDefault[int] = 0  # not encoded while it is 0
+    reports: OmitDefault[bytes] = b""
 
     def roots(self) -> tuple[bytes, bytes, bytes]:
         """Return (headsRoot, pricesRoot, restRoot), the three hashes the signature covers."""
