@@ -4,8 +4,8 @@ Finality advances in steps, so one measurement can be a third below the next.
 
 Sources:
     Ethereum and Gnosis finalize after two to three epochs, of 384 s and 80 s.
-    A rollup's block is final when its batch is final on Ethereum. Wormhole and Circle publish 13 to
-    19 minutes, and the longest time allows three more minutes for the batch.
+    A rollup's block is final when its batch is final on Ethereum. Circle's "Required Block
+    Confirmations" gives 13 to 19 minutes. The longest time allows three more for a late batch.
     The other chains finalize within seconds. Their longest time is an assumption.
     Linea is left out, because the time to its proofs varies by hours.
 """
@@ -21,8 +21,8 @@ class Finality:
     longest_s: int
 
 
-_ETHEREUM, _ROLLUP = Finality(960, 1_152), Finality(1_080, 1_320)
-_GNOSIS, _SECONDS = Finality(200, 240), Finality(5, 30)
+_ETHEREUM, _ROLLUP = Finality(960, 1_152), Finality(960, 1_320)
+_GNOSIS, _SECONDS = Finality(200, 240), Finality(8, 30)
 FINALITY: dict[int, Finality] = {
     chain: finality
     for finality, chains in (

@@ -103,7 +103,7 @@ def make_trader(
         owner = BatchSender.account(secret)
     notional = deposit * leverage_ppm // PPM
     size = notional * 10 ** (market.decimals + 2) // price_e8
-    credit = ceil_div(ceil_div(notional * market.initial_ppm, PPM) * CREDIT_SLACK_PPM, PPM)
+    credit = ceil_div(ceil_div(notional * market.credit_ppm, PPM) * CREDIT_SLACK_PPM, PPM)
     return Trader(
         secret,
         owner,

@@ -87,6 +87,9 @@ class Rules:
     deducts_releases: bool = since(4)
     """A withdrawal lowers its account's health as soon as it is granted. Otherwise withdrawn tokens
     count until their payment is final, and a liquidation comes late."""
+    venue_ratios: bool = since(5)
+    """A new network's venues ask for the keepers' initial margin, which covers no bridge transfer.
+    Otherwise a dollar of credit needs about six of collateral on Ethereum and its rollups."""
     discounts_exits: bool = since(3)
     """Collateral in an exit secures nothing for an account with obligations."""
     challenges_large_exits_first: bool = since(3)

@@ -9,6 +9,7 @@ from typing import Any
 
 from keeper.common.units import ChainId, symbol_text
 from keeper.network.deploy.block_timing import BlockTiming
+from keeper.network.deploy.margin_terms import with_margin_terms
 from keeper.network.deploy.plan_parameters import main_set
 from keeper.settings.parameters import Parameters
 
@@ -41,6 +42,7 @@ def parameters() -> str:
     """Return the page: each parameter's value and meaning."""
     devnet = Parameters.devnet([_CHAIN])
     main = main_set(devnet, {_CHAIN: BlockTiming(block_ms=2_000, final_s=960)})
+    main = with_margin_terms(main, [_CHAIN])
     lines = [_INTRODUCTION]
     for name in (section.name for section in fields(Parameters)):
         lines += _section(name, [getattr(devnet, name)], [getattr(main, name)])

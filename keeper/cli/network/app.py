@@ -47,6 +47,7 @@ from keeper.network.verify.plan import (
     check_plan,
     plan_rows,
 )
+from keeper.network.verify.terms import terms_rows
 from keeper.settings import network as descriptor
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.seats import takeover_cost
@@ -135,6 +136,7 @@ async def verify(
     session = _session(path, plan)
     timings, parameters, tokens = await check_plan(session, plan, deployed)
     rows = plan_rows(plan, timings, parameters, tokens, pins)
+    rows |= terms_rows(plan, timings, parameters, deployed)
     rows |= plan_capacity.describe(plan, timings, parameters, deployed)
     rows |= {"deployment": "not deployed yet", "unsafe_contracts": None}
     if deployment.progress_file(path).exists():

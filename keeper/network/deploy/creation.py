@@ -336,7 +336,7 @@ def _markets(
             feeds[market.symbol],
             FEED_AGE_S + market.heartbeat_s,
             table[market.symbol].decimals,
-            table[market.symbol].initial_ppm,
+            table[market.symbol].credit_ppm,
             table[market.symbol].maintenance_ppm,
             FEE_PPM,
             parameters.liquidation.bonus_max_ppm,

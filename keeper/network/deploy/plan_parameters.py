@@ -21,11 +21,17 @@ from keeper.common.files import finite_number, parse_json, parse_toml, read_text
 from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, ceil_div, symbol, symbol_text
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.ledger_plan import with_ledger
+from keeper.network.deploy.margin_terms import (
+    with_known_finality,
+    with_margin_terms,
+    with_venue_ratios,
+)
 from keeper.network.deploy.network_plan import NetworkPlan
 from keeper.settings.feed_check import DOLLAR, DOLLAR_RANGE_E8, wrong_feed
 from keeper.settings.parameters import ChainParameters, Parameters
 from keeper.settings.parameters.capacity import DELIVERY_S, Pool, with_liquidation_limit
 from keeper.settings.parameters.json_format import parse
+from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 
 SLOW_BLOCK_MS = 10_000
 SLOW_CHAIN_COST_UUSD, FAST_CHAIN_COST_UUSD = 500_000, 20_000
@@ -47,13 +53,19 @@ _MEASURED = {"bond_per_unit": 10} | dict.fromkeys((
 """The parameters that the set "main" computes from measurements → the factor by which they vary."""
 
 
-def parameters(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Parameters:
-    """Return the network's shared parameters.
+def parameters(
+    plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming], rule_set: int = NEWEST_RULE_SET
+) -> Parameters:
+    """Return the shared parameters of a network that is founded with a rule set.
 
     Raises:
         ConfigError: the set's file cannot be used.
     """
-    named = reduce(with_ledger, plan.ledgers, _named_set(plan, timings))
+    has_terms = plan.set == "main" and rules_of(rule_set).venue_ratios
+    named = _named_set(plan, with_known_finality(timings) if has_terms else timings)
+    named = reduce(with_ledger, plan.ledgers, named)
+    if has_terms:
+        named = with_liquidation_limit(with_margin_terms(named, _venues(plan)), _pools(plan))
     rotation = dataclasses.replace(named.rotation, admitted=plan.members or named.rotation.admitted)
     return dataclasses.replace(named, rotation=rotation)
 
@@ -74,6 +86,8 @@ def unplanned(plan: NetworkPlan, planned: Parameters, deployed: Parameters) -> l
         )
         if ruled.liquidation == deployed.liquidation:
             names.discard("liquidation.window_value")
+        if with_venue_ratios(deployed, _venues(plan)) == deployed:  # so do the venues' ratios
+            names = {name for name in names if not name.endswith(".venue_initial_ppm")}
     if plan.set == "main" and deployed.liquidation.public_after_blocks < _MIN_OUTAGE_S:
         names.add("liquidation.public_after_blocks")
     return sorted(names)
@@ -121,6 +135,10 @@ def _named_set(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Par
         raise ConfigError(f"cannot use the set: {error}", where=str(path)) from error
 
 
+def _venues(plan: NetworkPlan) -> list[ChainId]:
+    return [chain.id for chain in plan.chains if chain.markets]
+
+
 def _pools(plan: NetworkPlan) -> list[Pool]:
     return [
         Pool(chain.id, chain.pool_usd * PPM, min(market.gap_ppm for market in chain.markets))
@@ -135,7 +153,10 @@ def _json(path: Path) -> Any:
 
 
 def main_set(base: Parameters, timings: Mapping[ChainId, BlockTiming]) -> Parameters:
-    """Return parameters whose time limits allow for the slowest chain's finality."""
+    """Return parameters whose time limits allow for the slowest chain's finality.
+
+    The margins are those up to rule set 4. `with_margin_terms` gives the later ones.
+    """
     slowest = max(timing.final_s for timing in timings.values())
     lifetime, outage = 2 * slowest + 600, 4 * slowest + _MIN_OUTAGE_S
     chains = tuple(

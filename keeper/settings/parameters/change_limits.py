@@ -29,8 +29,8 @@ MAX_INITIAL_VALUE = 100 * PPM
 IDENTIFIER_FIELDS = frozenset({"decimals", "group", "chain", "bridge_class"})
 """Numeric fields that are identifiers and not quantities, so they must not change."""
 
-FIXED_FIELDS = frozenset({"committee_ppm", "consistency_ppm", "protocol_ppm"})
-"""Each venue's contract fixes the split of auction prices, so these must keep matching it."""
+FIXED_FIELDS = frozenset({"committee_ppm", "consistency_ppm", "protocol_ppm", "venue_initial_ppm"})
+"""Each venue's contract fixes its ratios and the split of auction prices."""
 DECREASE_ONLY_FIELDS = frozenset({"initial_ppm"})
 """Fields that may only decrease.
 
@@ -69,7 +69,8 @@ def _refusals(name: str, old: object, new: object, limits: BreakerParameters) ->
                 inner = f"{name}.{parameter.name}".lstrip(".")
                 before, after = getattr(old, parameter.name), getattr(new, parameter.name)
                 # A parameter with a default of 0 is unset while it has that value.
-                if not (parameter.default == before == 0 and after <= MAX_INITIAL_VALUE):
+                is_unset = parameter.default == before == 0 and parameter.name not in FIXED_FIELDS
+                if not (is_unset and after <= MAX_INITIAL_VALUE):
                     yield from _refusals(inner, before, after, limits)
     elif isinstance(old, tuple) and isinstance(new, tuple):
         grows = name.rpartition(".")[2] in APPENDABLE_TABLES

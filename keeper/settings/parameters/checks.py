@@ -126,6 +126,10 @@ def _margin(margin: MarginParameters) -> Iterator[Check]:
             0 < market.maintenance_ppm <= market.initial_ppm <= 10 * PPM,
             "a market's ratios are not 0 < maintenance ≤ initial ≤ 10",
         )
+        yield (
+            not market.venue_initial_ppm or market.initial_ppm <= market.venue_initial_ppm <= PPM,
+            "venue_initial_ppm is not between its market's initial_ppm and one",
+        )
     yield all(c.bridge_class in set(BridgeClass) for c in margin.chains), "no such bridge class"
     yield (
         {v.chain for v in margin.venues} <= set(margin.chain_of),

@@ -86,6 +86,8 @@ class MarketParameters:
         initial_ppm: the margin ratio to open a position (IMR).
         maintenance_ppm: the margin ratio to keep it open (MMR).
         concentration: raises the ratios of large positions by concentration · √size / 10**6 ppm.
+        venue_initial_ppm: the share of a position that uses credit at a venue, whose contract fixes
+            it; 0 for `initial_ppm`.
     """
 
     symbol: bytes
@@ -94,6 +96,12 @@ class MarketParameters:
     initial_ppm: int
     maintenance_ppm: int
     concentration: int
+    venue_initial_ppm: OmitDefault[int] = 0
+
+    @property
+    def credit_ppm(self) -> int:
+        """The share of a position that uses credit at a venue."""
+        return self.venue_initial_ppm or self.initial_ppm
 
 
 @dataclass(frozen=True, slots=True)

@@ -110,6 +110,8 @@ def unknown_to(rules: Rules, raw: bytes) -> list[str]:
 def _has_parameter(rules: Rules, name: str) -> bool:
     if name == "admitted":
         return rules.admits_members
+    if name == "venue_initial_ppm":
+        return rules.venue_ratios
     if name.startswith("borrowing_"):
         return rules.borrowing_fee
     return rules.rate_parameters if name.endswith("_per_hour") else rules.optional_parameters

@@ -11,7 +11,7 @@ it until it is executed or expires.
 The worst case ranges over all positions that the venues would accept within their limits. A venue
 applies a flat margin ratio. The committee's model adds margin for cross-chain latency, large
 positions and stress scenarios. The bound holds as long as a venue's ratio is at least the
-`initial_ppm` that governance set.
+market's `credit_ppm`. A credit can also be lost in full, so it needs at least its limit.
 
 A venue with an active credit may hold any position within its limit, including one that no longer
 hedges another venue, so its limit counts without offsets. At a venue whose credit has expired,
@@ -178,7 +178,7 @@ class ActiveLimits(Mapping[bytes, Limits]):
         for leg in context.legs.get(account, ()):
             market = context.parameters.margin.market_of.get(leg.market)
             if (leg.chain, leg.venue) == place and market and leg.market in context.prices:
-                value = abs(leg.size) * context.prices[leg.market].price_e8 * market.initial_ppm
+                value = abs(leg.size) * context.prices[leg.market].price_e8 * market.credit_ppm
                 used += ceil_div(value, 10 ** (market.decimals + 2) * PPM)
         return used
 
@@ -196,7 +196,7 @@ def _largest_positions(engine: Engine, place: Place, limit: int) -> list[Leg]:
     for market in engine.parameters.markets:
         price = engine.marks.prices.get(market.symbol, 0)
         if price > 0:
-            notional = ceil_div(limit * PPM, market.initial_ppm)
+            notional = ceil_div(limit * PPM, market.credit_ppm)
             size = ceil_div(notional * 10 ** (market.decimals + 2), price)
             legs += [
                 Leg(place[0], place[1], market.symbol, LegKind.PERP, side) for side in (size, -size)
@@ -233,7 +233,7 @@ def worst_requirement(engine: Engine, legs: Sequence[Leg], limits: Mapping[Place
             raise Unpriced("no market has a price")
         venue_legs = [leg for leg in legs if (leg.chain, leg.venue) == place]
         worst = max(_opening_requirement(engine, (leg,)) for leg in largest)
-        sum_of_venues += max(worst, _opening_requirement(engine, venue_legs)) + leg_costs
+        sum_of_venues += max(limit, worst, _opening_requirement(engine, venue_legs)) + leg_costs
         largest_by_venue.append(largest)
     joint = [
         engine.margin(engine.rows([*other_legs, *same_side])).initial_requirement

@@ -224,12 +224,12 @@ def slow(final_s=960):
 
 @pytest.mark.parametrize(
     ("extra", "dollars"),
-    [("", 10**7), ("pool_usd = 1_000_000", 10**7), ('pool_usd = "291000000"', 6 * 10**7)],
+    [("", 10**7), ("pool_usd = 1_000_000", 10**7), ('pool_usd = "147000000"', 6 * 10**7)],
 )
 def test_the_liquidation_limit_closes_what_the_pool_backs_within_the_latency(
     tmp_path, extra, dollars
 ):
-    # The pool backs twice its value, the latency is 2,910 s, and a window lasts 300 s.
+    # The pool backs twice its value, the latency is 1,470 s, and a window lasts 300 s.
     plan = venue_plan(tmp_path, extra)
     numbers = plan_parameters.parameters(plan, slow())
     assert numbers.liquidation.window_value == dollars * 10**6
@@ -260,7 +260,7 @@ def test_the_plan_prints_each_chains_capacity(tmp_path):
     plan = venue_plan(tmp_path)
     numbers = plan_parameters.parameters(plan, slow())
     rows = plan_capacity.describe(plan, slow(), numbers)
-    assert rows["capacity of chain 1"] == "34,990 withdrawals an hour under rule set 5"
+    assert rows["capacity of chain 1"] == "41,450 withdrawals an hour under rule set 5"
     assert rows["capacity of chain 137"].startswith("76,800 liquidations, 34,990 credits an hour")
     earlier = plan_capacity.per_hour(plan, slow()[POLYGON], numbers, RULES[3], POLYGON)
     assert earlier == {"Award": 957, "Credit": 1_674, "Release": 1_914}
@@ -278,7 +278,7 @@ def test_the_plan_prints_what_the_value_limit_allows_and_the_bonds_that_this_nee
 
 
 def test_the_plan_warns_of_a_pool_that_shares_the_limit_of_a_far_larger_one(tmp_path):
-    plan = venue_plan(tmp_path, "pool_usd = 291_000_000")
+    plan = venue_plan(tmp_path, "pool_usd = 147_000_000")
     hub, venue = plan.chains
     small = dataclasses.replace(hub, markets=venue.markets, pool_usd=1_000_000)
     plan = dataclasses.replace(plan, chains=(small, venue))

@@ -17,8 +17,8 @@ RELEASED_DIGESTS = [
 """Digests of each module's string literals in release 57c5806."""
 NO_WORDING = {"_per_hour"}
 """Later literals that are part of no refusal."""
-LATER_PARAMETERS = ("admitted", "borrowing_")
-"""These do not decode before rule set 4, so no released rule set has their refusals."""
+LATER_PARAMETERS = ("admitted", "borrowing_", "venue_initial_ppm")
+"""These do not decode before the rule set that adds them, so no earlier one has their refusals."""
 
 
 def string_literals(module: ModuleType) -> list[str]:

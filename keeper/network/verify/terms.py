@@ -1,0 +1,91 @@
+"""Describe a trader's terms in the rows of `keeper network verify`: leverage, and each wait."""
+
+from collections.abc import Mapping
+
+from keeper.common.units import PPM, ChainId, symbol_text
+from keeper.margin.latency import latency_haircut, time_to_act
+from keeper.network.deploy.block_timing import BlockTiming
+from keeper.network.deploy.creation import FEE_PPM
+from keeper.network.deploy.network_plan import NetworkPlan
+from keeper.settings.network import NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.settings.waits import Waits, chain_waits, expected_waits, wait_text
+from keeper.snapshot.clearing.leverage import max_leverage_ppm
+
+LACKS_ROW = "lacks"
+_LACKS = (
+    "early credit, and answers to margin calls that count before they are final. Both need"
+    " contract version 5, which only a new network has"
+)
+
+
+def terms_rows(
+    plan: NetworkPlan,
+    timings: Mapping[ChainId, BlockTiming],
+    parameters: Parameters,
+    deployed: NetworkSpec | None = None,
+) -> dict[str, str]:
+    """Return each chain's rows. A deployed network is described by its founding parameters."""
+    if deployed:
+        parameters = Parameters.decode(deployed.parameters)
+        waits = expected_waits(deployed, parameters)
+    else:
+        chains = parameters.margin.chains
+        waits = {chain.chain: chain_waits(chain, counts_reports=True) for chain in chains}
+    prices = {
+        market.symbol: price
+        for chain in plan.chains
+        for market in chain.markets
+        if (price := timings[chain.id].prices_e8.get(market.feed))
+        and market.symbol in parameters.margin.market_of
+    }
+    rows = {}
+    for chain in (chain for chain in plan.chains if chain.id in waits):
+        own = waits[chain.id]
+        if chain.tokens:
+            rows[f"collateral on chain {chain.id}"] = _collateral_text(own)
+        if chain.markets:
+            rows[f"trading on chain {chain.id}"] = _trading_text(own)
+            rows[f"leverage on chain {chain.id}"] = "; ".join(
+                _leverage_text(parameters, prices, chain.id, market.symbol, own)
+                for market in chain.markets
+            )
+            if not own.counts_reports:
+                rows[LACKS_ROW] = _LACKS
+    return rows
+
+
+def _collateral_text(waits: Waits) -> str:
+    return (
+        f"a deposit backs credit after {wait_text(waits.final_s)}, and counts against a"
+        f" liquidation after {wait_text(waits.answer_s)}; a withdrawal takes"
+        f" {wait_text(waits.decision_s)}"
+    )
+
+
+def _trading_text(waits: Waits) -> str:
+    return (
+        f"credit on final collateral takes {wait_text(waits.credit_s)}, and a fill on a quiet feed"
+        f" {wait_text(waits.fill_s)}; a filled reduction counts against a liquidation after"
+        f" {wait_text(waits.answer_s)}; a close becomes cash in"
+        f" {wait_text(waits.close_to_cash_s)}, apart from a new gain and a small remainder"
+    )
+
+
+def _leverage_text(
+    parameters: Parameters, prices: Mapping[bytes, int], chain: ChainId, market: bytes, waits: Waits
+) -> str:
+    """Return a market's leverage just before a step of finality, and its maintenance margin."""
+    if market not in prices:
+        return f"{symbol_text(market)} unknown, because it has no price or no parameters"
+    margin, row = parameters.margin, parameters.margin.market_of[market]
+    leverage_ppm = max_leverage_ppm(
+        parameters, prices, chain, market, age_s=waits.longest_final_s, fee_ppm=FEE_PPM
+    )
+    maintenance_ppm = row.maintenance_ppm + latency_haircut(
+        margin.latency, margin.underlying_of[row.underlying], time_to_act(margin.chain_of[chain], 0)
+    )
+    return (
+        f"{symbol_text(market)} up to {10 * leverage_ppm // PPM / 10}, liquidated below a margin of"
+        f" {100 * maintenance_ppm / PPM:.1f} %"
+    )
