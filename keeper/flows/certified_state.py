@@ -135,7 +135,7 @@ class CertifiedState:
             return None
         book = Book(self.engine().marks, accounts(self.spec, self.tables, self.agreed.rules))
         now_ms = self.spec.genesis_time_ms + self.view.header.tick * self.spec.tick_ms
-        return account_cover(book, self.agreed.rules, account, now_ms // 1000)
+        return account_cover(book, self.agreed.rules, account, now_ms // 1000, rules=self.rules)
 
     def margin(self, legs: tuple[Leg, ...]) -> AccountMargin | None:
         """Return the margin of an account's holdings, or None if the view lacks a price."""

@@ -13,6 +13,8 @@ from keeper.common.units import PPM, ceil_div
 from keeper.settings.parameters import ClearingParameters
 
 YEAR_S = 365 * 86_400
+RISE_S = 12 * 3_600
+"""The time in which a rate rises from the kink's to the highest. It outlasts a night."""
 
 
 def utilization_ppm(reserved: int, capacity: int) -> int:
@@ -40,6 +42,11 @@ class RateCurve:
         if utilization <= kink:
             return ceil_div(at_kink * utilization, kink)
         return at_kink + ceil_div((self.max_rate_ppm - at_kink) * (utilization - kink), PPM - kink)
+
+    def rise_ppm(self, start_s: int, end_s: int) -> int:
+        """Return the most that a rate above the kink's rises between two unix times."""
+        span = self.max_rate_ppm - self.kink_rate_ppm
+        return span * end_s // RISE_S - span * start_s // RISE_S  # short steps lose no remainder
 
 
 def borrowing_fee(notional: int, ppm_seconds: int) -> int:

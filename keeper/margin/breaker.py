@@ -18,8 +18,9 @@ are ignored. `insurance_ppm` is the limit on bad debt, as a share of the insuran
     state_age  the agreed state of a chain is stale            it is fresh for hold_s
     curse      a chain violated its finality                   governance lifts it
     negative   traders owe more than insurance can pay         negative_gate_blocks have passed
-    cascade    the multiplier is above 1, or insurance covers  readings are normal for hold_s
-               too little of a simulated fall's bad debt
+    cascade    insurance covers too little of a simulated      readings are normal for hold_s
+               fall's bad debt; before rule set 5, also if
+               the multiplier is above 1
     outflow    too much of an asset left within a time window  the window has passed
     exposure   too much value depends on one bridge class      it is within the cap for hold_s
     pause      governance paused                               unpaused, after the grace period
@@ -118,7 +119,10 @@ DESCRIPTIONS: dict[TripRule, str] = {
     TripRule.NEGATIVE: (
         "traders owe more than insurance can pay, so withdrawals would shift the loss to others"
     ),
-    TripRule.CASCADE: ("liquidations would move the price enough to cause a liquidation cascade"),
+    TripRule.CASCADE: (
+        "a simulated fall would leave more bad debt than insurance covers, or, before rule set 5,"
+        " liquidations would cause a liquidation cascade"
+    ),
     TripRule.OUTFLOW: "an asset's net outflow from a venue exceeds the limit",
     TripRule.EXPOSURE: "too much value depends on one class of bridge",
     TripRule.PAUSE: "governance paused, or the grace period after a pause has not ended",
@@ -128,7 +132,7 @@ RESET_CONDITIONS: dict[TripRule, str] = {
     TripRule.STATE_AGE: "when the agreed state has been within the age limit for hold_s",
     TripRule.CURSE: "when governance lifts it, never automatically",
     TripRule.NEGATIVE: "when negative_gate_blocks have passed without such a debt",
-    TripRule.CASCADE: "when both ratios have been below their limits for hold_s",
+    TripRule.CASCADE: "when its readings have been below their limits for hold_s",
     TripRule.OUTFLOW: "when the window has passed",
     TripRule.EXPOSURE: "when the share has been at or below the cap for hold_s",
     TripRule.PAUSE: "when unpaused; liquidations resume after the grace period",

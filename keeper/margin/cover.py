@@ -19,6 +19,7 @@ import numpy as np
 from keeper.common.codec import BigInt
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId, ppm_ceil
+from keeper.margin import numpy_engine
 from keeper.margin.book import Book
 from keeper.margin.columns import LEG_EQUITY, LEG_NOTIONAL, Exact
 from keeper.margin.engine import health_ppm
@@ -27,6 +28,7 @@ from keeper.margin.marks import RateKey
 from keeper.margin.positions import Ints
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import MarginParameters
+from keeper.settings.rules import Rules
 from keeper.settings.venue_gaps import gap_ppm
 
 WARNING_PPM, TARGET_PPM = 2_000_000, 1_500_000
@@ -155,13 +157,28 @@ def net_gains(book: Book, chain: ChainId) -> Exact:
     return gains
 
 
-def deleveraging_queue(book: Book, key: RateKey, *, is_long: bool) -> Ints:
-    """Return the legs on one side of a venue's market: the largest gain first, then by account."""
+def gain_ratios_bps(book: Book, legs: Ints) -> Ints:
+    """Return each position's gain per dollar of its value, in the nearest basis points."""
+    gains, notionals = book.columns.legs[LEG_EQUITY][legs], book.columns.legs[LEG_NOTIONAL][legs]
+    if gains.dtype == object:  # an amount exceeds 64 bits
+        ratios = np.array(list(map(health_ppm, gains, notionals)), np.int64)
+    else:
+        ratios = numpy_engine.health(gains, notionals)
+    return (ratios + 50) // 100
+
+
+def deleveraging_queue(book: Book, key: RateKey, rules: Rules, *, is_long: bool) -> Ints:
+    """Return the legs on one side of a venue's market: the largest gain first, then by account.
+
+    From rule set 5 on the gain counts per dollar, which splitting an account does not change.
+    """
+    by_ratio = rules.ranks_by_gain_ratio
 
     def rank() -> Ints:
         legs = book.open_positions(book.columns.priced, lambda other: other == key)
         legs = legs[(book.positions.size[legs] > 0) == is_long]
-        ranked: Ints = legs[(-book.columns.legs[LEG_EQUITY][legs]).argsort(kind="stable")]
+        gains = gain_ratios_bps(book, legs) if by_ratio else book.columns.legs[LEG_EQUITY][legs]
+        ranked: Ints = legs[(-gains).argsort(kind="stable")]
         return ranked
 
-    return book.cached(f"deleveraging queue {key[1:]} {is_long}", (), rank)
+    return book.cached(f"deleveraging queue {key[1:]} {is_long} {by_ratio}", (), rank)

@@ -36,6 +36,8 @@ class TickFile:
     board: Board = ()
     usual_ages: Mapping[ChainId, int] = field(default_factory=dict)
     """The seconds of a Bitcoin-family chain's age that its breaker does not count."""
+    ignores_cascade_multiplier: bool = False
+    """Whether the cascade breaker reads only simulated bad debt, as from rule set 5 on."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +56,7 @@ class _DumpFile:
     fixed_latency: OmitDefault[bool] = False
     payable: OmitDefault[Mapping[ChainId, int]] = field(default_factory=dict)
     usual_ages: OmitDefault[Mapping[ChainId, int]] = field(default_factory=dict)
+    ignores_cascade_multiplier: OmitDefault[bool] = False
 
 
 _CODEC = Codec[_DumpFile](_DumpFile)
@@ -72,6 +75,7 @@ def dump(tick: TickFile) -> bytes:
             marks.fixed_latency,
             marks.payable,
             tick.usual_ages,
+            tick.ignores_cascade_multiplier,
         )
     )
 
@@ -99,7 +103,8 @@ def load(raw: bytes, where: str = "") -> TickFile:
             file.fixed_latency,
             file.payable,
         )
-        return TickFile(parameters, marks, positions.load(file.book), file.board, file.usual_ages)
+        breakers = file.board, file.usual_ages, file.ignores_cascade_multiplier
+        return TickFile(parameters, marks, positions.load(file.book), *breakers)
     except ValueError as error:
         raise LocalError(
             f"not a tick file: {error}",

@@ -84,6 +84,12 @@ class Rules:
     deleverages: bool = since(4, guards_funds=True)
     """Keepers close the largest gains at a pool whose cover is below 1, at the pool's expense.
     Otherwise traders' gains can outgrow their pool."""
+    ranks_by_gain_ratio: bool = since(5)
+    """Deleveraging closes the highest gain per dollar first, across a pool's markets, and equal
+    ones pro rata. Otherwise an owner improves its place by splitting its account."""
+    spends_gains_once: bool = since(5, guards_funds=True)
+    """An open gain is not free collateral while its venue has a credit. Otherwise its owner can
+    withdraw against it, and then pay it to a pool of its own as fees."""
     deducts_releases: bool = since(4)
     """A withdrawal lowers its account's health as soon as it is granted. Otherwise withdrawn tokens
     count until their payment is final, and a liquidation comes late."""
@@ -146,6 +152,14 @@ class Rules:
     borrowing_fee: bool = since(4, guards_funds=True)
     """Positions pay their pool a rate that rises with its utilization. Otherwise traders can keep
     the lenders from withdrawing for years, at almost no cost."""
+    rate_follows_amounts: bool = since(5, guards_funds=True)
+    """A waiting lender raises the borrowing rate only as its leaving would. Otherwise a tiny
+    request that waits for an hour makes all positions pay the highest rate."""
+    rate_rises_slowly: bool = since(5)
+    """The borrowing rate takes 12 hours from the kink's rate to the highest, so traders can act."""
+    prices_shares_at_cut: bool = since(5)
+    """Pool shares are valued at the prices of the final block's time. Otherwise a lender gains or
+    loses on positions that have been closed since."""
     redeems_for_tokens: bool = since(4)
     """A lender keeps its shares, and their yield, until the pool has the tokens to redeem them."""
     carries_small_losses: bool = since(4)
@@ -156,6 +170,9 @@ class Rules:
 
     ignores_small_deficits: bool = since(2)
     """Small deficits do not count for the insurance breaker."""
+    ignores_cascade_multiplier: bool = since(5)
+    """The cascade breaker reads only simulated bad debt, because a close at a feed's price trades
+    in no market. Otherwise one large, healthy position slows all liquidations."""
     applies_breakers_at_once: bool = since(3, guards_funds=True)
     """The rules obey a tripped breaker before any contract has it."""
     tracks_curses: bool = since(3)

@@ -2,22 +2,32 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from keeper.common.formatting import chain_name, truncated_dollars
+import numpy as np
+
+from keeper.common.formatting import chain_name, rate_text, truncated_dollars
 from keeper.common.json_object import Json
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ppm_ceil, symbol_text
+from keeper.contracts.records import ledger
+from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.margin.batch import leg_values
 from keeper.margin.book import Book
+from keeper.margin.borrowing import RISE_S
 from keeper.margin.columns import LEG_NOTIONAL
-from keeper.margin.cover import CoverLevel, cover_text, deleveraging_queue
+from keeper.margin.cover import CoverLevel, cover_text, deleveraging_queue, gain_ratios_bps
 from keeper.margin.engine import Engine
+from keeper.margin.positions import Ints
+from keeper.settings.rules import Rules
 from keeper.snapshot.clearing.valuation import covers_in
 from keeper.snapshot.competition.state import decode
 from keeper.snapshot.objects import AccountCover, AccountPool, QueuePlace
 
+MIN_WARNED_RISE_PPM = 10_000
+"""Ordinary price moves cause smaller rises of the borrowing rate."""
+
 
 def account_cover(
-    book: Book, states: Mapping[str, bytes], account: bytes, time: int
+    book: Book, states: Mapping[str, bytes], account: bytes, time: int, *, rules: Rules
 ) -> Json[AccountCover] | None:
     """Return an account's pools and places; None before rule set 4 or without its margin.
 
@@ -34,28 +44,55 @@ def account_cover(
         pools.append(
             AccountPool(chain, cover.level, cover.cover_ppm, cover.payable_ppm, gain, unpayable)
         )
-    places = [_place(book, account, leg) for leg in legs if leg.size]
+    places = [_place(book, account, leg, rules) for leg in legs if leg.size]
     warnings = [text for pool in pools if (text := _pool_warning(pool, places))]
     return AccountCover(
         time,
         [pool.json() for pool in pools],
         [place.json() for place in places],
-        [*warnings, *_closes(states, account, legs)],
+        [*warnings, *_rising_rates(states, legs), *_closes(states, account, legs)],
     ).json()
 
 
-def _place(book: Book, account: bytes, leg: Leg) -> QueuePlace:
-    key, notionals = (leg.kind, leg.chain, leg.venue, leg.market), book.columns.legs[LEG_NOTIONAL]
-    own, other = (deleveraging_queue(book, key, is_long=at) for at in (leg.size > 0, leg.size < 0))
-    ahead = int(book.without([account])[book.positions.owner[own]].argmin())
+def _place(book: Book, account: bytes, leg: Leg, rules: Rules) -> QueuePlace:
+    notionals = book.columns.legs[LEG_NOTIONAL]
+
+    def side(market: bytes, is_long: bool) -> Ints:
+        key = leg.kind, leg.chain, leg.venue, market
+        return deleveraging_queue(book, key, rules, is_long=is_long)
+
+    def net_value(market: bytes) -> int:
+        return int(notionals[side(market, True)].sum() - notionals[side(market, False)].sum())
+
+    queue = side(leg.market, leg.size > 0)
+    own = int(book.without([account])[book.positions.owner[queue]].argmin())
+    ahead = queue[:own]
+    if rules.ranks_by_gain_ratio:
+        for market in book.marks.parameters.market_of:
+            if market != leg.market and (net := net_value(market)):
+                queue = np.concatenate([queue, side(market, net > 0)])
+        ratios = gain_ratios_bps(book, queue)
+        ahead = queue[ratios > ratios[own]]
     return QueuePlace(
         chain=leg.chain,
         market=symbol_text(leg.market),
-        place=ahead + 1,
-        positions=len(own),
-        ahead_uusd=int(notionals[own[:ahead]].sum()),
-        on_larger_side=bool(notionals[own].sum() > notionals[other].sum()),
+        place=len(ahead) + 1,
+        positions=len(queue),
+        ahead_uusd=int(notionals[ahead].sum()),
+        on_larger_side=net_value(leg.market) * leg.size > 0,
     )
+
+
+def _rising_rates(states: Mapping[str, bytes], legs: Sequence[Leg]) -> Iterator[str]:
+    """Yield a sentence for each pool at which the account's positions will pay more."""
+    chains = {leg.chain for leg in legs if leg.size}
+    for chain, index in sorted(ledger.decode(states.get(LEDGER_STATE, b"")).borrowing.items()):
+        if chain in chains and index.target_ppm >= index.rate_ppm + MIN_WARNED_RISE_PPM:
+            yield (
+                f"the pool on {chain_name(chain)} is nearly fully used, so its borrowing rate rises"
+                f" from {rate_text(index.rate_ppm)} to {rate_text(index.target_ppm)} a year within"
+                f" {RISE_S // 3_600} hours"
+            )
 
 
 def _pool_warning(pool: AccountPool, places: Sequence[QueuePlace]) -> str:

@@ -15,7 +15,6 @@ returns those of one kind, in chunks. `context.outstanding` are the decisions in
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
 from functools import partial
 
 from keeper.common.hashing import type_hash
@@ -33,8 +32,8 @@ from keeper.margin.breaker import (
     chain_scope,
 )
 from keeper.margin.engine import Engine
-from keeper.margin.marks import Unpriced
 from keeper.snapshot.bitcoin import age_s, capped_by_bonds, without_stranded
+from keeper.snapshot.clearing.outstanding import without_gain
 from keeper.snapshot.clearing.pool_value import is_insolvent
 from keeper.snapshot.decision_fields import BreakerChangeFields, fields_of
 from keeper.snapshot.decisions import Context, Decision
@@ -113,32 +112,19 @@ def reliable_legs(
     reliable, drops_gains = [], context.rules.discounts_unpayable_gains and not context.covers
     for leg in legs:
         if drops_gains and _has_unpayable_gain(context, engine, leg):
-            reliable.append(without_gain(context, engine, leg))
+            reliable.append(without_gain(context.rules, engine, leg))
         elif leg.chain not in unreliable:
             reliable.append(capped_by_bonds(context, without_stranded(context, account, leg)))
         elif leg.kind is LegKind.PERP:
-            reliable.append(without_gain(context, engine, leg))
+            reliable.append(without_gain(context.rules, engine, leg))
         elif leg.kind is LegKind.DEBT:
             reliable.append(leg)
     return tuple(reliable)
 
 
 def _has_unpayable_gain(context: Context, engine: Engine, leg: Leg) -> bool:
-    has_gain = leg.kind is LegKind.PERP and without_gain(context, engine, leg) != leg
+    has_gain = leg.kind is LegKind.PERP and without_gain(context.rules, engine, leg) != leg
     return has_gain and is_insolvent(context, leg.chain)  # only then are all positions read
-
-
-def without_gain(context: Context, engine: Engine, leg: Leg) -> Leg:
-    """Return a position without its unrealised profit, which from rule set 3 includes funding."""
-    try:
-        rate = engine.marks.rate(leg)
-    except Unpriced:
-        return leg
-    # The quote is the position's cash balance, negative for a long.
-    # size · price / divisor is its value in µUSD.
-    quote = engine.with_funding(leg).quote if context.rules.gains_include_funding else leg.quote
-    gain = max(0, leg.size * rate.price // rate.divisor + quote)
-    return replace(leg, quote=leg.quote - gain)
 
 
 def _contract_levels(

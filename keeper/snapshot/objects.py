@@ -56,8 +56,8 @@ class QueuePlace(ApiObject):
 
     chain: int  # the venue's chain ID
     market: str  # the market's symbol
-    place: int  # 1 is closed first
-    positions: int  # all positions on its side of that market
+    place: int  # 1 is closed first; from rule set 5 on, equal gains per dollar share a place
+    positions: int  # those on its side, and from rule set 5 on the other markets' larger sides
     ahead_uusd: int  # the notional of those before it
     on_larger_side: bool  # only the larger side is closed
 
@@ -172,6 +172,7 @@ class PoolStatus(ApiObject):
     value_uusd: int | None = None  # after all gains and uninsured bad debts
     cover_ppm: int | None = None  # that value over its requirement; null without net positions
     payable_ppm: int | None = None  # the share of each gain that it can pay
+    target_rate_ppm: int | None = None  # the rate towards which it is rising, if it is
 
 
 class SealedPools(ApiObject):

@@ -180,7 +180,9 @@ def test_an_honest_hedger_is_warned_and_then_closed_without_a_liquidation(side, 
 
 def test_the_largest_gain_is_closed_first_and_the_pool_refunds_the_bonus():
     net = funded(100_000)
-    net.enter((SMALL, "bob", 75_000), (SMALL, "ann", 100_000))
+    net.enter((SMALL, "ann", 100_000))
+    net.price = 2_002
+    net.enter((SMALL, "bob", 75_000))
     net.move_to(2_940)
     assert not net.awards
     net.price = 3_000

@@ -30,11 +30,13 @@ def test_traders_who_keep_the_lenders_from_leaving_pay_them_the_highest_rate():
     opened = net.now
     for lender in LENDERS:
         net.leave(LARGE, lender)
-    net.wait(2)
+    for _ in range(13):
+        net.let_pass(3_600)
     assert borrowing(net).rate_ppm == 600_000
     net.let_pass(30 * DAY_S)
     net.settle()
-    fees = 2 * size * 0.6 * (net.now - opened) / (365 * DAY_S)
+    spared = (0.6 - 0.12) / 2 * DAY_S / 2  # while the rate rose
+    fees = 2 * size * (0.6 * (net.now - opened) - spared) / (365 * DAY_S)
     for trader in ("long", "short"):
         net.close(LARGE, trader)
     net.settle()
@@ -62,11 +64,12 @@ def test_the_rate_follows_the_price_without_a_trade():
     net.enter((LARGE, "long", 800_000), (LARGE, "short", -800_000))
     net.move_to(4_000, 0.08)
     assert borrowing(net).reserved == pytest.approx(800_000 * USD, rel=0.001)
-    assert borrowing(net).rate_ppm > 300_000
+    assert borrowing(net).target_ppm > 300_000
 
 
-def test_a_lender_who_waits_for_a_stale_price_earns_the_highest_rate():
-    net = with_pool()
+@pytest.mark.parametrize(("rule_set", "rate_ppm"), [(4, 600_000), (5, 60_000)])
+def test_a_lender_who_waits_for_a_stale_price_raises_the_rate(rule_set, rate_ppm):
+    net = with_pool(rule_set=rule_set)
     net.put("small", 1_000)
     net.credit(LARGE, "small", 400)
     net.wait(2)
@@ -80,7 +83,10 @@ def test_a_lender_who_waits_for_a_stale_price_earns_the_highest_rate():
     assert borrowing(net).rate_ppm == pytest.approx(30_000, rel=0.01)
     net.leave(LARGE, LENDERS[0])
     net.settle()
-    assert (net.tokens(net.id(LENDERS[0])), borrowing(net).rate_ppm) == (0, 600_000)
+    assert (net.tokens(net.id(LENDERS[0])), borrowing(net).rate_ppm) == (
+        0,
+        pytest.approx(rate_ppm, rel=0.01),
+    )
     net.unobserved.clear()
     net.settle()
     assert net.tokens(net.id(LENDERS[0])) > 500_000

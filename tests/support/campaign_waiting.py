@@ -39,12 +39,13 @@ class WaitingRun:
             net.let_pass(300)
             net.liquidate()
         dollar_years = 0.0
-        for _ in range(self.draw.randint(2, 12)):
+        # The rate rises only in views, so its first hours have one each.
+        for seconds in [HOUR] * 12 + [5 * DAY_S] * self.draw.randint(2, 12):
             if (unpaid := claim - net.tokens(lender)) < claim / 1_000:
                 break
-            dollar_years += unpaid * 5 * DAY_S / YEAR_S
-            net.let_pass(5 * DAY_S)
-            net.wait(4)
+            dollar_years += unpaid * seconds / YEAR_S
+            net.let_pass(seconds)
+            net.wait(4 if seconds > HOUR else 0)
         if not dollar_years:
             return {}
         for who in TRADERS:

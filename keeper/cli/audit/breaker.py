@@ -5,6 +5,7 @@
 one chain or the whole network.
 """
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -33,6 +34,8 @@ def evaluate_breakers(tick: dump.TickFile, depth: int | None, insurance: int | N
         AgeReading(chain, max(0, age - tick.usual_ages.get(chain, 0))) for chain, age in report.ages
     ]
     readings.append(ExposureReading(report.exposure))  # collateral by the trust model of its bridge
+    if tick.ignores_cascade_multiplier:
+        report = replace(report, multiplier_ppm=0)
     if insurance is not None:
         readings.append(cascade_reading(report, insurance))
     return next_board(tick.board, readings, max((t.since for t in tick.board), default=0), limits)

@@ -98,7 +98,10 @@ def _print(risk_report: Report) -> None:
             ("notional", compact_dollars(risk_report.gross)),
             ("concentration (HHI)", risk_report.hhi),
             ("market depth", compact_dollars(risk_report.depth)),
-            ("cascade multiplier", f"{risk_report.multiplier_ppm / PPM:.2f} (alarm above 1)"),
+            (
+                "cascade multiplier",
+                f"{risk_report.multiplier_ppm / PPM:.2f} (self-sustaining above 1)",
+            ),
         ],
     )
     edges = [f"{edge / PPM:g}" for edge in HEALTH_EDGES]

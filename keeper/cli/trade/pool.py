@@ -5,6 +5,7 @@ advanced past its time. `show` reads each pool's value and your share from the n
 The code calls a liquidity provider a lender. `index` selects one of an owner's margin accounts.
 """
 
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -46,6 +47,7 @@ from keeper.margin.book import Book
 from keeper.margin.cover import cover_text
 from keeper.network.status.pools import pool_status
 from keeper.snapshot.clearing.pool_value import PoolValue, pool_holdings, pool_value
+from keeper.snapshot.clearing.share_price import book_at, share_value
 from keeper.snapshot.dust import MIN_CAPITAL_UUSD
 from keeper.snapshot.objects import PoolStatus
 
@@ -79,12 +81,10 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
     ledger = decode(state.agreed.rules.get(LEDGER_STATE, b"")).advance(state.tables, clocks={})
     # The engine computes margins at the snapshot's prices.
     legs, engine = accounts(state.spec, state.tables, state.agreed.rules), state.engine()
-    holdings_by_chain = pool_holdings(
-        state.spec,
-        state.parameters,
-        Book(engine.marks, legs),
-        rules=state.rules,
-    )
+    book = Book(engine.marks, legs)
+    holdings_of = partial(pool_holdings, state.spec, state.parameters, rules=state.rules)
+    holdings_by_chain = holdings_of(book)
+    cut_times = {block.chain: block.timestamp for block in state.view.header.cut}
     account = account_id(state.spec, name, index) if name else b""
     rows = []
     for spec in state.spec.chains:
@@ -98,6 +98,8 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
         )
         shares, records = ledger.pool_shares.get(spec.id, PoolShares()), state.tables[spec.id]
         credit = perps.credit_limit(spec, records, pool_account(state.spec, spec.id))
+        at_cut = holdings_of(book_at(book, shares.prices, cut_times[spec.id]))[spec.id]
+        of_shares = share_value(value, holdings, at_cut) if value else None
         rows.append(
             {
                 "chain": spec.id,
@@ -106,7 +108,7 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
                 "credit_uusd": credit.limit,
                 "until": format_expiry(credit.expiry),
                 "lenders": len(shares.lenders),
-                **_provider_share(shares, account, value),
+                **_provider_share(shares, account, of_shares),
             }
         )
     pools = [
@@ -156,6 +158,11 @@ def _print_rates(pools: list[PoolStatus]) -> None:
         cells.append([str(pool.chain), *("-" if at is None else rate_text(at) for at in shares)])
     columns = "chain", "in use", "positions pay", "at most", "lenders earn"
     print_table(columns, cells, "Borrowing fee per year")
+    for pool in pools:
+        if pool.target_rate_ppm:
+            typer.echo(
+                f"The rate on chain {pool.chain} is rising to {rate_text(pool.target_rate_ppm)}."
+            )
     covers = [
         (pool.chain, pool.level, cover_text(pool.cover_ppm), rate_text(pool.payable_ppm or 0))
         for pool in pools
@@ -172,7 +179,7 @@ def _provider_share(shares: PoolShares, account: bytes, value: PoolValue | None)
     low, total = max(0, value.low) if value else 0, max(1, shares.total)
     return {
         "yours_uusd": low * lender.shares // total,
-        "leaving_uusd": low * lender.leaving // total,
+        "leaving_uusd": low * shares.leaving_shares(shares.committed).get(account, 0) // total,
         "joining_uusd": shares.unpriced_deposits(account),
     }
 

@@ -30,6 +30,8 @@ SHARES_PER_UUSD = 10**6
 """Shares per µUSD in a new pool. The large factor makes rounding losses negligible."""
 MIN_PAYOUT_DIVISOR = 4
 """The queue is paid at least a quarter at a time, because each payment is a transaction."""
+PriceHistory = Mapping[bytes, tuple[tuple[int, int], ...]]
+"""Market → (unix time, agreed price), oldest first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +91,8 @@ class PoolShares:
         bad_debt_since: the time since which much of the pool's value has depended on doubtful
             debts, or 0 if it does not.
         committed: deposits that the pool has taken and whose shares are not priced yet, and
-            later requests of the same lenders, in order. `at` is when each was accepted.
+            withdrawals that are not queued yet, in order. Each waits until its `at` is final.
+        prices: while a lender waits, the prices since the venue's final block (rule set 5).
     """
 
     answered: int = 0
@@ -97,6 +100,7 @@ class PoolShares:
     lenders: Mapping[bytes, Lender] = field(default_factory=dict)
     bad_debt_since: OmitDefault[int] = 0
     committed: OmitDefault[tuple[PoolRequest, ...]] = ()
+    prices: OmitDefault[PriceHistory] = field(default_factory=dict)
 
     def unpriced_deposits(self, account: bytes | None = None) -> int:
         """Return the µUSD of one account, or of all, that the pool holds without shares yet."""
@@ -130,6 +134,14 @@ class PoolShares:
         more = (lender.shares - lender.leaving) * part // PPM
         lender = replace(lender, leaving=lender.leaving + more)
         return replace(self, lenders={**self.lenders, account: lender})
+
+    def leaving_shares(self, requests: Iterable[PoolRequest]) -> dict[bytes, int]:
+        """Return lender → its queued shares, once the withdrawals among some requests are too."""
+        leaving = {account: lender.leaving for account, lender in self.lenders.items()}
+        for request in requests:
+            if lender := self.lenders.get(account := request.account):
+                leaving[account] += (lender.shares - leaving[account]) * request.part // PPM
+        return leaving
 
     def unqueued_value(self, account: bytes, value: int) -> int:
         """Return the µUSD of an account's shares that are not queued, given the pool's value."""
@@ -194,6 +206,7 @@ class BorrowingIndex:
         yield_ppm: a year's fees at that rate, as a share of the pool's value.
         reserved: the µUSD that traders keep lenders from withdrawing.
         capacity: the µUSD that positions may reserve, without the queued withdrawals.
+        target_ppm: the rate towards which `rate_ppm` is rising, or 0 (rule set 5).
     """
 
     since: int
@@ -205,3 +218,4 @@ class BorrowingIndex:
     yield_ppm: BigInt = 0
     reserved: BigInt = 0
     capacity: BigInt = 0
+    target_ppm: OmitDefault[int] = 0

@@ -44,7 +44,8 @@ class TradeQuote:
 
     Args:
         fees_uusd: the trading and fill fees.
-        max_borrowing_rate_ppm: the rate while the pool is fully used, or lenders wait to leave it.
+        borrowing_rate_ppm: the rate at the pool's new utilization, once it has risen that far.
+        max_borrowing_rate_ppm: the rate while the pool is fully used.
         funding_rate_ppm: negative if the position earns funding.
         daily_uusd: a day's borrowing fee and funding at these rates.
         note: why no keeper has confirmed the borrowing rates, or no text.
@@ -96,7 +97,7 @@ def read_pools(network: bytes, urls: Sequence[str]) -> list[PoolStatus] | str:
 
 
 def _is_possible(pool: PoolStatus) -> bool:
-    rates = pool.kink_rate_ppm, pool.borrowing_rate_ppm
+    rates = pool.kink_rate_ppm, pool.borrowing_rate_ppm, pool.target_rate_ppm or 0
     return 0 < pool.kink_ppm < PPM and all(0 <= rate <= pool.max_rate_ppm < 2**63 for rate in rates)
 
 
@@ -138,7 +139,11 @@ def _borrowing(
         if pool.chain == chain.id:
             curve = RateCurve(pool.kink_ppm, pool.kink_rate_ppm, pool.max_rate_ppm)
             rate = curve.rate_ppm(utilization_ppm(reserved, pool.capacity_uusd or 0))
-            return max(rate, pool.borrowing_rate_ppm), curve.max_rate_ppm, ""
+            return (
+                max(rate, pool.target_rate_ppm or pool.borrowing_rate_ppm),
+                curve.max_rate_ppm,
+                "",
+            )
     cause = pools if isinstance(pools, str) else "the keeper does not list this pool"
     founded = parameters(connection) if connection.spec.parameters else Parameters.devnet()
     curve = RateCurve.of(founded.clearing)

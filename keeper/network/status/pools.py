@@ -40,4 +40,5 @@ def pool_status(
         value_uusd=cover.value if cover else None,
         cover_ppm=cover.cover_ppm if cover else None,
         payable_ppm=cover.payable_ppm if cover else None,
+        target_rate_ppm=index.target_ppm if index and index.target_ppm else None,
     )

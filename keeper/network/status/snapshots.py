@@ -15,6 +15,7 @@ from keeper.margin.columns import EQUITY, IMR, MMR
 from keeper.margin.proof import dumps
 from keeper.network.runners.standby.orders import KnownOrders
 from keeper.network.status.pools import pool_statuses
+from keeper.settings.rules import rules_of
 from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition import state as award_state
@@ -83,7 +84,8 @@ class SnapshotRoutes:
         """Return an account's state in the latest sealed snapshot."""
         if (sealed := self.sealed) is None or (value := account_of(sealed, account)) is None:
             return None
-        cover = account_cover(sealed.book, sealed.state.rules, account, self._time_of(sealed))
+        time, rules = self._time_of(sealed), rules_of(sealed.state.rule_set)
+        cover = account_cover(sealed.book, sealed.state.rules, account, time, rules=rules)
         return value | (cover or {})
 
     def accounts_of(self, owner: bytes) -> list[dict[str, Any]] | None:

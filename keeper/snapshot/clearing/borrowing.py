@@ -3,6 +3,8 @@
     each netting   index += rate · time; the pool's utilization sets the next rate
     each period    a collection begins: every open position pays notional · the index's growth
 
+From rule set 5 on, a rate above the kink's rises gradually towards that target, and falls at once.
+
 A fee is a ledger entry by which the account owes the pool. Margins, the pool's value, transfers
 and write-offs therefore treat it like any realised loss, and no contract knows of it.
 
@@ -79,7 +81,11 @@ def charge_borrowing(
 def _accrued(context: Context, index: BorrowingIndex, now: int) -> BorrowingIndex:
     """Return the index at a time, with a new collection if one is due."""
     if now > index.at:
-        index = replace(index, at=now, accrued=index.accrued + index.rate_ppm * (now - index.at))
+        rate, accrued = index.rate_ppm, index.accrued + index.rate_ppm * (now - index.at)
+        if index.target_ppm:
+            rise = RateCurve.of(context.parameters.clearing).rise_ppm(index.at, now)
+            rate = min(index.target_ppm, rate + rise)
+        index = replace(index, at=now, accrued=accrued, rate_ppm=rate)
     if index.collecting or now < index.since + context.parameters.clearing.borrowing_period_s:
         return index
     return replace(index, since=now, accrued=0, collecting=index.accrued)
@@ -90,11 +96,19 @@ def _repriced(
 ) -> BorrowingIndex:
     """Return the index with the rate and the yield that follow from a pool's use."""
     book, utilization = context.book, utilization_ppm(use.reserved, use.capacity)
-    rate = RateCurve.of(context.parameters.clearing).rate_ppm(utilization)
+    curve = RateCurve.of(context.parameters.clearing)
+    rate = target = curve.rate_ppm(utilization)
+    if context.rules.rate_rises_slowly:
+        rate = min(target, max(curve.kink_rate_ppm, index.rate_ppm))
     notional = _total_notional(book, chain) if rate else 0
     earned = rate * notional // use.value if use.value >= PPM else 0
     return replace(
-        index, rate_ppm=rate, yield_ppm=earned, reserved=use.reserved, capacity=use.capacity
+        index,
+        rate_ppm=rate,
+        yield_ppm=earned,
+        reserved=use.reserved,
+        capacity=use.capacity,
+        target_ppm=target if rate < target else 0,
     )
 
 

@@ -16,6 +16,10 @@ A lender may know of trades that are not final yet, and can void a request by em
 on a faster chain. Shares are therefore priced only when everything that the lender could know at
 the moment of commitment is final. Rule set 1 prices them at that moment itself.
 
+From rule set 5 on, shares are valued at the prices of the final block's time (share_price.py). A
+lender can know a feed's next price, so that time is one finality period after its last choice. A
+withdrawal from a pool with positions is therefore committed first, like a deposit.
+
 Every view encodes all lenders. From rule set 3 on, a deposit below `min_capital_uusd` is therefore
 dropped, and a withdrawal that would leave less takes all.
 """
@@ -23,10 +27,12 @@ dropped, and a withdrawal that would leave less takes all.
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import takewhile
+from operator import attrgetter
 
 from keeper.common.legs import LegKind
-from keeper.common.units import PPM
+from keeper.common.units import PPM, ChainId
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
 from keeper.contracts.records.events import unsigned
@@ -48,7 +54,8 @@ from keeper.snapshot.clearing.outstanding import (
     free_collateral,
     is_fresh,
 )
-from keeper.snapshot.clearing.pool_value import PoolValue
+from keeper.snapshot.clearing.pool_value import PoolHoldings, PoolValue, holdings_at, pool_holdings
+from keeper.snapshot.clearing.share_price import book_at, sampled, share_value
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.dust import DUST_UUSD
 
@@ -58,20 +65,39 @@ BAD_DEBT_WAIT_S = 2 * 3_600
 """The longest such wait. The debts then count as lost, and deposits are refused. Insurance
 usually pays much earlier, once the debtor's credit has expired."""
 OVERDUE_S = 3_600
-"""A request to leave that is unserved for this long makes the pool charge its highest rate."""
+"""A request to leave that is unserved for this long raises the borrowing rate."""
+_REQUEST_ORDER = attrgetter("at", "account", "place")
 
 
-def has_overdue_withdrawal(
+def overdue_withdrawals(
     context: Context, spec: ChainSpec, records: Records, ledger: LossLedger
-) -> bool:
-    """Return whether a doubtful price, a breaker or a halted chain keeps a lender in a pool."""
+) -> list[PoolRequest]:
+    """Return the requests to leave that a doubtful price, a breaker or a slow chain delays."""
     shares = ledger.pool_shares.get(spec.id, PoolShares())
-    return any(
-        request.part
+    overdue = (
+        request
+        for request in (*shares.committed, *pool_requests(spec, records, since=shares.answered))
+        if request.part
         and request.account in shares.lenders
         and request.at + OVERDUE_S < context.clocks[spec.id]
-        for request in (*shares.committed, *pool_requests(spec, records, since=shares.answered))
     )
+    return sorted(overdue, key=_REQUEST_ORDER)
+
+
+def with_prices(
+    context: Context, spec: ChainSpec, records: Records, ledger: LossLedger
+) -> LossLedger:
+    """Return the ledger with the prices that a pool's waiting lenders will need."""
+    if not context.rules.prices_shares_at_cut:
+        return ledger
+    shares = ledger.pool_shares.get(spec.id, PoolShares())
+    is_awaited = (
+        shares.committed
+        or any(pool_requests(spec, records, since=shares.answered))
+        or any(lender.leaving for lender in shares.lenders.values())
+    )
+    prices = sampled(context, spec.id, shares.prices) if is_awaited else {}
+    return _with_shares(ledger, spec, replace(shares, prices=prices))
 
 
 class Lenders:
@@ -85,6 +111,7 @@ class Lenders:
         self._lent = Counter[bytes]()
         """The amount that each account deposits in this view."""
         self._in_flight: Counter[bytes] | None = None
+        self._holdings_at_cut: dict[ChainId, PoolHoldings] = {}
 
     def serve(
         self, spec: ChainSpec, records: Records, ledger: LossLedger, value: PoolValue, reserved: int
@@ -125,13 +152,16 @@ class Lenders:
             self.context.rules.defers_share_prices,
             value.high >= 0 and not has_bad_debt,
         )
-        matured = [request for request in shares.committed if request.at < self._earliest_cut_time]
+        matured = list(
+            takewhile(lambda request: request.at < self._earliest_cut_time, shares.committed)
+        )
         committed = list(shares.committed[len(matured) :])
         cover = self.context.covers.get(spec.id, PoolCover(0, 0))
         for request in matured:
             # Below a cover of 1, a small deposit would buy the pool's recovery at almost no risk.
-            if request.part or (is_solvent and value.high + request.lend >= cover.requirement):
-                shares, value = self._apply(shares, value, request)
+            is_covered = is_solvent and value.high + request.lend >= cover.requirement
+            if request.part or (is_covered and self._share_value(spec, shares, value).high >= 0):
+                shares, value = self._apply(spec, shares, value, request)
             else:
                 debts[request.account] -= request.lend  # refunded
         for request in due:
@@ -143,29 +173,72 @@ class Lenders:
                 debts[request.account] += request.lend
                 self._lent[request.account] += request.lend
             if defers_pricing and (
-                request.lend or any(earlier.account == request.account for earlier in committed)
+                request.lend
+                or self._may_know_price(spec, shares, request)
+                or any(earlier.account == request.account for earlier in committed)
             ):
-                committed.append(replace(request, at=clock.now_on(self.context, spec.id)))
+                committed.append(replace(request, at=self._pricing_time(spec, request)))
             else:
-                shares, value = self._apply(shares, value, request)
+                shares, value = self._apply(spec, shares, value, request)
         served_until = due[-1].at + 1 if due else shares.answered
         shares = replace(shares, answered=served_until, committed=tuple(committed))
         reserved = max(reserved, cover.requirement * RESERVED_PPM // PPM)
-        # With `small_first`, small claims are paid in full if too little is free for all.
-        shares, paid = shares.pay_queue(value.low, value.low - reserved, small_first=defers_pricing)
+        shares, paid = self._pay_queue(spec, shares, value, value.low - reserved)
         debts.subtract(paid)
         ledger = self._book_debts(spec, _with_shares(ledger, spec, shares), debts)
         return ledger, value.plus(-sum(paid.values()))
 
+    def _may_know_price(self, spec: ChainSpec, shares: PoolShares, request: PoolRequest) -> bool:
+        """Return whether the venue's final block is too soon after a withdrawal to price it."""
+        context, cut_time = self.context, self.context.clocks[spec.id]
+        return (
+            context.rules.prices_shares_at_cut
+            and request.account in shares.lenders
+            and any(holdings_at(context)[spec.id].exposures.values())
+            and cut_time - request.at < clock.now_on(context, spec.id) - cut_time
+        )
+
+    def _pricing_time(self, spec: ChainSpec, request: PoolRequest) -> int:
+        """Return the time that must be final before a request that is committed now is priced."""
+        context, now = self.context, clock.now_on(self.context, spec.id)
+        if request.part or not context.rules.prices_shares_at_cut:
+            return now
+        # The lender could void its deposit until the final block of the fastest chain.
+        lead_s = max(context.clocks.values()) - context.clocks[spec.id]
+        return now + min(lead_s, context.parameters.margin.chain_of[spec.id].finality_s)
+
+    def _share_value(self, spec: ChainSpec, shares: PoolShares, value: PoolValue) -> PoolValue:
+        """Return the value of all shares of a pool that is worth `value` at the newest prices."""
+        context, newest = self.context, holdings_at(self.context)[spec.id]
+        if not shares.prices:
+            return value
+        if spec.id not in self._holdings_at_cut:
+            book = book_at(context.book, shares.prices, context.cut[spec.id].timestamp)
+            pools = pool_holdings(context.network, context.parameters, book, rules=context.rules)
+            self._holdings_at_cut[spec.id] = pools[spec.id]
+        return share_value(value, newest, self._holdings_at_cut[spec.id])
+
+    def _pay_queue(
+        self, spec: ChainSpec, shares: PoolShares, value: PoolValue, free: int
+    ) -> tuple[PoolShares, dict[bytes, int]]:
+        """Return the shares after `free` µUSD have served the queue, and each lender's amount."""
+        # With `small_first`, small claims are paid in full if too little is free for all.
+        pay = partial(
+            shares.pay_queue, free=free, small_first=self.context.rules.defers_share_prices
+        )
+        # `_share_value` evaluates all accounts, which a queue that has to wait does not need.
+        after, paid = pay(value.low)
+        return pay(self._share_value(spec, shares, value).low) if paid else (after, paid)
+
     def _apply(
-        self, shares: PoolShares, value: PoolValue, request: PoolRequest
+        self, spec: ChainSpec, shares: PoolShares, value: PoolValue, request: PoolRequest
     ) -> tuple[PoolShares, PoolValue]:
         """Return the shares and the pool's value after one request."""
         if request.part:
             part = PPM if self._is_too_small(shares, value, request) else request.part
             return shares.with_withdrawal(request.account, part), value
-        amount = request.lend
-        return shares.with_deposit(request.account, amount, value.high), value.plus(amount)
+        amount, worth = request.lend, self._share_value(spec, shares, value).high
+        return shares.with_deposit(request.account, amount, worth), value.plus(amount)
 
     def _is_too_small(self, shares: PoolShares, value: PoolValue, request: PoolRequest) -> bool:
         """Return whether a request deposits less than the minimum, or leaves less in the pool."""
@@ -189,7 +262,7 @@ class Lenders:
                 for request in pool_requests(spec, records, since=served_until)
                 if request.at < self._earliest_cut_time
             ),
-            key=lambda request: (request.at, request.account, request.place),
+            key=_REQUEST_ORDER,
         )
         last = requests[min(len(requests), MAX_EVALUATED) - 1].at if requests else 0
         return [request for request in requests if request.at <= last]

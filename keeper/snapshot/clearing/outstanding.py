@@ -256,12 +256,27 @@ def _unhedged(engine: Engine, legs: Sequence[Leg], limits: Mapping[Place, int]) 
     return kept
 
 
+def without_gain(rules: Rules, engine: Engine, leg: Leg) -> Leg:
+    """Return a position without its unrealised profit, which from rule set 3 includes funding."""
+    try:
+        rate = engine.marks.rate(leg)
+    except Unpriced:
+        return leg
+    # The quote is the position's cash balance, negative for a long.
+    # size · price / divisor is its value in µUSD.
+    quote = engine.with_funding(leg).quote if rules.gains_include_funding else leg.quote
+    gain = max(0, leg.size * rate.price // rate.divisor + quote)
+    return replace(leg, quote=leg.quote - gain)
+
+
 def free_collateral(
     engine: Engine, legs: Sequence[Leg], limits: Mapping[Place, int], *, rules: Rules
 ) -> int | None:
     """Return the collateral free for another decision in µUSD, or None if a leg has no price.
 
-    Any position or credit needs at least the rules' minimum capital.
+    Any position or credit needs at least the rules' minimum capital. A venue with a credit lets an
+    account lose its open gains there in addition to the limit, so from rule set 5 on they count
+    as 0.
 
     Args:
         engine: the margin engine at this view's prices.
@@ -270,6 +285,11 @@ def free_collateral(
         rules: the rule set in force.
     """
     engine = engine.live
+    if rules.spends_gains_once:
+        legs = [
+            without_gain(rules, engine, leg) if limits.get((leg.chain, leg.venue)) else leg
+            for leg in legs
+        ]
     try:
         margin = engine.margin(engine.rows(legs))
         if rules.margins_unhedged:

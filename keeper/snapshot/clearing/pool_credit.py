@@ -20,7 +20,7 @@ from keeper.contracts.port import Records
 from keeper.contracts.records import perps
 from keeper.contracts.records.ledger import LossLedger, decode
 from keeper.contracts.records.perps import CreditLimit
-from keeper.contracts.records.pool import PoolShares
+from keeper.contracts.records.pool import PoolRequest, PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE, pool_account
 from keeper.margin.cover import gap_risks, total_risk
 from keeper.settings.network import ChainSpec
@@ -29,7 +29,7 @@ from keeper.snapshot.bounds import MAX_PER_ACCOUNT, Queues
 from keeper.snapshot.clearing.balances import VaultBalances, paying_value
 from keeper.snapshot.clearing.borrowing import PoolUse, charge_borrowing
 from keeper.snapshot.clearing.credit import latest_expiry
-from keeper.snapshot.clearing.lenders import Lenders, has_overdue_withdrawal
+from keeper.snapshot.clearing.lenders import Lenders, overdue_withdrawals, with_prices
 from keeper.snapshot.clearing.pool_value import holdings_at, pool_value
 from keeper.snapshot.decision_fields import CreditFields, fields_of
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision
@@ -65,6 +65,7 @@ def serve_pools(
         holdings = holdings_by_chain.get(spec.id)
         if holdings is None:
             continue
+        ledger = with_prices(context, spec, records, ledger)
         if holdings.has_unpriced:
             if context.rules.renews_zero_credits and len(decisions) < capacity:
                 decisions += _renewal(context, spec, _credits(context, spec, records), free=0)
@@ -76,20 +77,20 @@ def serve_pools(
             _credits(context, spec, records),
         )
         for_flows = _held_for_flows(context, spec.id)
+        uncollected = _uncollected(context, spec.id, value.low, balances)
         markets = (*holdings.held_back, *holdings.asset_values)
         if not stale_positions and not any(map(context.is_disputed, markets)):
             active_limit = _active_limit(context, spec.id, granted)
             # `at_risk` is the pool's loss on the open positions if prices gap.
             at_risk = _at_risk(context, spec)
-            uncollected = _uncollected(context, spec.id, value.low, balances)
             needed = max(max(active_limit, at_risk) + for_flows, uncollected)
             ledger, value = lenders.serve(spec, records, ledger, value, needed)
             values[spec.id] = value.low + stale_holdings  # `low` counts bad debts as lost
-            uses[spec.id] = _use(context, spec, ledger, value.low, uncollected)
-        else:
-            uses[spec.id] = _use(context, spec, ledger, value.low)
+        elif not context.rules.rate_follows_amounts:
+            uncollected = 0
+        uses[spec.id] = _use(context, spec, ledger, value.low, uncollected)
         if len(decisions) < capacity:
-            free = value.low - _leaving(ledger, spec.id, value.low) - stale_positions
+            free = value.low - _leaving(context, ledger, spec.id, value.low) - stale_positions
             decisions += _renewal(context, spec, granted, max(0, free - for_flows))
     if context.rules.borrowing_fee:
         ledger = charge_borrowing(context, ledger, uses)
@@ -106,13 +107,18 @@ def _at_risk(context: Context, spec: ChainSpec) -> int:
 
 
 def _use(
-    context: Context, spec: ChainSpec, ledger: LossLedger, value: int, uncollected: int = 0
+    context: Context, spec: ChainSpec, ledger: LossLedger, value: int, uncollected: int
 ) -> PoolUse:
     """Return the use of a pool's capital, which sets its borrowing rate."""
-    leaving = _leaving(ledger, spec.id, value)
-    reserved = max(_at_risk(context, spec), uncollected if leaving else 0)
+    overdue = overdue_withdrawals(context, spec, context.tables[spec.id], ledger)
+    leaving = _leaving(context, ledger, spec.id, value, overdue)
     capacity = _limit(max(0, value - leaving))
-    if reserved and has_overdue_withdrawal(context, spec, context.tables[spec.id], ledger):
+    if context.rules.rate_follows_amounts:
+        # Lenders cannot withdraw the traders' open losses, whether or not one of them asks.
+        open_losses = min(uncollected, -holdings_at(context)[spec.id].unrealised_gain)
+        return PoolUse(value, max(_at_risk(context, spec), open_losses), capacity)
+    reserved = max(_at_risk(context, spec), uncollected if leaving else 0)
+    if reserved and overdue:
         capacity = 0
     return PoolUse(value, reserved, capacity)
 
@@ -141,7 +147,10 @@ def pool_room(context: Context, spec: ChainSpec) -> PoolRoom:
         low = pool_value(holdings, ledger, pool_account(context.network, spec.id)).low
         low -= _stale_value(context, holdings.asset_values)
         free = max(
-            0, low - _leaving(ledger, spec.id, low) - _stale_value(context, holdings.held_back)
+            0,
+            low
+            - _leaving(context, ledger, spec.id, low)
+            - _stale_value(context, holdings.held_back),
         )
     granted = _credits(context, spec, context.tables[spec.id])
     return PoolRoom(free, _limit(free), _active_limit(context, spec.id, granted))
@@ -181,9 +190,20 @@ def _limit(free: int) -> int:
     return free * (PPM - RESERVE_PPM) // PPM
 
 
-def _leaving(ledger: LossLedger, chain: ChainId, value: int) -> int:
+def _leaving(
+    context: Context,
+    ledger: LossLedger,
+    chain: ChainId,
+    value: int,
+    overdue: Sequence[PoolRequest] = (),
+) -> int:
     """Return the µUSD of a pool's value that lenders have asked to withdraw."""
-    return sum(ledger.pool_shares.get(chain, PoolShares()).withdrawal_queue(value).values())
+    shares = ledger.pool_shares.get(chain, PoolShares())
+    if not context.rules.rate_follows_amounts:
+        return sum(shares.withdrawal_queue(value).values())
+    committed = set(shares.committed)
+    requests = *shares.committed, *(request for request in overdue if request not in committed)
+    return max(0, value) * sum(shares.leaving_shares(requests).values()) // max(1, shares.total)
 
 
 def _uncollected(context: Context, chain: ChainId, value: int, balances: VaultBalances) -> int:

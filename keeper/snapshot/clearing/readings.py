@@ -25,7 +25,7 @@ from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.events import rows, unsigned
 from keeper.contracts.records.positions import SystemAccount, system_account, system_accounts
-from keeper.margin import cascade
+from keeper.margin import cascade, stress
 from keeper.margin.breaker import (
     GLOBAL_SCOPE,
     Board,
@@ -240,6 +240,10 @@ def cascade_of(context: Context) -> CascadeReading:
     closed = book.select((columns.requirement == 0) & (columns.equity < 0))
     can_pay = (account for account in closed if not debts.get(account))
     traders = columns.priced & book.without([*system_accounts(context.network), *can_pay])
+    if context.rules.ignores_cascade_multiplier:
+        fall_ppm = context.parameters.breakers.insurance_probe_ppm
+        bad_debt = stress.curve(columns.of(traders)).bad_debt(fall_ppm)
+        return CascadeReading(0, bad_debt, _insurance(context))
     sizes = book.sum_by_key(LEG_SIZE, book.open_positions(traders))
     return cascade.reading(
         cascade.curves(columns.of(traders)),

@@ -39,7 +39,7 @@ from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot import clock, dust
 from keeper.snapshot.bitcoin import min_payment, stranded_balance
 from keeper.snapshot.bounds import MAX_EVALUATED, MAX_PER_ACCOUNT, Queues, in_service_order
-from keeper.snapshot.breaker_levels import reliable_legs, stopped, without_gain
+from keeper.snapshot.breaker_levels import reliable_legs, stopped
 from keeper.snapshot.clearing.backoff import (
     ID_BYTES,
     Backoffs,
@@ -59,6 +59,7 @@ from keeper.snapshot.clearing.outstanding import (
     legs_after_releases,
     payments_of,
     reserved_tokens,
+    without_gain,
 )
 from keeper.snapshot.clearing.pool_value import STALE_HOLDBACK_MULTIPLE
 from keeper.snapshot.decision_fields import ReleaseFields, fields_of, payment_of
@@ -294,7 +295,7 @@ def _discount_stale_legs(
         ):
             counted.append(leg)
         elif leg.kind is not LegKind.COLLATERAL:
-            counted.append(without_gain(context, engine, leg))
+            counted.append(without_gain(context.rules, engine, leg))
             rate = engine.marks.rate(leg)
             value = ceil_div(abs(leg.size) * rate.price, rate.divisor)
             # `leg.quote` is the µUSD paid or received to open a perp: its entry value.

@@ -3,6 +3,8 @@
     cover below 1 ─▶ tasks for the largest gains on each market's larger side ─▶ cover 1.5
                        └─ awarded, and one side of a hedge ─▶ a task for the other side
 
+From rule set 5 on, a pool's markets share one queue by gain per dollar (deleveraging_shares.py).
+
 These tasks are auctioned and executed like liquidations, and the pool refunds their bonuses
 (clearing/deleveraging_refunds.py). Open awards count as executed.
 
@@ -24,10 +26,17 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts.records.awards import executions
 from keeper.margin.columns import LEG_NOTIONAL
-from keeper.margin.cover import TARGET_PPM, deleveraging_queue, pool_requirement
+from keeper.margin.cover import (
+    TARGET_PPM,
+    deleveraging_queue,
+    gain_ratios_bps,
+    move_ppm,
+    pool_requirement,
+)
 from keeper.snapshot import clock
 from keeper.snapshot.clearing.pool_value import holdings_at
 from keeper.snapshot.competition.close_plan import after_close, least_bonus, notional_of
+from keeper.snapshot.competition.deleveraging_shares import Candidate, Excess, share_excesses
 from keeper.snapshot.competition.state import AwardState, BrokenHedge, BrokenHedges, OpenAward
 from keeper.snapshot.competition.task import (
     AwardedTasks,
@@ -95,14 +104,14 @@ class Deleveraging:
         if not context.rules.deleverages or not (excesses or hedges):
             return []
         closes, certain = list[RequiredClose](), dict(self._closing)
-        for market, excess in excesses:
-            for close in islice(self._reduce(market, excess), max(1, MAX_TASKS // len(excesses))):
-                self._closing[close.target.position] = close.size
-                if market in self._markets:
-                    closes.append(close)
-                if not context.pool_pays(market[0]) and self._becomes_weak(close.target.account):
-                    certain[close.target.position] = close.size
-                    _record(context, hedges, close)
+        for close in self._for_pools(dict(excesses)):
+            target = close.target
+            self._closing[target.position] = close.size
+            if (target.chain, target.venue, target.market) in self._markets:
+                closes.append(close)
+            if not context.pool_pays(target.chain) and self._becomes_weak(target.account):
+                certain[target.position] = close.size
+                _record(context, hedges, close)
         first_sides = defaultdict[tuple[bytes, bytes], list[OpenAward]](list)
         for award in awards:
             if award.task.pool == (target := award.task.target).chain:
@@ -116,8 +125,30 @@ class Deleveraging:
         )
         return closes[:MAX_TASKS] + list(islice(others, MAX_TASKS))
 
-    def _excesses(self, chain: ChainId) -> Iterator[tuple[Market, int]]:
-        """Yield each market with the net value to close there, which is negative for shorts."""
+    def _for_pools(self, excesses: Mapping[Market, Excess]) -> Iterator[RequiredClose]:
+        """Yield the closes that remove the excesses.
+
+        A market in which nothing can be closed now keeps its own excess, so it delays no other.
+        """
+        most = max(1, MAX_TASKS // max(1, len(excesses)))
+        shared = defaultdict[ChainId, dict[Market, Excess]](dict)
+        for market, excess in excesses.items():
+            chain, _, symbol = market
+            if (
+                self._context.rules.ranks_by_gain_ratio
+                and market in self._markets
+                and self._windows[chain, symbol] >= self._min_value(chain)
+            ):
+                shared[chain][market] = excess
+            else:
+                yield from islice(self._reduce(market, excess), most)
+        for chain, markets in shared.items():
+            queues = {market: self._queue(market, excess) for market, excess in markets.items()}
+            limits = self._min_value(chain), most * len(markets)
+            yield from share_excesses(markets, queues, self._close_value, *limits)
+
+    def _excesses(self, chain: ChainId) -> Iterator[tuple[Market, Excess]]:
+        """Yield each market's excess if all of a pool's markets shrink in the same proportion."""
         context, cover = self._context, self._context.covers[chain]
         venue = context.network.chain(chain).contract("Perps")
         if venue is None or cover.value >= cover.requirement:
@@ -140,26 +171,37 @@ class Deleveraging:
             kept = abs(net) * max(0, value) * PPM // (requirement * TARGET_PPM)
             if abs(net) >= (smallest := self._min_value(chain)):
                 excess = max(smallest, abs(net) - kept) if kept >= smallest else abs(net)
-                yield (chain, venue, market), excess if net > 0 else -excess
+                move = move_ppm(context.parameters.margin, context.network.chain(chain), market)
+                yield (chain, venue, market), Excess(excess, net, move)
 
-    def _reduce(self, market: Market, excess: int) -> Iterator[RequiredClose]:
+    def _queue(self, market: Market, excess: Excess) -> Iterator[Candidate]:
+        """Yield the positions on a market's larger side that can get a task, in their order."""
+        context, book, (chain, venue, symbol) = self._context, self._context.book, market
+        key, values = (LegKind.PERP, *market), book.columns.legs[LEG_NOTIONAL]
+        queue = deleveraging_queue(book, key, context.rules, is_long=excess.net > 0)
+        queue = queue[values[queue] >= self._min_value(chain)]
+        for index, gain_bps in zip(queue, gain_ratios_bps(book, queue), strict=True):
+            account = book.accounts[book.positions.owner[index]]
+            position = chain, account, venue, symbol
+            if position not in self._closing and (leg := _leg(context, *position)):
+                yield Candidate(int(gain_bps), market, account, leg, int(values[index]))
+
+    def _reduce(self, market: Market, excess: Excess) -> Iterator[RequiredClose]:
         """Yield closes in the order of the market's queue until they add up to the excess."""
-        book, (chain, venue, symbol) = self._context.book, market
-        queue = deleveraging_queue(book, (LegKind.PERP, *market), is_long=excess > 0)
-        left, smallest = abs(excess), self._min_value(chain)
-        for owner in book.positions.owner[
-            queue[book.columns.legs[LEG_NOTIONAL][queue] >= smallest]
-        ]:
-            position = chain, (account := book.accounts[owner]), venue, symbol
-            if position in self._closing or not (leg := _leg(self._context, *position)):
-                continue
-            # A position has one award at a time, so a partial close would delay its liquidation.
-            size = abs(leg.size) if book.is_unhealthy(account) else self._size_for(leg, left)
-            if (close := self._close(account, leg, size, chain)) is None:
+        left = excess.value
+        for candidate in self._queue(market, excess):
+            if (close := self._close_value(candidate, left)) is None:
                 return
             yield close
-            if (left := left - close.value) < smallest:
+            if (left := left - close.value) < self._min_value(market[0]):
                 return
+
+    def _close_value(self, candidate: Candidate, value: int) -> RequiredClose | None:
+        account, leg = candidate.account, candidate.leg
+        # A position has one award at a time, so a partial close would delay its liquidation.
+        is_unhealthy = self._context.book.is_unhealthy(account)
+        size = abs(leg.size) if is_unhealthy else self._size_for(leg, value)
+        return self._close(account, leg, size, leg.chain)
 
     def _becomes_weak(self, account: bytes) -> bool:
         rows = self._engine.rows(_after(self._context, account, self._closing))

@@ -289,7 +289,8 @@ def _with_borrowing(venue: api.Venue, snapshot: Snapshot) -> api.Venue:
     """Add the daily borrowing rate, which is in the agreed state and in no contract."""
     indices = ledger.decode(snapshot.state.rules.get(LEDGER_STATE, b"")).borrowing
     index = indices.get(ChainId(venue.chain))
-    return msgspec.structs.replace(venue, borrowing_ppm=index.rate_ppm // 365 if index else 0)
+    yearly_ppm = max(index.rate_ppm, index.target_ppm) if index else 0
+    return msgspec.structs.replace(venue, borrowing_ppm=yearly_ppm // 365)
 
 
 def _steps_of(decision: api.Decision) -> Sequence[PlanStep]:

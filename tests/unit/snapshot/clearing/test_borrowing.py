@@ -48,10 +48,12 @@ def hold(env, account, side=1):
 
 
 def fully_used(rule_set=NEWEST_RULE_SET, parameters=BASE):
-    env = ClearingEnv(rule_set=rule_set, parameters=parameters)
+    """Begin before rule set 5, so that the rate is the highest at once. The change keeps it."""
+    env = ClearingEnv(rule_set=min(4, rule_set), parameters=parameters)
     env.deposit(HOUSE, A, 10_000 * USD)
     hold(env, ALICE)  # it reserves half of its value
     run(env)
+    env.setting = replace(env.setting, rule_set=rule_set)
     return env
 
 
@@ -83,7 +85,7 @@ def test_nothing_is_charged_for_the_time_before_rule_set_4_even_if_the_final_blo
     env = fully_used(rule_set=3)
     run(env, 1_000 * HOUR_S)
     env.chains[A].halted_s += 5 * HOUR_S
-    env.setting = replace(env.setting, rule_set=NEWEST_RULE_SET)
+    env.setting = replace(env.setting, rule_set=4)
     run(env)
     env.chains[B].halted_s += 5 * HOUR_S
     run(env)
@@ -130,7 +132,7 @@ def test_small_fees_count_at_once_and_are_transferred_together_or_after_the_clos
 
 
 def test_a_lender_keeps_earning_on_the_part_that_is_a_traders_open_loss():
-    env = ClearingEnv()
+    env = ClearingEnv(rule_set=4)
     env.deposit(LENA, A, 50_000 * USD)
     env.request_pool(LENA, lend=50_000 * USD)
     run(env, views=24)

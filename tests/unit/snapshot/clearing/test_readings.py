@@ -26,7 +26,7 @@ class Probe(DecisionRule):
 
 def test_the_incremental_cascade_reading_equals_a_fresh_one():
     probe = Probe()
-    env = ClearingEnv(rules=(probe,))
+    env = ClearingEnv(rules=(probe,), rule_set=4)
 
     def hold(number, coins):
         size = coins * UNIT
