@@ -119,22 +119,25 @@ def execute(
     award: awarding.Award,
     size: uint256,
     payee: bytes32,
+    position: int256 = 0,
 ):
     """
     @notice Execute an award. The caller must be a ranked or bonded keeper whose window has opened.
-    @param size Size to close: at least half of what can be closed, at most the award's size.
+    @param size The award's size. A keeper that could close less could break a hedge.
     @param payee The account that is credited with the bonus minus the price.
+    @param position The signed size that keepers saw, if the award names one. The venue leaves open
+        what exceeded `size` then, and lowers the price in proportion if it closes less.
     """
     gas_before: uint256 = msg.gas
     assert self.state[award.task] == OPEN, "awards: task is done"
     assert convert(block.timestamp, uint64) <= award.last, "awards: award expired"
-    assert size <= award.max_size, "awards: above the awarded size"
+    assert size == award.max_size, "awards: not the awarded size"
     rank: uint256 = self._rank(
         award.ranks, award.start, award.exclusive, award.step, award.open_at
     )
     sealing._require(seal)
     leaf: bytes32 = awarding._leaf(
-        sealing.NETWORK, seal.epoch, convert(chain.id, uint64), self, award
+        sealing.NETWORK, seal.epoch, convert(chain.id, uint64), self, award, position
     )
     assert proofs._included(leaf, seal.root, proof), "awards: invalid Merkle proof"
     assert award.venue == self.venue, "awards: unknown venue"
@@ -145,10 +148,10 @@ def execute(
     left: uint256 = 0
     bonus: uint256 = 0
     closed, left, bonus = extcall IVenue(award.venue).liquidate(
-        award.task, award.account, award.market, size, payee, price, award.bonus_ppm
+        award.task, award.account, award.market, size, payee, price, award.bonus_ppm, position
     )
     self.active_task = empty(bytes32)
-    assert closed != 0 and 2 * closed >= min(award.max_size, closed + left), "awards: closed size too small"
+    price = price * closed // max(size, 1)
     log LeafUsed(leaf=leaf)
     log proofs.Given(
         leaf=leaf,

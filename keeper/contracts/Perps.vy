@@ -8,7 +8,7 @@
 @license Apache-2.0
 @notice Reference venue: perpetual futures at oracle prices, within credit limits that keepers seal.
 @dev
-    request_credit ─▶ Credit leaf ─▶ apply_credit ─▶ order to open     needs unexpired credit
+    request_credit ─▶ Credit leaf ─▶ apply_credit ─▶ order to open     needs credit for two more minutes
                                                      order to close    always possible
     Escrow, for a flow's leg ─┬▶ reduce_for ─▶ order to close
                               └▶ promise ─▶ open_for ─▶ an order that cannot fail, or the credit is freed
@@ -28,20 +28,21 @@
             rate = max_funding · clamp(skew / skew_scale, -1, 1) and skew = longs - shorts.
             The larger side pays.
 
-    The price of an order placed at time t is
+    An order's time t is ORDER_DELAY after it was placed, because a round's price can be older than
+    the time of observation that its feed reports. The order's price is
         1   that of the first round observed after t, if it arrives by t + WAIT;
         2   otherwise that of the round current at t + WAIT, worsened by the feed's deviation
             threshold, provided that the feed was fresh and the sequencer up since t - GRACE;
         3   otherwise that of the first round observed after t, whenever it arrives.
-    The price is unknown at t and cannot be chosen later. A fill that the trader could make fail
+    The trader neither knows nor chooses the price. A fill that the trader could make fail
     would be a free option. So orders cannot be cancelled and are filled in sequence, the owner
     cannot change the credit while one is pending, the credit check ignores later prices, and an
     order that cannot be executed is cancelled at once. The owner can still tip an opening that
     barely fits its credit or the pool's, so one that fails those checks pays the trading fee.
 
     The pool needs credit too. Its risk in a market is max(longs, shorts) · price · gap_ppm, which
-    assumes that no losing trader pays. Positions can grow only while the sum over all markets is
-    within the pool's credit. Once it has expired, positions can only shrink. A seal alone can raise
+    assumes that no losing trader pays. The larger side can grow only while the sum over all markets
+    is within the pool's credit. Once it has expired, positions can only shrink. A seal alone can raise
     it to at most twice the last credit that a quorum of members signed individually (their votes).
     Keepers that cannot renew it send a heartbeat to Awards instead, so they count as gone only when
     both have expired. A trader's credit also ends when the key that sealed it is revoked, because a
@@ -51,8 +52,9 @@
     changes to credit, breakers or pool, because the flow's other legs are executed too. Keepers
     rate-limit flows. Until the fill, the account can open nothing else here.
 
-    An account's loss since its credit request, measured from its best realised total, counts
-    against the credit until a newer request is granted, so lost collateral cannot be used twice.
+    `Lost` is the rising sum of an account's realised losses and fees. A credit names the sum that
+    keepers had seen, and the rest uses credit, so lost collateral cannot be used twice. Gains do not
+    lower the sum, because the owner may have withdrawn them.
     Parameters are fixed at deployment. The Breaker set by `bind` can stop openings and liquidations
     but not reductions. The contract has no owner.
 """
@@ -113,6 +115,10 @@ event Realised:
     account: indexed(bytes32)
     total: int256
 
+event Lost:
+    account: indexed(bytes32)
+    total: uint256  # µUSD
+
 event Funding:
     market: indexed(bytes32)
     index: int256
@@ -157,7 +163,7 @@ struct Order:
     size: int256  # signed change of the position
     closes: bool
     limit_price: uint256
-    at: uint256
+    at: uint256  # ORDER_DELAY after the order was placed
     round: uint256  # the feed's latest round when the order was placed
 
 struct Round:
@@ -172,6 +178,7 @@ struct Exposure:
     unrealised: int256
 
 CREDIT_TYPE: constant(bytes32) = keccak256("Credit(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 account,uint256 limit,uint64 nonce,uint64 expiry)")
+CREDIT_WITH_LOSS_TYPE: constant(bytes32) = keccak256("Credit(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 account,uint256 limit,uint64 nonce,uint64 expiry,uint256 seenLoss)")
 MAX_MARKETS: constant(uint256) = 16
 MIN_DECIMALS: constant(uint8) = 4  # keeps the funding index within its field for centuries
 MAX_DECIMALS: constant(uint8) = 10  # keeps the funding index of one size unit above 10^-12
@@ -180,12 +187,12 @@ PPM_DAY: constant(int256) = 1_000_000 * 86_400  # the divisor of a rate in ppm p
 FUNDING_ONE: constant(int256) = 10**12
 FLAG_LIFE: constant(uint64) = 1_000  # seconds for which a flag stays usable after `public_after`
 FEED_RETIRED: constant(uint256) = 3 * 86_400  # seconds without an update after which a feed counts as retired
-FAILED_FOR_GOOD: constant(uint256) = max_value(uint256)
 MASK_40: constant(uint256) = 2**40 - 1
 MASK_64: constant(uint256) = 2**64 - 1
 MASK_96: constant(uint256) = 2**96 - 1
 MASK_128: constant(uint256) = 2**128 - 1
 WAIT: constant(uint256) = 40  # seconds; feeds deliver a price within 30 s of observing it
+MIN_CREDIT_LEFT: constant(uint256) = 120  # seconds; a credit that expired before the fill would cancel it for free
 GRACE: constant(uint256) = 1_800  # seconds that a sequencer must be up before a missing update is meaningful
 MAX_ROUNDS: constant(uint256) = 32  # bound on the rounds that are searched for an order's price
 MAX_WAITING: constant(uint256) = 8  # pending orders per account; a flow's order queues behind them
@@ -206,6 +213,7 @@ RECEIVERS: immutable(bytes32[4])
 PUBLIC_AFTER: immutable(uint64)  # seconds
 SEQUENCER: immutable(address)  # Chainlink's uptime feed of a rollup
 FILL_FEE: immutable(uint256)  # µUSD, paid to the caller of `fill`
+ORDER_DELAY: immutable(uint256)  # seconds
 
 ids: DynArray[bytes32, MAX_MARKETS]
 market_number: HashMap[bytes32, uint256]  # index + 1
@@ -217,8 +225,8 @@ holdings: HashMap[bytes32, HashMap[uint256, uint256]]  # size 88 | quote 88 | fu
 credits: HashMap[bytes32, uint256]  # epoch 32 | limit 104 | nonce 64 | expiry 40 | markets 16
 # The epoch is that of the key that sealed the credit. It is 0 with votes, and for the pool.
 request_nonce: public(HashMap[bytes32, uint64])
-realised_at_request: HashMap[bytes32, int256]
-best_realised: HashMap[bytes32, int256]  # best realised total since the granted request
+lost: public(HashMap[bytes32, uint256])
+seen_loss: public(HashMap[bytes32, uint256])  # the part of `lost` that the credit names
 realised: public(HashMap[bytes32, int256])
 flagged_at: public(HashMap[bytes32, uint64])
 # New variables go below, because keepers verify totals and positions by storage slot.
@@ -229,9 +237,9 @@ promised: HashMap[bytes32, uint256]  # µUSD of credit
 open_interest: HashMap[uint256, uint256]  # per market: last price 64 | sum of long and short sizes 96 | µUSD at risk 96
 at_risk: public(uint256)  # sum over the markets
 approved_pool_credit: uint256  # the pool's first credit, or the last one that members voted for
-feed_failed_at: HashMap[uint256, uint256]  # per market: when `wind_down` found no price, or FAILED_FOR_GOOD
+feed_failed_at: HashMap[uint256, uint256]  # per market: when `wind_down` first found no price; 0 after a later price
 
-# The order that `carry_out` is filling: its time (0: none), market and price.
+# The order that `carry_out` is filling: when it was placed (0: none), market and price.
 fill_at: transient(uint256)
 fill_market: transient(uint256)
 fill_price: transient(uint256)
@@ -248,6 +256,7 @@ def __init__(
     sequencer: address,
     fill_fee: uint256,
     markets: DynArray[Market, MAX_MARKETS],
+    order_delay: uint256,
 ):
     """
     @param snapshots The Snapshots contract of this chain.
@@ -262,6 +271,7 @@ def __init__(
     @param sequencer A rollup's sequencer uptime feed, or the zero address.
     @param fill_fee µUSD that an order pays the caller of `fill`, to cover gas.
     @param markets The markets and their permanent parameters.
+    @param order_delay Seconds after an order in which no observation gives it its price.
     """
     gated.__init__()
     sealing.__init__(snapshots)
@@ -275,6 +285,8 @@ def __init__(
     PUBLIC_AFTER = public_after
     SEQUENCER = sequencer
     FILL_FEE = fill_fee
+    ORDER_DELAY = order_delay
+    self._require(order_delay + WAIT < MIN_CREDIT_LEFT, "perps: order delay too long")
     for market: Market in markets:
         self._require(self.market_number[market.market] == 0, "perps: duplicate market")
         self._require(MIN_DECIMALS <= market.decimals, "perps: too few decimals")
@@ -364,6 +376,15 @@ def fill_fee() -> uint256:
 
 @external
 @view
+def order_delay() -> uint256:
+    """
+    @notice Seconds after an order in which no observation gives it its price.
+    """
+    return ORDER_DELAY
+
+
+@external
+@view
 def waiting(account: bytes32) -> uint256:
     """
     @notice Number of an account's pending orders.
@@ -436,7 +457,7 @@ def skew(id: bytes32) -> int256:
     """
     @notice The sum of all sizes in a market.
     """
-    return self._signed(self.funding_states[self._index(id)], 24, 88)
+    return self._skew(self._index(id))
 
 
 @external
@@ -463,7 +484,6 @@ def request_credit(index: uint256, limit: uint256):
     account: bytes32 = self._account(msg.sender, index)
     nonce: uint64 = max(self.request_nonce[account], self._credit(account).nonce) + 1
     self.request_nonce[account] = nonce
-    self.realised_at_request[account] = self.realised[account]
     log CreditRequested(account=account, limit=limit, nonce=nonce)
 
 
@@ -475,12 +495,14 @@ def apply_credit(
     limit: uint256,
     nonce: uint64,
     expiry: uint64,
+    seen_loss: uint256 = 0,
 ):
     """
     @notice Set an account's credit by a sealed decision. Anyone may submit it.
     @param nonce Above the last applied nonce. Unless the limit is 0, not below the account's newest
         request.
     @param expiry Last second of the credit. It is capped at MAX_CREDIT_LIFE from now.
+    @param seen_loss The account's `lost` when keepers valued its collateral. The leaf omits a 0.
     """
     self._require(convert(block.timestamp, uint64) <= expiry, "perps: decision expired")
     credit: Credit = self._credit(account)
@@ -491,29 +513,27 @@ def apply_credit(
         self._require_no_pending(account)
         self._require(nonce >= requested, "perps: a newer request is open")
     sealing._require(seal)
-    leaf: bytes32 = keccak256(
-        keccak256(
-            abi_encode(
-                CREDIT_TYPE,
-                sealing.NETWORK,
-                seal.epoch,
-                convert(chain.id, uint64),
-                self,
-                account,
-                limit,
-                nonce,
-                expiry,
-            )
-        )
+    encoded: Bytes[320] = abi_encode(
+        CREDIT_TYPE if seen_loss == 0 else CREDIT_WITH_LOSS_TYPE,
+        sealing.NETWORK,
+        seal.epoch,
+        convert(chain.id, uint64),
+        self,
+        account,
+        limit,
+        nonce,
+        expiry,
+        seen_loss,
     )
+    length: uint256 = 288 if seen_loss == 0 else 320
+    leaf: bytes32 = keccak256(keccak256(slice(encoded, 0, length)))
     self._require(proofs._included(leaf, seal.root, proof), "perps: invalid Merkle proof")
     if account == HOUSE:  # its credit bounds the open interest that forged credits can reach
         # s = 0 marks a root that the members voted for.
         if seal.s == 0 or self.approved_pool_credit == 0:
             self.approved_pool_credit = max(limit, 1)
         self._require(limit <= 2 * self.approved_pool_credit, "seal: needs votes")
-    if nonce == requested:
-        self.best_realised[account] = max(self.realised_at_request[account], self.realised[account])
+    self.seen_loss[account] = min(seen_loss, self.lost[account])
     credit.limit = limit
     credit.nonce = nonce
     credit.expiry = min(expiry, convert(block.timestamp, uint64) + MAX_CREDIT_LIFE)
@@ -535,14 +555,13 @@ def apply_credit(
 @external
 def lower_credit(index: uint256, limit: uint256):
     """
-    @notice Lower the caller's credit. The new limit must cover the open positions.
+    @notice Lower the caller's credit, also below the part in use.
+    @dev Keepers see every earlier position and loss no later than they see the new limit.
     """
     account: bytes32 = self._account(msg.sender, index)
     credit: Credit = self._credit(account)
     self._require(limit < credit.limit, "perps: limit is not lower")
     self._require_no_pending(account)
-    used: uint256 = self._used_credit(account, credit.markets)
-    self._require(used <= limit, "perps: credit is in use")
     credit.limit = limit
     self.credits[account] = self.credits[account] >> 224 << 224 | self._pack_credit(credit)  # keeps the epoch
     self._log_credit(account, credit)
@@ -572,17 +591,17 @@ def order(index: uint256, id: bytes32, size: int256, closes: bool, limit_price: 
         self._require(0 < size and self._abs(size) <= self._abs(held), "perps: size exceeds position")
         change = 0 - size if held > 0 else size
     else:
-        self._credit_to_increase(account, i, size, queued + 1, convert(block.timestamp, uint64))
+        self._credit_to_increase(account, i, size, queued + 1, convert(block.timestamp + MIN_CREDIT_LEFT, uint64))
         # After an outage, the order ahead can lack a price for hours while this one has its own.
         if queued != 0 and not self._sequencer_up(block.timestamp):
             self._require_no_pending(account)
         # An opening that the pool cannot cover fails here, where that costs no fee.
         interest: uint256 = self.open_interest[i]
         gross_size: uint256 = ((interest >> 96) & MASK_96) + self._abs(size)
-        skew: int256 = self._signed(self.funding_states[i], 24, 88) + size
+        skew: int256 = self._skew(i) + size
         price: uint256 = self._price(market)
         risk: uint256 = self._pool_risk(gross_size, skew, price, market)
-        self._require_pool_credit(self.at_risk - (interest & MASK_96) + risk)
+        self._require_pool_credit(self.at_risk - (interest & MASK_96) + risk, skew, size)
     self._place(account, i, market, change, closes, limit_price)
 
 
@@ -627,11 +646,11 @@ def fill(account: bytes32, payee: bytes32) -> uint256:
         if not pending.closes:
             # Cancel even if the fee is unpaid, or the order could be filled later at a stale price.
             fee = self._pay_within_credit(account, payee, FILL_FEE)
+            if pending.limit_price == FLOW_PRICE:
+                self._reserve_credit(account, 0)
         if why == convert(ABOVE_CREDIT, bytes32) or why == convert(ABOVE_POOL_CREDIT, bytes32):
             forfeit: uint256 = self._notional_share(pending.size, price, market, market.fee_ppm)
             self._pay_within_credit(account, HOUSE, forfeit)
-        if pending.limit_price == FLOW_PRICE:
-            self._reserve_credit(account, 0)
     queue: uint256 = self.queues[account] + 1
     self.queues[account] = queue
     finished: uint256 = queue & MASK_128
@@ -677,14 +696,15 @@ def carry_out(account: bytes32, payee: bytes32, price: uint256) -> (int256, uint
         profit: int256 = self._close(account, pending.market, market, price, held, closed)
         self._trade(account, profit - self._trading_fee(size, price, market))
     else:
-        self.fill_at = pending.at
+        self.fill_at = pending.at - ORDER_DELAY
         self.fill_market = pending.market
         self.fill_price = price
         self._increase(account, pending.market, market, price, held, size)
         if for_flow:
             self._reserve_credit(account, 0)
         else:
-            self._require_credit(account, market.market, convert(block.timestamp, uint64), 0)
+            skew: int256 = self._skew(pending.market)
+            self._require_credit(account, market.market, convert(block.timestamp, uint64), 0, skew, size)
         self.fill_at = 0
     return size, fee
 
@@ -701,23 +721,23 @@ def wind_down(account: bytes32, id: bytes32):
     i: uint256 = self._index(id)
     market: Market = self._market(i)
     last: Round = empty(Round)
+    failed_at: uint256 = 0
     if self._has_price(market.feed):
         last = self._latest_round(market)
     else:
-        failed_at: uint256 = self.feed_failed_at[i]
-        if failed_at <= self.funding_states[i] & MASK_64:
+        failed_at = self.feed_failed_at[i]
+        if failed_at == 0:
             self.feed_failed_at[i] = block.timestamp
             return
         last.price = self.open_interest[i] >> 192
-        if failed_at != FAILED_FOR_GOOD:
-            last.arrived_at = failed_at
-            self.feed_failed_at[i] = FAILED_FOR_GOOD  # this close must not restart the wait
+        last.arrived_at = failed_at
     self._require(block.timestamp > last.arrived_at + FEED_RETIRED, "perps: feed is still active")
     self._require_sequencer_up()
     held: Holding = self._holding(account, i)
     self._require(held.size != 0, "perps: no position")
     size: uint256 = self._abs(held.size)
     self._trade(account, self._close(account, i, market, last.price, held, size))
+    self.feed_failed_at[i] = failed_at  # this close must not restart the wait
 
 
 @external
@@ -734,7 +754,7 @@ def reduce_for(owner: address, index: uint256, id: bytes32, size: uint256) -> ui
     if closed != 0:
         part: int256 = convert(closed, int256)
         market: Market = self._market(i)
-        self._place(account, i, market, 0 - part if held > 0 else part, True, 0)
+        self._place(account, i, market, 0 - part if held > 0 else part, True, FLOW_PRICE)
     return closed
 
 
@@ -803,17 +823,28 @@ def liquidate(
     payee: bytes32,
     price: uint256,
     bonus_ppm: uint256,
+    position: int256 = 0,
 ) -> (uint256, uint256, uint256):
     """
     @notice Liquidate as an award allows. Only Awards, while it executes that award.
+    @dev Whatever the owner has closed of `position` counts towards `size`. With nothing left to
+        close the call succeeds, so that an owner cannot get the winner fined.
     @param payee The account that is credited with the bonus minus `price`.
-    @param price µUSD that the winner pays, capped at the bonus.
+    @param price µUSD that the winner pays for all of `size`, capped at the bonus.
     @param bonus_ppm Share of the closed notional that the account pays, capped at the market's.
+    @param position The signed size that keepers saw; 0 for the current one.
     @return Size closed, size left, bonus in µUSD.
     """
     self._require(msg.sender == AWARDS, "perps: only awards")
     self._require(staticcall IAwards(AWARDS).permitted(task), "perps: not permitted")
-    return self._liquidate(account, market, size, payee, price, bonus_ppm)
+    held: int256 = self._holding(account, self._index(market)).size
+    seen: int256 = position if position != 0 else held
+    open: uint256 = self._abs(held)
+    target: uint256 = max(self._abs(seen), size) - size
+    due: uint256 = min(size, max(open, target) - target)
+    if due == 0 or (held > 0) != (seen > 0):
+        return 0, open, 0
+    return self._liquidate(account, market, due, payee, price * due // size, bonus_ppm)
 
 
 @external
@@ -1061,7 +1092,7 @@ def _order_price(account: bytes32, pending: Order, market: Market) -> uint256:
         price: uint256 = self._unchanged_price(pending, market, last)
         if price != 0:
             return price
-    # With the sequencer up, the feed is stale. A flow's opening waits, or it would get that price.
+    # With the sequencer up, the feed is stale. A flow's order waits, or it would get that price.
     if pending.limit_price != FLOW_PRICE and self._sequencer_up(pending.at):
         if self._delays_another_market(account, pending.market):
             return 0
@@ -1165,6 +1196,12 @@ def _pack_signed(number: int256, bits: uint256) -> uint256:
     half: int256 = convert(1 << unsafe_sub(bits, 1), int256)
     self._require_fits(0 - half <= number and number < half)
     return convert(convert(number, bytes32), uint256) & ((1 << bits) - 1)
+
+
+@internal
+@view
+def _skew(i: uint256) -> int256:
+    return self._signed(self.funding_states[i], 24, 88)
 
 
 @internal
@@ -1281,16 +1318,16 @@ def _credit_to_increase(
     self._require(self.promised[account] == 0, "perps: credit reserved by a flow")
     price: uint256 = self._price(market)
     extra: uint256 = orders * FILL_FEE + self._notional_share(size, price, market, market.im_ppm + market.fee_ppm)
-    self._require_credit(account, market.market, until, extra)
+    self._require_credit(account, market.market, until, extra, self._skew(i) + size, size)
     return extra
 
 
 @internal
 @view
-def _require_credit(account: bytes32, id: bytes32, until: uint64, extra: uint256):
-    # Reverts unless a position may be increased.
+def _require_credit(account: bytes32, id: bytes32, until: uint64, extra: uint256, skew: int256, size: int256):
+    # Reverts unless a position may be increased by `size`, which `skew` includes.
     gated._require_open(id, gated.INCREASE)
-    self._require_pool_credit(self.at_risk)
+    self._require_pool_credit(self.at_risk, skew, size)
     self._require(until <= self._valid_until(account), "perps: credit expired")  # keepers may have released the collateral
     credit: Credit = self._credit(account)
     used: uint256 = self._used_credit(account, credit.markets)
@@ -1306,7 +1343,7 @@ def _place(
     self.queues[account] = queue
     self.orders[account][queue >> 128] = (
         (self._pack_signed(size, 88) << 168)
-        | (block.timestamp << 128)
+        | ((block.timestamp + ORDER_DELAY) << 128)
         | (round >> 64 << 112)
         | ((round & (2**48 - 1)) << 64)
         | (limit_price << 5)
@@ -1328,6 +1365,10 @@ def _realise(account: bytes32, amount: int256):
     total: int256 = self.realised[account] + amount
     self.realised[account] = total
     log Realised(account=account, total=total)
+    if amount < 0 and account != HOUSE:
+        lost: uint256 = self.lost[account] + self._abs(amount)
+        self.lost[account] = lost
+        log Lost(account=account, total=lost)
 
 
 @internal
@@ -1341,15 +1382,15 @@ def _pay(account: bytes32, payee: bytes32, fee: uint256) -> uint256:
 
 @internal
 @view
-def _realised_loss(account: bytes32) -> int256:
-    return max(0, self.best_realised[account] - self.realised[account])
+def _unseen_loss(account: bytes32) -> uint256:
+    return self.lost[account] - self.seen_loss[account]
 
 
 @internal
 def _pay_within_credit(account: bytes32, payee: bytes32, fee: uint256) -> uint256:
     # Pays at most the amount that the account may still lose, and nothing once its credit has expired.
     limit: uint256 = self._credit(account).limit
-    lost: uint256 = convert(self._realised_loss(account), uint256)
+    lost: uint256 = self._unseen_loss(account)
     if convert(block.timestamp, uint64) > self._valid_until(account):
         return 0
     return self._pay(account, payee, min(fee, limit - min(lost, limit)))
@@ -1368,9 +1409,6 @@ def _trade(account: bytes32, amount: int256):
     # Books the trader's side of a trade and the pool's.
     self._realise(account, amount)
     self._realise(HOUSE, 0 - amount)
-    total: int256 = self.realised[account]
-    if total > self.best_realised[account]:
-        self.best_realised[account] = total
 
 
 @internal
@@ -1397,6 +1435,7 @@ def _funding_state(i: uint256, market: Market, price: uint256) -> int256[2]:
 def _update_market(
     i: uint256, market: Market, price: uint256, size_delta: int256, gross_delta: int256
 ) -> int256[2]:
+    self.feed_failed_at[i] = 0
     before: int256 = self._signed(self.funding_states[i], 112, 80)
     state: int256[2] = self._funding_state(i, market, price)
     state[0] += size_delta
@@ -1428,10 +1467,11 @@ def _pool_risk(gross_size: uint256, skew: int256, price: uint256, market: Market
 
 @internal
 @view
-def _require_pool_credit(risk: uint256):
+def _require_pool_credit(risk: uint256, skew: int256, size: int256):
+    # `skew` includes the opening's `size`. An opening on the smaller side adds no risk.
     house: uint256 = self.credits[HOUSE]
     unexpired: bool = block.timestamp <= (house >> 16) & MASK_40
-    self._require(unexpired and risk <= house >> 120, "perps: insufficient pool credit")
+    self._require(unexpired and (skew * size <= 0 or risk <= house >> 120), "perps: insufficient pool credit")
 
 
 @internal
@@ -1548,13 +1588,13 @@ def _exposure(account: bytes32, held_markets: uint256) -> Exposure:
 @internal
 @view
 def _loss(account: bytes32, unrealised: int256) -> uint256:
-    return convert(max(0, 0 - unrealised) + self._realised_loss(account), uint256)
+    return convert(max(0, 0 - unrealised), uint256) + self._unseen_loss(account)
 
 
 @internal
 @view
 def _used_credit(account: bytes32, held_markets: uint256) -> uint256:
-    # Credit in use: initial margin, unrealised loss, and the realised loss since the request.
+    # Credit in use: initial margin, unrealised loss, and the realised loss that keepers had not seen.
     sum: Exposure = self._exposure(account, held_markets)
     return sum.imr + self._loss(account, sum.unrealised)
 

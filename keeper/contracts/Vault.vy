@@ -48,6 +48,11 @@ event Balance:
     token: indexed(address)
     amount: uint256
 
+event Deposited:
+    account: indexed(bytes32)
+    token: indexed(address)
+    total: uint256  # the rising sum of deposits, without balances that the predecessor moved here
+
 event AccountOwner:
     account: indexed(bytes32)
     owner: indexed(address)
@@ -118,6 +123,7 @@ MAX_VENUES: constant(uint256) = 4
 QUEUE_DELAY: immutable(uint64)  # seconds
 EXIT_DELAY: immutable(uint64)  # seconds
 VENUES: immutable(DynArray[address, MAX_VENUES])
+PREDECESSOR: immutable(address)
 
 balances: HashMap[bytes32, HashMap[address, uint256]]
 requests: HashMap[bytes32, HashMap[address, bytes32]]  # hash of (amount, to, nonce)
@@ -129,6 +135,7 @@ buckets: HashMap[address, uint256]  # bits: released 104 | transferred 104 | tim
 exit_at: public(HashMap[bytes32, uint64])
 credited_in_exit: HashMap[bytes32, HashMap[address, uint256]]  # credited since the exit started 192 | the exit's ready time 64
 first_depositor: address  # the predecessor, until it has moved a balance here
+deposited: HashMap[bytes32, HashMap[address, uint256]]
 
 initializes: succession[sealing := sealing]  # last, because keepers verify balances by storage slot
 exports: succession.successor
@@ -160,6 +167,7 @@ def __init__(
     QUEUE_DELAY = queue_delay
     EXIT_DELAY = exit_delay
     VENUES = venues
+    PREDECESSOR = predecessor
     self.first_depositor = predecessor
     for rule: Rule in rules:
         assert rule.big <= MAX_LEVEL, "vault: hourly limit too large"
@@ -727,6 +735,10 @@ def _deposit(account: bytes32, token: address, amount: uint256):
     gated._count(self._scope(token), True, amount)
     self._offset_releases(token, amount)
     self._credit(account, token, amount)
+    if msg.sender != PREDECESSOR:
+        total: uint256 = self.deposited[account][token] + amount
+        self.deposited[account][token] = total
+        log Deposited(account=account, token=token, total=total)
 
 
 @internal

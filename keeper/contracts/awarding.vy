@@ -25,35 +25,38 @@ struct Award:
 
 MAX_RANKS: constant(uint256) = 4
 AWARD_TYPE: constant(bytes32) = keccak256("Award(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 task,bytes32 account,address venue,bytes32 market,uint256 maxSize,uint256 price,address[] ranks,uint64 start,uint64 exclusive,uint64 step,uint64 openAt,uint64 last,uint256 lock,uint256 bonusPpm)")
+AWARD_WITH_POSITION_TYPE: constant(bytes32) = keccak256("Award(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 task,bytes32 account,address venue,bytes32 market,uint256 maxSize,uint256 price,address[] ranks,uint64 start,uint64 exclusive,uint64 step,uint64 openAt,uint64 last,uint256 lock,uint256 bonusPpm,int256 position)")
 
 
 @internal
 @pure
-def _leaf(network: bytes32, epoch: uint32, chain_id: uint64, awards: address, award: Award) -> bytes32:
+def _leaf(
+    network: bytes32, epoch: uint32, chain_id: uint64, awards: address, award: Award, position: int256
+) -> bytes32:
+    # The leaf omits a `position` of 0.
     # The ranks are hashed as 32-byte words: the ABI encoding without offset and length.
     words: Bytes[192] = abi_encode(award.ranks)
-    return keccak256(
-        keccak256(
-            abi_encode(
-                AWARD_TYPE,
-                network,
-                epoch,
-                chain_id,
-                awards,
-                award.task,
-                award.account,
-                award.venue,
-                award.market,
-                award.max_size,
-                award.price,
-                keccak256(slice(words, 64, 32 * len(award.ranks))),
-                award.start,
-                award.exclusive,
-                award.step,
-                award.open_at,
-                award.last,
-                award.lock,
-                award.bonus_ppm,
-            )
-        )
+    encoded: Bytes[640] = abi_encode(
+        AWARD_TYPE if position == 0 else AWARD_WITH_POSITION_TYPE,
+        network,
+        epoch,
+        chain_id,
+        awards,
+        award.task,
+        award.account,
+        award.venue,
+        award.market,
+        award.max_size,
+        award.price,
+        keccak256(slice(words, 64, 32 * len(award.ranks))),
+        award.start,
+        award.exclusive,
+        award.step,
+        award.open_at,
+        award.last,
+        award.lock,
+        award.bonus_ppm,
+        position,
     )
+    length: uint256 = 608 if position == 0 else 640
+    return keccak256(keccak256(slice(encoded, 0, length)))

@@ -31,6 +31,7 @@ from keeper.contracts.leaves import (
     BREAKER_CHANGE,
     COMMITTEE_CHANGE,
     CREDIT_LEAF,
+    CREDIT_WITH_LOSS_LEAF,
     FLOW_OUTCOME,
     HEARTBEAT_LEAF,
     PENALTY_LEAF,
@@ -123,6 +124,8 @@ def decision_call(decision: SealedDecision, seal: SealTuple, proof: Sequence[byt
     name, types = _BY_SEAL[decision.kind]
     if decision.kind == "Filled" and len(decision.fields) > len(types):
         name, types = "claim_with_rebate", (*types, "uint256")
+    if decision.kind == CREDIT_LEAF.name and len(decision.fields) > len(types):
+        types = CREDIT_WITH_LOSS_LEAF.types
     takes_struct = decision.kind == COMMITTEE_CHANGE.name  # it takes its fields as a struct
     fields = (decision.fields,) if takes_struct else decision.fields
     data = _call_data(name, (SEAL, PROOF, *types), (seal, list(proof), *fields))
@@ -159,9 +162,10 @@ def execute(
     margin_account: bytes,
 ) -> Call:
     """Return the call that liquidates `size`; `margin_account` gets bonus − auction price."""
-    is_v1 = len(decision.fields) == len(AWARD_V1_LEAF.types)
-    types = (SEAL, PROOF, _struct(AWARD_V1_LEAF if is_v1 else AWARD_LEAF), "uint256", "bytes32")
-    values = (seal, list(proof), _award_struct(decision.fields), size, margin_account)
+    kind = AWARD_V1_LEAF if len(decision.fields) == len(AWARD_V1_LEAF.types) else AWARD_LEAF
+    award, position = decision.fields[: len(kind.types)], decision.fields[len(kind.types) :]
+    types = (SEAL, PROOF, _struct(kind), "uint256", "bytes32", *(["int256"] if position else []))
+    values = (seal, list(proof), _award_struct(award), size, margin_account, *position)
     return Call(decision.chain, decision.contract, _call_data(AWARD_LEAF.call, types, values))
 
 

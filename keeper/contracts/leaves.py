@@ -92,6 +92,8 @@ CREDIT_LEAF = LeafKind(
     "Credit", "apply_credit", "bytes32 account,uint256 limit,uint64 nonce,uint64 expiry"
 )
 """An absolute credit limit in µUSD, valid until `expiry` by the target chain's clock."""
+CREDIT_WITH_LOSS_LEAF = LeafKind("Credit", "apply_credit", CREDIT_LEAF.fields + ",uint256 seenLoss")
+"""From contract version 5 on, the credit of an account whose `Lost` is above 0 at the cut."""
 HEARTBEAT_LEAF = LeafKind("Heartbeat", "heartbeat", "uint64 until")
 """The keepers count as running until this time, which keeps public liquidation closed."""
 RELEASE_LEAF = LeafKind(
@@ -120,6 +122,8 @@ the bonus in ppm of the closed notional. `ranks` lists the winner and then the f
 winner alone may execute for `exclusive` seconds from `start`. Then one more fallback may every
 `step` seconds, and any bonded keeper from `openAt`, until `last`. `lock` is the wei of the winner's
 bond at stake."""
+AWARD_WITH_POSITION_LEAF = LeafKind("Award", "execute", AWARD_LEAF.fields + ",int256 position")
+"""From contract version 5 on, an award also names the signed size that keepers saw, never 0."""
 FLOW_OUTCOME = LeafKind("FlowOutcome", "settle", "bytes32 flow,uint8 outcome,uint16 late")
 """The one outcome of a flow: 1 commit, 2 abort. `late` has a bit per leg that failed to lock."""
 ATTESTATION_LEAF = LeafKind("Attestation", "void", "bytes32 eventHash")

@@ -5,7 +5,7 @@ A contract is recognised by the hash of the first part and the length of the sec
 and constructor arguments do not matter. `releases.json` holds the fingerprints of past releases;
 those of the current release are computed from its artifacts. Before a released contract is
 changed, its `fingerprint` must be added to that file. From version 4 on, addresses follow from the
-creation code (keeper/network/deploy/creation.py), so that code must be kept too.
+creation code (keeper/network/deploy/creation.py), so `creation_codes.json` must keep that code too.
 
 Amsterdam is the Ethereum fork that reprices gas.
 """
@@ -15,12 +15,17 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cache
 from importlib.resources import files
+from typing import Any
+
+from eth_abi.abi import encode
 
 from keeper.common.hashing import keccak
-from keeper.contracts import artifact
+from keeper.contracts import artifact, deploy_data
 
-CURRENT_VERSION = 4
+CURRENT_VERSION = 5
 """Contract version that this release deploys. Versions 1 and 2 were both released as 0.1.0."""
+PROVEN_VERSIONS = range(4, CURRENT_VERSION + 1)
+"""The versions whose addresses follow from their creation code and published arguments."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +96,16 @@ DEFECTS = (
     Defect("Perps", 4, True, "a feed that is switched off locks its positions and the pool"),
     Defect("Perps", 4, True, "a trader can drop a priced opening for only the fill fee"),
     Defect("Breaker", 4, False, "a stolen group key can halt a chain until the governor acts"),
+    Defect("Perps", 5, False, "early credit is unsafe and stays off, so credit waits for finality"),
+    Defect("Perps", 5, False, "without an order delay, traders can front-run a feed that is late"),
+    Defect("Perps", 5, False, "an award also closes a position that was reduced or reversed since"),
+    Defect("Perps", 5, False, "an owner can cancel an opening for free, by ending its credit"),
+    Defect("Perps", 5, False, "an owner can cancel a committed flow's close at a stale feed"),
+    Defect("Perps", 5, False, "anyone can close positions at once if their feed fails twice"),
+    Defect("Perps", 5, False, "a full pool also refuses openings on the smaller side"),
+    Defect("Perps", 5, False, "recent losses keep an owner from lowering its credit"),
+    Defect("Awards", 5, False, "a keeper can execute half of a deleveraging, and so break a hedge"),
+    Defect("Vault", 5, False, "a deposit protects against liquidation only once it is final"),
 )
 
 
@@ -131,6 +146,23 @@ def _fingerprints(name: str) -> dict[int, Fingerprint]:
     if (files("keeper.contracts") / "artifacts" / f"{name}.json").is_file():
         by_version[CURRENT_VERSION] = fingerprint(artifact(name).bytecode)
     return by_version
+
+
+@cache
+def _creation_codes() -> Any:
+    return json.loads((files("keeper.contracts") / "creation_codes.json").read_text())
+
+
+def creation_data(name: str, version: int, *args: object) -> bytes:
+    """Return a contract's creation code in one of the `PROVEN_VERSIONS`, with its arguments.
+
+    `args` are those of the current version. An older one may lack the last of them.
+    """
+    assert version in PROVEN_VERSIONS
+    if (older := _creation_codes().get(str(version), {}).get(name)) is None:
+        return deploy_data(name, *args)
+    types = older["arguments"]
+    return bytes.fromhex(older["code"][2:]) + encode(types, args[: len(types)])
 
 
 def release_of(name: str, code: bytes) -> int | None:

@@ -27,6 +27,7 @@ from keeper.chain.concurrent import gather
 from keeper.common.encrypted_file import TEST_KDF_COST
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.devnet import previous_release
 from keeper.devnet.batch_sender import BatchSender, broadcast
 from keeper.devnet.beacon_node import run_beacon
@@ -67,6 +68,7 @@ from keeper.transactions.request import SenderRole
 from p2p.identity import peer_id_text
 
 FIRST_CHAIN = 31501
+ORDER_DELAY_S = 1
 TICK_MS = 500
 BOND_WEI = 100 * 10**18
 PASSWORD = "devnet"
@@ -256,6 +258,8 @@ async def deploy(
             assets=[("USDC", 10**8)],
             finality_depth=depth,
             hourly=hourly * size.factor,
+            order_delay_s=ORDER_DELAY_S,
+            version=previous.contract_version if previous else CURRENT_VERSION,
         )
         for chain, depth in zip(
             sorted(anvils), depths or [size.final_blocks] * len(anvils), strict=True

@@ -1,6 +1,6 @@
 """Found a network as an earlier release did, so that a scenario can upgrade from it.
 
-Release 0.3.0 has the current contracts. Release 0.2.0 has contract version 3, and
+Releases 0.3.0 and 0.4.0 have contract version 4. Release 0.2.0 has version 3, and
 `previous_release.json` has the creation code of the contracts that have changed since. That release
 used plain CREATE, bound the contracts in later transactions, and published no arguments.
 """
@@ -27,11 +27,15 @@ from keeper.transactions.calls import BatchCall, contract_address
 
 @dataclass(frozen=True, slots=True)
 class PreviousRelease:
-    """An earlier release. Without its `keeper` program, this release's keepers run its rules."""
+    """An earlier release. Without its `keeper` program, this release's keepers run its rules.
+
+    With `has_older_contracts`, `redeploy` replaces the contracts of `contract_version`.
+    """
 
     rule_set: int
     has_older_contracts: bool = False
     program: Path | None = None
+    contract_version: int = 4
 
 
 RELEASES = {

@@ -21,11 +21,13 @@ from keeper.chain.concurrent import gather
 from keeper.chain.web3_contracts import bulk_call_data
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId, ceil_div, symbol
+from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
 from keeper.devnet.batch_sender import BatchSender, send_together
 from keeper.devnet.cluster import Cluster, scaled_timeout
 from keeper.devnet.crowd import CROWD_OWNER, granted_credits, send_for_crowd
 from keeper.devnet.sizing import KEYED_TRADERS, added_margin_ppm, pool_funds
 from keeper.network.deploy.contract_calls import bulk_view, transaction, view
+from keeper.network.deploy.creation import Arguments
 from keeper.settings.network import ChainSpec
 from keeper.transactions.calls import BatchCall
 
@@ -233,6 +235,8 @@ class TraderActions:
         rpc = self.cluster.chains[self.venue.id].rpc
         block = await rpc.call("eth_getBlockByNumber", ["latest", False])
         last = int(block["timestamp"], 16) + MIN_CREDIT_LIFETIME_S
+        if self.cluster.spec.contracts_on(self.venue.id).delays_orders:
+            last += MIN_CREDIT_LEFT_S
         return sum(
             pool_credit > 0 and limit >= trader.credit and expiry >= last
             for (limit, _, expiry, *_), trader in zip(trader_credits, traders, strict=True)
@@ -285,6 +289,7 @@ class TraderActions:
         await self._send_as_traders(
             self.venue.id, [(trader, [order(trader)]) for trader in traders]
         )
+        await self._wait_for_order_delay()
         if any(not trader.secret for trader in traders):
             await self._fill(traders)
         self.cluster.price_requested = True  # the devnet then publishes its prices at once
@@ -300,6 +305,19 @@ class TraderActions:
                     return int(await rpc.call("eth_blockNumber"), 16)
                 await trio.sleep(0.5 if waiting else 0)
         raise LocalError(f"keepers did not fill {len(traders)} orders in {FILL_TIMEOUT_S} s")
+
+    async def _wait_for_order_delay(self) -> None:
+        """Wait until a price in the next block would count for every order that is mined."""
+        rpc = self.cluster.chains[self.venue.id].rpc
+
+        async def now_s() -> int:
+            return int((await rpc.call("eth_getBlockByNumber", ["latest", False]))["timestamp"], 16)
+
+        if self.cluster.spec.contracts_on(self.venue.id).delays_orders:
+            due_s = await now_s() + Arguments.of(self.venue).order_delay_s
+            with trio.move_on_after(scaled_timeout(FILL_TIMEOUT_S)):
+                while await now_s() < due_s:  # noqa: ASYNC110 - a chain can only be polled
+                    await trio.sleep(0.25)
 
     async def _fill(self, traders: Sequence[Trader]) -> None:
         """Publish the price again and fill the orders. Keepers fill only 64 in a block."""

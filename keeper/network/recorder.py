@@ -11,7 +11,7 @@ from keeper.chain.port import Chain, Receipt
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
-from keeper.contracts.records.awards import EXECUTED_TOPIC
+from keeper.contracts.records.awards import EXECUTED_TOPIC, closed_size, price_due
 from keeper.network.auction_record import auctions_of
 from keeper.network.live.income import liquidation_entry
 from keeper.node.income.ledger import IncomeLedger
@@ -147,9 +147,12 @@ def earned(award: OpenAward, rank: int, receipt: Receipt, native_price: int) -> 
 
 
 def _income_of(award: OpenAward, rank: int, receipt: Receipt) -> IncomeEntry:
-    bonus = sum(
-        int.from_bytes(event.data[96:128], "big")  # the field `bonus` of the event `Executed`
+    executed = b"".join(
+        event.data
         for event in receipt.logs
         if receipt.succeeded and event.topics[:2] == (EXECUTED_TOPIC, award.task.id)
     )
-    return liquidation_entry(award.task.id, award.task.target.chain, bonus, award.price, rank)
+    bonus, price = int.from_bytes(executed[96:128], "big"), award.price
+    if award.task.seen_size:
+        price = price_due(price, closed_size(executed), award.task.size)
+    return liquidation_entry(award.task.id, award.task.target.chain, bonus, price, rank)

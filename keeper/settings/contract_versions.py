@@ -1,7 +1,7 @@
 """Name every change between the versions of a network's contracts that keepers must know of.
 
 Code asks `network.contracts.NAME`, or `network.contracts_on(chain).NAME` for a change that came
-with version 4, and never compares the number. No keeper needs to tell version 2 from version 3.
+with version 4 or later, and never compares the number. No keeper needs to tell version 2 from 3.
 docs/reference/rule-sets.md is generated from the fields' docstrings.
 """
 
@@ -30,6 +30,20 @@ class Contracts:
     """The settler takes an order's rebate from its input, so that a bid needs no funds."""
     binds_awards: bool = False
     """The Awards contract calls only its own venue, and logs what the payee got."""
+    credit_names_losses: bool = False
+    """A credit names the realised losses that keepers have seen, and later ones use it up.
+    Otherwise losses count from the request on, so keepers can answer only final requests."""
+    award_names_position: bool = False
+    """An award closes exactly what its owner has not closed of the position that keepers saw.
+    Otherwise its executor closes from half to all of its size, on either side."""
+    lowers_credit_freely: bool = False
+    """An owner can lower a credit below the part in use, so keepers answer no request for 0."""
+    delays_orders: bool = False
+    """A venue has an order delay, and an opening needs credit for two more minutes."""
+    exempts_smaller_side: bool = False
+    """An opening on the smaller side of a market needs no room in the pool's credit."""
+    logs_deposits: bool = False
+    """A vault logs the sum of each account's deposits."""
 
 
 CONTRACTS_1 = Contracts()
@@ -45,5 +59,14 @@ CONTRACTS_2 = replace(
 CONTRACTS_4 = replace(
     CONTRACTS_2, takes_heartbeats=True, pays_rebates_from_input=True, binds_awards=True
 )
+CONTRACTS_5 = replace(
+    CONTRACTS_4,
+    credit_names_losses=True,
+    award_names_position=True,
+    lowers_credit_freely=True,
+    delays_orders=True,
+    exempts_smaller_side=True,
+    logs_deposits=True,
+)
 
-CONTRACT_VERSIONS = {1: CONTRACTS_1, 2: CONTRACTS_2, 4: CONTRACTS_4}
+CONTRACT_VERSIONS = {1: CONTRACTS_1, 2: CONTRACTS_2, 4: CONTRACTS_4, 5: CONTRACTS_5}

@@ -13,7 +13,7 @@ _Fields = TypeVar("_Fields", bound=tuple[object, ...])
 
 
 class CreditFields(NamedTuple):
-    """The fields of a `Credit`."""
+    """The fields that every `Credit` has."""
 
     account: bytes
     limit: int

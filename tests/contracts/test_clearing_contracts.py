@@ -42,6 +42,7 @@ from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
 from keeper.snapshot.rotation import CommitteeRule, rotation_of
 from keeper.transactions.calls import contract_address
+from tests.support.clearing_model import CREDIT_LIFE_S
 from tests.support.contracts import (
     E8,
     EPOCH,
@@ -254,7 +255,7 @@ def test_release_and_transfer_on_real_contracts(opened: Net) -> None:
         net.settle()
         profit = net.balance(alice) - before
         assert 390 * USD < profit < 400 * USD  # 400 less the venue's fees
-        for _ in range(net.setting.parameters.clearing.credit_blocks):
+        for _ in range(CREDIT_LIFE_S):
             net.env.mine()
         token = net.env.at["DevToken"]
         to = net.env.actor("alice")
@@ -334,9 +335,9 @@ def test_an_account_pays_the_bonus_that_was_used_to_size_its_liquidation(
         rules, alice = net.setting.parameters.liquidation, account_id(net.env.actor("alice"))
         margin, task = net.snapshot.margins[alice], net.competition.awards[0].task
         computed = bonus_ppm(margin.equity, margin.requirement, rules)
-        assert award.fields[-1] == computed < rules.bonus_max_ppm
+        assert award.fields[13] == computed < rules.bonus_max_ppm
         if venues_own:
-            fields = (*award.fields[:-1], 10**6)
+            fields = (*award.fields[:13], 10**6)
             leaf = leaves.AWARD_LEAF.leaf(*net.env.place("Awards"), *fields)
             award = replace(award, fields=fields, leaf=leaf)
         before = net.env.call("Perps", "realised", account_id(keepers[0])).value

@@ -8,6 +8,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.snapshot.clearing.exit_challenge import ExitChallengeRule
 from tests.contracts.test_clearing_contracts import Net, fund
+from tests.support.clearing_model import CREDIT_LIFE_S
 from tests.support.contracts import (
     E8,
     HAND_OVER,
@@ -96,7 +97,7 @@ def test_a_loser_cannot_take_its_collateral_out_before_its_loss_is_cleared() -> 
     close_at_a_loss(net)
     net.live(12)
     assert net.balance(insurance) == 1_000 * USD  # her own collateral paid
-    for _ in range(net.setting.parameters.clearing.credit_blocks):
+    for _ in range(CREDIT_LIFE_S):
         net.env.mine()
     left = net.balance(account_id(net.env.actor("alice")))
     net.call("Vault", "start_exit", 0, sender="alice")  # no liabilities, so no challenge
@@ -110,7 +111,7 @@ def test_without_the_rule_a_losing_account_exits_with_all_its_collateral() -> No
     collateral = net.balance(account_id(net.env.actor("alice")))
     net.call("Vault", "start_exit", 0, sender="alice")
     net.live(2)
-    net.env.mine(EXIT_DELAY)
+    net.env.mine(max(EXIT_DELAY, CREDIT_LIFE_S))
     close_at_a_loss(net)
     assert net.exit("alice") == collateral
 

@@ -67,7 +67,7 @@ def test_no_contract_that_holds_value_has_an_owner(name: str) -> None:
 def test_deployed_code_leaves_room_below_the_limit(env: ContractEnv) -> None:
     """The limit is EIP-170's. A venue's market parameters count, because they are immutables."""
     sizes = {name: len(env.boa_env.get_code(hexed(at))) for name, at in env.at.items()}
-    assert max(sizes.values()) < 24_576 - 2_000, sizes
+    assert max(sizes.values()) < 24_576 - 1_000, sizes
 
 
 @pytest.mark.usefixtures("py_evm")

@@ -165,13 +165,13 @@ def test_one_execution_per_task(unhealthy: ContractEnv) -> None:
         void_task(unhealthy, fields["task"])
 
 
-def test_a_trivially_small_execution_does_not_complete_the_task(unhealthy: ContractEnv) -> None:
+def test_a_keeper_cannot_choose_the_size(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy, price=0)
-    with unhealthy.reverts("awards: closed size too small"):
-        execute(unhealthy, sealed, leaf, fields, sender="keeper 0", size=5 * E8 - 1)
-    with unhealthy.reverts("awards: above the awarded size"):
+    with unhealthy.reverts("awards: not the awarded size"):
+        execute(unhealthy, sealed, leaf, fields, sender="keeper 0", size=10 * E8 - 1)
+    with unhealthy.reverts("awards: not the awarded size"):
         execute(unhealthy, sealed, leaf, fields, sender="keeper 0", size=10 * E8 + 1)
-    execute(unhealthy, sealed, leaf, fields, sender="keeper 0", size=5 * E8)
+    execute(unhealthy, sealed, leaf, fields, sender="keeper 0", size=10 * E8)
 
 
 def test_a_position_that_shrank_can_be_closed_whole(unhealthy: ContractEnv) -> None:
@@ -181,18 +181,18 @@ def test_a_position_that_shrank_can_be_closed_whole(unhealthy: ContractEnv) -> N
     assert unhealthy.events(receipt, "Awards", "Executed")[0]["size"] == 2 * E8
 
 
-def test_a_closed_position_cannot_be_liquidated_and_causes_no_penalty(
+def test_an_owner_that_closes_its_position_cannot_get_the_winner_fined(
     unhealthy: ContractEnv,
 ) -> None:
     close(unhealthy, "trader", 10 * E8)
     fields, sealed, leaf = award(unhealthy)
-    unhealthy.mine(3)
-    with unhealthy.reverts("perps: nothing to liquidate"):
-        execute(unhealthy, sealed, leaf, fields, sender="keeper 1")
+    receipt = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
+    (executed,) = unhealthy.events(receipt, "Awards", "Executed")
+    assert (executed["rank"], executed["size"], executed["bonus"]) == (0, 0, 0)
     assert bond(unhealthy, "keeper 0")[0] == 2 * ETHER
 
 
-@pytest.mark.parametrize("what", ["the price falls", "the owner reduces", "it was too much"])
+@pytest.mark.parametrize("what", ["the price falls", "it was too much"])
 def test_a_winner_can_execute_even_if_the_bonus_is_below_the_price(
     unhealthy: ContractEnv, what: str
 ) -> None:
@@ -202,8 +202,6 @@ def test_a_winner_can_execute_even_if_the_bonus_is_below_the_price(
     )
     if what == "the price falls":
         set_price(unhealthy, "ETH", 1_590)
-    elif what == "the owner reduces":
-        close(unhealthy, "trader", 12 * E8 // 10)
     receipt = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
     bonus = unhealthy.events(receipt, "Awards", "Executed")[0]["bonus"]
     assert bonus < fields["price"]

@@ -10,7 +10,7 @@ from eth.exceptions import Revert
 from keeper.common.hashing import keccak
 from keeper.common.units import ceil_div
 from keeper.contracts import leaves
-from keeper.contracts.records.perps import MEMBER_FEE_PERCENT
+from keeper.contracts.records.perps import MEMBER_FEE_PERCENT, MIN_CREDIT_LEFT_S
 from tests.support.contracts import (
     BTC_USD,
     E8,
@@ -150,15 +150,15 @@ def test_a_loss_after_the_request_still_counts_when_the_credit_arrives(env: Cont
 
 
 def test_credit_expires_and_lower_nonces_are_refused(env: ContractEnv) -> None:
-    give_credit(env, "trader", 5_000 * USD, expiry=env.now + 3)
-    env.mine(2)
-    increase(env, "trader", E8)  # filled in the last block of the credit
+    give_credit(env, "trader", 5_000 * USD, expiry=env.now + MIN_CREDIT_LEFT_S + 1)
+    increase(env, "trader", E8)
     order = ("Perps", "order", 0, ETH_USD, E8, False, 0)
     env.call(*order, sender="trader")
     env.mine()
     with env.reverts("perps: credit expired"):
         env.call(*order, sender="trader")
     republish_prices(env)
+    env.mine(MIN_CREDIT_LEFT_S - 1)
     with env.reverts("perps: credit expired"):  # placed in time, but filled too late
         fill(env, "trader")
     reduce(env, "trader", E8)
@@ -181,13 +181,14 @@ def test_credit_is_lowered_by_the_owner_alone(env: ContractEnv) -> None:
     expiry = env.now + 3_600
     give_credit(env, "trader", 2_000 * USD, expiry=expiry)
     increase(env, "trader", E8)
-    with env.reverts("perps: credit is in use"):
-        env.call("Perps", "lower_credit", 0, 200 * USD, sender="trader")
     with env.reverts("perps: limit is not lower"):
         env.call("Perps", "lower_credit", 0, 2_000 * USD, sender="trader")
-    lowered = env.call("Perps", "lower_credit", 0, 201 * USD, sender="trader")
+    lowered = env.call("Perps", "lower_credit", 0, USD, sender="trader")  # 201 are in use
     (event,) = env.events(lowered, "Perps", "CreditSet")
-    assert (event["limit"], event["nonce"], event["expiry"]) == (201 * USD, 1, expiry)
+    assert (event["limit"], event["nonce"], event["expiry"]) == (USD, 1, expiry)
+    with env.reverts("perps: above the credit"):
+        increase(env, "trader", 1)
+    reduce(env, "trader", E8)
 
 
 def test_limit_prices_hold_on_both_sides(env: ContractEnv) -> None:

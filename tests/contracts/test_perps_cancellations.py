@@ -22,8 +22,8 @@ def order(env, actor, size, market=ETH_USD, closes=False):
     return account_id(env.actor(actor))
 
 
-@pytest.mark.parametrize(("payee", "size", "cost"), [("trader", 100, 105), ("member", 0, 106)])
-def test_an_opening_that_only_its_owner_can_fill_pays_the_trading_fee(env, payee, size, cost):
+@pytest.mark.parametrize(("payee", "cost"), [("trader", 105), ("member", 106)])
+def test_an_owner_cannot_make_an_opening_fit_by_filling_it_itself(env, payee, cost):
     env.deploy("Perps", *perps_args(env, fill_fee=USD))
     back_house(env)
     give_credit(env, "trader", 21_105 * USD)
@@ -31,7 +31,7 @@ def test_an_opening_that_only_its_owner_can_fill_pays_the_trading_fee(env, payee
     env.mine()
     set_price(env, "ETH", 2_100)
     env.call("Perps", "fill", account, account_id(env.actor(payee)))
-    assert env.call("Perps", "position", account, ETH_USD).value[0] == size * E8
+    assert env.call("Perps", "position", account, ETH_USD).value[0] == 0
     assert env.call("Perps", "realised", account).value == -cost * USD
 
 

@@ -79,6 +79,7 @@ class Terms:
     threshold_ppm: int = 5_000
     skew_scale: int = 10**14
     fill_fee: int = 0
+    order_delay_s: int = 0
 
 
 SMALL_TERMS = Terms()
@@ -110,7 +111,15 @@ def deploy(
     rates = (50_000, 30_000, 500, 25_000, 10_000, terms.skew_scale, terms.threshold_ppm, 500_000)
     traded = [(one, feed, terms.feed_age_s, 8, *rates) for one, feed in feed_of.items()]
     place = (snapshots, awards, env.at["Escrow"], house, receivers)
-    env.deploy("Perps", *place, PUBLIC_S, ZERO, terms.fill_fee, traded)
+    env.deploy(
+        "Perps",
+        *place,
+        PUBLIC_S,
+        ZERO,
+        terms.fill_fee,
+        traded,
+        *([] if commit else [terms.order_delay_s]),
+    )
     env.deploy("House", snapshots)
     token = env.deploy("DevToken", "Dollar", "USDC", 6)
     env.deploy("Intents", snapshots, 168 * HOUR, *([] if commit else [[(token, USD)]]))

@@ -53,6 +53,8 @@ UNIT = 10**8  # size units of one coin in both markets
 BONUS_PPM = 25_000
 IM_PPM = 50_000
 BOND = 10**21
+CREDIT_LIFE_S = 240
+"""A credit's lifetime on the newest contracts, with the devnet's parameters."""
 SPENT = 3 * 10**14
 """Wei one execution costs its keeper: at the devnet's rate, three quarters of a dollar."""
 
@@ -96,6 +98,8 @@ NETWORK = NetworkSpec(
     generation=network.GENERATION_2,
     rule_set=NEWEST_RULE_SET,
 )
+FOURTH_NETWORK = replace(NETWORK, chains=(chain_spec(A, 4), chain_spec(B, 4)))
+"""The same with contracts of version 4."""
 SECOND_NETWORK = replace(NETWORK, chains=(chain_spec(A, 0), chain_spec(B, 0)), rule_set=1)
 """The same with contracts of version 2 or 3, which a descriptor does not number."""
 FIRST_NETWORK = replace(SECOND_NETWORK, generation=network.GENERATION_1)
@@ -134,6 +138,8 @@ class ModelChain:
     used: set[bytes] = field(default_factory=set)
     positions: dict[tuple[bytes, bytes], tuple[int, int]] = field(default_factory=dict)
     realised: dict[bytes, int] = field(default_factory=dict)
+    lost: dict[bytes, int] = field(default_factory=dict)
+    deposited: dict[tuple[bytes, bytes], int] = field(default_factory=dict)
     credits: dict[bytes, tuple[int, int, int]] = field(default_factory=dict)
     credit_nonce: dict[bytes, int] = field(default_factory=dict)
     tasks: dict[bytes, str] = field(default_factory=dict)
@@ -188,6 +194,10 @@ class ModelChain:
         total = self.realised.get(account, 0) + amount
         self.realised[account] = total
         self.log("Perps", "Realised(bytes32,int256)", [account], ["int256"], total)
+        is_loss = amount < 0 and self.network.contracts_on(self.id).credit_names_losses
+        if is_loss and account != pool_account(self.network, self.id):
+            self.lost[account] = self.lost.get(account, 0) - amount
+            self.log("Perps", "Lost(bytes32,uint256)", [account], ["uint256"], self.lost[account])
 
     def set_position(self, account: bytes, market: bytes, size: int, quote: int) -> None:
         self.positions[account, market] = (size, quote)
@@ -383,6 +393,11 @@ class ClearingEnv:
         model, token = self.chains[chain], self.token(chain, asset)
         model.set_balance(account, token, model.balances.get((account, token), 0) + amount)
         self.moved[chain, token] = self.moved.get((chain, token), 0) + amount
+        if self.network.contracts_on(chain).logs_deposits and amount > 0:
+            total = model.deposited.get((account, token), 0) + amount
+            model.deposited[account, token] = total
+            signature = "Deposited(bytes32,address,uint256)"
+            model.log("Vault", signature, [account, _word(token)], ["uint256"], total)
 
     def fund_pools(self, amount: int = 10**8 * USD) -> None:
         """Let both pools cover every gain. An empty pool pays none, and keepers deleverage it."""
@@ -511,7 +526,7 @@ class ClearingEnv:
         getattr(self, f"_bring_{decision.kind.lower()}")(model, decision)
 
     def _bring_credit(self, model: ModelChain, decision: Decision) -> None:
-        account, limit, nonce, expiry = fields(decision)
+        account, limit, nonce, expiry, *_ = fields(decision)
         if nonce <= model.credits.get(account, (0, 0, 0))[1]:
             raise Refused("decision used")
         if nonce < model.credit_nonce.get(account, 0):
@@ -586,8 +601,11 @@ class ClearingEnv:
         )
 
     def execute(self, decision: Decision, keeper: bytes, size: int | None = None) -> int:
-        """Liquidate by an award as `keeper`; return the rank."""
-        first, named = fields(decision)[:13], fields(decision)[13:]
+        """Liquidate by an award as `keeper`; return the rank.
+
+        Only contracts before version 5 let a keeper choose a smaller `size`.
+        """
+        first, named = fields(decision)[:13], fields(decision)[13:14]
         task, account, _, market, most, price, ranks, *window, last, lock = first
         model = self.chains[decision.chain]
         if task in model.tasks:
@@ -597,7 +615,11 @@ class ClearingEnv:
         rank = self._rank(model.now, keeper, ranks, *window)
         position_size, _ = model.positions.get((account, market), (0, 0))
         closed = min(abs(position_size), most if size is None else size)
-        if closed == 0:
+        if seen := sum(fields(decision)[14:]):
+            on_side = position_size if seen > 0 else -position_size
+            closed = max(0, min(closed, on_side - max(0, abs(seen) - most)))
+            price = price * closed // (size or most)
+        elif closed == 0:
             raise Refused("nothing to liquidate")
         notional = ceil_div(closed * self.prices[market], UNIT * 100)
         bonus = notional * (min(BONUS_PPM, *named) if named else BONUS_PPM) // 10**6
@@ -608,7 +630,8 @@ class ClearingEnv:
             raise Refused("bonus below the price")
         model.tasks[task] = "executed"
         keeper_account = NETWORK.account(keeper)
-        self.close(account, market, decision.chain, closed, bonus)
+        if closed:
+            self.close(account, market, decision.chain, closed, bonus)
         model.add_realised(keeper_account, bonus - due)
         model.add_realised(pot_account(NETWORK, address(decision.chain, "Perps")), due)
         model.use("Awards", decision.leaf)

@@ -343,6 +343,11 @@ class ContractEnv:
         result = self._execute(to, data, sender, value, gas)
         return bytes(result.output), _logs_of(result)
 
+    def function_entry(self, name: str, function: str, arguments: int) -> Any:
+        """Return the ABI entry of a function. One with an optional argument has two."""
+        entries = (e for e in self.abis[name] if e["type"] == "function" and e["name"] == function)
+        return next(entry for entry in entries if len(entry["inputs"]) == arguments)
+
     def call(
         self,
         name: str,
@@ -353,9 +358,7 @@ class ContractEnv:
         gas: int | None = None,
     ) -> Receipt:
         """Send a transaction, with that gas to execute; raises `Reverted` with the reason."""
-        entry = next(
-            e for e in self.abis[name] if e["type"] == "function" and e["name"] == function
-        )
+        entry = self.function_entry(name, function, len(args))
         types = [abi_type(i) for i in entry["inputs"]]
         data = keccak(f"{function}({','.join(types)})".encode())[:4] + encode(types, args)
         caller = self.actor(sender) if isinstance(sender, str) else sender
@@ -509,6 +512,7 @@ def perps_args(env: ContractEnv, **changes: object) -> tuple[object, ...]:
         "sequencer": ZERO,
         "fill_fee": 0,
         "markets": perps_markets(env),
+        "order_delay": 0,
     }
     assert changes.keys() <= usual.keys()
     return tuple((usual | changes).values())
@@ -601,14 +605,18 @@ def give_credit(env: ContractEnv, actor: str, limit: int, *, expiry: int = NEVER
     request = env.call("Perps", "request_credit", 0, limit, sender=actor)
     nonce = env.events(request, "Perps", "CreditRequested")[0]["nonce"]
     account = account_id(env.actor(actor))
-    leaf = leaves.CREDIT_LEAF.leaf(
-        *env.place("Perps"), account=account, limit=limit, nonce=nonce, expiry=expiry
-    )
+    return seal_credit(env, account, limit, nonce, expiry, env.call("Perps", "lost", account).value)
+
+
+def seal_credit(
+    env: ContractEnv, account: bytes, limit: int, nonce: int, expiry: int, seen_loss: int
+) -> Receipt:
+    """Seal and apply a credit."""
+    kind = leaves.CREDIT_WITH_LOSS_LEAF if seen_loss else leaves.CREDIT_LEAF
+    fields = (account, limit, nonce, expiry, seen_loss)[: len(kind.types)]
+    leaf = kind.leaf(*env.place("Perps"), *fields)
     sealed = env.seal(leaf)
-    return env.call(
-        *("Perps", "apply_credit", sealed.seal, sealed.proof(leaf)),
-        *(account, limit, nonce, expiry),
-    )
+    return env.call("Perps", "apply_credit", sealed.seal, sealed.proof(leaf), *fields)
 
 
 def set_price(env: ContractEnv, feed: str, dollars: int) -> None:
@@ -708,13 +716,14 @@ def award_fields(env: ContractEnv, **changes: Any) -> dict[str, Any]:
 
 def award_tuple(fields: dict[str, Any]) -> tuple[Any, ...]:
     """Return the Award struct in field order."""
-    return tuple(fields.values())
+    return tuple(value for name, value in fields.items() if name != "position")
 
 
 def seal_award(env: ContractEnv, fields: dict[str, Any], **options: Any) -> tuple[Sealed, bytes]:
     """Return a sealed award and its leaf."""
     epoch = options.get("epoch", EPOCH)
-    leaf = leaves.AWARD_LEAF.leaf(*env.place("Awards", epoch), **fields)
+    kind = leaves.AWARD_WITH_POSITION_LEAF if "position" in fields else leaves.AWARD_LEAF
+    leaf = kind.leaf(*env.place("Awards", epoch), **fields)
     return env.seal(leaf, **options), leaf
 
 
@@ -737,5 +746,6 @@ def execute(
         award_tuple(fields),
         fields["max_size"] if size is None else size,
         account_id(env.actor(sender)),
+        *([fields["position"]] if "position" in fields else []),
         sender=sender,
     )

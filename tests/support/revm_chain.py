@@ -42,7 +42,7 @@ class Swift(ContractEnv):
     time: int = 0
     evm: Any = field(init=False)
     _actors: dict[str, bytes] = field(default_factory=dict)
-    _functions: dict[tuple[str, str], tuple[bytes, list[str], list[str]]] = field(
+    _functions: dict[tuple[str, str, int], tuple[bytes, list[str], list[str]]] = field(
         default_factory=dict
     )
     _history: list[tuple[str, tuple[Any, ...]]] = field(default_factory=list, repr=False)
@@ -160,20 +160,20 @@ class Swift(ContractEnv):
         gas: int | None = None,
     ) -> Receipt:
         """Send a transaction; raises `Reverted` with the reason."""
-        selector, types, outputs = self._function(name, function)
+        selector, types, outputs = self._function(name, function, len(args))
         caller = self.actor(sender) if isinstance(sender, str) else sender
         data = selector + abi_encode(types, args)
         output, logs = self.send(self.at[name], data, caller, value, gas)
         return Receipt(tuple(decode(outputs, output)) if outputs else (), logs, 0, 0)
 
-    def _function(self, name: str, function: str) -> tuple[bytes, Sequence[str], Sequence[str]]:
-        cached = self._functions.get((name, function))
+    def _function(
+        self, name: str, function: str, arguments: int
+    ) -> tuple[bytes, Sequence[str], Sequence[str]]:
+        cached = self._functions.get((name, function, arguments))
         if cached is None:
-            entry = next(
-                e for e in self.abis[name] if e["type"] == "function" and e["name"] == function
-            )
+            entry = self.function_entry(name, function, arguments)
             types = [abi_type(i) for i in entry["inputs"]]
             selector = keccak(f"{function}({','.join(types)})".encode())[:4]
             cached = selector, types, [abi_type(o) for o in entry["outputs"]]
-            self._functions[name, function] = cached
+            self._functions[name, function, arguments] = cached
         return cached

@@ -10,14 +10,17 @@ import trio
 from coincurve import PrivateKey
 
 from keeper.chain.port import Log
+from keeper.common.abi import calldata
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import encode_call, leaves, topic
+from keeper.contracts.calls import PROOF, SEAL
 from keeper.contracts.records.events import address_at, unsigned
 from keeper.contracts.records.positions import pool_account
 from keeper.devnet import playground
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil, mnemonic_key
 from keeper.flows.client import Client
+from keeper.flows.client.account import read_venue
 from keeper.flows.client.connection import ContractCall
 from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_committee
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
@@ -124,11 +127,15 @@ class ApprovingKeeper:
         kind: leaves.LeafKind,
         *values: object,
         life_s: int = 600,
+        seen_loss: int = 0,
     ) -> None:
         values = (*values, self.link.clock(chain.id) + life_s)
+        if seen_loss:
+            kind, values = leaves.CREDIT_WITH_LOSS_LEAF, (*values, seen_loss)
         to = self.link.address(chain, contract)
         seal = make_seal(GROUP, 1, 1, kind.leaf(NETWORK, 1, chain.id, to, *values))
-        self._send(chain, contract, to, kind.call, seal, (), *values)
+        data = calldata(f"{kind.call}({SEAL},{PROOF},{','.join(kind.types)})", seal, [], *values)
+        self.link.send(chain.id, [ContractCall(to, data)], "")
 
     def fund_pools(self) -> None:
         for chain in self.link.venues:
@@ -154,7 +161,9 @@ class ApprovingKeeper:
             for log in self._new(chain, "Perps", "CreditRequested"):
                 limit, nonce = unsigned(log.data, 0), unsigned(log.data, 1)
                 self.credits.append((chain.id, limit))
-                self._decide(chain, "Perps", leaves.CREDIT_LEAF, account, limit, nonce)
+                (lost,) = read_venue(self.link, chain, "lost", account)
+                credit = (account, limit, nonce)
+                self._decide(chain, "Perps", leaves.CREDIT_LEAF, *credit, seen_loss=lost)
             for _ in self._new(chain, "Perps", "Ordered"):
                 self.publish(chain.id, self.prices[chain.id])
                 self._send(

@@ -67,6 +67,11 @@ def closed_size(data: bytes) -> int:
     return unsigned(data, 2)
 
 
+def price_due(price: int, closed: int, awarded: int) -> int:
+    """Return the part of an award's price that a venue of version 5 takes for a closed size."""
+    return price * closed // max(1, awarded)
+
+
 def no_shows(spec: ChainSpec, records: Records) -> Iterator[NoShow]:
     """Yield the winners that did not execute, sorted by task."""
     for (task, keeper), data in rows(

@@ -8,6 +8,7 @@ Filled(account, number, …)                         orders up to this one are f
 Promised(account, amount)                          credit that is reserved for a flow's leg
 AtRisk(amount)                                     the pool's loss in a price jump
 Realised(account, total)                           cumulative µUSD; Σ over accounts is 0
+Lost(account, total)                               rising µUSD of realised losses and fees
 Funding(market, index)                             cumulative µUSD per size unit, times 10**12
 
 `Perps` is the network's own perpetual futures contract. A perp leg is a position.
@@ -31,6 +32,8 @@ CACHED_VENUES = 64
 
 MEMBER_FEE_PERCENT = 20
 """Share of each trading fee that Perps.vy credits to the committee's pool, from version 3 on."""
+MIN_CREDIT_LEFT_S = 120
+"""From version 5 on, Perps.vy refuses an opening whose credit expires sooner."""
 
 POSITION_TOPIC = type_hash("Position(bytes32,bytes32,int256,int256,int256)")
 CREDIT_REQUESTED_TOPIC = type_hash("CreditRequested(bytes32,uint256,uint64)")
@@ -38,6 +41,7 @@ CREDIT_SET_TOPIC = type_hash("CreditSet(bytes32,uint256,uint64,uint64)")
 ORDERED_TOPIC = type_hash("Ordered(bytes32,uint64,bytes32,int256,bool,uint256)")
 FILLED_TOPIC = type_hash("Filled(bytes32,uint64,bytes32,int256,uint256,bytes32)")
 REALISED_TOPIC = type_hash("Realised(bytes32,int256)")
+LOST_TOPIC = type_hash("Lost(bytes32,uint256)")
 PROMISED_TOPIC = type_hash("Promised(bytes32,uint256)")
 AT_RISK_TOPIC = type_hash("AtRisk(uint256)")
 FUNDING_TOPIC = type_hash("Funding(bytes32,int256)")
@@ -235,6 +239,11 @@ def realised_of(spec: ChainSpec, records: Records, account: bytes) -> int:
     venue = spec.contract("Perps")
     data = None if venue is None else records.get(venue, REALISED_TOPIC, account)
     return 0 if data is None else signed(data, 0)
+
+
+def lost(spec: ChainSpec, records: Records, account: bytes) -> int:
+    """Return the sum of an account's realised losses and fees in µUSD; 0 before version 5."""
+    return unsigned(records.get(spec.contract("Perps") or b"", LOST_TOPIC, account) or b"", 0)
 
 
 def funding(spec: ChainSpec, records: Records) -> dict[bytes, int]:

@@ -1,6 +1,7 @@
 """Read collateral legs and withdrawal requests from `Vault` records.
 
 Balance(account, token, amount)                          collateral leg of the token's asset
+Deposited(account, token, total)                         rising sum of deposits, without migrations
 WithdrawRequested(account, token, amount, to, nonce)     a request for keepers to approve
 AccountOwner(account, owner)                             the account's owner
 Succeeded(successor)                                     balances may now be in the successor
@@ -36,6 +37,7 @@ from keeper.contracts.records.request_index import cached_index, indexed_account
 from keeper.settings.network import ChainSpec
 
 BALANCE_TOPIC = type_hash("Balance(bytes32,address,uint256)")
+DEPOSITED_TOPIC = type_hash("Deposited(bytes32,address,uint256)")
 WITHDRAW_REQUESTED_TOPIC = type_hash("WithdrawRequested(bytes32,address,uint256,address,uint64)")
 ACCOUNT_OWNER_TOPIC = type_hash("AccountOwner(bytes32,address)")
 QUEUED_TOPIC = type_hash("Queued(bytes32,bytes32,address,uint256,uint64)")
@@ -94,6 +96,12 @@ def balance(spec: ChainSpec, records: Records, account: bytes, token: bytes) -> 
     vault = spec.contract("Vault")
     data = None if vault is None else records.get(vault, BALANCE_TOPIC, account, word(token))
     return 0 if data is None else unsigned(data, 0)
+
+
+def deposited(spec: ChainSpec, records: Records, account: bytes, token: bytes) -> int:
+    """Return the sum of an account's deposits of a token in one vault; 0 before version 5."""
+    data = records.get(spec.contract("Vault") or b"", DEPOSITED_TOPIC, account, word(token))
+    return unsigned(data or b"", 0)
 
 
 def legs(spec: ChainSpec, records: Records) -> dict[bytes, list[Leg]]:

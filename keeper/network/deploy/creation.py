@@ -10,7 +10,7 @@ hand-over` compute them again (provenance.py).
     hub chain     Committee Snapshots Breaker Bonds Awards Escrow             Vault Intents Standby
     venue chains  Committee Snapshots Breaker       Awards Escrow Perps House Vault Intents Standby
 
-Every constant here is a constructor argument of contract version 4, so changing one makes a new
+Every constant here is a constructor argument of released contracts, so changing one makes a new
 contract version.
 """
 
@@ -23,6 +23,7 @@ from keeper.common.codec import BigInt, Codec, OmitDefault
 from keeper.common.hashing import keccak
 from keeper.common.units import PPM
 from keeper.contracts import deploy_data, encode_call
+from keeper.contracts.releases import CURRENT_VERSION, PROVEN_VERSIONS, creation_data
 from keeper.settings.network import ChainSpec, Token, account_id
 from keeper.settings.parameters import Parameters
 from keeper.venues.close_contract import create2_address
@@ -49,6 +50,10 @@ SKEW_SCALE = 10**14
 without a `skew_scale_usd`: those of release 0.3.0 and of a devnet."""
 FILL_FEE = 100_000
 """µUSD paid to the filler of an order: a few times its gas cost on a rollup."""
+ORDER_DELAY_S = 10
+"""Default time after an order in which no observation of the feed gives it its price."""
+MAX_ORDER_DELAY_S = 30
+"""A venue searches 32 rounds for an order's price, and a feed may publish one each second."""
 GAP_PPM = 500_000
 """Default price jump that a liquidity pool must cover. It exceeds what a large market has moved in
 the minutes that it takes to close positions."""
@@ -134,6 +139,7 @@ class Arguments:
         wrapped: the hub's wrapped native token, in which the insurance fund gets slashed bonds.
         sequencer: a rollup's uptime feed.
         fill_fee: µUSD that a trader's order pays its filler.
+        order_delay_s: the venue's order delay; 0 before contract version 5.
     """
 
     founder: bytes
@@ -146,6 +152,7 @@ class Arguments:
     wrapped: bytes = NOBODY
     sequencer: bytes = NOBODY
     fill_fee: int = FILL_FEE
+    order_delay_s: OmitDefault[int] = 0
 
     def publish(self) -> str:
         """Return the text for `ChainSpec.arguments`."""
@@ -213,10 +220,12 @@ class Creations:
     Args:
         founder: the only account that may call the factory, or `NOBODY` if any may.
         salt: distinguishes otherwise equal deployments.
+        version: the contract version.
     """
 
     founder: bytes
     salt: bytes
+    version: int = CURRENT_VERSION
     by_name: dict[str, Creation] = field(default_factory=dict)
 
     @property
@@ -231,7 +240,8 @@ class Creations:
 
     def add(self, name: str, *args: object, bindings: Sequence[tuple[bytes, bytes]] = ()) -> bytes:
         """Add a contract and return its address."""
-        creation = Creation(self.factory, deploy_data(name, *args), self.salt, tuple(bindings))
+        code = creation_data(name, self.version, *args)
+        creation = Creation(self.factory, code, self.salt, tuple(bindings))
         self.by_name[name] = creation
         return creation.address
 
@@ -262,7 +272,7 @@ def chain_creations(
         KeyError: they name a market or lack a price that the chain's feeds and tokens do not match.
     """
     arguments, receivers = Arguments.of(chain), receivers or system_receivers(network)
-    made = made or Creations(arguments.founder, network)
+    made = made or Creations(arguments.founder, network, chain.version)
     delays, limits = arguments.delays, parameters.breakers
     committee = made.add("Committee", network, delays.timelock, delays.grace)
     snapshots = made.add("Snapshots", committee)
@@ -290,6 +300,7 @@ def chain_creations(
             *(snapshots, awards, escrow, own_account, list(receivers)),
             *(parameters.liquidation.public_after_blocks, arguments.sequencer, arguments.fill_fee),
             _markets(parameters, arguments.markets, chain),
+            arguments.order_delay_s,
             bindings=[(_NEW, breaker), (awards, _NEW)],
         )
         venues.append(perps)
@@ -313,8 +324,12 @@ def chain_creations(
 
 
 def successor_creations(chain: ChainSpec, predecessor: bytes, rules: VaultRules) -> Creations:
-    """Return the creation of a vault's successor. Its address does not depend on the sender."""
-    made, venue = Creations(NOBODY, predecessor.rjust(32, b"\0")), chain.contract("Perps")
+    """Return the creation of a vault's successor. Its address does not depend on the sender.
+
+    It has the chain's contract version, or 4 on an older chain, so all releases compute the same.
+    """
+    version = chain.version if chain.version in PROVEN_VERSIONS else PROVEN_VERSIONS[0]
+    made, venue = Creations(NOBODY, predecessor.rjust(32, b"\0"), version), chain.contract("Perps")
     made.add(
         "Vault",
         *(chain.contract("Snapshots"), rules.queue_delay, rules.exit, rules.hand_over),

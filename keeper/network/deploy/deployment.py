@@ -21,6 +21,7 @@ from keeper.common.files import replace_file
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
+from keeper.contracts.releases import CURRENT_VERSION, PROVEN_VERSIONS
 from keeper.network.deploy import plan_capacity, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.contract_calls import view
@@ -223,6 +224,8 @@ async def _deploy_chains(
             finality_depth=finality_depth(timings[chain.id]),
             sequencer=chain.sequencer,
             fill_fee=chain.fill_fee,
+            order_delay_s=chain.order_delay_s,
+            version=started.get("version", PROVEN_VERSIONS[0]),  # 0.4.0 did not store it
         )
         specs.append(with_plan(plan, chain, spec))
         session.report(f"chain {chain.id}: {len(specs[-1].contracts)} contracts are mined")
@@ -242,4 +245,9 @@ async def _start_state(session: Session, plan: NetworkPlan, account: bytes) -> d
             "market_prices": await session.read(chain.id, partial(market_prices, plan=chain)),
         }
     network = network_id(plan, account, starts).hex()
-    return {"network": network, "genesis_time_ms": genesis_time_ms(starts), "chains": chains}
+    return {
+        "network": network,
+        "version": CURRENT_VERSION,
+        "genesis_time_ms": genesis_time_ms(starts),
+        "chains": chains,
+    }

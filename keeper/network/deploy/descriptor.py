@@ -75,7 +75,7 @@ def unplanned_fields(
 ) -> list[str]:
     """Return the descriptor's fields that a deployment of the plan would not have written.
 
-    The parameters, the arguments and the contracts' addresses have checks of their own.
+    The parameters, and the contracts' version, arguments and addresses have checks of their own.
     """
     chains = []
     for planned in plan.chains:
@@ -83,7 +83,9 @@ def unplanned_fields(
         depth, depth_s = finality_depth(timing), deployed.finality_depth * timing.block_ms // 1000
         if deployed.finality_depth > 0 and could_be_measured("finality_s", timing.final_s, depth_s):
             depth = deployed.finality_depth
-        chain = listed_chain(planned.id, existing[planned.id], depth, deployed.arguments)
+        chain = listed_chain(
+            planned.id, existing[planned.id], depth, deployed.arguments, deployed.version
+        )
         chain = replace(chain, contracts=deployed.contracts, start_block=deployed.start_block)
         chains.append(with_plan(plan, planned, chain))
     network, genesis_ms = network_id(plan, founder, starts), genesis_time_ms(starts)

@@ -23,7 +23,9 @@ from keeper.network.deploy.creation import (
     FILL_FEE,
     GAP_PPM,
     MAX_GAP_PPM,
+    MAX_ORDER_DELAY_S,
     MIN_BOND_WEI,
+    ORDER_DELAY_S,
     THRESHOLD_PPM,
     Delays,
     NewMarket,
@@ -81,6 +83,9 @@ rpc = ["{url}"]
 # The fee that a trader pays to the keeper that executes an order, in millionths of a dollar. It
 # should cover about 250,000 gas.
 # fill_fee = 100_000
+# An order gets a price that its feed observed more than this many seconds later, at most 30. It
+# must exceed the time by which the feeds' prices are older than their `startedAt`.
+# order_delay_s = 10
 # The cost of 110,000 gas on this chain, in millionths of a dollar. Members are refunded this amount
 # for each decision that they relay, and keepers defer transfers below 20 times this amount. The
 # default is 500_000 for blocks of 10 s or more, and 20_000 for faster chains.
@@ -147,6 +152,7 @@ class ChainPlan:
     """µUSD; 0 selects the descriptor's default."""
     pool_usd: int = 0
     """The expected value of the chain's liquidity pool in dollars; 0 if the plan states none."""
+    order_delay_s: int = ORDER_DELAY_S
 
     def new_markets(self, prices_e8: Sequence[int]) -> tuple[NewMarket, ...]:
         """Return the markets as a deployment takes them, given their prices in the same order.
@@ -280,6 +286,9 @@ def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
         raise ValueError(f"chain {chain} has a pool_usd, but no markets and therefore no pool")
     if pool_usd > MAX_POOL_USD:
         raise ValueError(f"pool_usd of chain {chain} is above {MAX_POOL_USD:,} dollars")
+    order_delay_s = row.get("order_delay_s", ORDER_DELAY_S)
+    if type(order_delay_s) is not int or not 0 <= order_delay_s <= MAX_ORDER_DELAY_S:
+        raise ValueError(f"order_delay_s of chain {chain} must be from 0 to {MAX_ORDER_DELAY_S}")
     return ChainPlan(
         ChainId(int(chain)),
         tuple(map(str, rpc)),
@@ -290,6 +299,7 @@ def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
         _bounded_integer(row.get("transaction_cost", 0), "transaction_cost"),
         _amount(row, "max_penalty", 6, 0),
         pool_usd,
+        order_delay_s,
     )
 
 

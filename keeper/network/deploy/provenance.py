@@ -11,7 +11,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm import codec
 from keeper.contracts import decode_result, encode_call
-from keeper.contracts.releases import CURRENT_VERSION, release_of
+from keeper.contracts.releases import PROVEN_VERSIONS, release_of
 from keeper.network.deploy.creation import VaultRules, chain_creations, successor_creations
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -70,7 +70,7 @@ async def genuine_successor(call: RpcCall, chain: ChainSpec, vault: bytes) -> by
 
 async def creation_fault(call: RpcCall, network: NetworkSpec, chain: ChainSpec) -> str:
     """Return why a chain with published arguments does not have the released contracts, or ""."""
-    if chain.version != CURRENT_VERSION:
+    if chain.version not in PROVEN_VERSIONS:
         return f"this release does not have the creation code of contract version {chain.version}"
     try:
         parameters = Parameters.decode(network.parameters)

@@ -20,7 +20,7 @@ from keeper.common.json_object import Json
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts.records import bonds, ledger
-from keeper.contracts.records.awards import VOIDED_TOPIC, Execution, executions
+from keeper.contracts.records.awards import VOIDED_TOPIC, Execution, executions, price_due
 from keeper.contracts.records.events import leaf_used
 from keeper.contracts.records.intents import find_order
 from keeper.contracts.records.positions import LEDGER_STATE, unsettled
@@ -60,6 +60,7 @@ class FollowedAuction(msgspec.Struct):
     earns once it is paid. `seen_block` is its chain's block in the last cut at which it was open.
     `transfers` are the decisions that pay the loss, as (chain, contract, leaf). `is_older` marks an
     award from a release up to 0.4.0, which has booked its own receipt under another key.
+    `priced_size` is the awarded size, if the venue lowers the price for a smaller close.
     """
 
     id: bytes
@@ -85,6 +86,7 @@ class FollowedAuction(msgspec.Struct):
     payment_chain: int | None = None
     paid_view: int | None = None
     is_older: bool = True
+    priced_size: int = 0
 
     @property
     def is_running(self) -> bool:
@@ -258,7 +260,7 @@ class LiveScoreboard:
     # liquidations
 
     def _follow_liquidations(self, snapshot: Snapshot, awards: AwardState, tables: Tables) -> None:
-        still_open = {award.task.id for award in awards.awards}
+        still_open = {award.task.id: award.task for award in awards.awards}
         blocks: dict[int, int] = {block.chain: block.number for block in snapshot.header.cut}
 
         @cache
@@ -267,8 +269,9 @@ class LiveScoreboard:
             return {execution.task: execution for execution in found}
 
         for auction in self._at(AuctionSubject.LIQUIDATION, AuctionStage.AWARDED):
-            if auction.id in still_open:
+            if task := still_open.get(auction.id):
                 auction.seen_block = blocks.get(auction.chain, 0)
+                auction.priced_size = task.size if task.seen_size else 0
             else:
                 execution = executions_on(ChainId(auction.chain)).get(auction.id)
                 self._advance(auction, self._end_award(auction, execution, tables))
@@ -293,7 +296,10 @@ class LiveScoreboard:
         spec, table = self._network.chain(ChainId(auction.chain)), tables[ChainId(auction.chain)]
         if execution is not None:
             auction.executor = execution.keeper
-            self._income.add_execution(execution, auction.price, only_public=auction.is_older)
+            price = auction.price
+            if auction.priced_size:
+                price = price_due(price, execution.size, auction.priced_size)
+            self._income.add_execution(execution, price, only_public=auction.is_older)
             return AuctionStage.EXECUTED
         if table.get(spec.contract("Awards") or b"", VOIDED_TOPIC, auction.id) is not None:
             return AuctionStage.VOIDED

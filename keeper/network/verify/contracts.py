@@ -23,7 +23,7 @@ from keeper.common.units import BlockNumber, ChainId, symbol, symbol_text
 from keeper.contracts import artifact
 from keeper.contracts.records.bonds import PEER_TOPIC
 from keeper.contracts.records.committee import FIRST_EPOCH, committee_of
-from keeper.contracts.releases import CURRENT_VERSION, release_of
+from keeper.contracts.releases import PROVEN_VERSIONS, release_of
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.contract_calls import view
 from keeper.network.deploy.contracts import wrapped_native
@@ -32,6 +32,7 @@ from keeper.network.deploy.descriptor import unplanned_fields
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
 from keeper.network.deploy.provenance import creation_fault, vault_in_use
 from keeper.network.verify.tokens import existing_contracts, market_prices
+from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.feed_check import DOLLAR
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -88,8 +89,8 @@ async def contract_versions(rpc: Rpc, spec: NetworkSpec, chain: ChainSpec) -> di
         if fault := await creation_fault(partial(_call, rpc), spec, chain):
             raise LocalError(fault, where=where, remedy=_DO_NOT_USE)
         return versions
-    if min(versions.values(), default=0) == CURRENT_VERSION:
-        message = f"the contracts are of version {CURRENT_VERSION}, but no arguments are published"
+    if (oldest := min(versions.values(), default=0)) in PROVEN_VERSIONS:
+        message = f"the contracts are of version {oldest}, but no arguments are published"
         raise LocalError(message, where=where, remedy=_DO_NOT_USE)
     for name, getter, target in _BINDINGS:
         if versions.get(name, 0) < 3:
@@ -137,6 +138,8 @@ async def argument_changes(
         "fill_fee": (published.fill_fee, planned.fill_fee),
         "timelock_s": (published.delays.timelock, plan.timelock_s),
     }
+    if CONTRACT_VERSIONS[chain.version].delays_orders:
+        pairs["order_delay_s"] = published.order_delay_s, planned.order_delay_s
     changes = [
         f"chain {chain.id} has a different value of {name}"
         for name, (actual, wanted) in pairs.items()

@@ -4,7 +4,7 @@ The venue cannot see collateral on other chains, so the committee grants the lim
 
     CreditRequested(account, limit, nonce) on the venue's chain
         └─ free collateral with this limit counted ≥ 0, no exit under way, breakers allow
-             └─▶ Credit(account, limit, nonce, expiry) ─▶ Perps
+             └─▶ Credit(account, limit, nonce, expiry, seen loss) ─▶ Perps
 
 A request is identified by its nonce. It is answered once, and again only if the answer expired
 undelivered. The rule also replaces two kinds of credit by a credit of 0 without a request: that of
@@ -25,7 +25,7 @@ from operator import attrgetter
 from keeper.common.codec import Codec, Inline
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ceil_div
-from keeper.contracts.leaves import CREDIT_LEAF
+from keeper.contracts.leaves import CREDIT_LEAF, CREDIT_WITH_LOSS_LEAF
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
 from keeper.contracts.records.perps import CreditRequest
@@ -195,7 +195,7 @@ def _revocations(context: Context, forged: Forged) -> list[Decision]:
     )
     for spec, records in context.chains_at_cut():
         now, requests = clock.at_cut(context, spec.id), perps.credit_request_index(spec, records)
-        latest = latest_expiry(context, spec.id, context.parameters.clearing.credit_blocks)
+        latest = latest_expiry(context, spec.id, _lifetime(context, spec.id))
         granted = perps.CreditsInForce(spec, records, now)
         suspects = {
             *perps.CreditsInForce(spec, records, max(now, latest + 1)),
@@ -250,7 +250,8 @@ def _open_requests(
 
     A request for a limit of 0 is answered only if it revokes a credit, because members pay to relay
     every answer. From rule set 2 on, an account without funds can only give a credit back, and one
-    whose credit is `revoked` gets no answer.
+    whose credit is `revoked` gets no answer. From contract version 5 on, no request for 0 is
+    answered, because its owner could deliver the answer to cancel a pending order for free.
     """
     unanswered = perps.unanswered_credit_requests(spec, records)
     if not unanswered or stopped(context, RestrictedAction.INCREASE, spec.id):
@@ -269,7 +270,7 @@ def _open_requests(
         accounts = accounts.difference(revoked)
     else:
         funded = accounts = set(unanswered)
-    requests = []
+    requests, answers_zero = [], not context.network.contracts_on(spec.id).lowers_credit_freely
     for request in unanswered.of(accounts):
         nonces = in_flight.get(account := request.account)
         if nonces and (request.nonce in nonces or len(nonces) >= MAX_PER_ACCOUNT):
@@ -277,7 +278,7 @@ def _open_requests(
         if request.limit:
             if account in funded:
                 requests.append(request)
-        elif nonces or perps.credit_limit(spec, records, account).limit:
+        elif answers_zero and (nonces or perps.credit_limit(spec, records, account).limit):
             requests.append(request)
     return requests
 
@@ -290,14 +291,26 @@ def is_exiting(context: Context, account: bytes) -> bool:
     )
 
 
+def _lifetime(context: Context, chain: ChainId) -> int:
+    """Return a credit's lifetime, which leaves time to order before the venue refuses openings."""
+    lifetime = context.parameters.clearing.credit_blocks
+    if context.network.contracts_on(chain).delays_orders:
+        return max(lifetime, clock.MIN_LIFETIME_S + perps.MIN_CREDIT_LEFT_S)
+    return lifetime
+
+
 def _decision(context: Context, request: CreditRequest) -> Decision:
-    expiry = clock.expiry_after(context, request.chain, context.parameters.clearing.credit_blocks)
+    expiry = clock.expiry_after(context, request.chain, _lifetime(context, request.chain))
+    fields = (request.account, request.limit, request.nonce, expiry)
+    # The losses are those at the cut, because the collateral was valued there.
+    spec, records = context.network.chain(request.chain), context.tables[request.chain]
+    seen_loss = perps.lost(spec, records, request.account)
     return context.decide(
-        CREDIT_LEAF,
+        CREDIT_WITH_LOSS_LEAF if seen_loss else CREDIT_LEAF,
         request.chain,
         request.venue,
         key=request.chain.to_bytes(8, "big") + request.account,
-        fields=(request.account, request.limit, request.nonce, expiry),
+        fields=(*fields, seen_loss) if seen_loss else fields,
         expiry=expiry,
         holds=((request.account, request.limit),),  # counted against the account while in flight
     )

@@ -11,7 +11,13 @@ that is due.
 
 from keeper.common.hashing import abi_hash, type_hash
 from keeper.common.units import ChainId
-from keeper.contracts.leaves import ATTESTATION_LEAF, AWARD_LEAF, AWARD_V1_LEAF, PENALTY_LEAF
+from keeper.contracts.leaves import (
+    ATTESTATION_LEAF,
+    AWARD_LEAF,
+    AWARD_V1_LEAF,
+    AWARD_WITH_POSITION_LEAF,
+    PENALTY_LEAF,
+)
 from keeper.snapshot.competition.state import Charge, OpenAward
 from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.decisions import Context, Decision
@@ -32,14 +38,18 @@ def award_decision(context: Context, award: OpenAward) -> Decision:
     # `price` is the auction price, the µUSD that the winner pays, and `last` is the expiry.
     target, windows = award.task.target, (award.start, award.exclusive, award.step, award.open_at)
     position = (award.task.id, target.account, target.venue, target.market, award.task.size)
-    includes_bonus = context.network.contracts.award_names_bonus
-    bonus = (award.task.bonus_ppm,) if includes_bonus else ()
+    if award.task.seen_size:
+        kind, added = AWARD_WITH_POSITION_LEAF, [award.task.bonus_ppm, award.task.seen_size]
+    elif context.network.contracts.award_names_bonus:
+        kind, added = AWARD_LEAF, [award.task.bonus_ppm]
+    else:
+        kind, added = AWARD_V1_LEAF, []
     return context.decide(
-        AWARD_LEAF if includes_bonus else AWARD_V1_LEAF,
+        kind,
         target.chain,
         _contract(context, target.chain, "Awards"),
         key=award.task.id,
-        fields=(*position, award.price, award.ranks, *windows, award.last, award.lock, *bonus),
+        fields=(*position, award.price, award.ranks, *windows, award.last, award.lock, *added),
         expiry=award.last,
     )
 

@@ -243,7 +243,9 @@ class Deleveraging:
         for_gas = ceil_div((least_bonus(self._engine, leg.chain) << doublings) * PPM, value)
         bonus = max(min(BONUS_PPM << doublings, rules.bonus_ppm), for_gas)
         bonus = min(bonus, rules.bonus_max_ppm)
-        return RequiredClose(target, size, value, bonus, pool, is_short=leg.size < 0)
+        return RequiredClose(
+            target, size, value, bonus, pool, is_short=leg.size < 0, seen_size=leg.size
+        )
 
     def _size_for(self, leg: Leg, value: int) -> int:
         rate = self._engine.marks.rate(leg)

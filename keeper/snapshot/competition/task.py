@@ -93,7 +93,7 @@ def _subject(chain: ChainId, account: bytes, venue: bytes, market: bytes) -> byt
 class RequiredClose:
     """The part of a position to close: size, value in µUSD, and the bonus assumed for it.
 
-    The last three fields are those of `LiquidationTask`.
+    The last four fields are those of `LiquidationTask`.
     """
 
     target: Target
@@ -103,6 +103,7 @@ class RequiredClose:
     pool: int = 0
     is_short: bool = False
     awaits: tuple[bytes, ...] = ()
+    seen_size: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +123,7 @@ class LiquidationTask:
         pool: for automatic deleveraging, the chain of the pool that refunds the bonus; otherwise 0.
         is_short: for automatic deleveraging, whether the position is a short.
         awaits: for the other side of a hedge, the tasks of its first side that are not final yet.
+        seen_size: from contract version 5 on, the signed position from which `size` is closed.
     """
 
     id: bytes
@@ -136,6 +138,7 @@ class LiquidationTask:
     pool: OmitDefault[int] = 0
     is_short: OmitDefault[bool] = False
     awaits: OmitDefault[tuple[bytes, ...]] = ()
+    seen_size: OmitDefault[BigInt] = 0
 
     @property
     def bonus_ppm(self) -> int:
@@ -347,7 +350,7 @@ def _account_closes(
         value = notional_of(engine, leg, size)
         if (leg.chain, leg.market) in capacity_left:
             capacity_left[leg.chain, leg.market] -= value
-        yield RequiredClose(targets[index], size, value, bonus)
+        yield RequiredClose(targets[index], size, value, bonus, seen_size=leg.size)
 
 
 def capacity_of(
@@ -389,7 +392,7 @@ def _unplanned_closes(
                 return
             if place in capacity_left:
                 capacity_left[place] -= value
-            yield RequiredClose(target, size, value, bonus)
+            yield RequiredClose(target, size, value, bonus, seen_size=leg.size)
         closable_legs.remove(index)
         legs[index] = after_close(engine, leg, size)
 
@@ -453,6 +456,7 @@ def make_task(context: Context, view: int, part: RequiredClose) -> LiquidationTa
     if context.rules.plans_closes:  # the bonus for a hedge can be below the usual minimum
         min_bonus = min(min_bonus, bonus)
     reserve = ceil_div(min_bonus * context.parameters.competition.reserve_ppm, PPM)
+    names_position = context.network.contracts_on(target.chain).award_names_position
     return LiquidationTask(
         id=task_id(context.network.id, context.epoch, view, target.subject),
         target=target,
@@ -465,4 +469,5 @@ def make_task(context: Context, view: int, part: RequiredClose) -> LiquidationTa
         pool=part.pool,
         is_short=part.is_short,
         awaits=part.awaits,
+        seen_size=part.seen_size if names_position else 0,
     )

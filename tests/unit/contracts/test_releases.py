@@ -9,21 +9,21 @@ from keeper.settings.network import CONTRACTS
 from tests.support.released_contracts import released_code, released_creation, sample_code
 
 
-@pytest.mark.parametrize("version", [1, 2, 3])
+@pytest.mark.parametrize("version", [1, 2, 3, 4])
 @pytest.mark.parametrize(
     "name", ["Awards", "Bonds", "Breaker", "Committee", "Escrow", "Intents", "Perps", "Vault"]
 )
 def test_released_contracts_are_recognised(name, version):
     code = released_code(name, version)
     same_as_now = code == sample_code(artifact(name).bytecode)
-    same_later = (version, name) == (1, "Intents")
+    same_later = (version, name) in ((1, "Intents"), (3, "Bonds"))
     assert release_of(name, code) == (CURRENT_VERSION if same_as_now else version + same_later)
 
 
 @pytest.mark.parametrize("name", [name for name in CONTRACTS if name != "Standby"])
 def test_the_upgrade_scenario_deploys_the_released_creation_code(name):
     assert previous_release.creation_code(name) == released_creation(name, 3)
-    assert release_of(name, released_code(name, 3)) in (3, CURRENT_VERSION)
+    assert release_of(name, released_code(name, 3)) in (3, 4, CURRENT_VERSION)
 
 
 def test_immutables_do_not_matter_but_every_byte_of_code_does():

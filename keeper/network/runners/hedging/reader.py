@@ -18,6 +18,7 @@ from keeper.common.abi import balance_of
 from keeper.common.errors import RemoteFault
 from keeper.common.units import PPM, ChainId
 from keeper.contracts import decode_result, encode_call
+from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
 from keeper.network.runners.hedging.pending import PendingOrders, PositionKey
 from keeper.settings.network import ChainSpec, NetworkSpec
 from policies import api
@@ -137,7 +138,9 @@ class HedgeReader:
         # `skew` is a market's long minus short size, and `waiting` counts unfilled orders.
         queries = [("fill_fee",), *(("market", market) for market in markets)]
         queries += [("skew", market) for market in markets]
-        for name in ("credit", "exposure", "waiting"):
+        contracts = self._network.contracts_on(spec.id)
+        losses = ("lost", "seen_loss") if contracts.credit_names_losses else ()
+        for name in ("credit", "exposure", "waiting", *losses):
             queries += [(name, account) for account in self._accounts]
         reads = [Call(perps, encode_call("Perps", *query)) for query in queries]
         reads += [Call(token.address, balance_of(self._wallet)) for token in tokens]
@@ -158,6 +161,10 @@ class HedgeReader:
             if results["credit", account] is None:
                 continue
             limit, _nonce, expiry_s, *_ = results["credit", account]
+            if contracts.delays_orders:  # the venue refuses openings from then on
+                expiry_s = max(0, expiry_s - MIN_CREDIT_LEFT_S)
+            lost, seen_loss = (results.get((name, account)) or 0 for name in ("lost", "seen_loss"))
+            limit_left = limit - (lost - seen_loss)
             if wanted := max(limit, 0 if index else self._first_account_credit):
                 expires_in_s = expiry_s - head.timestamp if limit == wanted else 0
                 self.credits[account, spec.id] = WantedCredit(wanted, expires_in_s)
@@ -170,7 +177,7 @@ class HedgeReader:
                 if terms is None or skew is None:
                     continue
                 position = PositionKey(account, spec.id, market)
-                free_credit = self._free_credit(position, limit, results["exposure", account])
+                free_credit = self._free_credit(position, limit_left, results["exposure", account])
                 scale = terms[_SKEW_SCALE]
                 rows.append(
                     api.Venue(

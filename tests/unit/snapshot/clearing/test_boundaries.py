@@ -16,6 +16,7 @@ from tests.support.clearing_model import (
     E8,
     ETH,
     FIRST_NETWORK,
+    FOURTH_NETWORK,
     HOUSE,
     UNIT,
     USD,
@@ -203,7 +204,7 @@ def test_an_account_cannot_lend_what_it_still_owes_for_a_closed_position():
 
 
 def test_before_rule_set_3_an_account_without_collateral_can_give_an_expired_credit_back():
-    env = ClearingEnv(rule_set=2)
+    env = ClearingEnv(rule_set=2, network=FOURTH_NETWORK)
     signature, types = "CreditSet(bytes32,uint256,uint64,uint64)", ["uint256", "uint64", "uint64"]
     env.chains[B].log("Perps", signature, [ALICE], types, 100 * USD, 1, env.chains[B].now - 600)
     env.chains[B].credit_nonce[ALICE] = 1

@@ -7,6 +7,7 @@ from keeper.contracts.records.positions import LEDGER_STATE, pool_account
 from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import (
+    CREDIT_LIFE_S,
     ETH,
     INSURANCE,
     NETWORK,
@@ -46,7 +47,7 @@ def hedged(env: ClearingEnv, won: int = 2_000) -> None:
     env.increase(ALICE, 2 * UNIT, chain=A)
     env.increase(ALICE, -2 * UNIT, chain=B)
     for model in env.chains.values():
-        model.elapse(env.parameters.clearing.credit_blocks + 1)
+        model.elapse(CREDIT_LIFE_S + 1)
     env.deposit(ALICE, A, -900 * USD)  # keepers would not release this
     deliver_all(env, 3)
     assert wealth(env, ALICE) == 100 * USD

@@ -18,7 +18,19 @@ from keeper.snapshot.clearing.outstanding import worst_requirement
 from keeper.snapshot.clearing.pool_value import deficits
 from keeper.snapshot.summary import account_of
 from tests.support import margin_books
-from tests.support.clearing_model import ETH, UNIT, USD, USDC, A, B, ClearingEnv, fields, trader
+from tests.support.clearing_model import (
+    CREDIT_LIFE_S,
+    ETH,
+    FOURTH_NETWORK,
+    UNIT,
+    USD,
+    USDC,
+    A,
+    B,
+    ClearingEnv,
+    fields,
+    trader,
+)
 
 ALICE, VENUE = trader(1), b"\x07" * 20
 
@@ -73,9 +85,9 @@ def test_queued_payments_are_summed_by_asset_without_unknown_tokens():
     assert conservation.clearing_sums(env.network, tables, {}).queued == {USDC: 12}
 
 
-def with_expired_credits(rule_set, sizes):
+def with_expired_credits(rule_set, sizes, **options):
     """Return a model in which Alice has 1,000 dollars, and positions whose credits have expired."""
-    env = ClearingEnv(rule_set=rule_set)
+    env = ClearingEnv(rule_set=rule_set, **options)
     env.deposit(ALICE, A, 1_000 * USD)
     for chain in sizes:
         env.request_credit(ALICE, 440 * USD // len(sizes), chain)
@@ -84,7 +96,7 @@ def with_expired_credits(rule_set, sizes):
     for chain, size in sizes.items():
         env.increase(ALICE, size * UNIT, chain=chain)
     for model in env.chains.values():
-        model.elapse(env.parameters.clearing.credit_blocks + 5)
+        model.elapse(CREDIT_LIFE_S + 5)
     return env
 
 
@@ -105,7 +117,7 @@ def test_from_rule_set_3_on_a_withdrawal_leaves_margin_for_one_side_of_a_hedge(r
 
 @pytest.mark.parametrize(("rule_set", "granted"), [(2, [A, B]), (3, [A])])
 def test_from_rule_set_3_on_a_credit_of_zero_in_flight_hides_no_position(rule_set, granted):
-    env = with_expired_credits(rule_set, {A: 4})
+    env = with_expired_credits(rule_set, {A: 4}, network=FOURTH_NETWORK)
     for chain, limit in {A: 0, B: 440 * USD}.items():
         env.request_credit(ALICE, limit, chain)
         env.view()

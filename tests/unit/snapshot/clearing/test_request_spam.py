@@ -11,7 +11,17 @@ from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.bounds import MAX_PER_ACCOUNT
 from keeper.snapshot.clearing import backoff
 from keeper.snapshot.decisions import Decision
-from tests.support.clearing_model import HOUSE, NETWORK, USD, A, B, ClearingEnv, fields, trader
+from tests.support.clearing_model import (
+    FOURTH_NETWORK,
+    HOUSE,
+    NETWORK,
+    USD,
+    A,
+    B,
+    ClearingEnv,
+    fields,
+    trader,
+)
 
 ALICE, BOB = trader(1), trader(2)
 STRANGE = b"\x66" * 20
@@ -84,15 +94,15 @@ def test_no_decision_for_unknown_tokens_or_useless_credits() -> None:
     assert env.view().decisions == ()
 
 
-def test_a_credit_can_be_given_back() -> None:
-    env = ClearingEnv()
+@pytest.mark.parametrize(("network", "limits"), [(FOURTH_NETWORK, [0]), (NETWORK, [])])
+def test_a_request_for_zero_is_answered_only_before_contract_version_5(network, limits) -> None:
+    env = ClearingEnv(network=network)
     env.deposit(ALICE, A, 1_000 * USD)
     env.request_credit(ALICE, 100 * USD)
     (credit,) = env.view().decisions
     env.bring(credit)
     env.request_credit(ALICE, 0)
-    (credit,) = env.view().decisions
-    assert fields(credit)[1] == 0
+    assert [fields(credit)[1] for credit in env.view().decisions] == limits
 
 
 def test_answers_in_flight_per_account_are_bounded() -> None:

@@ -7,6 +7,7 @@ from keeper.margin.cover import CHARGE_AFTER_S
 from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import (
+    CREDIT_LIFE_S,
     ETH,
     HOUSE,
     INSURANCE,
@@ -52,7 +53,7 @@ def test_credit_counts_until_it_expires_also_before_it_arrives() -> None:
     env.request_withdraw(ALICE, A, 900 * USD)
     for _ in range(5):
         assert env.view().decisions == ()
-    env.chains[B].elapse(env.parameters.clearing.credit_blocks)
+    env.chains[B].elapse(CREDIT_LIFE_S)
     assert kinds(env.view().decisions) == ["Release"]
 
 
@@ -261,7 +262,7 @@ def test_a_retired_feed_locks_only_the_worst_loss_of_its_positions(
     with_position(env, ALICE, UNIT // 100, 100 * USD)  # twenty dollars, and the minimum capital
     env.view()
     del env.prices[ETH]  # the feed is stale from now on
-    env.chains[B].elapse(env.parameters.clearing.credit_blocks + 1)
+    env.chains[B].elapse(CREDIT_LIFE_S + 1)
     env.request_withdraw(ALICE, A, asked * USD)
     assert (kinds(env.view(skip=1_000).decisions) == ["Release"]) is answered
 

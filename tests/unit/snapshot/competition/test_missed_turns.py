@@ -173,7 +173,7 @@ def test_a_winner_can_execute_after_the_market_falls_further() -> None:
     env = liquidatable_env()
     award = expensive_award(env)
     size, price, ranks, start = fields(award)[4:8]
-    rate = fields(award)[-1]
+    rate = fields(award)[13]
     env.prices[ETH] = env.prices[ETH] * 85 // 100
     bonus = env.value(ETH, size) * rate // 10**6
     assert bonus < price, "the contract takes what there is"
