@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from fractions import Fraction
 from functools import cache
@@ -80,6 +81,8 @@ class Terms:
     skew_scale: int = 10**14
     fill_fee: int = 0
     order_delay_s: int = 0
+    initial_ppm: tuple[int, ...] = (50_000,) * len(FEEDS)
+    """The venue's initial ratio in each of `markets`."""
 
 
 SMALL_TERMS = Terms()
@@ -108,8 +111,11 @@ def deploy(
     }
     receivers = [account_id(bytes(19) + bytes([at])) for at in range(4)]
     house = account_id(contract_address(deployer, env.nonce(deployer)))
-    rates = (50_000, 30_000, 500, 25_000, 10_000, terms.skew_scale, terms.threshold_ppm, 500_000)
-    traded = [(one, feed, terms.feed_age_s, 8, *rates) for one, feed in feed_of.items()]
+    rates = (30_000, 500, 25_000, 10_000, terms.skew_scale, terms.threshold_ppm, 500_000)
+    traded = [
+        (one, feed, terms.feed_age_s, 8, initial_ppm, *rates)
+        for (one, feed), initial_ppm in zip(feed_of.items(), terms.initial_ppm, strict=False)
+    ]
     place = (snapshots, awards, env.at["Escrow"], house, receivers)
     env.deploy(
         "Perps",
@@ -167,6 +173,8 @@ class Chain:
     """Seconds in which a stolen key worked here, over all thefts and without halts."""
     rebated: int = 0
     """What the settler has paid to users from the inputs of their orders."""
+    observe: Callable[[int, Sequence[bytes], bytes], None] | None = None
+    """Receives the time, topics and data of each log."""
 
     @property
     def halted(self) -> bool:
@@ -176,6 +184,9 @@ class Chain:
     def index(self, logs: Any) -> None:
         """Add the logs of a transaction to the account table."""
         block = self.env.block
+        if self.observe:
+            for _, topics, data in logs:
+                self.observe(self.env.now, topics, data)
         self.rebated += sum(
             unsigned(data, 1) for _, topics, data in logs if REBATED_TOPIC in topics
         )
