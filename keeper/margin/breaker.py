@@ -15,6 +15,7 @@ are ignored. `insurance_ppm` is the limit on bad debt, as a share of the insuran
     rule       trips when                                      resets when
     oracle     a price is ≤ 0, stale, far from its 5-minute    readings are normal for hold_s
                mean, or uncertain
+    feed       a feed disagrees, or governance excluded it     it has agreed for hold_s
     state_age  the agreed state of a chain is stale            it is fresh for hold_s
     curse      a chain violated its finality                   governance lifts it
     negative   traders owe more than insurance can pay         negative_gate_blocks have passed
@@ -38,6 +39,7 @@ from keeper.margin.readings import (
     ClockReading,
     CurseLifted,
     ExposureReading,
+    FeedReading,
     FinalityBroken,
     OracleReading,
     OutflowReading,
@@ -83,6 +85,7 @@ class TripRule(StrEnum):
     OUTFLOW = "outflow"
     EXPOSURE = "exposure"
     PAUSE = "pause"
+    FEED = "feed"
 
 
 ActionLevels = tuple[tuple[RestrictedAction, BreakerLevel], ...]
@@ -93,6 +96,7 @@ _NO_NEW_EXPOSURE = (
 REDUCE_ONLY: ActionLevels = (*_NO_NEW_EXPOSURE, (RestrictedAction.WITHDRAW, BreakerLevel.STOP))
 LEVELS_BY_RULE: dict[TripRule, ActionLevels] = {
     TripRule.ORACLE: (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.SLOW)),
+    TripRule.FEED: _NO_NEW_EXPOSURE,
     TripRule.STATE_AGE: REDUCE_ONLY,
     TripRule.CURSE: tuple((action, BreakerLevel.CURSED) for action in RestrictedAction),
     TripRule.NEGATIVE: ((RestrictedAction.WITHDRAW, BreakerLevel.STOP),),
@@ -108,12 +112,13 @@ LEVELS_BY_RULE: dict[TripRule, ActionLevels] = {
 NO_PRICE: ActionLevels = (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.STOP))
 GRACE_LEVELS: ActionLevels = ((RestrictedAction.LIQUIDATE, BreakerLevel.STOP),)
 WITH_HYSTERESIS = frozenset(
-    {TripRule.ORACLE, TripRule.STATE_AGE, TripRule.CASCADE, TripRule.EXPOSURE}
+    {TripRule.ORACLE, TripRule.FEED, TripRule.STATE_AGE, TripRule.CASCADE, TripRule.EXPOSURE}
 )
 """Rules with hysteresis: they reset only after `hold_s` of normal readings, to avoid flapping."""
 
 DESCRIPTIONS: dict[TripRule, str] = {
     TripRule.ORACLE: "a price is missing, old, far from its 5-minute mean, or uncertain",
+    TripRule.FEED: "a feed disagrees with its asset's other feeds, or governance has excluded it",
     TripRule.STATE_AGE: "the agreed state of a chain is stale, so its recent activity is unknown",
     TripRule.CURSE: "a chain violated its finality, so its data cannot be trusted",
     TripRule.NEGATIVE: (
@@ -129,6 +134,7 @@ DESCRIPTIONS: dict[TripRule, str] = {
 }
 RESET_CONDITIONS: dict[TripRule, str] = {
     TripRule.ORACLE: "when readings have been within every limit for hold_s",
+    TripRule.FEED: "when the feed is not excluded, and has agreed with the others for hold_s",
     TripRule.STATE_AGE: "when the agreed state has been within the age limit for hold_s",
     TripRule.CURSE: "when governance lifts it, never automatically",
     TripRule.NEGATIVE: "when negative_gate_blocks have passed without such a debt",
@@ -144,7 +150,7 @@ class Trip:
     """One tripped breaker.
 
     Args:
-        scope: the 32-byte ID of its subject; zero means everywhere.
+        scope: the 32-byte ID of its subject; zero means everywhere. A `feed_scope` is longer.
         grades: the level of each action that it restricts.
         since: the agreed time of the trip, in seconds.
         until: the agreed time or block at which it expires, or 0 for never. For a rule in
@@ -178,6 +184,17 @@ def chain_scope(chain: ChainId) -> bytes:
 def class_scope(bridge_class: int) -> bytes:
     """Return the scope of a bridge class."""
     return symbol(f"class:{bridge_class}")
+
+
+def feed_scope(chain: ChainId, market: bytes) -> bytes:
+    """Return the scope of a chain's feed. Only that chain is restricted, in the market's scope."""
+    return b"feed:%d:%b" % (chain, market)
+
+
+def feed_of(scope: bytes) -> tuple[ChainId, bytes]:
+    """Return the chain and the market of a `feed_scope`."""
+    _, chain, market = scope.split(b":", 2)
+    return ChainId(int(chain)), market
 
 
 def scope_text(scope: bytes) -> str:
@@ -247,7 +264,8 @@ def _evaluate(
     ) -> TripUpdate:
         if rule in WITH_HYSTERESIS:
             until = now + limits.hold_s
-        return (rule, scope, Trip(rule, scope, grades or LEVELS_BY_RULE[rule], now, until, reason))
+        grades = LEVELS_BY_RULE[rule] if grades is None else grades
+        return (rule, scope, Trip(rule, scope, grades, now, until, reason))
 
     match reading:
         case OracleReading():
@@ -255,6 +273,10 @@ def _evaluate(
             if fault is None:
                 return [(TripRule.ORACLE, reading.market, None)]
             return [trip(TripRule.ORACLE, reading.market, fault, grades=grades)]
+        case FeedReading(chain, market, is_traded, cause):
+            scope, grades = feed_scope(chain, market), None if is_traded else ()
+            reset = (TripRule.FEED, scope, None)
+            return [trip(TripRule.FEED, scope, cause, grades=grades) if cause else reset]
         case AgeReading(chain, age):
             scope = chain_scope(chain)
             if age <= limits.state_soft_age_s:
@@ -380,6 +402,10 @@ def levels_on_chain(
         if trip.scope not in chain_wide and trip.scope.startswith((b"chain:", b"class:")):
             continue
         scope = GLOBAL_SCOPE if trip.scope in chain_wide else trip.scope
+        if trip.rule is TripRule.FEED:
+            feed_chain, scope = feed_of(trip.scope)
+            if feed_chain != chain:
+                continue
         for action, level in trip.grades:
             levels[scope, action] = max(levels.get((scope, action), BreakerLevel.CLOSED), level)
     return levels

@@ -7,6 +7,8 @@ from dataclasses import dataclass
 
 from keeper.common.units import ChainId
 
+FEED_EXCLUDED = "excluded by governance"
+
 
 @dataclass(frozen=True, slots=True)
 class OracleReading:
@@ -17,6 +19,16 @@ class OracleReading:
     age_s: int
     mean: int
     confidence_ppm: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class FeedReading:
+    """A chain's feed, whether a venue trades at it, and why it is not trusted, if it is not."""
+
+    chain: ChainId
+    market: bytes
+    is_traded: bool
+    fault: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +117,7 @@ class ScopeUnpaused:
 
 Reading = (
     OracleReading
+    | FeedReading
     | AgeReading
     | FinalityBroken
     | CurseLifted

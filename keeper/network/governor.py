@@ -15,11 +15,12 @@ from keeper.chain.port import Chain
 from keeper.common.abi import address
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import utc_time
-from keeper.common.units import ChainId
+from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records.events import unsigned
 from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction, chain_scope
-from keeper.settings.network import NetworkSpec
+from keeper.margin.feeds import exclusion_scope, feeds_by_asset
+from keeper.settings.network import Feed, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.clearing import pool_credit
@@ -94,6 +95,33 @@ class Governor:
                 remedy="repeat the command after that time, or accept this risk with --now",
             )
         return await self._calls("lift", [(self._scope, int(action)) for action in actions])
+
+    async def excluded_feeds(self) -> list[tuple[ChainId, Feed]]:
+        """Return the excluded feeds of all chains. Only the hub's contract records them."""
+        feeds = self._network.all_feeds()
+        return [row for row in feeds if await self._read("paused", exclusion_scope(*row))]
+
+    async def exclude_feed(self, chain: ChainId, feed: Feed) -> GovernorCalls:
+        """Return the hub's call that excludes a feed.
+
+        Raises:
+            ConfigError: an asset would have no feed left.
+        """
+        scope = exclusion_scope(chain, feed)
+        excluded = {exclusion_scope(*row) for row in await self.excluded_feeds()}
+        parameters = Parameters.decode(self._network.parameters)
+        for market, feeds in feeds_by_asset(self._network.all_feeds(), parameters).items():
+            if {exclusion_scope(*row) for row in feeds.items()} - excluded == {scope}:
+                raise ConfigError(
+                    f"this is the last feed of {symbol_text(market)}",
+                    remedy="include another feed first, or use `keeper network governor pause`",
+                )
+        return await self._calls("pause", [] if scope in excluded else [(scope,)])
+
+    async def include_feed(self, chain: ChainId, feed: Feed) -> GovernorCalls:
+        """Return the hub's call that ends a feed's exclusion."""
+        scope = exclusion_scope(chain, feed)
+        return await self._calls("unpause", [(scope,)] if await self._read("paused", scope) else [])
 
     async def propose(self, proposal: bytes) -> GovernorCalls:
         """Return the call that proposes parameters or announces a rule set."""

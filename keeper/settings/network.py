@@ -82,11 +82,13 @@ class Feed:
         market: 32-byte symbol.
         address: the aggregator's 20-byte address.
         heartbeat_s: the longest time between updates, even if the price does not move.
+        threshold_ppm: the move that causes an update, or 0 if it is not stated.
     """
 
     market: bytes
     address: bytes
     heartbeat_s: int = 0
+    threshold_ppm: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,7 +248,7 @@ class NetworkSpec:
                     },
                     "start_block": chain.start_block,
                     "finality_depth": chain.finality_depth,
-                    **_heartbeats(chain),
+                    **_feed_terms(chain),
                     **_added_fields(chain),
                 }
                 for chain in self.chains
@@ -254,17 +256,23 @@ class NetworkSpec:
             **_added_fields(self),
         }
 
+    def all_feeds(self) -> list[tuple[ChainId, Feed]]:
+        """Return every feed with its chain."""
+        return [(chain.id, feed) for chain in self.chains for feed in chain.feeds]
+
     def digest(self) -> bytes:
         """Return the 32-byte digest of the whole descriptor."""
         return keccak(json.dumps(self.to_json(), sort_keys=True, separators=(",", ":")).encode())
 
 
-def _heartbeats(chain: ChainSpec) -> dict[str, dict[str, int]]:
-    """Return the heartbeats of the feeds that have one. The first release had no such field."""
-    heartbeats = {
-        symbol_text(feed.market): feed.heartbeat_s for feed in chain.feeds if feed.heartbeat_s
+def _feed_terms(chain: ChainSpec) -> dict[str, dict[str, int]]:
+    """Return the feeds' stated heartbeats and thresholds. Earlier releases lack these fields."""
+    feeds = [(symbol_text(feed.market), feed) for feed in chain.feeds]
+    terms = {
+        "heartbeats": {name: feed.heartbeat_s for name, feed in feeds if feed.heartbeat_s},
+        "thresholds": {name: feed.threshold_ppm for name, feed in feeds if feed.threshold_ppm},
     }
-    return {"heartbeats": heartbeats} if heartbeats else {}
+    return {key: values for key, values in terms.items() if values}
 
 
 def _added_fields(part: "ChainSpec | NetworkSpec") -> dict[str, Any]:
@@ -301,6 +309,10 @@ def _chain_from_json(row: dict[str, Any]) -> ChainSpec:
     heartbeats = row.get("heartbeats", {})
     if without_feed := heartbeats.keys() - row["feeds"].keys():
         raise ValueError(f"{min(without_feed)} has a heartbeat but no feed")
+    thresholds = row.get("thresholds", {})
+    for market, threshold in thresholds.items():
+        if market not in row["feeds"] or int(threshold) < 0:
+            raise ValueError(f"the threshold of {market} is negative or has no feed")
     return ChainSpec(
         ChainId(int(row["id"])),
         tuple(
@@ -318,7 +330,12 @@ def _chain_from_json(row: dict[str, Any]) -> ChainSpec:
         tuple(
             sorted(
                 (
-                    Feed(symbol(market), read_bytes(address, 20), int(heartbeats.get(market, 0)))
+                    Feed(
+                        symbol(market),
+                        read_bytes(address, 20),
+                        int(heartbeats.get(market, 0)),
+                        int(thresholds.get(market, 0)),
+                    )
                     for market, address in row["feeds"].items()
                 ),
                 key=lambda feed: feed.market,
@@ -374,7 +391,11 @@ def _unknown_fields(value: dict[str, Any]) -> list[str]:
     known = {"network", "rpc", "api", *(field.name for field in fields(NetworkSpec))}
     unknown = value.keys() - known
     for row in value["chains"]:
-        unknown |= row.keys() - {"heartbeats", *(field.name for field in fields(ChainSpec))}
+        unknown |= row.keys() - {
+            "heartbeats",
+            "thresholds",
+            *(field.name for field in fields(ChainSpec)),
+        }
     return sorted(unknown)
 
 

@@ -168,6 +168,9 @@ class Rules:
 
     # Breakers
 
+    compares_feeds: bool = since(5, guards_funds=True)
+    """A price is the median of its asset's feeds, and entry stops where a feed disagrees. Otherwise
+    the newest answer counts, so one wrong feed liquidates accounts on all chains."""
     ignores_small_deficits: bool = since(2)
     """Small deficits do not count for the insurance breaker."""
     ignores_cascade_multiplier: bool = since(5)

@@ -122,7 +122,8 @@ class SnapshotApplication:
         decoded = _decode_observation(signed.body)
         if decoded is None or decoded[0].tick != signed.tick:
             return Reason.MALFORMED
-        if decoded[0].reports and not rules_of(self.setting.rule_set).counts_reports:
+        body, rules = decoded[0], rules_of(self.setting.rule_set)
+        if (body.reports and not rules.counts_reports) or (body.feeds and not rules.compares_feeds):
             return Reason.MALFORMED  # as for the members with an older release
         # The Merkle roots of the observed blocks and prices, and the hash of the whole body.
         if decoded[1] != (signed.heads_root, signed.prices_root, signed.rest_root):

@@ -16,7 +16,7 @@ from typing import Protocol
 
 from keeper.chain.index.observation import ObservationBody, SeenHead
 from keeper.chain.index.table import Table
-from keeper.common.codec import BigInt
+from keeper.common.codec import BigInt, OmitDefault
 from keeper.common.legs import Leg
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import LeafKind
@@ -25,6 +25,7 @@ from keeper.margin.book import Book
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.margin.cover import Covers
 from keeper.margin.engine import AccountMargin, Engine
+from keeper.margin.feeds import FeedGap
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULES, Rules, rules_of
@@ -83,11 +84,24 @@ class CutBlock:
 
 @dataclass(frozen=True, slots=True)
 class AgreedPrice:
-    """An agreed price: 10**-8 USD; stale when fewer than a quorum saw a fresh one."""
+    """An agreed price: 10**-8 USD; stale when fewer than a quorum saw a fresh one.
+
+    The other fields are set from rule set 5 on. keeper/margin/feeds.py defines their terms.
+
+    Args:
+        other_e8: of an even number of feeds, the other middle answer if it differs; otherwise 0.
+        spread_ppm: how far the members' readings differ.
+        in_doubt: whether at most half of the feeds agree with the price.
+        gaps: the feeds that may be wrong.
+    """
 
     market: bytes
     price_e8: int
     stale: bool
+    other_e8: OmitDefault[int] = 0
+    spread_ppm: OmitDefault[int] = 0
+    in_doubt: OmitDefault[bool] = False
+    gaps: OmitDefault[tuple[FeedGap, ...]] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,8 +196,15 @@ class Context:
         clock = self.network.clock
         return {chain: clock(at.number, at.timestamp) for chain, at in self.cut.items()}
 
+    def is_in_doubt(self, market: bytes) -> bool:
+        """Return whether a market's feeds had no majority for its last agreed price."""
+        price = self.prices.get(market)
+        return price is not None and price.in_doubt
+
     def is_disputed(self, market: bytes) -> bool:
-        """Return whether a market's price is fresh but its breaker has tripped (rule set 3)."""
+        """Return whether a fresh price is in doubt, or its breaker has tripped (rule set 3)."""
+        if self.is_in_doubt(market):
+            return not self.prices[market].stale
         levels = self.tripped.get(self.network.hub)
         if not levels or (market, RestrictedAction.WITHDRAW) not in levels:
             return False

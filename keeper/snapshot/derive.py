@@ -46,6 +46,7 @@ from keeper.snapshot.decisions import (
     Decision,
     DecisionRule,
 )
+from keeper.snapshot.feed_prices import agree_feed_prices, excluded_feeds
 from keeper.snapshot.header import PAYLOAD_CODEC, VERSION, SnapshotHeader, Totals
 from keeper.snapshot.holdings import LegSources, legs_at
 from keeper.snapshot.marks import FIXED_LATENCY_KEY, marks_of
@@ -342,6 +343,22 @@ def _checked(
     return {block.chain: older for block in parent.header.cut if cut.get(block.chain) == block}
 
 
+def _prices(
+    setting: EpochSetting,
+    parameters: Parameters,
+    before: Mapping[bytes, AgreedPrice],
+    observed: Sequence[AttachedObservation],
+    tables: Mapping[ChainId, Table],
+    now_ms: int,
+) -> dict[bytes, AgreedPrice]:
+    network, quorum = setting.network, setting.quorum
+    if rules_of(setting.rule_set).compares_feeds:
+        inputs = network, parameters, before, observed, excluded_feeds(network, tables)
+        return agree_feed_prices(*inputs, faults=setting.faults, quorum=quorum, now_ms=now_ms)
+    ages_ms = max_ages_by_market(network, parameters.breakers.oracle_age_s)
+    return agree_prices(ages_ms, before, observed, quorum=quorum, now_ms=now_ms)
+
+
 def _prepare(
     setting: EpochSetting,
     tables: Tables,
@@ -380,13 +397,7 @@ def _prepare(
         setting.rule_set,
     )
     parameters = governance.in_force(setting.parameters, state)
-    prices = agree_prices(
-        max_ages_by_market(network, parameters.breakers.oracle_age_s),
-        parent.state.prices,
-        observed,
-        quorum=setting.quorum,
-        now_ms=now_ms,
-    )
+    prices = _prices(setting, parameters, parent.state.prices, observed, at_cut, now_ms)
     before, in_flight = parent.state.rules, _in_flight_after(setting, parent, at_cut)
     # A leaf that a contract executed is forged, with a stolen key, unless it was in flight or is
     # "unspent": no longer tracked as in flight, but still accepted by its contract.

@@ -1,6 +1,7 @@
 """Agree on each market's price: the lower median of the committee members' fresh answers.
 
-An answer is an oracle price as one member reports it.
+An answer is an oracle price as one member reports it: the newest of the market's feeds. From rule
+set 5 on, feed_prices.py replaces this agreement.
 
 A price is fresh if its publication time is within the maximum age before the tick, and no further
 after it than the allowed clock skew. Many feeds publish only when the price moves or their
@@ -14,11 +15,23 @@ import math
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
+from keeper.common.units import PPM
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.decisions import AgreedPrice, AttachedObservation
 
 CLOCK_SLACK_MS = 15_000
 """Allowed skew of a block timestamp ahead of our clock. Ethereum allows 15 s."""
+
+
+def is_recent(published_at: int, max_age_ms: float, now_ms: int) -> bool:
+    """Return whether an answer of a unix time is fresh."""
+    return -CLOCK_SLACK_MS <= now_ms - published_at * 1000 <= max_age_ms
+
+
+def spread_ppm(ascending: Sequence[int], faults: int) -> int:
+    """Return the spread of members' answers without the f lowest and f highest, which may lie."""
+    trimmed = ascending[faults : len(ascending) - faults]
+    return (trimmed[-1] - trimmed[0]) * PPM // max(1, trimmed[0]) if trimmed else 0
 
 
 def max_ages_by_market(network: NetworkSpec, oracle_age_s: int) -> dict[bytes, int]:
@@ -61,7 +74,7 @@ def fresh_answers(
     answers: dict[bytes, list[int]] = defaultdict(list)
     for observation in observed:
         for price in observation.body.prices:
-            age, max_age = now_ms - price.published_at * 1000, ages_ms.get(price.market, -math.inf)
-            if price.price_e8 > 0 and -CLOCK_SLACK_MS <= age <= max_age:
+            max_age_ms = ages_ms.get(price.market, -math.inf)
+            if price.price_e8 > 0 and is_recent(price.published_at, max_age_ms, now_ms):
                 answers[price.market].append(price.price_e8)
     return {market: sorted(prices) for market, prices in answers.items()}

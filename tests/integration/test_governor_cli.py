@@ -219,3 +219,16 @@ async def test_a_safe_and_a_timelock_execute_the_printed_calls(founder, monkeypa
     assert PARAMETERS.encode().hex() in receipt["logs"][0]["data"]
     receipt = await by_timelock("parameters announce 4 --from 2040-01-01 --home home")
     assert receipt["logs"][0]["address"] == founder.breaker
+
+
+async def test_the_governor_excludes_any_feed_but_an_assets_last(founder):
+    run = founder.run
+    founder.write_network(replace(founder.hub, id=HUB + 1))
+    other, own = (f"USDC --chain {chain} --key 0.key" for chain in (HUB + 1, HUB))
+    assert "choose one of USDC" in await run(f"governor exclude-feed X{other}", fails=True)
+    for sent in (1, 0):
+        assert len((await run(f"governor exclude-feed {other}"))[0]["sent"]) == sent
+    assert "the last feed of USDC" in await run(f"governor exclude-feed {own}", fails=True)
+    for sent in (1, 0):
+        assert len((await run(f"governor include-feed {other}"))[0]["sent"]) == sent
+    assert (await run(f"governor exclude-feed {own}"))[0]["sent"]

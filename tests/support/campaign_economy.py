@@ -23,6 +23,7 @@ from functools import cache
 from typing import Any, Self
 
 from keeper.chain.index.accounts import IndexedBlock
+from keeper.chain.index.observation import SeenPrice
 from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.common.units import PPM
 from keeper.contracts.calls import execute
@@ -34,6 +35,7 @@ from keeper.network.deploy.creation import FILL_FEE, HOURLY_LIMIT_UUSD
 from keeper.network.duties.due_calls.call import KINDS, DueCall
 from keeper.network.duties.due_calls.upkeep import market_calls, upkeep_calls
 from keeper.network.runners.auction.deleveraging_checks import is_complete, is_near
+from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.clearing import breakers
@@ -82,6 +84,8 @@ class Economy(ModelledNetwork):
         """Whether members send the maintenance calls that are due, such as `Perps.settle`."""
         self.stale: set[tuple[int, str]] = set()
         """(chain, alias) of the feeds that get no update."""
+        self.feed_prices: dict[tuple[int, bytes], float] = {}
+        """(chain, market) → the price of a feed that does not show the true one."""
         self.unobserved: set[bytes] = set()
         """The markets for which members report no price."""
         self.trips: set[str] = set()
@@ -95,6 +99,7 @@ class Economy(ModelledNetwork):
         """The tasks that were executed, which keepers see before that is final."""
         self._listed: dict[DueCall, int] = {}
         deployed = [deploy(at + 1, "", (ETH_USD, BTC_USD, USDC), terms) for at in CHAINS]
+        deployed = [(env, self._described(at, spec)) for at, (env, spec) in enumerate(deployed)]
         super().__init__([Chain(*one, Fraction(1), final_s) for one in deployed], rule_set)
         if insurance:
             self.fund(HUB, self.insurance, insurance * USD)
@@ -102,12 +107,24 @@ class Economy(ModelledNetwork):
             self.fund(at, self.id("saver"), SAVINGS * USD)
             chain.close()
 
+    def _described(self, at: int, spec: ChainSpec) -> ChainSpec:
+        """Return a chain's entry in the descriptor."""
+        return spec
+
     def _parameters(self) -> Parameters:
         return self._govern(super()._parameters())
 
     def _marks(self) -> dict[bytes, int]:
         prices = {ETH_USD: self.price, BTC_USD: self.btc_price, USDC: self.usdc}
         return {at: int(price * E8) for at, price in prices.items() if at not in self.unobserved}
+
+    def _readings(self, at: int) -> list[SeenPrice]:
+        return [
+            replace(seen, price_e8=int(own * E8))
+            if (own := self.feed_prices.get((at, seen.market)))
+            else seen
+            for seen in super()._readings(at)
+        ]
 
     def copy(self) -> Self:
         """Return a network with the same past and its own future."""
@@ -125,12 +142,9 @@ class Economy(ModelledNetwork):
     def let_pass(self, seconds: int, *, fill: bool = True) -> None:
         """Make one block on each chain, and one view."""
         self.now += seconds
-        marks = self._marks()
         for at, chain in enumerate(self.chains):
             chain.go_on(self.now)
-            for market, (feed, _) in FEEDS.items():
-                if (at, feed) not in self.stale and market in marks:
-                    self.send(at, feed, "set_answer", marks[market], sender="deployer")
+            self._publish(at)
             if fill:
                 self._fill(at)
         self._view()
@@ -139,6 +153,12 @@ class Economy(ModelledNetwork):
             self._upkeep(at)
         board = breakers.decode(self.snapshot.state.rules["breakers"]).board
         self.trips |= {trip.rule.name for trip in board}
+
+    def _publish(self, at: int) -> None:
+        marks = {seen.market: seen.price_e8 for seen in self._readings(at)}
+        for market, (feed, _) in FEEDS.items():
+            if (at, feed) not in self.stale and market in marks:
+                self.send(at, feed, "set_answer", marks[market], sender="deployer")
 
     def _upkeep(self, at: int) -> None:
         """Send the calls that the members' duty lists, each as often as that duty would."""

@@ -30,6 +30,7 @@ from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.competition.state import decode as decode_auctions
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
+from keeper.snapshot.feed_prices import differing_feeds, newest_prices
 from keeper.snapshot.rotation import is_closed, rotation_of
 from p2p.consensus.quorum import faults, quorum
 from tests.support.campaign_bitcoin import Coins
@@ -92,6 +93,10 @@ class ModelledNetwork(ABC):
     @abstractmethod
     def _marks(self) -> dict[bytes, int]:
         """Return the price that members observe in each market."""
+
+    def _readings(self, at: int) -> list[SeenPrice]:
+        """Return what members read from one chain's feeds."""
+        return [SeenPrice(market, price, self.now) for market, price in self._marks().items()]
 
     def _is_late(self) -> bool:
         """Return whether the relayers skip a decision for one view."""
@@ -203,12 +208,12 @@ class ModelledNetwork(ABC):
         )
         self.tick = max(self.tick + 1, 2 * (self.now - START))
         self.view_number += 1
-        marks = sorted(self._marks().items())
-        seen = tuple(SeenPrice(market, price, self.now) for market, price in marks)
+        by_chain = {chain.spec.id: self._readings(at) for at, chain in enumerate(self.chains)}
+        seen, feeds = newest_prices(by_chain), differing_feeds(self.network, by_chain)
         named = self.council.named(self.network, rotation_of(self.snapshot.state), self.tick)
         commitments = (SeenCommitment(v.view, v.bidder, v.commitment) for v in self.vectors)
         bids = (tuple(sorted(commitments)), tuple(sorted(self.bodies)))
-        body = ObservationBody(self.tick, heads, seen, *bids, next_key=named)
+        body = ObservationBody(self.tick, heads, seen, *bids, next_key=named, feeds=feeds)
         observed = [
             AttachedObservation(i, member, body) for i, member in enumerate(self.setting.members)
         ]

@@ -6,6 +6,7 @@
     next_key     the progress of the next committee's key generation, if one is running
     rule_set     the newest rule set of the keeper's release, while an older one is in force
     reports      from rule set 5 on, unfinalized events, encoded by keeper/snapshot/reports
+    feeds        from rule set 5 on, the feeds whose reading is not their market's in `prices`
 
 Bids are committed, then revealed.
 
@@ -28,6 +29,8 @@ HEADS_PER_CHAIN = 4
 the number of Byzantine members that consensus tolerates."""
 MAX_HEADS = 64 * HEADS_PER_CHAIN
 MAX_PRICES = 256
+MAX_FEEDS = 1024
+"""The limit on an observation's feeds: 16 on each of 64 chains."""
 MAX_SEEN = 128
 """The limit on an observation's commitments, and on its reveals: over four rounds of 31 bidders."""
 SEEN_BYTES = 102
@@ -73,6 +76,15 @@ class SeenPrice:
 
 
 @dataclass(frozen=True, slots=True, order=True)
+class SeenFeed:
+    """A feed's index among the network's by (chain, market), and its reading; 0 without one."""
+
+    index: int
+    price_e8: int
+    published_at: int
+
+
+@dataclass(frozen=True, slots=True, order=True)
 class SeenCommitment:
     """A bid commitment that was received: the auction's view, the bidder's address, the hash."""
 
@@ -108,6 +120,7 @@ class ObservationBody:
     next_key: NextKey | None = None
     rule_set: OmitDefault[int] = 0  # not encoded while it is 0
     reports: OmitDefault[bytes] = b""
+    feeds: OmitDefault[tuple[SeenFeed, ...]] = ()
 
     def roots(self) -> tuple[bytes, bytes, bytes]:
         """Return (headsRoot, pricesRoot, restRoot), the three hashes the signature covers."""
@@ -177,6 +190,13 @@ def _well_formed(body: ObservationBody) -> bool:
             and _has_length(c.commitment, 32)
             for c in body.commitments
         )
+        and all(
+            _is_uint_below(feed.index, MAX_FEEDS)
+            and _is_uint_below(feed.price_e8, 2**63)
+            and _is_uint_below(feed.published_at, u64)
+            for feed in body.feeds
+        )
+        and _strictly_sorted([feed.index for feed in body.feeds])
         and all(_has_length(reveal, 32) for reveal in body.reveals)
         and (body.next_key is None or _valid_next_key(body.next_key))
         and _strictly_sorted([(h.chain, h.number) for h in body.heads])

@@ -1,4 +1,4 @@
-"""`keeper network governor`: pause, resume, lift a curse, and hand over the role.
+"""`keeper network governor`: pause, resume, lift a curse, exclude a feed, and hand over the role.
 
 These commands read only the chains, so they also work while consensus is halted.
 """
@@ -25,16 +25,21 @@ from keeper.cli.network.unsigned import (
 )
 from keeper.common.errors import ConfigError, FlowkeeperError, LocalError
 from keeper.common.hex_input import parse_address_option
-from keeper.common.units import ChainId
+from keeper.common.units import ChainId, symbol_text
 from keeper.flows.client.connection import Connection
 from keeper.network.governor import NOBODY, Action, Governor
+from keeper.settings.network import Feed
 from keeper.transactions.session import Session
 
-app = typer.Typer(no_args_is_help=True, help="Pause, resume, lift a curse or hand over the role.")
+app = typer.Typer(
+    no_args_is_help=True, help="Pause, resume, lift a curse, exclude a feed or hand over the role."
+)
 
 OneChain = Annotated[
     int | None, chain_option("Only this chain; by default, every chain with contracts.", "--chain")
 ]
+FeedChain = Annotated[int, chain_option("The feed's chain.", "--chain")]
+FeedSymbol = Annotated[str, typer.Argument(help="The feed's market or token, such as ETH-USD.")]
 
 
 @app.command()
@@ -128,6 +133,47 @@ def lift(
 
 
 @app.command()
+def exclude_feed(
+    market: FeedSymbol,
+    chain: FeedChain,
+    key: GovernorKey = None,
+    call_format: Print = None,
+    network: NetworkFile = None,
+    rpc: Rpc = None,
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Leave a broken feed out of its asset's price, and stop entry at the venue that reads it.
+
+    The call goes to the hub. Keepers obey it once it is final, from rule set 5 on.
+    """
+    require_key_or_print(key, call_format)
+    connection = connect(network, home, rpc, key)
+    feed = _chosen_feed(connection, chain, market)
+    action = partial(Governor.exclude_feed, chain=ChainId(chain), feed=feed)
+    _perform(action, "exclude", connection, connection.spec.hub, call_format, as_json)
+
+
+@app.command()
+def include_feed(
+    market: FeedSymbol,
+    chain: FeedChain,
+    key: GovernorKey = None,
+    call_format: Print = None,
+    network: NetworkFile = None,
+    rpc: Rpc = None,
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Count an excluded feed again."""
+    require_key_or_print(key, call_format)
+    connection = connect(network, home, rpc, key)
+    feed = _chosen_feed(connection, chain, market)
+    action = partial(Governor.include_feed, chain=ChainId(chain), feed=feed)
+    _perform(action, "include", connection, connection.spec.hub, call_format, as_json)
+
+
+@app.command()
 def hand_over(
     to: Annotated[
         str, typer.Argument(help="The nominee's address; `none` withdraws a nomination.")
@@ -205,6 +251,15 @@ def _chosen_chains(connection: Connection, chain: int | None) -> list[ChainId]:
         remedy = f"choose one of {', '.join(map(str, known))}"
         raise ConfigError(f"the network has no chain {chain}", where="--chain", remedy=remedy)
     return [ChainId(chain)]
+
+
+def _chosen_feed(connection: Connection, chain: int, market: str) -> Feed:
+    (chain_id,) = _chosen_chains(connection, chain)
+    feeds = {symbol_text(feed.market): feed for feed in connection.spec.chain(chain_id).feeds}
+    if market not in feeds:
+        remedy = f"choose one of {', '.join(feeds)}" if feeds else "choose another chain"
+        raise ConfigError(f"chain {chain} has no feed of {market}", remedy=remedy)
+    return feeds[market]
 
 
 async def _on_chains(

@@ -15,6 +15,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, symbol_text
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.feed_prices import read_prices
 from keeper.flows.client.rule_set import rule_set_in_force
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
@@ -154,16 +155,7 @@ def vaults(connection: Connection, chain: ChainSpec) -> list[bytes]:
 
 def prices(connection: Connection) -> dict[bytes, int]:
     """Return the median of the latest answers of each market's feeds, in 10**-8 USD."""
-    answers: dict[bytes, list[int]] = {}
-    for chain in connection.chains:
-        for feed in chain.feeds:
-            try:
-                answer = connection.feed_price(chain.id, feed.address)
-            except RefusedError:  # the market stays unpriced, and so does an account that uses it
-                continue
-            if answer > 0:
-                answers.setdefault(feed.market, []).append(answer)
-    return {market: sorted(values)[(len(values) - 1) // 2] for market, values in answers.items()}
+    return read_prices(connection, parameters(connection))
 
 
 def parameters(connection: Connection) -> Parameters:

@@ -245,11 +245,15 @@ class NetworkReader(ABC):
         word = self.read_word(chain, feed, "latestRoundData()", index=1)
         return word - 2**256 if word >> 255 else word
 
-    def feed_price(self, chain: ChainId, feed: bytes) -> int:
-        """Return a Chainlink feed's latest price in 10**-8 USD."""
+    def feed_round(self, chain: ChainId, feed: bytes) -> tuple[int, int]:
+        """Return a Chainlink feed's latest price in 10**-8 USD, and its publication time."""
         if (chain, feed) not in self._feed_decimals:
             self._feed_decimals[chain, feed] = self.read_word(chain, feed, "decimals()")
-        return feed_price_e8(self.feed_answer(chain, feed), self._feed_decimals[chain, feed])
+        raw = self.call(chain, feed, calldata("latestRoundData()"))
+        if len(raw) < 128:
+            raise wrong_contract(chain, feed, "latestRoundData()")
+        answer = int.from_bytes(raw[32:64], signed=True)
+        return feed_price_e8(answer, self._feed_decimals[chain, feed]), int.from_bytes(raw[96:128])
 
     def head(self, chain: ChainId, number: int | None = None) -> Head:
         """Return the latest block, or the block with a number."""

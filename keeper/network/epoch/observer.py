@@ -21,12 +21,14 @@ from keeper.chain.index.observation import (
     NextKey,
     ObservationBody,
     SeenCommitment,
+    SeenFeed,
     SeenPrice,
 )
 from keeper.chain.index.watcher import Watcher
 from keeper.common.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.settings.network import NetworkSpec
+from keeper.snapshot.feed_prices import differing_feeds, newest_prices
 from p2p.consensus.signing import VoteSigner, sign_observation
 from p2p.types import Committee, SignedObservation
 from p2p.wire import MAX_BODY
@@ -49,11 +51,14 @@ class ChainObserver:
         emit: Callable[[SignedObservation], None],
         next_rule_set: int = 0,
         clock: Callable[[], float] = CLOCK.unix,
+        *,
+        reports_feeds: bool = False,
     ) -> None:
         """`next_rule_set` is a supported rule set that the committee does not use yet, or 0."""
         self._network, self._committee, self._signer = network, committee, signer
         self._watchers, self._bids, self._key_status, self._emit = watchers, bids, key_status, emit
         self._next_rule_set, self._clock = next_rule_set, clock
+        self._reports_feeds = reports_feeds
 
     async def run(self) -> None:
         """Observe at the start of every tick until cancelled."""
@@ -69,25 +74,22 @@ class ChainObserver:
             prices = await self._prices(lead_s)
             # The clock may have been set back meanwhile.
             await trio.sleep(min(2 * lead_s, max(0.0, start - self._clock())))
-            self._emit(self.observe(tick, prices))
+            feeds = differing_feeds(self._network, prices) if self._reports_feeds else ()
+            self._emit(self.observe(tick, newest_prices(prices), feeds))
 
-    async def _prices(self, timeout_s: float) -> tuple[SeenPrice, ...]:
-        """Return the latest price per market. A slow chain contributes its previous prices."""
+    async def _prices(self, timeout_s: float) -> dict[ChainId, tuple[SeenPrice, ...]]:
+        """Return each chain's prices. A slow chain contributes its previous prices."""
         late = [watcher for watcher in self._watchers.values() if not watcher.is_priced]
         if late:
             with trio.move_on_after(timeout_s):
                 async with trio.open_nursery() as nursery:
                     for watcher in late:
                         nursery.start_soon(watcher.refresh)
-        newest: dict[bytes, SeenPrice] = {}
-        for watcher in self._watchers.values():
-            for price in watcher.prices:
-                known = newest.get(price.market)
-                if known is None or price.published_at > known.published_at:
-                    newest[price.market] = price
-        return tuple(newest[market] for market in sorted(newest))
+        return {chain: watcher.prices for chain, watcher in self._watchers.items()}
 
-    def observe(self, tick: int, prices: tuple[SeenPrice, ...]) -> SignedObservation:
+    def observe(
+        self, tick: int, prices: tuple[SeenPrice, ...], feeds: tuple[SeenFeed, ...] = ()
+    ) -> SignedObservation:
         """Return the signed observation of a tick."""
         heads = [head for _, w in sorted(self._watchers.items()) for head in w.index.recent()]
         body = ObservationBody(
@@ -96,6 +98,7 @@ class ChainObserver:
             prices,
             next_key=self._key_status(),
             rule_set=self._next_rule_set,
+            feeds=feeds,
         )
         capacity = (MAX_BODY - len(observation.encode(body))) // SEEN_BYTES  # bids that still fit
         commitments, reveals = self._bids(max(0, min(capacity, MAX_SEEN)))

@@ -35,7 +35,7 @@ from keeper.network.epoch.missing_votes import missing_vote_text
 from keeper.network.epoch.observer import BidSource, ChainObserver
 from keeper.network.epoch.resume_request import take_request
 from keeper.node.earlier_home import RESTORED_FILE
-from keeper.settings.rules import RULE_SETS
+from keeper.settings.rules import RULE_SETS, rules_of
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import CutBlock, DecisionRule
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -227,6 +227,7 @@ class ConsensusSession:
             # Announce the newest rule set that this keeper supports, unless it is already in use.
             RULE_SETS[-1] if RULE_SETS[-1] > self.setting.rule_set else 0,
             self._clock,
+            reports_feeds=rules_of(self.setting.rule_set).compares_feeds,
         )
         self._own_sender, self._own_receiver = trio.open_memory_channel[SignedObservation](
             MAX_QUEUED_OBSERVATIONS

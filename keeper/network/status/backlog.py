@@ -33,6 +33,7 @@ from keeper.snapshot.bounds import full_queues
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.clearing.valuation import covers_in, under_notice
 from keeper.snapshot.competition.close_plan import after_close
+from keeper.snapshot.competition.feed_checks import closes_at_wrong_price, unhealthy_at_all_feeds
 from keeper.snapshot.competition.state import decode as decode_awards
 from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.competition.turns import chains_at_sending_limit, keepers_at_limit
@@ -148,6 +149,7 @@ def _waiting_accounts(
     unhealthy = book.columns.unhealthy & is_large & book.without(system_accounts(setting.network))
     now_ms = setting.network.genesis_time_ms + snapshot.header.tick * setting.network.tick_ms
     unhealthy &= ~under_notice(book, covers_in(snapshot.state.rules), now_ms // 1000)
+    unhealthy = unhealthy_at_all_feeds(book, snapshot.state.prices, unhealthy)
     left: dict[bytes, dict[Target, int]] = {}
     for award in decode_awards(snapshot.state.rules["award"]).awards:
         if (size := done.get(award.task.id)) is not None:
@@ -236,6 +238,8 @@ def _limit(
     place = f"{market} on {chain_name(leg.chain)}"
     if (price := snapshot.state.prices.get(leg.market)) is None or price.stale:
         return f"the price of {market} is stale", Remedy("Check the feeds:", "keeper doctor")
+    if closes_at_wrong_price(snapshot.state.prices, parameters.breakers, leg):
+        return f"the feed of {place} is too far from the agreed price", _BREAKERS
     board = breakers.decode(snapshot.state.rules["breakers"]).board
     levels = levels_on_chain(board, leg.chain, parameters.margin.chain_of[leg.chain].bridge_class)
     level = max(

@@ -4,13 +4,20 @@ A trip's scope is everything, a chain, a market or token, or a bridge class (the
 one trust model).
 """
 
+from collections.abc import Mapping
+from shlex import quote
+
+from keeper.common.condition import Condition, Remedy, bad, ok
 from keeper.common.formatting import chain_name
-from keeper.margin.breaker import DESCRIPTIONS, Trip, TripRule, scope_text
+from keeper.margin.breaker import DESCRIPTIONS, Trip, TripRule, feed_of, scope_text
+from keeper.margin.readings import FEED_EXCLUDED
 from keeper.node.dashboard import overview
 from keeper.node.monitoring.conditions import Alert
+from keeper.snapshot.decisions import AgreedPrice
 
 RULE_NAMES: dict[str, str] = {
     TripRule.ORACLE: "unreliable price",
+    TripRule.FEED: "untrusted feed",
     TripRule.STATE_AGE: "stale state",
     TripRule.CURSE: "finality violation",
     TripRule.NEGATIVE: "uncovered bad debt",
@@ -45,12 +52,44 @@ def cause_text(trip: Trip) -> str:
     return f"{_place(scope_text(trip.scope))}, {DESCRIPTIONS[trip.rule]}"
 
 
+def trip_condition(trip: Trip, prices: Mapping[bytes, AgreedPrice]) -> Condition:
+    """Return a tripped breaker's alert. An excluded feed has none, because it needs no action."""
+    subject = alert_subject(trip)
+    explain = f"keeper audit breaker explain {trip.rule}"
+    step = Remedy("See what it restricts, and for how long:", explain)
+    if trip.rule is not TripRule.FEED:
+        return bad("breaker", subject, cause_text(trip), step)
+    if trip.why == FEED_EXCLUDED:
+        return ok("breaker", subject)
+    chain, market = feed_of(trip.scope)
+    name, price = scope_text(market), prices.get(market)
+    feed = f"the {name} feed on {chain_name(chain)}"
+    answers = {gap.chain: gap.price_e8 for gap in price.gaps} if price else {}
+    if price is None or chain not in answers:
+        return bad("breaker", subject, f"{feed} has only just stopped disagreeing", step)
+    cause = f"{feed} says {_dollars(answers.pop(chain))}, but "
+    if price.in_doubt:
+        others = (f"{_dollars(answer)} on {chain_name(other)}" for other, answer in answers.items())
+        cause += f"the price is {' and '.join(others)}; liquidations and withdrawals may be waiting"
+    else:
+        cause += f"the agreed price is {_dollars(price.price_e8)}"
+    advice = "Compare it with an exchange. If this feed stays wrong, the governor excludes it:"
+    command = f"keeper network governor exclude-feed {quote(name)} --chain {chain} --key FILE"
+    return bad("breaker", subject, cause, Remedy(advice, command))
+
+
+def _dollars(price_e8: int) -> str:
+    return f"${price_e8 / 1e8:,.7g}"
+
+
 def _place(scope: str) -> str:
     match scope.split(":"):
         case ["everywhere"]:
             return "on all chains"
         case ["chain", chain] if chain.isdigit():
             return f"on {chain_name(int(chain))}"
+        case ["feed", chain, market] if chain.isdigit():
+            return f"for {market} on {chain_name(int(chain))}"
         case ["class", bridge_class]:
             return f"for bridge class {bridge_class}"
         case _:

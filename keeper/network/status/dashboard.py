@@ -300,7 +300,7 @@ class NetworkDashboard:
                     id=f"{trip.rule} {trip.scope.hex()}",
                     name=title(cause_text(trip)),
                     state=Urgency.SOON,
-                    holds=_restricted_actions(trip.rule),
+                    holds=_restricted_actions(trip.rule) if trip.grades else "nothing",
                 ).json()
                 for trip in trips
             ],

@@ -17,7 +17,7 @@ from keeper.network.components import NodeComponents
 from keeper.network.epoch.manager import EpochManager
 from keeper.network.epoch.member import MemberWork
 from keeper.network.epoch.rule_versions import unsupported_rules_text, unsupported_upgrade_text
-from keeper.network.status.breaker_text import alert_subject, cause_text
+from keeper.network.status.breaker_text import trip_condition
 from keeper.network.status.network_status import NetworkStatus
 from keeper.network.status.reachability import Reach
 from keeper.node.monitoring.node_checks import chain_condition, unmined_condition
@@ -178,9 +178,7 @@ class NetworkConditions:
         yield check("behind", "", cooldown.text if cooldown else "", step)
         yield ok("breaker")
         for trip in self._status.tripped_breakers():
-            explain = f"keeper audit breaker explain {trip.rule}"
-            step = Remedy("See what it restricts, and for how long:", explain)
-            yield bad("breaker", alert_subject(trip), cause_text(trip), step)
+            yield trip_condition(trip, newest.state.prices)
 
     def _check_coins(self, newest: Snapshot) -> None:
         network = self._parts.network

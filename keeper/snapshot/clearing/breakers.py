@@ -89,7 +89,8 @@ class BreakerRule(DecisionRule):
         inputs = [
             *readings.lifted_curses(context, board, chain_levels, sealed),
             *readings.finality_breaks(context, cuts),
-            *readings.pauses(context),
+            *readings.pauses(context, board),
+            *readings.feed_readings(context, board),
             *readings.readings_of(context, samples),
             *outflow.readings(context, windows),
         ]

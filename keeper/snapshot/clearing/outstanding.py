@@ -306,9 +306,9 @@ def free_collateral(
 
 
 def is_fresh(context: Context, legs: Iterable[Leg]) -> bool:
-    """Return whether every leg with a size has a fresh agreed price."""
+    """Return whether every leg with a size has a fresh agreed price that is not in doubt."""
     return all(
-        leg.market in context.prices and not context.prices[leg.market].stale
+        (price := context.prices.get(leg.market)) and not (price.stale or price.in_doubt)
         for leg in legs
         if leg.size
     )

@@ -17,7 +17,7 @@ trader.
 """
 
 from bisect import bisect_right
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from operator import itemgetter
 
@@ -35,12 +35,15 @@ from keeper.margin.breaker import (
     chain_scope,
 )
 from keeper.margin.columns import LEG_SIZE, LEG_VALUE
+from keeper.margin.feeds import EXCLUSION_PREFIX
 from keeper.margin.readings import (
+    FEED_EXCLUDED,
     AgeReading,
     CascadeReading,
     ClockReading,
     CurseLifted,
     ExposureReading,
+    FeedReading,
     FinalityBroken,
     OracleReading,
     Reading,
@@ -53,8 +56,9 @@ from keeper.snapshot.bitcoin import age_s
 from keeper.snapshot.breaker_levels import PAUSE_CHANGED_TOPIC
 from keeper.snapshot.clearing.pool_value import deficits
 from keeper.snapshot.decision_fields import BreakerChangeFields, fields_of
-from keeper.snapshot.decisions import AgreedPrice, Context
-from keeper.snapshot.prices import fresh_answers, max_ages_by_market
+from keeper.snapshot.decisions import Context
+from keeper.snapshot.feed_prices import excluded_feeds
+from keeper.snapshot.prices import fresh_answers, max_ages_by_market, spread_ppm
 
 MEAN_WINDOW_S = 300
 MAX_SAMPLES = 64
@@ -107,12 +111,16 @@ def finality_breaks(context: Context, cuts: Cuts) -> Iterable[Reading]:
                 break
 
 
-def pauses(context: Context) -> Iterable[Reading]:
+def pauses(context: Context, board: Board = ()) -> Iterable[Reading]:
     """Yield the governance pauses that the chains' Breaker contracts show."""
     for spec, records in context.chains_at_cut():
         hub, reported = spec.id == context.network.hub, 0
         for (scope,), data in rows(records, spec.contract("Breaker"), PAUSE_CHANGED_TOPIC, 1, 2):
             if not hub and scope != GLOBAL_SCOPE:
+                continue
+            if scope.startswith(EXCLUSION_PREFIX) and context.rules.compares_feeds:
+                if any(trip.scope == scope for trip in board):  # a pause under earlier rules
+                    yield ScopeUnpaused(scope)
                 continue
             reported_scope = scope if hub else chain_scope(spec.id)
             if not unsigned(data, 0):
@@ -176,32 +184,44 @@ def sample(context: Context, samples: Samples, now: int) -> Samples:
     return after
 
 
-def _oracle_reading(
-    price: AgreedPrice,
-    history: Sequence[tuple[int, int]],
-    answers: Sequence[int],
-    faults: int,
-    now: int,
-) -> Reading:
-    """Return a market's oracle reading.
+def _oracle_readings(context: Context, samples: Samples) -> Iterable[Reading]:
+    """Yield each market's oracle reading. A view without a fresh price only increases the age."""
+    spreads = {market: price.spread_ppm for market, price in context.prices.items()}
+    if not context.rules.compares_feeds:
+        ages_ms = max_ages_by_market(context.network, context.parameters.breakers.oracle_age_s)
+        answers = fresh_answers(ages_ms, context.observed, now_ms=context.now_ms)
+        spreads |= {market: spread_ppm(fresh, context.faults) for market, fresh in answers.items()}
+    for market, price in sorted(context.prices.items()):
+        if history := samples[market]:
+            age = context.now_ms // 1000 - history[-1][0] if price.stale else 0
+            mean = sum(map(itemgetter(1), history)) // len(history)
+            yield OracleReading(market, price.price_e8, age, mean, spreads[market])
+        else:
+            yield OracleReading(market, price.price_e8, MEAN_WINDOW_S, price.price_e8)
 
-    A view without a fresh price only increases the age. The uncertainty is the spread of the
-    members' answers without the f lowest and f highest, so Byzantine members cannot widen it.
 
-    Args:
-        price: agreed.
-        history: (time, price) of the last five minutes.
-        answers: every member's fresh answer of this view, ascending.
-        faults: f.
-        now: agreed time, seconds.
-    """
-    if not history:
-        return OracleReading(price.market, price.price_e8, MEAN_WINDOW_S, price.price_e8)
-    age = now - history[-1][0] if price.stale else 0
-    mean = sum(map(itemgetter(1), history)) // len(history)
-    trimmed = answers[faults : len(answers) - faults]
-    spread = (trimmed[-1] - trimmed[0]) * PPM // max(1, trimmed[0]) if trimmed else 0
-    return OracleReading(price.market, price.price_e8, age, mean, spread)
+def feed_readings(context: Context, board: Board) -> Iterable[Reading]:
+    """Yield the state of every feed, unless all agree and none has tripped its breaker."""
+    if not context.rules.compares_feeds:
+        return
+    excluded = excluded_feeds(context.network, context.tables)
+    gaps = {
+        (gap.chain, market): gap
+        for market, price in context.prices.items()
+        for gap in price.gaps
+        if gap.is_confirmed
+    }
+    if not (excluded or gaps or any(trip.rule is TripRule.FEED for trip in board)):
+        return
+    for chain, feed in context.network.all_feeds():
+        fault = ""
+        if (chain, feed.market) in excluded:
+            fault = FEED_EXCLUDED
+        elif gap := gaps.get((chain, feed.market)):
+            fault = f"its answer {gap.price_e8} has disagreed with another feed since {gap.since}"
+        has_venue = context.network.chain(chain).contract("Perps") is not None
+        is_traded = has_venue and feed.market in context.parameters.margin.market_of
+        yield FeedReading(chain, feed.market, is_traded, fault)
 
 
 def readings_of(context: Context, samples: Samples) -> list[Reading]:
@@ -210,14 +230,7 @@ def readings_of(context: Context, samples: Samples) -> list[Reading]:
     for chain in sorted(context.cut):
         age, chain_time = age_s(context, chain), clock.at_cut(context, chain)
         readings += [AgeReading(chain, age), ClockReading(chain, chain_time)]
-    now = context.now_ms // 1000
-    ages_ms = max_ages_by_market(context.network, context.parameters.breakers.oracle_age_s)
-    answers = fresh_answers(ages_ms, context.observed, now_ms=context.now_ms)
-    for market, price in sorted(context.prices.items()):
-        market_answers = answers.get(market, [])
-        readings.append(
-            _oracle_reading(price, samples[market], market_answers, context.faults, now)
-        )
+    readings += _oracle_readings(context, samples)
     minimum, fund = MIN_DEFICIT if context.rules.ignores_small_deficits else 0, _insurance(context)
     debts = deficits(context.network, context.parameters, context.book, context.rules)
     owed = sum(deficit for deficit in debts.values() if deficit >= minimum)

@@ -85,8 +85,20 @@ def _covers(context: Context) -> Covers:
                 payable_ppm=max(0, gains + value) * PPM // max(1, gains),
                 insolvent_since=since or context.now_ms // 1000,
             )
+        if _is_in_doubt(context, chain):  # a wrong price must neither cut gains nor restore them
+            before = covers_in(context.previous_states).get(chain, PoolCover(0, 0))
+            since = context.now_ms // 1000 if value < 0 else 0  # the notice begins after the doubt
+            if before.payable_ppm < PPM:
+                since = before.insolvent_since
+            cover = replace(cover, payable_ppm=before.payable_ppm, insolvent_since=since)
         covers[chain] = cover
     return covers
+
+
+def _is_in_doubt(context: Context, chain: ChainId) -> bool:
+    """Return whether a pool's value depends on a price that is in doubt."""
+    pool = holdings_at(context)[chain]
+    return any(map(context.is_in_doubt, (*pool.exposures, *pool.asset_values)))
 
 
 def under_notice(book: Book, covers: Covers, now_s: int) -> Bools:
@@ -110,6 +122,8 @@ def shortfall_entries(
     """
     cover = context.covers.get(chain)
     if cover is None or not cover.has_final_shortfall(context.clocks[chain]):
+        return ()
+    if _is_in_doubt(context, chain):
         return ()
     book, pool = context.book, pool_account(context.network, chain)
     gains = net_gains(book, chain)

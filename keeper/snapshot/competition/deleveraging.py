@@ -90,7 +90,12 @@ class Deleveraging:
 
     @cached_property
     def _markets(self) -> AbstractSet[Market]:
-        return liquidatable_markets(self._context, self._stale)
+        """The markets in which positions can be closed, at a feed that agrees with the others."""
+        return {
+            (chain, venue, market)
+            for chain, venue, market in liquidatable_markets(self._context, self._stale)
+            if all(gap.chain != chain for gap in self._context.prices[market].gaps)
+        }
 
     @cached_property
     def _closing(self) -> dict[Position, int]:

@@ -41,6 +41,11 @@ from keeper.snapshot.competition.close_plan import (
     shortfall_basis,
     size_within,
 )
+from keeper.snapshot.competition.feed_checks import (
+    closes_at_wrong_price,
+    is_healthy_at_another_feed,
+    unhealthy_at_all_feeds,
+)
 from keeper.snapshot.decisions import Context
 
 LIQUIDATE = 1
@@ -206,6 +211,7 @@ def required_closes(
     )
     if book.marks.payable:
         liquidatable = liquidatable & ~under_notice(book, context.covers, context.now_ms // 1000)
+    liquidatable = unhealthy_at_all_feeds(book, context.prices, liquidatable)
     if not liquidatable.any():  # the usual case, which needs no breaker lookups
         return []
     markets = liquidatable_markets(context, briefly_stale)
@@ -239,6 +245,7 @@ def required_closes(
                     leg.kind is _PERP
                     and (leg.chain, account, leg.venue, leg.market) not in awarded
                     and _is_closable(leg, places)
+                    and not closes_at_wrong_price(context.prices, context.parameters.breakers, leg)
                 ):
                     if needs_task(account):
                         yield account
@@ -323,10 +330,18 @@ def _account_closes(
     limits = {
         at: capacity_of(target, capacity_left, max_value)
         for at, target in targets.items()
-        if at not in pending and _is_closable(legs[at], markets)
+        if at not in pending
+        and _is_closable(legs[at], markets)
+        and not closes_at_wrong_price(context.prices, context.parameters.breakers, legs[at])
     }
     if not any(size_within(engine, legs[at], limit) for at, limit in limits.items()):
         return  # in a fall, the first accounts use up the capacity, and the others need no plan
+    after_awards = [
+        after_close(engine, leg, min(abs(leg.size), pending[at].size)) if at in pending else leg
+        for at, leg in enumerate(legs)
+    ]
+    if is_healthy_at_another_feed(engine.marks, context.prices, after_awards):
+        return
     markets_by_symbol = context.parameters.margin.market_of
     awarded_rates = {
         engine.marks.rate(legs[at]).underlying: rates[key]

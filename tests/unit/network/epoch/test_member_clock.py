@@ -69,7 +69,7 @@ async def test_observations_continue_after_the_clock_is_set_back(autojump_clock,
     observer = ChainObserver(
         network, Mock(), Mock(), {}, Mock(), Mock(), ticks.append, 0, time.time
     )
-    observer.observe = lambda tick, _: tick
+    observer.observe = lambda tick, *_: tick
     with trio.move_on_after(10.1):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(observer.run)
@@ -85,7 +85,7 @@ async def test_observations_begin_when_a_clock_before_the_genesis_is_corrected(
     observer = ChainObserver(
         network, Mock(), Mock(), {}, Mock(), Mock(), ticks.append, 0, time.time
     )
-    observer.observe, system.error_s = lambda tick, _: tick, -JUMP_S
+    observer.observe, system.error_s = lambda tick, *_: tick, -JUMP_S
     with trio.move_on_after(8.1):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(observer.run)
