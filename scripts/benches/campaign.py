@@ -3,7 +3,7 @@
 `PYTHONPATH=. python scripts/benches/campaign.py [MOVES [FIRST_SEED [COMMIT]]]`. With a commit it
 plays that release's contracts under rule set 1, and must find the known kinds of defect.
 Without arguments it first checks the general (_properties.py) and economic properties
-(_economy.py).
+(_economy.py, _one_feed.py).
 """
 
 import sys
@@ -11,7 +11,7 @@ import time
 from collections import Counter
 
 from keeper.settings.rules import RULE_SETS
-from scripts.benches import _economy, _properties
+from scripts.benches import _economy, _one_feed, _properties
 from scripts.benches._figure import at_least, figure
 from tests.support.campaign import Campaign
 from tests.support.campaign_invariants import Violation
@@ -55,4 +55,5 @@ if __name__ == "__main__":
     if not sys.argv[1:]:
         _properties.main()
         _economy.main()
+        _one_feed.main()
     main(*(int(word) for word in sys.argv[1:3]), *sys.argv[3:])  # type: ignore[arg-type]
