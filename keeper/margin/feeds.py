@@ -36,7 +36,7 @@ class FeedAnswer(NamedTuple):
     threshold_ppm: int
 
 
-class Comparison(NamedTuple):
+class FeedComparison(NamedTuple):
     """The answer that counts, the other middle one of an even number, and whether it is in doubt.
 
     Of an odd number, `other` is `median`.
@@ -88,7 +88,7 @@ def exclusion_scope(chain: ChainId, feed: Feed) -> bytes:
     return EXCLUSION_PREFIX + chain.to_bytes(8, "big") + feed.address
 
 
-def compare(answers: Sequence[FeedAnswer], previous_e8: int = 0) -> Comparison:
+def compare(answers: Sequence[FeedAnswer], previous_e8: int = 0) -> FeedComparison:
     """Return the median of one or more answers.
 
     Of two middle answers that agree, the newer counts. Otherwise the one nearer to the previous
@@ -103,11 +103,11 @@ def compare(answers: Sequence[FeedAnswer], previous_e8: int = 0) -> Comparison:
     if prefers_higher:
         median, other = other, median
     agreeing = sum(_agree(answer, median) for answer in ordered)
-    return Comparison(median, other, in_doubt=2 * agreeing <= len(ordered))
+    return FeedComparison(median, other, in_doubt=2 * agreeing <= len(ordered))
 
 
 def next_gaps(
-    before: Iterable[FeedGap], answers: Sequence[FeedAnswer], comparison: Comparison, now_s: int
+    before: Iterable[FeedGap], answers: Sequence[FeedAnswer], comparison: FeedComparison, now_s: int
 ) -> tuple[FeedGap, ...]:
     """Return the gap of each feed that may be wrong: of every feed, if the price is in doubt."""
     median = comparison.median

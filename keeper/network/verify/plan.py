@@ -7,12 +7,13 @@ from typing import Any
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, symbol_text
+from keeper.margin.feeds import feeds_by_asset
 from keeper.network.deploy import block_timing, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
 from keeper.network.verify.deployed import MEMBERS, QUORUM, SEATS, members_text
 from keeper.network.verify.pins import checked_pin_text
-from keeper.network.verify.tokens import checked_tokens
+from keeper.network.verify.tokens import checked_tokens, planned_feeds
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
@@ -75,6 +76,16 @@ def _feed_prices(chain: ChainPlan, timing: BlockTiming) -> str:
     return ", ".join(prices) or "none"
 
 
+def _with_one_feed(plan: NetworkPlan, parameters: Parameters) -> list[str]:
+    listed = [
+        (chain.id, feed)
+        for chain in plan.chains
+        for feed in (*planned_feeds(chain), *plan.ledger_feeds(chain.id))
+    ]
+    assets = feeds_by_asset(listed, parameters)
+    return [symbol_text(market) for market, feeds in assets.items() if len(feeds) == 1]
+
+
 def plan_rows(
     plan: NetworkPlan,
     timings: Mapping[ChainId, BlockTiming],
@@ -92,6 +103,8 @@ def plan_rows(
         f"feeds on chain {chain_plan.id}": _feed_prices(chain_plan, timings[chain_plan.id])
         for chain_plan in plan.chains
     }
+    if names := ", ".join(_with_one_feed(plan, parameters)):
+        rows["only one feed"] = f"{names}: keepers cannot notice a wrong or frozen price"
     if feed_warning := plan_parameters.feed_warning(plan, timings):
         rows["feed warning"] = feed_warning  # one round is no proof, so `--strict` ignores it
     for ledger in plan.ledgers:

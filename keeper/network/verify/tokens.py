@@ -13,6 +13,13 @@ ROUND_DATA = ("uint80", "int256", "uint256", "uint256", "uint80")
 """The results of a Chainlink feed's `latestRoundData`; the second is the price."""
 
 
+def planned_feeds(plan: ChainPlan) -> tuple[Feed, ...]:
+    """Return the feeds of a chain's tokens and markets."""
+    feeds = [Feed(symbol(token.symbol), token.feed, token.heartbeat_s) for token in plan.tokens]
+    feeds += [Feed(m.symbol, m.feed, m.heartbeat_s, m.threshold_ppm) for m in plan.markets]
+    return tuple({feed.market: feed for feed in feeds}.values())
+
+
 async def existing_contracts(client: EvmChain, plan: ChainPlan) -> ExistingContracts:
     """Read the decimals and prices of the plan's tokens and feeds.
 
@@ -22,10 +29,6 @@ async def existing_contracts(client: EvmChain, plan: ChainPlan) -> ExistingContr
     from keeper.chain.trio_web3 import call_getter, plain_web3  # web3 is slow to import
 
     w3 = plain_web3(client.endpoints)
-    # `symbol` pads a name to its 32-byte id.
-    feed_rows = [(symbol(token.symbol), token.feed, token.heartbeat_s) for token in plan.tokens]
-    feed_rows += [(market.symbol, market.feed, market.heartbeat_s) for market in plan.markets]
-    feeds = {market: Feed(market, at, heartbeat) for market, at, heartbeat in feed_rows}
     tokens, prices = [], []
     for token in plan.tokens:
         decimals = await call_getter(w3, token.address, "decimals", "uint8")
@@ -37,7 +40,7 @@ async def existing_contracts(client: EvmChain, plan: ChainPlan) -> ExistingContr
             )
         tokens.append(Token(symbol(token.symbol), token.address, decimals))
         prices.append(await _price(client, token.feed, token.symbol))
-    return ExistingContracts(tuple(tokens), tuple(prices), tuple(feeds.values()))
+    return ExistingContracts(tuple(tokens), tuple(prices), planned_feeds(plan))
 
 
 async def market_prices(client: EvmChain, plan: ChainPlan) -> list[int]:
