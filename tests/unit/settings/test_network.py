@@ -40,14 +40,17 @@ def test_an_added_field_affects_the_digest_only_if_it_is_set() -> None:
     assert later(rollup="zk").to_json()["chains"][0]["rollup"] == "zk"
 
 
-def test_feed_heartbeats_round_trip_and_affect_the_digest() -> None:
+def test_feed_heartbeats_and_thresholds_round_trip_and_affect_the_digest() -> None:
     chain = SPEC.chains[0]
-    feeds = tuple(replace(feed, heartbeat_s=3_600) for feed in chain.feeds)
+    feeds = tuple(replace(feed, heartbeat_s=3_600, threshold_ppm=500) for feed in chain.feeds)
     slow = replace(SPEC, chains=(replace(chain, feeds=feeds), *SPEC.chains[1:]))
     assert feeds
     assert network.from_json(slow.to_json()) == slow
     assert slow.digest() != SPEC.digest()
     raw = slow.to_json()
+    raw["chains"][0]["thresholds"]["DOGE-USD"] = 500
+    with pytest.raises(ConfigError, match="the threshold of DOGE-USD"):
+        network.from_json(raw)
     raw["chains"][0]["heartbeats"]["DOGE-USD"] = 3_600
     with pytest.raises(ConfigError, match="DOGE-USD has a heartbeat but no feed"):
         network.from_json(raw)

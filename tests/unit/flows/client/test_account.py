@@ -1,13 +1,13 @@
 """The client prices collateral as the keepers do, whatever a feed's decimals are."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from keeper.common.abi import calldata
 from keeper.common.units import ChainId, symbol
 from keeper.flows.client import account
 from keeper.flows.client.connection import Connection
+from keeper.settings.network import ChainSpec, Feed, NetworkSpec
+from keeper.settings.parameters import Parameters
 from tests.support.stub_lenders import words
 
 
@@ -23,10 +23,12 @@ def test_a_feeds_answer_is_scaled_and_its_decimals_are_read_once(monkeypatch, de
         calls.append(list(results).index(data))
         return results[data]
 
-    feed = SimpleNamespace(market=symbol("WETH"), address=b"\xfe" * 20)
+    feed = Feed(symbol("WETH"), b"\xfe" * 20)
     monkeypatch.setattr(Connection, "call", call)
-    monkeypatch.setattr(Connection, "chains", [SimpleNamespace(id=ChainId(1), feeds=[feed])])
-    connection = Connection(None, {}, bytes(20), None)
+    chain = ChainSpec(ChainId(1), (), feeds=(feed,))
+    spec = NetworkSpec(bytes(32), 0, 500, chain.id, (chain,), Parameters.devnet([1]).encode())
+    monkeypatch.setattr(Connection, "chains", [chain])
+    connection = Connection(spec, {}, bytes(20), None)
 
     for _ in range(2):
         assert account.prices(connection) == {symbol("WETH"): 2_000 * 10**8}
