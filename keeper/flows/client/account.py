@@ -155,7 +155,8 @@ def vaults(connection: Connection, chain: ChainSpec) -> list[bytes]:
 
 def prices(connection: Connection) -> dict[bytes, int]:
     """Return the median of the latest answers of each market's feeds, in 10**-8 USD."""
-    return read_prices(connection, parameters(connection))
+    limits = parameters(connection) if connection.spec.parameters else Parameters.devnet(())
+    return read_prices(connection, limits)
 
 
 def parameters(connection: Connection) -> Parameters:

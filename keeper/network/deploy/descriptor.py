@@ -87,7 +87,8 @@ def unplanned_fields(
             planned.id, existing[planned.id], depth, deployed.arguments, deployed.version
         )
         chain = replace(chain, contracts=deployed.contracts, start_block=deployed.start_block)
-        if not rules_of(spec.rule_set).compares_feeds and not _has_thresholds(deployed):
+        is_older = spec.rule_set in RULE_SETS and not rules_of(spec.rule_set).compares_feeds
+        if is_older and not _has_thresholds(deployed):
             chain = replace(chain, feeds=tuple(replace(f, threshold_ppm=0) for f in chain.feeds))
         chains.append(with_plan(plan, planned, chain))
     network, genesis_ms = network_id(plan, founder, starts), genesis_time_ms(starts)
