@@ -12,8 +12,12 @@ any route's output by dual prices: one per place, and one (a load) per limit.
 A cursed lane is halted.
 """
 
+from collections import Counter
+from collections.abc import Mapping
 from dataclasses import dataclass
+from types import MappingProxyType
 
+from keeper.common.units import ChainId
 from keeper.route.amounts import Hop, SizedRoute, size_route, stranded
 from keeper.route.bound import FIXED_POINT_ONE, BoundProof, certify, check_bound
 from keeper.route.cfmm import Solution
@@ -37,9 +41,9 @@ DUST = 1e-6
 """Flows below this share of a place's inflow or outflow are treated as solver noise."""
 _MAX_ATTEMPTS = 64
 _NO_FEASIBLE_ROUTE = "it misses the deadline, or its fees and limits leave nothing to deliver"
-_SINGLE_PATH_GAP_PPB = 1_000_000
-"""Above this gap, the best single path is also tried, because removing cycles may have lost value.
-"""
+
+GasCosts = Mapping[ChainId, int]
+"""The cost of one hop from each chain, in units of the delivered asset."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,6 +140,16 @@ def limits_of(request: RouteRequest) -> tuple[tuple[bytes, int], ...]:
     return tuple(sorted(pair for pair in request.exposure if pair[1] > 0))
 
 
+def _supply(graph: Graph, request: RouteRequest) -> Counter[bytes]:
+    """Return the most of each bridged asset that a plan can hold: the request's, and the pools'."""
+    supply = Counter({request.origin.asset: request.amount})
+    bridged = {lane.asset for lane in graph.lanes}
+    for edge in (edge for swap in graph.swaps for edge in edges_of(swap)):
+        if (asset := edge.destination.asset) in bridged:
+            supply[asset] += output_for(edge, max_input(edge, {}))
+    return supply
+
+
 def problem_of(graph: Graph, request: RouteRequest) -> Problem:
     """Return the optimiser's problem of a request over a usable graph."""
     places, limits = priced_places(graph, request), limits_of(request)
@@ -143,17 +157,18 @@ def problem_of(graph: Graph, request: RouteRequest) -> Problem:
     # A lane's group is the index of its verifier's limit, or -1 for none.
     group = {verifier: at for at, (verifier, _) in enumerate(limits)}
     pools = [solver_model_of(swap, index, group=-1, limit=0) for swap in graph.swaps]
-    pools += [
-        solver_model_of(lane, index, group.get(lane.verifier, -1), lane.available)
-        for lane in graph.lanes
-    ]
+    supply = _supply(graph, request)
+    for lane in graph.lanes:
+        # A capacity sets the solver's scale, so an unlimited one would hide the whole request.
+        capacity = min(lane.available, 2 * supply[lane.asset] + 1)
+        pools.append(solver_model_of(lane, index, group.get(lane.verifier, -1), capacity))
     # The solver maximises the sum of `worth` × amount, so only the destination counts.
     worth = tuple(float(place == request.destination) for place in places)
     holdings = tuple(float(request.amount) * (place == request.origin) for place in places)
     return Problem(worth, holdings, tuple(pools), tuple(float(limit) for _, limit in limits))
 
 
-def quote(graph: Graph, request: RouteRequest) -> Quote:
+def quote(graph: Graph, request: RouteRequest, gas: GasCosts = MappingProxyType({})) -> Quote:
     """Return the best plan for a request. It delivers 0 if there is no route.
 
     Raises:
@@ -172,24 +187,11 @@ def quote(graph: Graph, request: RouteRequest) -> Quote:
         )  # fmt: skip
     solution = solve(problem)
     best = _within_deadline(usable_graph, request, solution)
-    for _ in range(_MAX_ATTEMPTS):  # drop each lane whose fixed fee costs more than it saves
-        smallest_lane = _smallest_fixed_fee_lane(best)
-        if smallest_lane is None:
-            break
-        reduced_graph = _without(usable_graph, smallest_lane)
-        if not (reduced_graph.swaps or reduced_graph.lanes):
-            break
-        candidate = _within_deadline(
-            reduced_graph, request, solve(problem_of(reduced_graph, request))
-        )
-        if candidate.delivered <= best.delivered:
-            break
-        usable_graph, best = reduced_graph, candidate
+    best = _without_costly_hops(usable_graph, request, best, gas)
+    single = _single_path(usable_graph, request)
+    if _rank(single, gas) > _rank(best, gas):  # the solver ignores fixed fees and cuts cycles
+        best = single
     certificate = certify(problem, solution, best.delivered)
-    if certificate.gap_ppb > _SINGLE_PATH_GAP_PPB:
-        single = _single_path(usable(graph, request)[0], request)
-        if single.delivered > best.delivered:
-            best, certificate = single, certify(problem, solution, single.delivered)
     if not best.delivered and _acyclic(_edge_inputs(usable_graph, request, solution), request):
         left_out += (("every route", _NO_FEASIBLE_ROUTE),)
     return Quote(
@@ -231,13 +233,37 @@ def _without(graph: Graph, way: PoolOrLane) -> Graph:
     )
 
 
-def _smallest_fixed_fee_lane(route: SizedRoute) -> Lane | None:
-    """Return the least-used lane with a fixed fee, if the route has two or more lanes."""
-    lanes = [(hop.amount, hop.edge.way) for hop in route.hops if isinstance(hop.edge.way, Lane)]
-    paying = [(amount, lane) for amount, lane in lanes if lane.fee_fixed]
-    if len(lanes) < 2 or not paying:
-        return None
-    return min(paying, key=lambda pair: pair[0])[1]
+def net_output(route: SizedRoute | Quote, gas: GasCosts) -> int:
+    """Return what a route delivers, less the gas of its hops."""
+    return route.delivered - sum(gas.get(hop.edge.origin.chain, 0) for hop in route.hops)
+
+
+def _rank(route: SizedRoute, gas: GasCosts) -> tuple[bool, int, int]:
+    return route.delivered > 0, net_output(route, gas), -len(route.hops)
+
+
+def _without_costly_hops(
+    graph: Graph, request: RouteRequest, best: SizedRoute, gas: GasCosts
+) -> SizedRoute:
+    """Drop each hop whose fixed fee and gas cost more than it adds, the smallest first."""
+    kept: set[PoolOrLane] = set()
+
+    def is_open(hop: Hop) -> bool:
+        way = hop.edge.way
+        fixed_cost = gas.get(hop.edge.origin.chain) or (isinstance(way, Lane) and way.fee_fixed)
+        return bool(fixed_cost) and way not in kept
+
+    for _ in range(_MAX_ATTEMPTS):
+        hop = min(filter(is_open, best.hops), key=lambda hop: hop.amount, default=None)
+        if hop is None or len(best.hops) < 2:
+            break
+        reduced = _without(graph, hop.edge.way)
+        candidate = _within_deadline(reduced, request, solve(problem_of(reduced, request)))
+        if _rank(candidate, gas) > _rank(best, gas):
+            graph, best = reduced, candidate
+        else:
+            kept.add(hop.edge.way)
+    return best
 
 
 def _edge_inputs(graph: Graph, request: RouteRequest, solution: Solution) -> dict[Edge, float]:

@@ -14,6 +14,7 @@ from keeper.cli.common.amounts import with_chain_ids
 from keeper.cli.common.options import amount_option, duration_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
 from keeper.cli.route import check, lanes, pools, rebalance
+from keeper.cli.route.gas import GasOption, gas_costs
 from keeper.common.errors import ConfigError
 from keeper.route.files import parse_place, place_text, read_graph
 from keeper.route.graph import Graph, Place
@@ -45,14 +46,21 @@ Limits = Annotated[
 
 
 def _load_and_quote(
-    path: Path, origin: str, target: str, amount: int, deadline: int, limits: list[str] | None
+    path: Path,
+    origin: str,
+    target: str,
+    amount: int,
+    deadline: int,
+    limits: list[str] | None,
+    gas: list[str] | None,
 ) -> tuple[Graph, Quote]:
     graph = read_graph(path)
     start, end = parse_place(with_chain_ids(origin)), parse_place(with_chain_ids(target))
     if start == end:
         raise ConfigError(f"--from and --to are both {origin}")
     exposure = tuple(map(rebalance.parse_limit, limits or ()))
-    return graph, quote(graph, RouteRequest(start, end, amount, deadline * 1000, exposure))
+    request = RouteRequest(start, end, amount, deadline * 1000, exposure)
+    return graph, quote(graph, request, gas_costs(gas, end))
 
 
 @app.command("quote")
@@ -63,10 +71,11 @@ def quote_(
     amount: Amount,
     deadline: Deadline = 0,
     limit: Limits = None,
+    gas: GasOption = None,
     as_json: JsonFlag = False,
 ) -> None:
     """Show the best plan, hop by hop; with --json a plan that others can check."""
-    route_graph, best = _load_and_quote(graph, origin, target, amount, deadline, limit)
+    route_graph, best = _load_and_quote(graph, origin, target, amount, deadline, limit, gas)
     if as_json:
         print_json(_quote_json(route_graph, best))
         return
@@ -93,10 +102,11 @@ def explain(
     amount: Amount,
     deadline: Deadline = 0,
     limit: Limits = None,
+    gas: GasOption = None,
     as_json: JsonFlag = False,
 ) -> None:
     """Draw the plan, list the excluded edges with reasons, and verify its optimality bound."""
-    route_graph, best = _load_and_quote(graph, origin, target, amount, deadline, limit)
+    route_graph, best = _load_and_quote(graph, origin, target, amount, deadline, limit, gas)
     error = check_quote(route_graph, best.request, best, allowed_ppb=_ANY_GAP_PPB)
     if as_json:
         print_json({**_quote_json(route_graph, best), "check": error or "ok"})

@@ -10,11 +10,15 @@ import typer
 
 from keeper.cli.common.options import percent_option
 from keeper.cli.common.output import JsonFlag, print_json, print_rows
+from keeper.cli.route.gas import GasOption, gas_costs
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_json
+from keeper.route.bound import PPB
 from keeper.route.files import read_graph
 from keeper.route.plans import plan_to_json, quote_of, read_plan
-from keeper.route.quote import check_quote
+from keeper.route.quote import check_quote, net_output, quote
+
+DEFAULT_GAP_PPB = 1_000_000
 
 
 def check(
@@ -25,13 +29,17 @@ def check(
         percent_option(
             "Maximum gap to the proven optimum, as 0.1% or in ppb.", "--gap", scale=10**9
         ),
-    ] = 1_000_000,
+    ] = DEFAULT_GAP_PPB,
+    gas: GasOption = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Verify a plan before you pay for it, without trusting its figures or running a solver.
+    """Verify a plan before you pay for it, without trusting its figures.
 
     Every hop is recomputed on your own graph, and the bound is proven from the plan's prices. The
     request comes from the plan, so confirm that it is yours. The exit status is 1 on rejection.
+
+    The bound ignores gas and fixed fees. Unless you lower --gap, a plan with a wider gap therefore
+    also passes if it is as good as your own quote.
     """
     own_graph = read_graph(graph)
     value = read_json(plan)
@@ -45,6 +53,12 @@ def check(
         )
     certificate, request = recomputed.certificate, plan_to_json(claimed)["request"]
     fault = check_quote(own_graph, recomputed.request, recomputed, max_gap_ppb)
+    wanted, costs = recomputed.request, gas_costs(gas, recomputed.request.destination)
+    if fault and max_gap_ppb >= DEFAULT_GAP_PPB and recomputed.delivered:
+        own = quote(own_graph, wanted, costs)
+        is_loose = own.certificate.gap_ppb > max_gap_ppb
+        if is_loose and net_output(recomputed, costs) >= net_output(own, costs):
+            fault = check_quote(own_graph, wanted, recomputed, PPB)
     if as_json:
         print_json({"check": fault or "ok", "gap_ppb": certificate.gap_ppb, "request": request})
     else:
