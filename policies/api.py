@@ -417,6 +417,8 @@ class MarketView(msgspec.Struct, frozen=True, array_like=True):
     """One entry for each standby order whose duty is in auction or held by this keeper."""
     auctions: tuple[PastAuction, ...] = ()
     """The latest auctions of this kind of policy since the keeper's start, oldest first."""
+    early_orders: tuple[Order, ...] = ()
+    """Orders that expire before they are final. If a reorg removes one, its filler is not paid."""
 
 
 StepName = Literal[

@@ -80,6 +80,15 @@ class FillingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         int,
         msgspec.Meta(ge=21_000, description="Gas of one delivery, unless recent ones used more."),
     ] = 250_000
+    early_risk_ppm: Annotated[
+        int,
+        msgspec.Meta(
+            ge=0,
+            le=PPM,
+            description="Price of the risk of a reorg, as a share of the value delivered before"
+            " its order is final. With 0, only final orders are filled.",
+        ),
+    ] = 0
 
 
 class OrderQuote(msgspec.Struct, frozen=True):
@@ -95,7 +104,9 @@ class OrderQuote(msgspec.Struct, frozen=True):
     """The cost of bridging the payment back."""
     capital_cost: int
     profit: int
-    """`fee` less the three costs: the highest rebate that loses nothing."""
+    """`fee` less all costs: the highest rebate that loses nothing."""
+    risk_cost: int = 0
+    """The price of the risk of a reorg; 0 for a final order."""
 
 
 class Filling:
@@ -140,7 +151,9 @@ def bid_on_orders(
     # A circuit breaker stops one action, such as liquidating, locally or everywhere.
     # A fill is none of the breakers' actions, so a global stop of any action halts it.
     halted = any(breaker.scope == EVERYWHERE for breaker in active_stops(view))
-    quotes = {order.order: _quote(view, order, config) for order in view.orders}
+    early = view.early_orders if config.early_risk_ppm else ()
+    quotes = {order.order: _quote(view, order, config, 0) for order in view.orders}
+    quotes |= {order.order: _quote(view, order, config, config.early_risk_ppm) for order in early}
 
     def priority(open_order: Order) -> tuple[bool, int, int, bytes]:
         quote = quotes[open_order.order]
@@ -152,7 +165,7 @@ def bid_on_orders(
         )
 
     decisions: list[Decision] = []
-    for open_order in sorted(view.orders, key=priority):
+    for open_order in sorted((*view.orders, *early), key=priority):
         if halted:
             decisions.append(Skip(open_order.order, "a breaker stops everything"))
         elif (quote := quotes[open_order.order]) is None:
@@ -201,6 +214,8 @@ def _decide(
         f"deliver {value / USD:,.2f} USD of {symbol_text(order.asked)} on chain {order.destination}"
         f" for {(value + quote.fee) / USD:,.2f} USD of {symbol_text(order.given)} on {order.origin}"
     )
+    if quote.risk_cost:
+        reason += ", before the order is final"
     if order.needed_ms:
         reason += ", to top up an account near liquidation"
     rebate = min(price, order.max_rebate)
@@ -217,7 +232,9 @@ def _decide(
     )
 
 
-def _quote(view: MarketView, order: Order, config: FillingConfig) -> OrderQuote | None:
+def _quote(
+    view: MarketView, order: Order, config: FillingConfig, risk_ppm: int
+) -> OrderQuote | None:
     """Return an order's income and costs, rounded against this keeper; None without a price."""
     asked_price = next((row for row in view.prices if row.market == order.asked), None)
     given_price = next((row for row in view.prices if row.market == order.given), None)
@@ -231,8 +248,9 @@ def _quote(view: MarketView, order: Order, config: FillingConfig) -> OrderQuote 
     return_cost = _return_cost(view, order, income, config)
     rate = config.holding_ppm_per_day * config.settle_ms
     capital_cost = ceil_div(value * rate, PPM * DAY_MS)
-    profit = income - value - gas_cost - return_cost - capital_cost
-    return OrderQuote(order, value, income - value, gas_cost, return_cost, capital_cost, profit)
+    fee, risk_cost = income - value, ceil_div(value * risk_ppm, PPM)
+    profit = fee - gas_cost - return_cost - capital_cost - risk_cost
+    return OrderQuote(order, value, fee, gas_cost, return_cost, capital_cost, profit, risk_cost)
 
 
 def _return_cost(view: MarketView, order: Order, income: int, config: FillingConfig) -> int:

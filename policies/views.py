@@ -53,7 +53,7 @@ DEFINITIONS: Mapping[Kind, ViewDefinition] = MappingProxyType(
             _COMMON | {"inventory", "bridges", "orders", "accounts", "duties"}, "funds", 5_000
         ),
         Kind.FILLING: ViewDefinition(
-            _COMMON | {"orders", "inventory", "bridges", "auctions"}, "orders"
+            _COMMON | {"orders", "early_orders", "inventory", "bridges", "auctions"}, "orders"
         ),
         # A round reads the credit and the funding of every venue.
         Kind.HEDGING: ViewDefinition(
@@ -88,7 +88,8 @@ def unfilled(kind: Kind, names: Iterable[str], absent: Collection[str] = ()) -> 
 
 def has_work(view: MarketView) -> bool:
     """Return whether a view holds a task, an order or a duty in auction."""
-    return bool(view.tasks or view.orders or any(duty.auctioned for duty in view.duties))
+    orders = view.orders or view.early_orders
+    return bool(view.tasks or orders or any(duty.auctioned for duty in view.duties))
 
 
 class ViewFeed:

@@ -174,6 +174,7 @@ async def fund(cluster: Cluster) -> None:
                 calls += deposit_calls(chain, wallet.address, pool, POOL_TOKENS)
             nursery.start_soon(wallet.send, *calls)
     await trio.Path(cluster.folder / FUNDED).touch()
+    await cluster.skip_finality()
     with trio.move_on_after(scaled_timeout(POOL_CREDIT_S)):
         for chain in venues:
             while not await _pool_credit(cluster, chain):  # noqa: ASYNC110  # the chain is polled

@@ -197,12 +197,21 @@ class FinalViewStatus(ApiObject):
     prices: dict[str, int]  # the agreed prices times 10^8, by market
 
 
+class EarlyFillStatus(ApiObject):
+    """The deliveries for orders that are not final yet."""
+
+    limit_uusd: int  # `filling.early_exposure_usd`
+    exposure_uusd: int  # what the keeper loses if reorgs remove all of these orders
+    errors: dict[str, str]  # why a chain's new orders cannot be filled, by chain ID
+
+
 class FillingStatus(ApiObject):
     """The filler of cross-chain orders."""
 
     account: str  # the address that it pays from
     rebate_funds_uusd: int  # its funds for rebates
     unfillable: dict[str, str]  # why it cannot fill an order, by order ID
+    early: Json[EarlyFillStatus] | None  # its early fills
 
 
 class AuctionStatus(ApiObject):

@@ -32,6 +32,7 @@ from keeper.settings.sections import (
     MODES,
     POLICY_KINDS,
     ChainSection,
+    FillingLimits,
     GuardSection,
     Hex,
     Http,
@@ -123,6 +124,7 @@ class Config(Section, frozen=True, kw_only=True):
         ),
     ] = msgspec.field(default_factory=dict)
     guard: GuardSection = GuardSection()
+    filling: FillingLimits = FillingLimits()
     routing: RoutingLimits = RoutingLimits()
     notify: Notify = Notify()
     signer: SignerSection = SignerSection()

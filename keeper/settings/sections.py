@@ -321,6 +321,20 @@ class GuardSection(Section, frozen=True):
     ] = 50
 
 
+class FillingLimits(Section, frozen=True):
+    """Limits on the deliveries that a filling policy makes with your funds."""
+
+    early_exposure_usd: Annotated[
+        int,
+        msgspec.Meta(
+            ge=0,
+            le=10**9,
+            description="Maximum value delivered for orders that are not final. A reorg can cost"
+            " all of it. With 0, the policy sees only final orders.",
+        ),
+    ] = 0
+
+
 class RoutingLimits(Section, frozen=True):
     """Limits on the transfers that a routing policy makes with your funds."""
 

@@ -28,6 +28,7 @@ import trio
 
 from keeper.common.quantile import P50, P99, quantile
 from policies import api
+from policies.api import Order
 from policies.authoring.sample_views import calm_past
 from policies.authoring.warnings import warning_of
 from policies.records.format import decisions_bytes
@@ -133,6 +134,16 @@ def first_difference(reference: Sequence[api.Answer], other: Sequence[api.Answer
     return None
 
 
+def _shifted_order(order: Order) -> Order:
+    return msgspec.structs.replace(
+        order,
+        deadline_ms=order.deadline_ms + SHIFT_MS,
+        # Until when a topped-up account is safe, and when this keeper's turn starts.
+        needed_ms=order.needed_ms + SHIFT_MS if order.needed_ms else 0,
+        turn_ms=order.turn_ms + SHIFT_MS if order.turn_ms else 0,
+    )
+
+
 def shifted(view: api.MarketView) -> api.MarketView:
     """Return the same situation a week and a million views later."""
     return msgspec.structs.replace(
@@ -152,16 +163,8 @@ def shifted(view: api.MarketView) -> api.MarketView:
             for breaker in view.breakers
         ),
         heads=tuple((chain, height + SHIFT_VIEWS) for chain, height in view.heads),
-        orders=tuple(
-            msgspec.structs.replace(
-                order,
-                deadline_ms=order.deadline_ms + SHIFT_MS,
-                # Until when a topped-up account is safe, and when this keeper's turn starts.
-                needed_ms=order.needed_ms + SHIFT_MS if order.needed_ms else 0,
-                turn_ms=order.turn_ms + SHIFT_MS if order.turn_ms else 0,
-            )
-            for order in view.orders
-        ),
+        orders=tuple(map(_shifted_order, view.orders)),
+        early_orders=tuple(map(_shifted_order, view.early_orders)),
         venues=tuple(
             msgspec.structs.replace(venue, until_ms=venue.until_ms + SHIFT_MS)
             for venue in view.venues
@@ -198,6 +201,7 @@ def shuffled(view: api.MarketView) -> api.MarketView:
         breakers=mixed(view.breakers),
         bridges=mixed(view.bridges),
         orders=mixed(view.orders),
+        early_orders=mixed(view.early_orders),
         venues=mixed(view.venues),
         duties=mixed(view.duties),
     )
@@ -252,7 +256,8 @@ def extreme_views(view: api.MarketView) -> list[api.MarketView]:
 
 def find_unexecutable_act(view: api.MarketView, answer: api.Answer, kind: api.Kind) -> str:
     """Describe the first action that no node could execute, or return an empty string."""
-    open_tasks = {task.task for task in view.tasks} | {order.order for order in view.orders}
+    orders = view.orders + view.early_orders
+    open_tasks = {task.task for task in view.tasks} | {order.order for order in orders}
     premiums = {duty.order: duty.premium for duty in view.duties if duty.auctioned}
     bids = kind in (api.Kind.LIQUIDATION, api.Kind.FILLING)
     for act in answer.decisions:

@@ -274,7 +274,7 @@ class _OrderScore(RecordedScore):
         self.score.tasks += len(in_auction.keys() - self._offered.keys())
         self._offered |= in_auction
         acts = {act.task: act for act in reversed(decisions) if isinstance(act, Act)}
-        for order in view.orders:
+        for order in view.orders + view.early_orders:
             act, execution = acts.get(order.order), self._executions.of(order.order)
             if act and not order.auctioned and execution and execution.is_own:
                 self._deliver(order, act, execution.price, execution)

@@ -65,6 +65,8 @@ def _income_text(event: Mapping[str, Any]) -> str:
     match event["kind"]:
         case IncomeKind.LIQUIDATIONS:
             return f"{verb} {amount} for a liquidation, after a price of {price}."
+        case IncomeKind.DELIVERIES if event["uusd"] < 0:
+            return f"Lost {amount} on an order."
         case IncomeKind.DELIVERIES:
             return f"{verb} {amount} for an order, after a rebate of {price}."
         case IncomeKind.PENALTIES:

@@ -279,8 +279,9 @@ def up(
             f"the scenario {scenario} does not support {' or '.join(unsupported)}",
             remedy="leave the option out, or choose another --scenario",
         )
-    if scenario not in AT_SIZE and (finality or traders > ORDINARY_TRADERS):
-        option = "--finality" if finality else f"more than {ORDINARY_TRADERS:,} traders"
+    is_slow = finality and not (scenario == "arena" and keep)
+    if scenario not in AT_SIZE and (is_slow or traders > ORDINARY_TRADERS):
+        option = "--finality" if is_slow else f"more than {ORDINARY_TRADERS:,} traders"
         raise ConfigError(
             f"the scenario {scenario} does not support {option}",
             remedy=f"choose one of {', '.join(AT_SIZE)}",

@@ -82,7 +82,7 @@ def orders(spec: ChainSpec, records: Records, *, closed: bool = False) -> Iterat
         ended = records.get(contract, CLOSED_TOPIC, order_id) is not None
         if ended and not closed:
             continue
-        order = _order(spec.id, order_id, data)
+        order = decode_order(spec.id, order_id, data)
         if order is not None:
             yield replace(order, closed=True) if ended else order
 
@@ -91,13 +91,13 @@ def find_order(spec: ChainSpec, records: Records, order_id: bytes) -> OpenOrder 
     """Return an order of this chain, open or closed, or None if the records lack it."""
     contract = spec.contract("Intents")
     data = None if contract is None else records.get(contract, OPEN_TOPIC, order_id)
-    if contract is None or data is None or (order := _order(spec.id, order_id, data)) is None:
+    if contract is None or data is None or (order := decode_order(spec.id, order_id, data)) is None:
         return None
     ended = records.get(contract, CLOSED_TOPIC, order_id) is not None
     return replace(order, closed=True) if ended else order
 
 
-def _order(origin: ChainId, order_id: bytes, data: bytes) -> OpenOrder | None:
+def decode_order(origin: ChainId, order_id: bytes, data: bytes) -> OpenOrder | None:
     """Return the decoded order, or None when the data is not the settler's.
 
     It reads fixed positions, because a general ABI decoder takes 15 times as long.

@@ -38,27 +38,31 @@ TARGET_HEALTH_PPM = 1_250_000
 little to be worth a bid, and every step would liquidate the same accounts again.
 """
 MIN_PROFIT = 100_000
+EARLY_FILLS = "early_risk_ppm = 50\n\n[filling]\nearly_exposure_usd = 20000\n"
 REPLAY = "replay.json"
 
 
-def _strategy(policy: str, share_ppm: int, min_profit: int, margin_ppm: int) -> Strategy:
+def _strategy(
+    policy: str, share_ppm: int, min_profit: int, margin_ppm: int, more: str = ""
+) -> Strategy:
     return Strategy(
         policy,
         f"\n[policy.liquidation]\nbid_share_ppm = {share_ppm}\n"
         f"min_profit = {min_profit}\ntarget_ppm = {TARGET_HEALTH_PPM}\n"
-        f"\n[policy.filling]\nleast_profit_ppm = {margin_ppm}\n",
+        f"\n[policy.filling]\nleast_profit_ppm = {margin_ppm}\n{more}",
     )
 
 
 STRATEGIES = (
-    _strategy("closer", 880_000, MIN_PROFIT, 400),
+    _strategy("closer", 880_000, MIN_PROFIT, 400, EARLY_FILLS),
     _strategy("closer", 970_000, 5_000_000, 300),
     _strategy("liquidation", 930_000, 2_000_000, 200),
     _strategy("closer", 500_000, MIN_PROFIT, 100),
 )
 """The keepers' policies. None limits its volume, so all keep bidding through a crash. A higher
 share comes with a higher minimum profit, so the best bidder depends on a task's size. The last
-keeper wins the orders. None bids as much as the policy that `keeper policy new` writes.
+keeper wins the orders' auctions, and the first delivers the orders that expire before finality.
+None bids as much as the policy that `keeper policy new` writes.
 """
 
 

@@ -56,6 +56,8 @@ MAX_CREDIT = 5_000 * USD
 ORDER_ACCOUNT = 2
 """The mnemonic's account that sends the orders."""
 ORDER_FEE_PPM, ORDER_FEE, ORDER_LIFE_S = 2_000, 3 * USD, 180
+URGENT_EVERY, URGENT_LIFE_S = 3, 20
+"""If finality takes twice this time, every third order expires before it is final."""
 NOTICE_S = 60.0
 """The least time between two messages about turns and orders that failed."""
 
@@ -112,14 +114,17 @@ class ArenaTraders:
 
     async def _attempt(self, name: str, action: Callable[[], Awaitable[None]]) -> None:
         """Run an action. If it fails, say so, and let the arena go on."""
+        # A turn waits for the finality of a close and of a deposit.
+        chain = self._cluster.hub.spec
+        timeout_s = TURN_TIMEOUT_S + 4 * chain.slots_in_an_epoch * chain.block_time_s
         try:
-            with trio.fail_after(TURN_TIMEOUT_S):
+            with trio.fail_after(timeout_s):
                 await action()
         except (LocalError, RemoteFault, trio.TooSlowError) as error:
             self._failures += 1
             if trio.current_time() >= self._next_notice:
                 self._next_notice = trio.current_time() + NOTICE_S
-                cause = str(error) or f"the keepers did not answer it in {TURN_TIMEOUT_S:g} s"
+                cause = str(error) or f"the keepers did not answer it in {timeout_s:g} s"
                 self._announce(f"{name} is left out ({self._failures} so far): {cause}")
 
     def _wallet(self, index: int, chain: ChainId) -> BatchSender:
@@ -216,7 +221,12 @@ class ArenaTraders:
             destination_settler=word(far_settler),
         )
         head = await wallet.rpc.call("eth_getBlockByNumber", ["latest", False])
-        order = OnchainOrder(int(head["timestamp"], 16) + ORDER_LIFE_S, terms.encode())
+        final = await wallet.rpc.call("eth_getBlockByNumber", ["finalized", False])
+        now_s = int(head["timestamp"], 16)
+        final_s = now_s - int(final["timestamp"], 16)
+        is_urgent = number % URGENT_EVERY == 0 and final_s >= 2 * URGENT_LIFE_S
+        life_s = URGENT_LIFE_S if is_urgent else final_s + ORDER_LIFE_S
+        order = OnchainOrder(now_s + life_s, terms.encode())
         fields = (order.fill_deadline, order.order_data_type, order.order_data)
         await wallet.send(
             *_mint_and_approve(token, wallet.address, settler, paid),

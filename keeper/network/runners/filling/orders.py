@@ -20,6 +20,7 @@ from keeper.network.live.income import delivery_entry
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.order_state import OrderAuctions
+from keeper.snapshot.decisions import AgreedPrice
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.deliverable import Deliverable
 from policies import api
@@ -127,18 +128,25 @@ def needed_ms(
     )
 
 
+def order_values(deliverable: Deliverable, prices: Mapping[bytes, AgreedPrice]) -> tuple[int, int]:
+    """Return the µUSD that a filler receives and pays; both are 0 if a price is missing."""
+    if not {deliverable.input_asset, deliverable.output_asset} <= prices.keys():
+        return 0, 0
+    input_unit, output_unit = (
+        10 ** (decimals + PRICE_DECIMALS - QUOTE_DECIMALS) for decimals in deliverable.decimals
+    )
+    received = deliverable.order.input_amount * prices[deliverable.input_asset].price_e8
+    paid = deliverable.order.output_amount * prices[deliverable.output_asset].price_e8
+    return (received // input_unit, ceil_div(paid, output_unit)) if received and paid else (0, 0)
+
+
 def delivery_income(
-    deliverable: Deliverable, auctions: OrderAuctions, prices: Mapping[bytes, int]
+    deliverable: Deliverable, auctions: OrderAuctions, prices: Mapping[bytes, AgreedPrice]
 ) -> IncomeEntry:
     """Return a delivery's income at the prices of its award, or else at `prices`."""
     order, origin = deliverable.open.id, deliverable.open.origin
     for award in auctions.awards:
         if award.task.order == order:
             return delivery_entry(order, origin, award.task.spread, award.ranks[award.turn].rebate)
-    input_unit, output_unit = (
-        10 ** (decimals + PRICE_DECIMALS - QUOTE_DECIMALS) for decimals in deliverable.decimals
-    )
-    received = deliverable.order.input_amount * prices.get(deliverable.input_asset, 0)
-    paid = deliverable.order.output_amount * prices.get(deliverable.output_asset, 0)
-    spread = received // input_unit - ceil_div(paid, output_unit) if received and paid else 0
-    return delivery_entry(order, origin, spread, 0)
+    received, paid = order_values(deliverable, prices)
+    return delivery_entry(order, origin, received - paid, 0)

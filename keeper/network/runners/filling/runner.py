@@ -43,6 +43,7 @@ from keeper.contracts.records.events import address
 from keeper.network.objects import FillingStatus
 from keeper.network.runners.attempts import submit_attempt
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
+from keeper.network.runners.filling.early import EarlyFills
 from keeper.network.runners.filling.funds import (
     Place,
     is_filled,
@@ -78,6 +79,7 @@ MAX_BIDS = 16
 """Orders that one round bids for; each needs a simulated transfer first."""
 MAX_TRIES = 3
 """Attempts to deliver an order for which this keeper holds the award."""
+_UNSENT = Status.REFUSED, Status.REHEARSED
 
 
 def _reservation(deliverable: Deliverable) -> Reservation:
@@ -101,6 +103,7 @@ class Filler(PolicyLoop):
         committee_size: int,
         metrics: Metrics,
         bidder: Bidder,
+        early: EarlyFills | None = None,
     ) -> None:
         """Compose the filler; nothing runs yet.
 
@@ -117,11 +120,12 @@ class Filler(PolicyLoop):
             committee_size: the number of members.
             metrics: the metrics registry.
             bidder: holds this keeper's bids in flight.
+            early: finds the orders that are not final, and limits their deliveries.
         """
         super().__init__(policy)
         self._network, self._parameters = network, parameters
         self._executor, self._watchers = executor, watchers
-        self._build_view, self._bidder = build_view, bidder
+        self._build_view, self._bidder, self._early = build_view, bidder, early
         self._account, self._member_index, self._committee_size = (
             account,
             member_index,
@@ -155,6 +159,7 @@ class Filler(PolicyLoop):
             account="0x" + self._account.hex(),
             rebate_funds_uusd=self._rebate_funds(),
             unfillable={"0x" + order.hex(): reason for order, reason in self._refused.items()},
+            early=self._early.status().json() if self._early else None,
         ).json()
 
     def on_final(self, snapshot: Snapshot) -> None:
@@ -210,19 +215,22 @@ class Filler(PolicyLoop):
             for order, deliverable in self._open_orders.items()
             if order not in unavailable
         }
-        if not candidates and not self._policy.follows_every_view:
+        early = await self._early.update(snapshot) if self._early else {}
+        early = {order: early[order] for order in early if order not in self._open_orders}
+        if not (candidates or early or self._policy.follows_every_view):
             self._bids = []
             return
-        outcome = await self._policy.decide(await self._view(snapshot, candidates, tasks))
+        outcome = await self._policy.decide(await self._view(snapshot, candidates, tasks, early))
         bids: list[DesiredBid] = []
-        for act in outcome.decisions:
+        candidates |= early
+        for act in (decision for decision in outcome.decisions if isinstance(decision, api.Act)):
             # The order is removed, so a repeated decision has no effect.
-            if (
-                not isinstance(act, api.Act)
-                or (deliverable := candidates.pop(act.task, None)) is None
-            ):
+            if (deliverable := candidates.pop(act.task, None)) is None:
                 continue
-            if (task := tasks.get(act.task)) is None:
+            if self._early and act.task in early:
+                if self._is_funded(deliverable) and self._early.begin(deliverable, snapshot):
+                    self._start(deliverable, nursery)
+            elif (task := tasks.get(act.task)) is None:
                 if self._is_funded(deliverable):
                     self._start(deliverable, nursery)
             elif act.price >= 0 and len(bids) < MAX_BIDS:
@@ -296,6 +304,7 @@ class Filler(PolicyLoop):
         snapshot: Snapshot,
         candidates: Mapping[bytes, Deliverable],
         tasks: Mapping[bytes, OrderTask],
+        early: Mapping[bytes, Deliverable],
     ) -> api.MarketView:
         base_view = await self._build_view(snapshot)
         self._turns.set_ready(candidates.keys() - tasks.keys(), base_view.now_ms)
@@ -307,7 +316,7 @@ class Filler(PolicyLoop):
         }
         ends = {
             chain
-            for candidate in candidates.values()
+            for candidate in (*candidates.values(), *early.values())
             for chain in (candidate.open.origin, candidate.open.destination)
         }
         chains = {chain: self._watchers[chain].chain for chain in sorted(ends)}
@@ -320,18 +329,22 @@ class Filler(PolicyLoop):
                 rows.append(
                     api.Holding(chain, token.asset, api.Wide(balance), api.Wide(0), leaving)
                 )
-        orders = orders_of(
-            self._network, self._parameters_at(snapshot), snapshot, candidates, turns, rebates
-        )
-        gas = self._executor.gas.with_approval
-        orders = tuple(
-            msgspec.structs.replace(
-                order, gas_units=gas(ChainId(order.destination), CallKind.FILL_ORDER)
+        parameters, gas = self._parameters_at(snapshot), self._executor.gas.with_approval
+
+        def shown(orders: Mapping[bytes, Deliverable]) -> tuple[api.Order, ...]:
+            return tuple(
+                msgspec.structs.replace(
+                    order, gas_units=gas(ChainId(order.destination), CallKind.FILL_ORDER)
+                )
+                for order in orders_of(self._network, parameters, snapshot, orders, turns, rebates)
             )
-            for order in orders
-        )
+
         return msgspec.structs.replace(
-            base_view, inventory=tuple(rows), orders=orders, bridges=self.lanes()
+            base_view,
+            inventory=tuple(rows),
+            orders=shown(candidates),
+            early_orders=shown(early),
+            bridges=self.lanes(),
         )
 
     def _turn(self, order: bytes) -> int:
@@ -447,14 +460,15 @@ class Filler(PolicyLoop):
         deadline = self._watchers[chain].time + ORDER_FILL_PROFILE.lifetime_s
         approve, fill = deliverable.calls(self._account)
         prices = {} if self._newest is None else self._newest.state.prices
-        prices_e8 = {asset: price.price_e8 for asset, price in prices.items()}
-        income = delivery_income(deliverable, self._auctions, prices_e8)
+        income = delivery_income(deliverable, self._auctions, prices)
         try:
             async with self._in_sequence(deliverable):
                 if await is_filled(self._watchers[chain].chain, self._account, deliverable):
                     outcome = TaskOutcome(order, Status.REFUSED, detail="it is filled already")
                 else:
                     outcome = await self._approve(deliverable, approve, deadline)
+                if self._early and await self._early.has_vanished(deliverable.open):
+                    outcome = TaskOutcome(order, Status.REFUSED, detail="a reorg removed it")
                 if outcome.succeeded:
                     outcome = await self._submit(deliverable, fill, deadline)
         except RemoteFault as fault:
@@ -471,6 +485,8 @@ class Filler(PolicyLoop):
             self.on_income(income)
         else:
             self._failures[order] += 1
+            if self._early and outcome.status in _UNSENT and order not in self._open_orders:
+                self._early.release(order)
         self._attempts.labels(outcome.status.value).inc()
         log.info(
             "order_delivery", order=order.hex(), status=outcome.status.value, detail=outcome.detail

@@ -8,6 +8,7 @@ import msgspec
 from keeper.network.runners.auction.market_view import market_view
 from keeper.network.runners.auction.runner import AuctionRunner
 from keeper.network.runners.context import NodeContext
+from keeper.network.runners.filling.early import EarlyFills
 from keeper.network.runners.filling.runner import Filler
 from keeper.network.runners.loop import configured_policy
 from keeper.network.runners.routing.runner import RoutingRunner
@@ -52,6 +53,7 @@ def build_filler(
         auctions = past_auctions(node.recorder.auctions, ORDERS, node.keys.address)
         return msgspec.structs.replace(view, accounts=(), auctions=auctions)
 
+    early_limit = config.filling.early_exposure_usd * api.USD
     auction.filler = Filler(
         node.network,
         node.parameters,
@@ -64,6 +66,7 @@ def build_filler(
         len(setting.members),
         node.metrics,
         auction.bidder,
+        EarlyFills(node.network, node.watchers, node.store, account, early_limit),
     )
     auction.filler.on_income = node.recorder.income.book
     return auction.filler

@@ -7,7 +7,7 @@ from policies.api import USD, Act, Kind
 from policies.authoring.sample_views import views_of_kind
 from policies.backtest.recorded_score import score_for
 from policies.closer import Closer
-from policies.filling import Filling
+from policies.filling import Filling, FillingConfig
 from policies.records.auction import AuctionBid, AuctionRecord
 from policies.records.format import ORDERS
 from policies.records.income import IncomeEntry, IncomeKind
@@ -59,3 +59,14 @@ def test_an_order_earns_its_fee_less_the_rebate_and_the_gas_that_was_paid():
     score = score_of(ORDERS, view, act, ME, 5 * USD, ledger)
     assert (score.net, score.gas) == (43 * USD, 3 * USD)
     assert "earned 43.00 USD" in score.caveats[0]
+
+
+@pytest.mark.parametrize(("risk_ppm", "net_usd"), [(0, 0), (50, -5_000), (100_000, 0)])
+def test_a_reverted_order_is_a_loss_for_each_policy_that_fills_it_early(risk_ppm, net_usd):
+    view = views_of_kind(Kind.FILLING)[2]
+    order = replace(view.orders[1], auctioned=False, max_rebate=0, turn_ms=0)
+    view = replace(view, orders=(), early_orders=(order,))
+    ledger = [IncomeEntry(IncomeKind.DELIVERIES, order.order, -5_000 * USD, "filling")]
+    accounting = score_for("it", ME, ORDERS, ledger)
+    accounting.on_view(view, Filling(FillingConfig(early_risk_ppm=risk_ppm)).decide(view, b"")[0])
+    assert accounting.finish().net == net_usd * USD

@@ -1,0 +1,26 @@
+"""A whole keeper delivers orders before they are final, and a reorg removes one of them."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.anvil import pinned_anvil
+from tests.support.shared_data import ROOT
+
+pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
+
+
+@pytest.mark.parametrize("finality_s", ["60", pytest.param("960", marks=pytest.mark.long)])
+def test_the_exposure_is_capped_and_a_reverted_order_is_a_loss(finality_s, tmp_path):
+    pinned_anvil()
+    program = sys.executable, "-m", "tests.support.virtual_devnet.early_fills"
+    done = subprocess.run(
+        [*program, finality_s, tmp_path],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=900,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr

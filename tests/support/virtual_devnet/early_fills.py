@@ -1,0 +1,111 @@
+"""Let a whole keeper fill orders before they are final, on virtual time. A failed check raises.
+
+python -m tests.support.virtual_devnet.early_fills FINALITY_S FOLDER
+"""
+
+# ruff: noqa: E402
+from tests.support.faults import clock
+
+clock.install()
+
+import sys
+from pathlib import Path
+
+import trio
+
+from keeper.common.abi import word
+from keeper.common.store import Store
+from keeper.contracts.order import OnchainOrder, OrderTerms
+from keeper.devnet import playground
+from keeper.devnet.cluster import Cluster
+from keeper.devnet.feeds import publishing_prices
+from keeper.devnet.launch import run_cluster
+from keeper.devnet.traders import USD
+from keeper.network.deploy.contract_calls import transaction, view
+from keeper.node.income.ledger import IncomeLedger
+from policies.records.income import IncomeKind
+from tests.support.faults.anvil_client import AnvilClient
+from tests.support.faults.inline_policy import instant_policies
+from tests.support.virtual_devnet.anvils import virtual_anvils
+from tests.support.virtual_devnet.incidents import revert
+from tests.support.virtual_devnet.keepers import keepers_as_tasks
+from tests.support.virtual_devnet.socket_clock import SocketClock
+
+SETTINGS = "\n[filling]\nearly_exposure_usd = 2500\n[policy.filling]\nearly_risk_ppm = 50\n"
+USER, FEE, LIFE_S, WAIT_S = b"\x71" * 20, 10 * USD, 30, 8
+
+
+async def balance(cluster: Cluster, index: int, owner: bytes) -> int:
+    spec = cluster.spec.chains[index]
+    rpc = cluster.chains[spec.id].rpc
+    return int(await view(rpc, "DevToken", spec.tokens[0].address, "balanceOf", owner))
+
+
+async def is_delivered(
+    cluster: Cluster, dollars: int, life_s: int = LIFE_S, fee: int = FEE
+) -> bool:
+    """Order a delivery to the hub, and return whether it arrives within `WAIT_S`."""
+    hub, origin = cluster.spec.chains
+    node, before = AnvilClient(cluster.chains[origin.id].port), await balance(cluster, 0, USER)
+    settler, token = origin.contract("Intents") or b"", origin.tokens[0].address
+    terms = OrderTerms(
+        token, dollars * USD + fee, word(hub.tokens[0].address), dollars * USD, word(USER),
+        bytes(32), hub.id, word(hub.contract("Intents") or b""),
+    )  # fmt: skip
+    now_s = int(node.call("eth_getBlockByNumber", "latest", False)["timestamp"], 16)
+    order, sender = OnchainOrder(now_s + life_s, terms.encode()), "0x" + USER.hex()
+    fields = order.fill_deadline, order.order_data_type, order.order_data
+    node.call("anvil_impersonateAccount", sender)
+    node.call("anvil_setBalance", sender, hex(10**18))
+    for call in (
+        transaction("DevToken", token, "mint", USER, terms.input_amount),
+        transaction("DevToken", token, "approve", settler, terms.input_amount),
+        transaction("Intents", settler, "open", fields),
+    ):
+        target = {"to": "0x" + (call.to or b"").hex(), "data": "0x" + call.data.hex()}
+        node.call("eth_sendTransaction", {"from": sender, "gas": hex(10**6), **target})
+    await trio.sleep(WAIT_S)
+    return await balance(cluster, 0, USER) == before + dollars * USD
+
+
+async def play(cluster: Cluster, finality_s: int) -> None:
+    keeper, origin = cluster.keepers[0], cluster.spec.chains[1]
+    async with publishing_prices(cluster):
+        await playground.fund(cluster)
+    await trio.sleep(WAIT_S)
+    filler = bytes.fromhex((await keeper.status() or {})["filling"]["account"][2:])
+    funds, node = await balance(cluster, 1, filler), AnvilClient(cluster.chains[origin.id].port)
+    assert not await is_delivered(cluster, 300, fee=1), "the fee is below the policy's price"
+    assert await is_delivered(cluster, 1_000)
+    mark, fork = node.call("evm_snapshot"), int(node.call("eth_blockNumber"), 16)
+    assert not await is_delivered(cluster, 200, life_s=2 * finality_s), "it will be auctioned"
+    assert await is_delivered(cluster, 1_200)
+    revert(node, mark, fork)
+    await keeper.stop()
+    await keeper.start()
+    await trio.sleep(WAIT_S)
+    assert not await is_delivered(cluster, 400), "the exposure outlasts a restart"
+    assert (await keeper.status() or {})["filling"]["early"]["exposure_uusd"] == 2_200 * USD
+    async with publishing_prices(cluster):
+        await trio.sleep(finality_s + LIFE_S + WAIT_S)
+        assert await balance(cluster, 1, filler) == funds + 1_000 * USD + FEE
+        assert await is_delivered(cluster, 2_000)
+    await keeper.stop()
+    store = Store(keeper.home / "keeper.db")
+    booked = [entry.uusd for entry in IncomeLedger(store).own_entries(IncomeKind.DELIVERIES)]
+    store.close()
+    assert booked == [FEE, -1_200 * USD, FEE], booked
+
+
+async def main(finality_s: int, folder: Path) -> None:
+    async with run_cluster(
+        folder, Path.home() / ".cache" / "flowkeeper", keepers=1, chains=2, tick_ms=1_000,
+        announce=lambda _: None, playground=True, sections=SETTINGS, finality_s=finality_s,
+    ) as cluster:  # fmt: skip
+        await play(cluster, finality_s)
+
+
+if __name__ == "__main__":
+    with virtual_anvils(), keepers_as_tasks(), instant_policies():
+        virtual = clock.go_virtual(clock.now(), SocketClock())
+        trio.run(main, int(sys.argv[1]), Path(sys.argv[2]), clock=virtual)
