@@ -60,7 +60,7 @@ Send = Callable[[bytes], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True)
 class StreamingResponse:
-    """A streamed response. `feed` sends until it is cancelled because the client disconnected."""
+    """A streamed response. `feed` is cancelled if the client disconnects before it returns."""
 
     feed: Callable[[Send], Awaitable[None]]
     content_type: str = "text/event-stream"
@@ -68,7 +68,7 @@ class StreamingResponse:
 
 Route = Callable[[str], Response | StreamingResponse]
 """A handler that maps the query string to a response. It must not block."""
-Action = Callable[[str, bytes], Response]
+Action = Callable[[str, bytes], Response | StreamingResponse]
 """The same for a POST request, which also has a body."""
 
 
@@ -194,6 +194,8 @@ class Server:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(listen, nursery.cancel_scope)
                 await response.feed(send)
+                await _send(stream, connection, h11.EndOfMessage())
+                nursery.cancel_scope.cancel()
         except* (trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the client stalled or disconnected
         except* Exception:  # a broken page must not stop the keeper
@@ -206,7 +208,7 @@ class Server:
         host = headers.get(b"host", b"")
         try:
             parts = urlsplit(request.target.decode("ascii", "replace"))
-            host_accepted = not host or self.accepts_host(host.decode("ascii", "replace"))
+            host_accepted = self.accepts_host(host.decode("ascii", "replace"))
         except ValueError:  # brackets that do not contain an IP address
             return Response(b'{"error":"no such address"}', 400)
         route = self.routes.get(parts.path)
@@ -240,7 +242,7 @@ class Server:
         try:
             ipaddress.ip_address(name)
         except ValueError:
-            return name.removesuffix(".") in self._names
+            return not host or name.removesuffix(".") in self._names
         return True
 
 

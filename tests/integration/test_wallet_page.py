@@ -43,7 +43,7 @@ PAYMENT = WalletRequest("Pay", BridgeCall(8453, b"\x01" * 20, b"", 10**18), answ
 def serving(monkeypatch, command, *arguments):
     """Run a command that opens a page; yield the page's address and the command's future."""
     opened = queue.Queue()
-    monkeypatch.setattr(page_server.webbrowser, "open", opened.put)
+    monkeypatch.setattr("webbrowser.open", opened.put)
     monkeypatch.setattr(page_server, "TIMEOUT_S", scaled_timeout(60))
     monkeypatch.setattr(page_server, "LAST_VIEW_S", scaled_timeout(60))
     with ThreadPoolExecutor() as pool:
@@ -191,7 +191,7 @@ def test_only_the_page_with_the_token_is_served(monkeypatch):
 
 async def test_a_taken_port_and_an_absent_user_are_reported(monkeypatch):
     page = WalletPage("", "", [], [PAYMENT], ACCOUNT)
-    monkeypatch.setattr(page_server.webbrowser, "open", lambda _: None)
+    monkeypatch.setattr("webbrowser.open", lambda _: None)
     with (
         socket.create_server(("127.0.0.1", 0)) as taken,
         pytest.raises(ConfigError, match="listen"),

@@ -16,6 +16,7 @@ from keeper.common.units import ChainId
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import scaled_timeout
 from keeper.guard.setup import page_server
+from keeper.web import wallet_queue
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, Stage
 from tests.support.browser_wallet import BrowserWallet, signer
 from tests.support.timeouts import fail_after
@@ -73,8 +74,8 @@ async def with_page(visit: Callable[[str], None], *arguments: object) -> str:
             patch.setattr("webbrowser.open", opened.put)
             patch.setattr(page_server, "TIMEOUT_S", scaled_timeout(60))
             patch.setattr(page_server, "LAST_VIEW_S", scaled_timeout(60))
-            patch.setattr(page_server, "PENDING_POLL_S", 0.2)
-            patch.setattr(page_server, "OPEN_POLL_S", 2)
+            patch.setattr(wallet_queue, "PENDING_POLL_S", 0.2)
+            patch.setattr(wallet_queue, "OPEN_POLL_S", 2)
             output = pool.submit(run_keeper, *arguments, "--port", free_port())
             output.add_done_callback(lambda _: opened.put(""))
             url = opened.get()

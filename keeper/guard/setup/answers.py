@@ -12,13 +12,11 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Receipt
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
-from keeper.guard.setup.page_server import (
-    poll_interval_s,
-)
 from keeper.guard.setup.wallet import WalletRequest
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.session import Session
 from keeper.transactions.session_sender import WAIT_S, SessionSender
+from keeper.web.wallet_queue import poll_interval_s
 
 
 async def answer_with_key(session: Session, secret: bytes, request: WalletRequest) -> None:

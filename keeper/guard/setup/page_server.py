@@ -1,59 +1,39 @@
 """Ask a browser wallet for signatures and transactions, through a page served on this machine.
 
-    open ── the wallet answers ──▶ pending ── its check passes ──▶ done
-      ▲                               │
-      └───── its check refuses ───────┘
-
-The command keeps the progress, so the page can be reloaded. A request with a check is done when the
-chain shows its effect, even without an answer: a Safe returns no transaction hash, and its other
-owners confirm elsewhere. The page's data and actions need the secret token in its address.
-
 A page can begin with choices: deciding ─▶ preparing ─▶ signing. While the owner decides, the
 browser sends each change, and shows the command's answer. It computes no price or order itself.
 """
 
-import hmac
 import json
-import math
-import secrets
-import threading
-import webbrowser
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
-from urllib.parse import parse_qs
 
 import msgspec
 import trio
 
 from keeper.bridges.port import BridgeCall
 from keeper.common.background import background_tasks
-from keeper.common.errors import ConfigError, LocalError, RemoteFault
-from keeper.common.formatting import chain_name, sentence
+from keeper.common.errors import ConfigError
+from keeper.common.formatting import chain_name
 from keeper.common.safe_batch import safe_batch
 from keeper.common.units import ChainId
 from keeper.guard.setup.wallet import (
-    Check,
     PagePreview,
     Propose,
     WalletPage,
     WalletRequest,
 )
+from keeper.web.access import PageToken, open_browser
 from keeper.web.assets import static_file_route
 from keeper.web.server import Response, Route, Server
+from keeper.web.wallet_queue import Check, WalletStep
 
 TIMEOUT_S = 1_200.0
 """The time without progress after which the command ends: enough to unlock a wallet and read."""
-PENDING_POLL_S, OPEN_POLL_S = 1.0, 10.0
-"""How often the chain is read just after the wallet has answered a request, and otherwise."""
 LAST_VIEW_S = 2.0
 """How long the command waits for the page to show that everything is done."""
 _SCRIPTS = ("main", "command", "choices", "provider")
-
-
-def poll_interval_s(answered_at: float) -> float:
-    """Return the pause before a request is checked again. It grows while the request waits."""
-    return min(max(PENDING_POLL_S, (trio.current_time() - answered_at) / 2), OPEN_POLL_S)
 
 
 def safe_batches(page: WalletPage) -> dict[str, Any]:
@@ -88,7 +68,9 @@ async def send_in_browser(
         ConfigError: it was not sent in time, or the port is taken.
     """
     chain, to, data = ChainId(transaction["chainId"]), transaction["to"], transaction["data"]
-    call = BridgeCall(chain, bytes.fromhex(to[2:]), bytes.fromhex(data[2:]))
+    call = BridgeCall(
+        chain, bytes.fromhex(to[2:]), bytes.fromhex(data[2:]), transaction.get("value", 0)
+    )
     page = WalletPage(
         "Send a transaction",
         "Compare these details with those that your wallet shows.",
@@ -109,21 +91,6 @@ async def ask_in_browser(page: WalletPage, port: int, report: Callable[[str], No
     """
     async with background_tasks() as nursery:
         return await PageServer(port, nursery, report).ask(page)
-
-
-class _Step:
-    """The progress of one request. `batch` is the wallet's id of the batch that contains it."""
-
-    def __init__(self, request: WalletRequest) -> None:
-        self.request, self.done, self.error, self.batch = request, False, "", ""
-        self.answer: bytes | None = None
-        self.answered, self.answered_at = trio.Event(), -math.inf
-
-    def json(self) -> dict[str, str]:
-        if self.batch and not self.done:
-            return {"state": "pending", "error": self.error, "batch": self.batch}
-        state = "done" if self.done else "open" if self.answer is None else "pending"
-        return {"state": state, "error": self.error}
 
 
 class _Batch(msgspec.Struct):
@@ -153,10 +120,10 @@ class PageServer:
     ) -> None:
         self._report = report
         self._port, self._nursery, self._has_key = port, nursery, has_key
-        self._token, self._stage = secrets.token_urlsafe(24), ""
+        self._token, self._stage = PageToken(), ""
         self._proposal = PagePreview(WalletPage("", "", [], []), {})
         self._propose: Propose | None = None
-        self._choices, self._steps = b"", list[_Step]()
+        self._choices, self._steps = b"", list[WalletStep]()
         self._decided, self._shown, self._closed = trio.Event(), trio.Event(), trio.Event()
         self._serving, self._waiting = trio.CancelScope(), trio.CancelScope()
 
@@ -178,22 +145,23 @@ class PageServer:
     ) -> list[bytes]:
         """Do what `ask_in_browser` does, and close the port. `answer` replaces the wallet."""
         self._proposal = PagePreview(page, self._proposal.form)
-        self._steps = [_Step(request) for request in page.requests]
+        self._steps = [WalletStep(request.check) for request in page.requests]
+        asked = list(zip(page.requests, self._steps, strict=True))
         await self._enter("signing")
         if answer:
-            for step in self._steps:
+            for request, step in asked:
                 step.answer = b""
-                await answer(step.request)
+                await answer(request)
                 step.done = True
         with trio.move_on_after(TIMEOUT_S) as self._waiting:
             async with trio.open_nursery() as nursery:
                 for step in self._steps:
-                    nursery.start_soon(self._follow, step)
+                    nursery.start_soon(step.follow)
         with trio.move_on_after(LAST_VIEW_S):
             await self._shown.wait()
         self._serving.cancel()
         await self._closed.wait()
-        if missing := [step.request.text for step in self._steps if not step.done]:
+        if missing := [request.text for request, step in asked if not step.done]:
             raise self._timeout(missing[0])
         return [step.answer or b"" for step in self._steps]
 
@@ -220,10 +188,9 @@ class PageServer:
             self._closed.set()
 
         self._nursery.start_soon(serve)
-        url = f"http://127.0.0.1:{self._port}/#{self._token}"
+        url = self._token.url(self._port)
         self._report(f"continue at {url}")
-        # `open` blocks for as long as a text browser runs.
-        threading.Thread(target=webbrowser.open, args=(url,), daemon=True).start()
+        open_browser(url)
 
     def _server(self) -> Server:
         routes: dict[str, Route] = {
@@ -248,15 +215,9 @@ class PageServer:
     def _respond(
         self, handle: Callable[[bytes], object], query: str, body: bytes = b""
     ) -> Response:
-        token = parse_qs(query).get("token", [""])[0]
-        if not hmac.compare_digest(token.encode(), self._token.encode()):
-            return _json({"error": "Open the whole address that the command printed last."}, 403)
-        if body:
+        if body and self._token.is_in(query):
             self._waiting.deadline = trio.current_time() + TIMEOUT_S
-        try:
-            return _json(handle(body))
-        except (ValueError, msgspec.DecodeError) as error:
-            return _json({"error": sentence(str(error))}, 400)
+        return self._token.respond(handle, query, body)
 
     def _content(self) -> dict[str, Any]:
         page = self._proposal.page
@@ -294,7 +255,7 @@ class PageServer:
             answer = bytes.fromhex(fields["answer"].strip().removeprefix("0x"))
         except (LookupError, TypeError, ValueError, AttributeError, RecursionError) as error:
             raise ValueError("the answer is not hexadecimal text") from error
-        self._note(step, answer, "")
+        step.note(answer)
         return self._progress()
 
     def _batch(self, body: bytes) -> list[dict[str, str]]:
@@ -302,34 +263,5 @@ class PageServer:
         if not all(0 <= index < len(self._steps) for index in batch.indices):
             raise ValueError("the batch names an unknown request")
         for index in batch.indices:
-            self._note(self._steps[index], None, batch.id)
+            self._steps[index].note(None, batch.id)
         return self._progress()
-
-    def _note(self, step: _Step, answer: bytes | None, batch: str) -> None:
-        if not step.done:
-            step.answer, step.batch, step.error = answer, batch, ""
-            step.answered_at = trio.current_time()
-            step.answered.set()
-
-    async def _follow(self, step: _Step) -> None:
-        """Check a request until it is done."""
-        while not step.done:
-            answer, step.answered = step.answer, trio.Event()
-            try:
-                if await step.request.check(answer):
-                    step.done, step.answer, step.error = True, answer, ""
-                    break
-                step.error = step.error if step.answer is None else ""
-            except RemoteFault as fault:
-                step.error = sentence(f"the chain cannot be read: {fault}")
-            except LocalError as error:  # the answer is kept, for example until the disk has room
-                step.error = sentence(str(error))
-            except ValueError as error:
-                if not step.answered.is_set():
-                    step.answer, step.error = None, sentence(str(error))
-            with trio.move_on_after(poll_interval_s(step.answered_at)):
-                await step.answered.wait()
-
-
-def _json(value: object, status: int = 200) -> Response:
-    return Response(json.dumps(value).encode(), status)

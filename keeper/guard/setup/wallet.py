@@ -1,6 +1,6 @@
 """Describe what a wallet is asked to sign and send, and the page that explains it."""
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -10,15 +10,11 @@ from keeper.bridges.port import BridgeCall
 from keeper.common.formatting import chain_name
 from keeper.common.units import ChainId
 from keeper.transactions.session import Session
+from keeper.web.wallet_queue import Check
 
 _MAX_EXACT_INTEGER = 2**53
 """JavaScript rounds integers from here on."""
 Rows = Sequence[tuple[str, str]]
-Check = Callable[[bytes | None], Awaitable[bool]]
-"""Returns whether a request is done, given the wallet's answer if there is one.
-
-It raises `ValueError` to refuse the answer.
-"""
 
 
 @dataclass(frozen=True, slots=True)
