@@ -38,6 +38,7 @@ def file_routes() -> dict[str, Route]:
     """Return the handler of each of the page's files."""
     return {
         "/network": static_file_route("network/page.html", "text/html"),
+        "/network/theme.css": static_file_route("theme.css", "text/css"),
         "/network/page.css": static_file_route("network/page.css", "text/css"),
     } | {
         f"/network/{name}.js": static_file_route(f"network/{name}.js", "text/javascript")
