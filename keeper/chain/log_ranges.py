@@ -8,7 +8,6 @@ Anyone can put more logs into one block than a query returns. They are then read
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, TypeVar
 
 from keeper.chain.endpoints import Endpoints
@@ -95,29 +94,43 @@ async def read_logs(
     no quorum is needed. A caller that repeats the query passes its `span`, which keeps the limit.
     If `decode` raises `ValueError` for an answer, that endpoint has failed and the next is asked.
     """
+    logs: list[T] = []
+    span = span or LogSpan(last - first + 1)
+    while first <= last:
+        end = span.end(first, last)
+        if (answer := await query_logs(endpoints, query, first, end, decode, span)) is not None:
+            logs += answer
+            first = end + 1
+    return logs
 
-    async def fetch(where: Mapping[str, str], rpc: Rpc) -> Iterable[T]:
+
+async def query_logs(
+    endpoints: Endpoints,
+    query: Mapping[str, Any],
+    first: int,
+    last: int,
+    decode: Callable[[Any], Iterable[T]],
+    span: LogSpan,
+) -> Iterable[T] | None:
+    """Make one query of `read_logs`, and adjust `span`. Return None if the range was too large."""
+    ranged = {**query, "fromBlock": hex(first), "toBlock": hex(last)}
+
+    async def fetch(rpc: Rpc) -> Iterable[T]:
         try:
-            answer = await rpc.call("eth_getLogs", [{**query, **where}])
+            answer = await rpc.call("eth_getLogs", [ranged])
         except RpcError as error:
-            answer = await logs_from_receipts(rpc, {**query, **where}, error)
+            answer = await logs_from_receipts(rpc, ranged, error)
         try:
             return decode(answer)
         except ValueError as error:
             raise malformed(rpc.name, str(error)) from error
 
-    logs: list[T] = []
-    span = span or LogSpan(last - first + 1)
-    while first <= last:
-        end = span.end(first, last)
-        where = {"fromBlock": hex(first), "toBlock": hex(end)}
-        try:
-            logs += await endpoints.first_answer(partial(fetch, where))
-        except RpcError as error:
-            if error.refusal not in NEEDS_SMALLER_RANGE or end == first:
-                raise
-            span.narrow(end - first + 1, {error.refusal})
-            continue
-        span.accepted(end - first + 1)
-        first = end + 1
+    try:
+        logs = await endpoints.first_answer(fetch)
+    except RpcError as error:
+        if error.refusal not in NEEDS_SMALLER_RANGE or last == first:
+            raise
+        span.narrow(last - first + 1, {error.refusal})
+        return None
+    span.accepted(last - first + 1)
     return logs

@@ -5,7 +5,10 @@ reader.py       reads of chains and contracts
 connection.py   endpoints, transactions and waits
 chains.py       the keeper's endpoints, for blocking callers
 account.py      balances, positions and estimated margin
-vault.py, perps.py, settler.py   the operations of each contract
+keepers_view.py, standing.py   the health by which keepers decide, and liquidation prices
+account_logs.py, history.py   the account's events, fills and liquidations
+preview.py, waits.py   an order's effect, and the expected duration of each step
+vault.py, credit.py, perps.py, settler.py   the operations of each contract
 rates.py        borrowing rates, and the cost of holding a position
 intent.py, planning.py, execution.py   intents: their records, plans and steps
 standby.py, standby_quote.py, standby_orders.py   a borrower's standby orders
@@ -14,11 +17,14 @@ An intent is an outcome that the trader asks for, such as holding a position or 
 another chain. The client plans the steps and runs them.
 """
 
-from keeper.flows.client.account import MarginAccountState
+from keeper.flows.client.account import MarginAccountState, PerpPosition, UnfinalEvent
 from keeper.flows.client.client import Client
+from keeper.flows.client.credit import Credit
 from keeper.flows.client.errors import OutcomeUnknownError, RefusedError, StillPendingError
+from keeper.flows.client.history import HistoryEntry, TradeHistory
 from keeper.flows.client.intent import IntentStep, TraderIntent
-from keeper.flows.client.perps import Credit, Trade
+from keeper.flows.client.perps import Trade
+from keeper.flows.client.preview import OrderPreview
 from keeper.flows.client.rates import TradeQuote
 from keeper.flows.client.standby import Release
 from keeper.flows.client.standby_orders import LockedOrder
@@ -28,16 +34,21 @@ from keeper.flows.client.vault import Withdrawal
 __all__ = [
     "Client",
     "Credit",
+    "HistoryEntry",
     "IntentStep",
     "LockedOrder",
     "MarginAccountState",
+    "OrderPreview",
     "OutcomeUnknownError",
+    "PerpPosition",
     "RefusedError",
     "Release",
     "StandbyQuote",
     "StillPendingError",
     "Trade",
+    "TradeHistory",
     "TradeQuote",
     "TraderIntent",
+    "UnfinalEvent",
     "Withdrawal",
 ]

@@ -7,7 +7,7 @@ A `Leg` here is one collateral balance or position. An upgrade replaces a vault 
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from keeper.common.errors import ConfigError, UnreachableError
@@ -31,18 +31,30 @@ MAX_VAULTS = 8
 
 @dataclass(frozen=True, slots=True)
 class Balance:
-    """One token on one chain, in its smallest unit."""
+    """One token on one chain, in its smallest unit. `value_uusd` is that of the deposited part."""
 
     chain: ChainId
     token: str
     decimals: int
     deposited: int
     wallet: int
+    value_uusd: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class PerpPosition:
-    """A position. `size` is in 10**-decimals and negative for a short; profit excludes funding."""
+    """A position.
+
+    Args:
+        size: in 10**-decimals, and negative for a short.
+        profit_uusd: the profit from `entry_price_e8` to `price_e8`.
+        entry_price_e8: the average price, with the funding up to the position's last change.
+        liquidation_price_e8: where keepers begin to liquidate the account if only this underlying
+            moves. It is None if no price does that, or if a price is missing.
+        funding_uusd: the funding since that change, negative if the position pays it.
+        fees_uusd: the fees of opening this size and of closing it now.
+        net_profit_uusd: the profit after both. The borrowing fee is paid from the balance.
+    """
 
     chain: ChainId
     market: str
@@ -50,6 +62,26 @@ class PerpPosition:
     size: int
     price_e8: int
     profit_uusd: int
+    notional_uusd: int = 0
+    entry_price_e8: int = 0
+    liquidation_price_e8: int | None = None
+    funding_uusd: int = 0
+    fees_uusd: int = 0
+    net_profit_uusd: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class UnfinalEvent:
+    """An event of the account that is expected to be final in `final_in_s`.
+
+    `kind` is "deposit", "withdrawal", "credit", "order", "trade" or "liquidation".
+    """
+
+    chain: ChainId
+    kind: str
+    text: str
+    transaction: str
+    final_in_s: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +103,9 @@ class MarginAccountState:
     block's state could not be read, so the figures omit the profit or loss realised since then.
     `pools`, `deleveraging` and `warnings` are a keeper's. `cover_unknown` says why none gave them;
     gains then count at their face value.
+
+    Keepers liquidate by `keepers_health_ppm`, which differs from `health_ppm` while events are
+    `in_flight`. `keepers_health_unknown` and `in_flight_unknown` say why either could not be read.
     """
 
     account: bytes
@@ -86,6 +121,17 @@ class MarginAccountState:
     deleveraging: tuple[QueuePlace, ...] = ()
     warnings: tuple[str, ...] = ()
     cover_unknown: str = ""
+    keepers_health_ppm: int | None = None
+    keepers_health_unknown: str = ""
+    in_flight: tuple[UnfinalEvent, ...] = ()
+    in_flight_unknown: str = ""
+
+    def json(self) -> dict[str, Any]:
+        """Return the values of `keeper trade account show --json`, apart from its history."""
+        return asdict(self) | {
+            "pools": [pool.json() for pool in self.pools],
+            "deleveraging": [place.json() for place in self.deleveraging],
+        }
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,7 +251,9 @@ def read_account(connection: Connection) -> MarginInputs:
                     legs.append(Leg(chain.id, vault, token.asset, LegKind.COLLATERAL, deposited))
             wallet = connection.token_balance(chain.id, token)
             name = symbol_text(token.asset)
-            balances.append(Balance(chain.id, name, token.decimals, total, wallet))
+            price = price_of.get(token.asset, 0)
+            value = total * price // 10 ** (token.decimals + 2) if price else None
+            balances.append(Balance(chain.id, name, token.decimals, total, wallet, value))
         venue = chain.contract("Perps")
         if venue is None:
             continue

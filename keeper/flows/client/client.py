@@ -21,14 +21,19 @@ from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts import artifact
 from keeper.flows.client import arguments, closing, perps, rates, settler, vault
 from keeper.flows.client.account import MarginAccountState, read_account
+from keeper.flows.client.account_logs import AccountLogs
 from keeper.flows.client.arguments import Amount, Chain, Duration
 from keeper.flows.client.connection import TIMEOUT_S, USDC, Connection, Wallet
 from keeper.flows.client.cover import with_cover
+from keeper.flows.client.credit import Credit, set_credit
 from keeper.flows.client.execution import IntentExecution
+from keeper.flows.client.history import DEFAULT_ENTRIES, HistoryReader, TradeHistory
 from keeper.flows.client.intent import IntentStore, TraderIntent
 from keeper.flows.client.pending import pending_transactions
 from keeper.flows.client.planning import Planner
+from keeper.flows.client.preview import OrderPreview, preview_order
 from keeper.flows.client.standby import Standby
+from keeper.flows.client.standing import standing
 from keeper.settings import keys
 from keeper.settings import network as descriptor
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -98,6 +103,7 @@ class Client:
         self._api = api or _listed_api(network)
         self.standby = Standby(self.connection, self._api, folder)
         self._store = IntentStore(folder / "intents")
+        self._history = HistoryReader(AccountLogs(self.connection, folder / "events"))
         self._check = check_margin and not spec.has_bitcoin_chain  # the estimate cannot see bitcoin
 
     @property
@@ -123,7 +129,11 @@ class Client:
 
     def show(self) -> MarginAccountState:
         """Return balances, positions, credits, the estimated margin and deleveraging places."""
-        return with_cover(read_account(self.connection), self._api)
+        return standing(self._history, with_cover(read_account(self.connection), self._api))
+
+    def history(self, limit: int = DEFAULT_ENTRIES) -> TradeHistory:
+        """Return the newest fills, cancelled orders and liquidations, with their fees."""
+        return self._history.read(limit)
 
     def deposit(self, amount: Amount, token: str = USDC, *, chain: Chain) -> str:
         """Deposit tokens from the wallet, and return the transaction's hash."""
@@ -131,15 +141,13 @@ class Client:
         asset = self.connection.token(spec, token)
         return vault.deposit(self.connection, spec, asset, arguments.token_units(amount, asset))
 
-    def credit(self, amount: Amount, *, chain: Chain | None = None) -> perps.Credit:
+    def credit(self, amount: Amount, *, chain: Chain | None = None) -> Credit:
         """Set the credit at a venue to an amount in dollars. `order` does this when necessary."""
         spec, limit = (
             self._venue(chain),
             arguments.units(arguments.usd(amount), QUOTE_DECIMALS, "AMOUNT", allow_zero=True),
         )
-        if self._check and limit:
-            perps.check_collateral(self.connection, spec, limit)
-        return perps.request_credit(self.connection, spec, limit)
+        return set_credit(self.connection, spec, limit, check=self._check)
 
     def pools(self) -> list[PoolStatus]:
         """Return each liquidity pool's borrowing rate and yield, as a keeper reports them."""
@@ -157,6 +165,28 @@ class Client:
         pools = rates.read_pools(self.connection.spec.id, self._api)
         return rates.quote_order(self.connection, listed, -units if short else units, pools)
 
+    def preview(
+        self,
+        market: str,
+        size: Amount,
+        *,
+        chain: Chain | None = None,
+        short: bool = False,
+        close: bool = False,
+    ) -> OrderPreview:
+        """Return an order's costs, its wait and the liquidation price after it. Nothing is sent."""
+        listed, units = self._order_terms(market, size, chain, short, close)
+        return preview_order(self.connection, listed, units, close=close, api=self._api)
+
+    def _order_terms(
+        self, market: str, size: Amount, chain: Chain | None, short: bool, close: bool
+    ) -> tuple[perps.Market, int]:
+        if short and close:
+            raise ConfigError("choose either --short or --close", where="SIZE")
+        listed = perps.read_market(self.connection, self._venue(chain), market)
+        units = arguments.units(size, listed.decimals, "SIZE")
+        return listed, -units if short else units
+
     def order(
         self,
         market: str,
@@ -172,16 +202,13 @@ class Client:
 
         `worst` is the worst acceptable price in dollars. An order cannot be withdrawn.
         """
-        if short and close:
-            raise ConfigError("choose either --short or --close", where="SIZE")
-        listed = perps.read_market(self.connection, self._venue(chain), market)
-        units = arguments.units(size, listed.decimals, "SIZE")
+        listed, units = self._order_terms(market, size, chain, short, close)
         limit = arguments.units(arguments.usd(worst), PRICE_DECIMALS, "--worst", allow_zero=True)
         if close and self._check:
             self._warn_of_liquidation(listed, units)
         # `renew` also replaces a credit that suffices now but might not at the fill.
         trade = perps.place_order(
-            self.connection, listed, -units if short else units, close=close,
+            self.connection, listed, units, close=close,
             worst_e8=limit, check=self._check, renew=wait,
         )  # fmt: skip
         return perps.wait_for_fill(self.connection, trade) if wait else trade

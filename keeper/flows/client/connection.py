@@ -21,6 +21,7 @@ from keeper.flows.client.errors import OutcomeUnknownError, RefusedError, StillP
 from keeper.flows.client.key_sender import KeySender
 from keeper.flows.client.reader import NetworkReader
 from keeper.flows.client.reader import find_token as find_token
+from keeper.settings.waits import wait_text
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.notes import PendingTransactions
 from keeper.transactions.session import Session
@@ -353,15 +354,18 @@ class Connection(NetworkReader):
         extra_s: float = 0,
         first_pause_s: float = 0.5,
         backoff: float = 0.05,
+        expected_s: int = 0,
     ) -> T:
         """Poll until there is a result, and report progress. Failed requests are retried.
 
-        A pause lasts `backoff` times as long as the wait so far, and at least `first_pause_s`.
+        A pause lasts `backoff` times as long as the wait so far, and at least `first_pause_s`. The
+        reports name `expected_s`, the usual length of the wait.
 
         Raises:
             StillPendingError: there was no result within `timeout_s` plus `extra_s`.
         """
         began, next_report = time.monotonic(), 0.4  # a result that comes at once needs no report
+        description += f", which usually takes {wait_text(expected_s)}" if expected_s else ""
         while True:
             last_error = ""
             try:

@@ -11,7 +11,7 @@ import msgspec
 from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import PPM, ChainId
-from keeper.flows.client.account import MarginAccountState, MarginInputs
+from keeper.flows.client.account import MarginInputs
 from keeper.flows.client.standby_orders import MAX_KEEPERS, STALE_S
 from keeper.margin.engine import Engine
 from keeper.snapshot.objects import AccountPool, QueuePlace
@@ -27,21 +27,22 @@ class _Answer(msgspec.Struct):
     warnings: tuple[str, ...] = ()
 
 
-def with_cover(inputs: MarginInputs, urls: Sequence[str]) -> MarginAccountState:
-    """Return an account's state with its pools, and without the gains that they cannot pay."""
+def with_cover(inputs: MarginInputs, urls: Sequence[str]) -> MarginInputs:
+    """Return an account with its pools, and without the gains that they cannot pay."""
     if not inputs.traded:
-        return inputs.state
+        return inputs
     answer = _ask(inputs.state.account, urls)
     if isinstance(answer, str):
-        return replace(inputs.state, cover_unknown=answer)
+        return replace(inputs, state=replace(inputs.state, cover_unknown=answer))
     payable = {ChainId(pool.chain): max(0, min(PPM, pool.payable_ppm)) for pool in answer.pools}
     inputs = replace(inputs, engine=Engine(inputs.engine.marks.replace(payable=payable)))
-    return replace(
+    state = replace(
         inputs.estimated().state,
         pools=answer.pools,
         deleveraging=answer.deleveraging,
         warnings=answer.warnings,
     )
+    return replace(inputs, state=state)
 
 
 def _ask(account: bytes, urls: Sequence[str]) -> _Answer | str:

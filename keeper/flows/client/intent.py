@@ -16,6 +16,7 @@ from keeper.common.amounts import dollars
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.files import read_text, replace_file
+from keeper.settings.waits import wait_text
 
 FINAL_STATES = ("completed", "refunded", "failed")
 
@@ -31,6 +32,7 @@ class IntentStep(msgspec.Struct):
         terms: the step's inputs.
         state: "planned", "sent", "done", "refunded" or "failed".
         result: the step's observations, such as `transaction`, `order` and `filler`.
+        expected_s: the step's usual duration, or 0 if it is unknown.
     """
 
     action: Literal["withdraw", "order", "trade", "monitor", "deposit", "lend", "leave"]
@@ -39,6 +41,7 @@ class IntentStep(msgspec.Struct):
     terms: dict[str, Any]
     state: str = "planned"
     result: dict[str, Any] = {}
+    expected_s: int = 0
 
 
 class TraderIntent(msgspec.Struct):
@@ -56,6 +59,7 @@ class TraderIntent(msgspec.Struct):
         index: the index of the owner's margin account.
         id: identifies the intent on this machine.
         created: unix time.
+        expected_s: the usual duration of all steps, or 0 if it is unknown.
     """
 
     kind: str
@@ -69,6 +73,7 @@ class TraderIntent(msgspec.Struct):
     index: int = 0
     id: str = msgspec.field(default_factory=lambda: secrets.token_hex(6))
     created: int = msgspec.field(default_factory=CLOCK.unix_s)
+    expected_s: int = 0
 
     def __str__(self) -> str:
         lines = [f"{self.goal}: {self.state}" + (f" ({self.detail})" if self.detail else "")]
@@ -76,6 +81,7 @@ class TraderIntent(msgspec.Struct):
         lines.append(
             f"  cost: {dollars(self.fees_uusd)} in fees, about {dollars(self.gas_uusd)} in gas"
         )
+        lines += [f"  duration: {wait_text(self.expected_s)}"] if self.expected_s else []
         return "\n".join([*lines, *(f"  note: {note}" for note in self.notes)])
 
 

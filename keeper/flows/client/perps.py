@@ -1,4 +1,4 @@
-"""Request credit and place orders at a venue, which is the contract `Perps`.
+"""Place orders at a venue, which is the contract `Perps`.
 
 order ─▶ credit too low? ─▶ request_credit ─▶ keepers grant it ─▶ order ─▶ keepers fill it
 """
@@ -7,18 +7,23 @@ import time
 from dataclasses import dataclass, replace
 
 from keeper.chain.web3_contracts import call_data
-from keeper.common.amounts import dollars, format_units
+from keeper.common.amounts import format_units
 from keeper.common.errors import ConfigError
-from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil, symbol, symbol_text
+from keeper.common.units import ChainId, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts import topic
 from keeper.contracts.records.events import signed, unsigned
-from keeper.flows.client.account import pending_orders, read_account, read_venue
+from keeper.flows.client import credit
+from keeper.flows.client.account import MarginInputs, read_account, read_venue
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction
 from keeper.flows.client.errors import RefusedError, refusal
+from keeper.flows.client.waits import waits_on
 from keeper.settings.network import ChainSpec
 
-CREDIT_SLACK_PPM = 50_000
-"""Credit requested beyond the need, because the price moves between the request and the fill."""
+SLACK_PPM, SPARE_PPM = 2_500, 20_000
+"""The moves of the price between a request for credit and the fill that the credit must cover, and
+that it also covers if the collateral allows."""
+MAX_CREDIT_REQUESTS = 3
+"""For one order. A request is repeated if the price has moved beyond the spare credit."""
 CREDIT_LEFT_S = 60
 """A credit must outlast the fill, and an order's price can take 40 s."""
 SELF_FILL_S = 90.0
@@ -64,16 +69,6 @@ class Market:
 
 
 @dataclass(frozen=True, slots=True)
-class Credit:
-    """A credit that the keepers granted."""
-
-    chain: ChainId
-    limit_uusd: int
-    expiry: int
-    transaction: str
-
-
-@dataclass(frozen=True, slots=True)
 class Trade:
     """An order. `size` and `price_e8` are those of the fill, and 0 while it is pending.
 
@@ -108,77 +103,70 @@ def read_market(connection: Connection, chain: ChainSpec, name: str) -> Market:
             where="MARKET",
             remedy=f"one of {', '.join(listed)}",
         )
-    (row,) = read_venue(connection, chain, "market", symbol(market_name))
+    market, feed = market_terms(connection, chain, symbol(market_name))
+    return replace(market, price_e8=connection.feed_answer(chain.id, feed))
+
+
+def market_terms(connection: Connection, chain: ChainSpec, name: bytes) -> tuple[Market, bytes]:
+    """Return a listed market with a price of 0, and the address of its feed."""
+    (row,) = read_venue(connection, chain, "market", name)
     _, feed, _, decimals, initial, _, fee, _, max_funding, skew_scale, _, gap = row
-    price = connection.feed_answer(chain.id, bytes.fromhex(feed[2:]))
     try:
         (fill_fee,) = read_venue(connection, chain, "fill_fee")
     except RefusedError:
         fill_fee = None
-    return Market(
-        chain, market_name, decimals, price, initial, fee, max_funding, skew_scale, gap, fill_fee
+    terms = initial, fee, max_funding, skew_scale, gap, fill_fee
+    return Market(chain, symbol_text(name), decimals, 0, *terms), bytes.fromhex(feed[2:])
+
+
+def credit_needed(
+    connection: Connection, market: Market, size: int, move_ppm: int = SLACK_PPM
+) -> int:
+    """Return the credit in µUSD with which a size can be opened after a move of the price."""
+    ((initial, _, unrealised),) = read_venue(
+        connection, market.chain, "exposure", connection.account
     )
+    initial += ppm_ceil(market.notional(size), market.initial_ppm)
+    losses = max(0, -unrealised) + market.fees(size)
+    return int(initial + losses + ceil_div(initial * move_ppm, market.initial_ppm))
 
 
-def credit_in_use(connection: Connection, chain: ChainSpec) -> int:
-    """Return the initial margin and unrealised loss of the positions at a venue, in µUSD."""
-    ((initial, _, unrealised),) = read_venue(connection, chain, "exposure", connection.account)
-    return int(initial + max(0, -unrealised))
+def credit_for(
+    connection: Connection, inputs: MarginInputs, market: Market, size: int
+) -> credit.CreditPlan | None:
+    """Return how an opening gets its credit, or None if the present credit suffices."""
+    if not _credit_is_tight(connection, market, size):
+        return None
+    return _plan_credit(connection, inputs, market, size)
 
 
-def credit_needed(connection: Connection, market: Market, size: int) -> int:
-    """Return the credit to request for opening a size, in µUSD."""
-    more = ppm_ceil(market.notional(size), market.initial_ppm) + market.fees(size)
-    return ppm_ceil(credit_in_use(connection, market.chain) + more, PPM + CREDIT_SLACK_PPM)
+def _plan_credit(
+    connection: Connection, inputs: MarginInputs, market: Market, size: int
+) -> credit.CreditPlan:
+    needed, wanted = (
+        credit_needed(connection, market, size, move) for move in (SLACK_PPM, SPARE_PPM)
+    )
+    return credit.plan_credit(connection, inputs, market.chain, needed, wanted - needed)
 
 
 def check_collateral(connection: Connection, chain: ChainSpec, limit: int) -> None:
-    """Refuse a credit request that the keepers would ignore for lack of collateral.
-
-    Raises:
-        RefusedError: by the estimate, the collateral does not cover the credit.
-    """
-    # `inputs.credits` are the account's credit limits by (chain, venue address).
-    inputs, venue = read_account(connection), (chain.id, connection.address(chain, "Perps"))
-    if missing := inputs.shortfall({**inputs.credits, venue: limit}):
-        raise RefusedError(
-            f"a credit of {dollars(limit)} needs about {dollars(missing)} more collateral",
-            where=f"chain {chain.id}",
-            remedy="deposit on any chain with `keeper trade account deposit`, or ask for less",
-        )
+    """Raise `RefusedError` if, by the estimate, an order cannot get this credit."""
+    plan = credit.plan_credit(connection, read_account(connection), chain, limit)
+    credit.refuse_uncovered(chain, limit, plan.missing)
 
 
-def request_credit(connection: Connection, chain: ChainSpec, limit: int) -> Credit:
-    """Request a credit limit in µUSD, and wait until the keepers have granted it."""
-    venue, account = connection.address(chain, "Perps"), connection.account
-    call = ContractCall(venue, call_data("Perps", "request_credit", connection.index, limit))
-    receipt = connection.send(chain.id, [call], f"request a credit of {dollars(limit)}")
-    nonce = unsigned(receipt.log(topic("Perps", "CreditRequested")).data, 1)
-
-    def granted() -> Credit | None:
-        ((granted_limit, granted_nonce, expiry, _),) = read_venue(
-            connection, chain, "credit", account
-        )
-        if granted_nonce >= nonce and granted_limit != limit:
-            raise RefusedError(
-                f"the credit was set to {dollars(granted_limit)} instead of {dollars(limit)}",
-                where=f"chain {chain.id}",
-                remedy="a newer request replaced this one, or the account is insolvent",
-            )
-        if granted_nonce >= nonce or (not limit and connection.clock(chain.id) > expiry):
-            return Credit(chain.id, limit, expiry, receipt.transaction)
-        return (
-            Credit(chain.id, 0, expiry, receipt.transaction)
-            if not limit and not granted_limit
-            else None
-        )
-
-    return connection.wait(
-        "the keepers to grant the credit",
-        granted,
-        "the request stays open; keepers grant it once the deposit is final, the collateral"
-        " covers it, prices are fresh, and no exit or circuit breaker is active",
-    )
+def _obtain_credit(connection: Connection, market: Market, size: int, *, check: bool) -> None:
+    chain = market.chain
+    credit.wait_for_orders(connection, chain)
+    if not check:  # without an estimate, spare credit could exceed the collateral
+        credit.request_credit(connection, chain, credit_needed(connection, market, size))
+        return
+    plan = _plan_credit(connection, read_account(connection), market, size)
+    credit.refuse_uncovered(chain, plan.limit, plan.missing)
+    for (other, _), limit in plan.lowered.items():
+        connection.progress(f"unused credit on chain {other} blocks the order; lowering it")
+        credit.lower_credit(connection, connection.chain(other), limit)
+    credit.request_credit(connection, chain, plan.limit, plan.wait_s)
 
 
 def place_order(
@@ -204,23 +192,16 @@ def place_order(
     """
     chain = market.chain
     call = order_call(connection, market, size, close=close, worst_e8=worst_e8)
-    try:
-        connection.call(chain.id, call.to, call.data)
-        needs_credit = renew and not close and _credit_is_tight(connection, market, size)
-    except RefusedError as error:
-        if error.reason not in _NO_CREDIT:
-            raise
-        needs_credit = True
-    if needs_credit:
-        connection.wait(
-            "earlier orders to be filled",  # the venue accepts no new credit before that
-            lambda: None if pending_orders(connection, chain) else True,
-            "run `keeper trade account fill`",
-        )
-        limit = credit_needed(connection, market, size)
-        if check:
-            check_collateral(connection, chain, limit)
-        request_credit(connection, chain, limit)
+    for attempt in range(MAX_CREDIT_REQUESTS):
+        try:
+            connection.call(chain.id, call.to, call.data)
+            if close or attempt or not (renew and _credit_is_tight(connection, market, size)):
+                break
+        except RefusedError as error:
+            if error.reason not in _NO_CREDIT:
+                raise
+        market = read_market(connection, chain, market.name) if attempt else market
+        _obtain_credit(connection, market, size, check=check)
     return trade_of(market, connection.send(chain.id, [call], market.describe(size, close)))
 
 
@@ -247,7 +228,7 @@ def trade_of(market: Market, receipt: MinedTransaction) -> Trade:
 def _credit_is_tight(connection: Connection, market: Market, size: int) -> bool:
     ((limit, _, expiry, _),) = read_venue(connection, market.chain, "credit", connection.account)
     # The credit suffices while at least half of its slack is left.
-    needed = credit_needed(connection, market, size) * PPM // (PPM + CREDIT_SLACK_PPM // 2)
+    needed = credit_needed(connection, market, size, SLACK_PPM // 2)
     return bool(limit < needed or expiry < connection.clock(market.chain.id) + CREDIT_LEFT_S)
 
 
@@ -286,6 +267,7 @@ def wait_for_fill(connection: Connection, trade: Trade) -> Trade:
         "the next price and the fill",
         filled,
         "the order stays pending; run `keeper trade account fill`",
+        expected_s=waits_on(connection, chain.id).fill_s,
     )
     # The words of a `Filled` event are: number, market, size, price, reason for a cancellation.
     if not signed(data, 2):

@@ -17,10 +17,11 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div, symbol_text
 from keeper.flows.client import perps, vault
 from keeper.flows.client.account import MarginInputs, read_account
-from keeper.flows.client.closing import FinalMargin, changes_are_final, liquidation_warning
+from keeper.flows.client.closing import changes_are_final, liquidation_warning
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.intent import IntentStep
+from keeper.flows.client.keepers_view import KeepersMargin
 from keeper.flows.deleverage import Reducer
 from keeper.flows.migration import collateral_shortfall
 from keeper.margin.engine import AccountMargin
@@ -45,7 +46,7 @@ def monitor(connection: Connection, step: IntentStep, report: Callable[[str], No
     result.setdefault("reductions", 0)
     result.setdefault("unprotected_checks", 0)
     step.state = "sent"
-    final = FinalMargin(connection)
+    final = KeepersMargin(connection)
     while True:
         doubt = ""
         try:

@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 LOG_SPAN = 2_000
 """Blocks in one log query, which public endpoints allow."""
-_REORG_BLOCKS = 64
+REORG_BLOCKS = 64
 _ERROR_SELECTOR = "0x08c379a0"  # Error(string)
 
 
@@ -299,7 +299,7 @@ class NetworkReader(ABC):
             logs += self.run(
                 chain, lambda client: read_logs(client.endpoints, query, start, last, decode, span)
             )
-            overlap = max(_REORG_BLOCKS, 0 if logs else span.blocks // 2)
+            overlap = max(REORG_BLOCKS, 0 if logs else span.blocks // 2)
             known_logs[:], start = logs, max(start, last - overlap)
             return logs
 

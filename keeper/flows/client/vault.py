@@ -12,13 +12,14 @@ from eth_utils.address import to_checksum_address
 from keeper.chain.web3_contracts import call_data
 from keeper.common.abi import word
 from keeper.common.amounts import dollars, format_units
-from keeper.common.units import PPM, ChainId, ppm_ceil, symbol_text
+from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
 from keeper.flows.client.account import read_account, vaults
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction, hex_of
+from keeper.flows.client.credit import lower_credit, without_unused
 from keeper.flows.client.errors import RefusedError
-from keeper.flows.client.perps import CREDIT_SLACK_PPM, credit_in_use, request_credit
+from keeper.flows.client.waits import waits_on
 from keeper.settings.network import ChainSpec, Token
 
 
@@ -121,16 +122,13 @@ def credits_to_lower(
         inputs = inputs.without(chain.id, vault, token.asset, amount)
     if not inputs.shortfall(inputs.credits):
         return {}
-    lowered = {}
-    for place, limit in inputs.credits.items():
-        used = credit_in_use(connection, connection.chain(place[0]))
-        lowered[place] = min(limit, ppm_ceil(used, PPM + CREDIT_SLACK_PPM))
-    if check and (missing := inputs.shortfall(lowered)):
+    lowered = without_unused(connection, inputs.credits)
+    if check and (missing := inputs.shortfall({**inputs.credits, **lowered})):
         raise RefusedError(
             f"the open positions need about {dollars(missing)} of this collateral",
             remedy="withdraw that much less, or close positions first",
         )
-    return {place[0]: limit for place, limit in lowered.items() if limit < inputs.credits[place]}
+    return {place[0]: limit for place, limit in lowered.items()}
 
 
 def request_withdrawal(
@@ -152,7 +150,7 @@ def request_withdrawal(
         )
     for venue, limit in credits_to_lower(connection, [(chain, token, amount)], check=check).items():
         connection.progress(f"unused credit on chain {venue} blocks the withdrawal; lowering it")
-        request_credit(connection, connection.chain(venue), limit)
+        lower_credit(connection, connection.chain(venue), limit)
     data = withdrawal_data(connection, token, amount, to)
     description = f"request a withdrawal of {amount_text(amount, token)}"
     receipt = connection.send(chain.id, [ContractCall(vault, data)], description)
@@ -221,6 +219,7 @@ def wait_for_payment(connection: Connection, withdrawal: Withdrawal) -> Withdraw
         "the request stays open until keepers can approve it;"
         " `keeper trade account withdraw --cancel`"
         " cancels it",
+        expected_s=waits_on(connection, chain.id).decision_s,
     )
     receipt = connection.receipt(chain.id, hex_of(release))
     for log in receipt.logs:

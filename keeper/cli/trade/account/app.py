@@ -29,6 +29,7 @@ from keeper.cli.common.output import (
 )
 from keeper.cli.common.trader import Api, KeyFile, Network, Rpc, named_network, open_client
 from keeper.cli.trade.account import trade
+from keeper.cli.trade.account.state_text import print_history, print_state
 from keeper.common.amounts import dollars, format_units
 from keeper.common.errors import ConfigError
 from keeper.common.legs import Leg, LegKind
@@ -37,7 +38,7 @@ from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.perps import order_queues
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.flows.certified_state import CertifiedState, account_id, load_state, open_archive
-from keeper.flows.client import MarginAccountState
+from keeper.flows.client.history import DEFAULT_ENTRIES, MAX_ENTRIES
 from keeper.margin.cover import cover_text
 from keeper.settings.keys import address_of
 from keeper.snapshot.decisions import Decision
@@ -124,61 +125,6 @@ def _pool_shares(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
     ]
 
 
-def _print_state(state: MarginAccountState) -> None:
-    def usd(value: int | None) -> str:
-        return "unknown: a price is missing" if value is None else dollars(value)
-
-    health = "-" if state.health_ppm is None else f"{state.health_ppm / PPM:.2f}"
-    rows = [
-        ("account", "0x" + state.account.hex()),
-        ("equity", usd(state.equity_uusd)),
-        ("margin requirement", usd(state.requirement_uusd)),
-        ("free collateral", usd(state.free_collateral_uusd)),
-        ("health (liquidation below 1)", health),
-    ]
-    rows += [
-        ("not counted", f"recently realised results on chain {chain}: cannot read its final state")
-        for chain in state.unread_chains
-    ]
-    rows += [("pools' cover", f"unknown: {state.cover_unknown}")] if state.cover_unknown else []
-    rows += [("warning", text) for text in state.warnings]
-    print_rows("Account, estimated at the latest blocks", rows)
-    balances = [
-        (
-            balance.chain,
-            balance.token,
-            format_units(balance.deposited, balance.decimals),
-            format_units(balance.wallet, balance.decimals),
-        )
-        for balance in state.balances
-    ]
-    print_table(("chain", "token", "deposited", "in the wallet"), balances, "Balances")
-    positions = [
-        (
-            position.chain,
-            position.market,
-            format_units(position.size, position.decimals),
-            dollars(position.price_e8 // 100),
-            dollars(position.profit_uusd),
-        )
-        for position in state.positions
-    ]
-    if positions:
-        print_table(("chain", "market", "size", "price", "profit"), positions, "Positions")
-    venues = [
-        (
-            venue.chain,
-            dollars(venue.credit_uusd),
-            format_expiry(venue.credit_expiry) if venue.credit_uusd else "-",
-            venue.pending_orders,
-        )
-        for venue in state.venues
-        if venue.credit_uusd or venue.pending_orders
-    ]
-    if venues:
-        print_table(("chain", "credit", "valid until", "pending orders"), venues, "Venues")
-
-
 @app.command()
 def show(
     context: typer.Context,
@@ -191,9 +137,18 @@ def show(
     api: Api = None,
     home: Home = Path(),
     index: Index = 0,
+    entries: Annotated[
+        int,
+        typer.Option(
+            "--history",
+            min=0,
+            max=MAX_ENTRIES,
+            help="Fills and liquidations to list, with --network.",
+        ),
+    ] = DEFAULT_ENTRIES,
     as_json: JsonFlag = False,
 ) -> None:
-    """Show an account's balances and positions on every chain, and its margin."""
+    """Show an account's balances, positions, health, liquidation prices and history."""
     name = name or ""
     if not name and key is None:
         raise ConfigError("no account is named", remedy="give the owner's address, or --key FILE")
@@ -202,16 +157,14 @@ def show(
         owner = "0x" + address_of(read_secret(key)).hex() if key and not name else name
         _show_certified(owner, home, index, as_json)
         return
-    state = open_client(network, home, rpc, key, address=name, api=api, index=index).show()
-    value = asdict(state) | {
-        "pools": [pool.json() for pool in state.pools],
-        "deleveraging": [place.json() for place in state.deleveraging],
-    }
+    client = open_client(network, home, rpc, key, address=name, api=api, index=index)
+    state, history = client.show(), client.history(entries)
     if as_json:
-        print_json(value)
+        print_json(state.json() | {"history": asdict(history)})
     else:
-        _print_state(state)
-        _print_places(value)
+        print_state(state)
+        _print_places(state.json())
+        print_history(history)
 
 
 def _print_places(value: Mapping[str, Any]) -> None:

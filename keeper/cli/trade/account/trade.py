@@ -35,8 +35,9 @@ from keeper.cli.common.trader import (
     with_client,
 )
 from keeper.common.amounts import dollars
-from keeper.common.errors import ConfigError, UnreachableError
-from keeper.flows.client import Client, RefusedError, TradeQuote
+from keeper.common.errors import ConfigError, LocalError
+from keeper.common.text import printable
+from keeper.flows.client import Client, OrderPreview, TradeQuote
 from keeper.flows.client.connection import USDC
 
 VaultChain = Annotated[str, typer.Option("--chain", help="Id or name of the vault's chain.")]
@@ -93,6 +94,9 @@ def order(
     quote: Annotated[
         bool, typer.Option("--quote", help="Only show an opening's fees and rates.")
     ] = False,
+    dry: Annotated[
+        bool, typer.Option("--dry", help="Only show the costs, wait and new liquidation price.")
+    ] = False,
     api: Api = None,
     network: Network = None,
     key: KeyFile = None,
@@ -118,11 +122,19 @@ def order(
     client = open_client(
         network, home, rpc, key, browser, api=api, index=index, timeout=timeout, check=check
     )
+    if dry:
+        preview = client.preview(market, size, chain=chain, short=short, close=close)
+        print_json(asdict(preview)) if as_json else typer.echo(_preview_text(preview))
+        return
     if not close:
         try:
-            client.connection.progress(str(client.quote(market, size, chain=chain, short=short)))
-        except (RefusedError, UnreachableError) as error:
-            client.connection.progress(f"warning: the cost of holding it is unknown: {error}")
+            if check:
+                text = _preview_text(client.preview(market, size, chain=chain, short=short))
+            else:
+                text = str(client.quote(market, size, chain=chain, short=short))
+        except LocalError as error:  # the order itself reports a cause that prevents it
+            text = f"warning: there is no preview: {error.what}"
+        client.connection.progress(text)
     wait = network is not None if wait is None else wait
     trade = client.order(
         market, size, chain=chain, short=short, close=close, worst=worst, wait=wait
@@ -132,6 +144,10 @@ def order(
         return
     price = [("price", dollars(trade.price_e8 // 100))] if trade.price_e8 else []
     print_rows("Order", [("transaction", trade.transaction), ("state", trade.state), *price])
+
+
+def _preview_text(preview: OrderPreview) -> str:
+    return printable(f"{preview}; {preview.rates}" if preview.rates else str(preview))
 
 
 def _print_quote(quote: TradeQuote, *, as_json: bool) -> None:

@@ -9,12 +9,13 @@ import pytest
 
 from keeper.common.errors import UnreachableError
 from keeper.common.legs import Leg, LegKind
-from keeper.flows.client import closing, protection
+from keeper.flows.client import keepers_view, protection
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import IntentStep
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
 from keeper.settings.parameters import Parameters
+from keeper.settings.waits import Waits
 from tests.support.clearing_model import E8, ETH, UNIT, USD, USDC, A, B
 
 CASH = Leg(A, bytes(20), USDC, LegKind.COLLATERAL, 1_000 * USD)
@@ -24,6 +25,11 @@ STATE = SimpleNamespace(equity_uusd=CASH.size, health_ppm=8 * USD, positions=[1]
 INPUTS = SimpleNamespace(state=STATE, legs=(CASH, LONG), engine=Engine(MARKS))
 
 
+@pytest.fixture(autouse=True)
+def without_reports(monkeypatch):
+    monkeypatch.setattr(keepers_view, "waits_on", lambda *_: Waits(960, 1_140, False))
+
+
 @pytest.mark.parametrize(
     ("finals", "status"),
     [
@@ -31,23 +37,22 @@ INPUTS = SimpleNamespace(state=STATE, legs=(CASH, LONG), engine=Engine(MARKS))
         ({A: [replace(CASH, size=900 * USD)]}, "the health is above the level"),
         ({A: [replace(CASH, size=150 * USD)]}, "NOT CONFIRMED: keepers see a health of 1."),
         ({A: [replace(CASH, size=50 * USD)]}, "NOT PROTECTED: keepers see a health of 0."),
-        ({B: [LONG]}, "NOT CONFIRMED: the health that keepers see is unknown"),
         (UnreachableError("pruned"), "NOT CONFIRMED: the health that keepers see is unknown"),
     ],
 )
 def test_the_status_follows_the_final_blocks(monkeypatch, finals, status):
     monkeypatch.setattr(protection, "read_account", lambda _: INPUTS)
-    monkeypatch.setattr(closing, "_lagging_legs", Mock(side_effect=[finals]))
+    monkeypatch.setattr(keepers_view, "lagging_legs", Mock(side_effect=[finals]))
     step, lines = IntentStep("monitor", 0, "", {"duration_s": 0, "floor_ppm": 2 * USD}), []
     with suppress(RefusedError):
         protection.monitor(None, step, lines.append)
     assert lines[0].startswith(status)
 
 
-def test_logs_are_scanned_again_only_until_the_changes_are_final(monkeypatch):
+def test_final_blocks_are_read_again_only_until_the_changes_are_final(monkeypatch):
     scan = Mock(side_effect=[UnreachableError("down"), {A: [CASH]}, {}])
-    monkeypatch.setattr(closing, "_lagging_legs", scan)
-    monkeypatch.setattr(closing, "RESCAN_S", 0)
-    final = closing.FinalMargin(None)
+    monkeypatch.setattr(keepers_view, "lagging_legs", scan)
+    monkeypatch.setattr(keepers_view, "REREAD_S", 0)
+    final = keepers_view.KeepersMargin(None)
     assert [final.read(INPUTS) is None for _ in range(4)] == [True, False, False, False]
     assert scan.call_count == 3

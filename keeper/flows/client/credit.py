@@ -1,0 +1,183 @@
+"""Size, request and lower an account's credit at a venue.
+
+Keepers count a credit as fully used. Spare credit lets an order survive a move of the price, but it
+also binds collateral, so the client lowers it when a withdrawal or another venue needs that.
+"""
+
+from bisect import bisect_left
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from keeper.chain.web3_contracts import call_data
+from keeper.common.amounts import dollars
+from keeper.common.errors import UnreachableError
+from keeper.common.units import PPM, ChainId, ppm_ceil
+from keeper.contracts import topic
+from keeper.contracts.records.events import unsigned
+from keeper.flows.client.account import MarginInputs, pending_orders, read_account, read_venue
+from keeper.flows.client.connection import Connection, ContractCall
+from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.keepers_view import as_seen, lagging_legs
+from keeper.flows.client.waits import waits_on
+from keeper.settings.network import ChainSpec
+from keeper.snapshot.clearing.outstanding import Place
+
+KEPT_CREDIT_PPM = 50_000
+"""A lowered credit stays this far above its use, because the price moves meanwhile."""
+
+
+@dataclass(frozen=True, slots=True)
+class Credit:
+    """A credit that the keepers granted."""
+
+    chain: ChainId
+    limit_uusd: int
+    expiry: int
+    transaction: str
+
+
+@dataclass(frozen=True, slots=True)
+class CreditPlan:
+    """How an account gets a credit. Amounts are in µUSD.
+
+    Args:
+        limit: the limit to request.
+        lowered: the new limits of other venues, whose unused credit must be given back first.
+        missing: the collateral that the account lacks even then.
+        wait_s: the expected time until the credit is in force.
+    """
+
+    limit: int
+    lowered: Mapping[Place, int]
+    missing: int
+    wait_s: int
+
+
+def credit_in_use(connection: Connection, chain: ChainSpec) -> int:
+    """Return the initial margin and unrealised loss of the positions at a venue, in µUSD."""
+    ((initial, _, unrealised),) = read_venue(connection, chain, "exposure", connection.account)
+    return int(initial + max(0, -unrealised))
+
+
+def without_unused(connection: Connection, limits: Mapping[Place, int]) -> dict[Place, int]:
+    """Return a lower limit for each of these credits that its positions do not need in full."""
+    needed = {
+        place: ppm_ceil(
+            credit_in_use(connection, connection.chain(place[0])), PPM + KEPT_CREDIT_PPM
+        )
+        for place in limits
+    }
+    return {place: limit for place, limit in needed.items() if limit < limits[place]}
+
+
+def plan_credit(
+    connection: Connection, inputs: MarginInputs, chain: ChainSpec, needed: int, spare: int = 0
+) -> CreditPlan:
+    """Plan a credit of `needed`, and of as much of `spare` as delays nothing."""
+    place, waits = (chain.id, connection.address(chain, "Perps")), waits_on(connection, chain.id)
+    others = {other: limit for other, limit in inputs.credits.items() if other != place}
+    if inputs.shortfall(limits := others | {place: needed}):
+        lowered = without_unused(connection, others)
+        wait_s = sum(waits_on(connection, other).close_to_cash_s for other, _ in lowered)
+        missing = inputs.shortfall(limits | lowered)
+        return CreditPlan(needed, lowered, missing, max(wait_s, waits.credit_s))
+    views, wait_s = [inputs], waits.decision_s
+    with suppress(UnreachableError):  # the final state is pruned
+        finals = lagging_legs(connection, inputs)
+        engine, legs = as_seen(inputs, finals)
+        final = replace(inputs, engine=engine, legs=tuple(legs))
+        if final.shortfall(limits):
+            wait_s = max(
+                waits.credit_s, *(waits_on(connection, late).decision_s for late in finals)
+            )
+        else:
+            views, wait_s = [inputs, final], waits.credit_s
+
+    def is_short(credits: Mapping[Place, int]) -> bool:
+        return any(view.shortfall(credits) for view in views)
+
+    for venue in connection.venues:  # the other side of a hedge must still fit
+        other = venue.id, connection.address(venue, "Perps")
+        if other not in limits and not is_short(limits | {other: needed}):
+            limits[other] = needed
+            break
+    # The spare takes at most half of the room, because the collateral's value moves too.
+    extra = bisect_left(
+        range(spare), True, key=lambda more: is_short(limits | {place: needed + 2 * more})
+    )
+    return CreditPlan(needed + extra, {}, 0, wait_s)
+
+
+def refuse_uncovered(chain: ChainSpec, limit: int, missing: int) -> None:
+    """Raise `RefusedError` if collateral is missing, because keepers would ignore the request."""
+    if missing:
+        raise RefusedError(
+            f"a credit of {dollars(limit)} needs about {dollars(missing)} more collateral",
+            where=f"chain {chain.id}",
+            remedy="deposit on any chain with `keeper trade account deposit`, or ask for less",
+        )
+
+
+def set_credit(connection: Connection, chain: ChainSpec, limit: int, *, check: bool) -> Credit:
+    """Set the limit that the owner names, and leave the credits at other venues as they are."""
+    if not limit:
+        return lower_credit(connection, chain, 0)
+    if not check:
+        return request_credit(connection, chain, limit)
+    inputs, place = read_account(connection), (chain.id, connection.address(chain, "Perps"))
+    refuse_uncovered(chain, limit, inputs.shortfall({**inputs.credits, place: limit}))
+    return request_credit(
+        connection, chain, limit, plan_credit(connection, inputs, chain, limit).wait_s
+    )
+
+
+def lower_credit(connection: Connection, chain: ChainSpec, limit: int) -> Credit:
+    """Give back the credit above a limit."""
+    return request_credit(connection, chain, limit)
+
+
+def wait_for_orders(connection: Connection, chain: ChainSpec) -> None:
+    """Wait until the account has no pending order, before which a venue changes no credit."""
+    connection.wait(
+        "earlier orders to be filled",
+        lambda: None if pending_orders(connection, chain) else True,
+        "run `keeper trade account fill`",
+        expected_s=waits_on(connection, chain.id).fill_s,
+    )
+
+
+def request_credit(
+    connection: Connection, chain: ChainSpec, limit: int, expected_s: int = 0
+) -> Credit:
+    """Request a credit limit in µUSD, and wait until the keepers have granted it."""
+    venue, account = connection.address(chain, "Perps"), connection.account
+    call = ContractCall(venue, call_data("Perps", "request_credit", connection.index, limit))
+    receipt = connection.send(chain.id, [call], f"request a credit of {dollars(limit)}")
+    nonce = unsigned(receipt.log(topic("Perps", "CreditRequested")).data, 1)
+
+    def granted() -> Credit | None:
+        ((granted_limit, granted_nonce, expiry, _),) = read_venue(
+            connection, chain, "credit", account
+        )
+        if granted_nonce >= nonce and granted_limit != limit:
+            raise RefusedError(
+                f"the credit was set to {dollars(granted_limit)} instead of {dollars(limit)}",
+                where=f"chain {chain.id}",
+                remedy="a newer request replaced this one, or the account is insolvent",
+            )
+        if granted_nonce >= nonce or (not limit and connection.clock(chain.id) > expiry):
+            return Credit(chain.id, limit, expiry, receipt.transaction)
+        return (
+            Credit(chain.id, 0, expiry, receipt.transaction)
+            if not limit and not granted_limit
+            else None
+        )
+
+    return connection.wait(
+        "the keepers to grant the credit",
+        granted,
+        "the request stays open; keepers grant it once the deposit is final, the collateral"
+        " covers it, prices are fresh, and no exit or circuit breaker is active",
+        expected_s=expected_s or waits_on(connection, chain.id).credit_s,
+    )

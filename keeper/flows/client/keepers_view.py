@@ -1,0 +1,163 @@
+"""Read an account as the keepers judge it, which can differ from its state at the newest blocks.
+
+Keepers read the final blocks. On a chain with reports they also count an owner's answers, which are
+the deposits and reductions since. They liquidate an account only if it is unhealthy in both ways.
+"""
+
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import ChainId
+from keeper.contracts.records.perps import POSITION_TOPIC
+from keeper.contracts.records.vault import BALANCE_TOPIC
+from keeper.flows.client.account import MarginInputs, read_venue
+from keeper.flows.client.connection import Connection
+from keeper.flows.client.waits import waits_on
+from keeper.margin.engine import AccountMargin, Engine
+from keeper.margin.marks import Marks, Unpriced
+from keeper.settings.network import ChainSpec
+
+REREAD_S = 30
+"""Time between two readings of the final blocks while the account's changes are not final."""
+LegsByChain = Mapping[ChainId, Sequence[Leg]]
+
+
+@dataclass(frozen=True, slots=True)
+class KeepersView:
+    """An account's legs at the final blocks, and with the answers that keepers count."""
+
+    engine: Engine
+    final: Sequence[Leg]
+    answered: Sequence[Leg]
+
+    def margin(self, engine: Engine | None = None) -> AccountMargin:
+        """Return the margin that decides a liquidation, or raise `Unpriced`."""
+        engine = engine or self.engine
+        margins = (engine.margin(engine.rows(legs)) for legs in (self.final, self.answered))
+        return max(margins, key=lambda margin: (margin.healthy, margin.health_ppm))
+
+
+class KeepersMargin:
+    """Follows the margin that keepers see. It reads nothing while the final blocks are current."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._legs: tuple[Leg, ...] | None = None
+        self._finals: LegsByChain | None = None
+        self._read_at = 0.0
+
+    def read(self, inputs: MarginInputs) -> AccountMargin | None:
+        """Return the margin at the prices of `inputs`, or None if it is unknown."""
+        is_due = self._finals != {} and time.monotonic() >= self._read_at + REREAD_S
+        try:
+            if is_due or inputs.legs != self._legs:
+                self._legs, self._finals, self._read_at = inputs.legs, None, time.monotonic()
+                self._finals = lagging_legs(self._connection, inputs)
+            if self._finals is None:
+                return None
+            return view_of(self._connection, inputs, self._finals).margin()
+        except (FlowkeeperError, Unpriced):
+            return None
+
+    def forget(self) -> None:
+        """Make the next call read the final blocks again."""
+        self._legs = None
+
+
+def view_of(connection: Connection, inputs: MarginInputs, finals: LegsByChain) -> KeepersView:
+    """Return the keepers' view, given the result of `lagging_legs`."""
+    answered = {
+        chain: _with_answers(final, [leg for leg in inputs.legs if leg.chain == chain])
+        if waits_on(connection, chain).counts_reports
+        else final
+        for chain, final in finals.items()
+    }
+    return KeepersView(*as_seen(inputs, finals), as_seen(inputs, answered)[1])
+
+
+def _with_answers(final: Sequence[Leg], newest: Sequence[Leg]) -> Sequence[Leg]:
+    """Return a chain's newest balances, and its newest positions unless one has grown."""
+    sizes = {leg.key: leg.size for leg in final}
+    if all(
+        min(0, sizes.get(leg.key, 0)) <= leg.size <= max(0, sizes.get(leg.key, 0))
+        for leg in newest
+        if leg.kind is LegKind.PERP
+    ):
+        return newest
+    balances = [leg for leg in newest if leg.kind is LegKind.COLLATERAL]
+    return balances + [leg for leg in final if leg.kind is LegKind.PERP]
+
+
+def lagging_legs(connection: Connection, inputs: MarginInputs) -> LegsByChain:
+    """Return the final legs of each chain on which the account has changed since.
+
+    Raises:
+        UnreachableError: the endpoints of such a chain have pruned its final state.
+    """
+    finals = {}
+    for chain in connection.chains:
+        try:
+            legs = _final_legs(connection, inputs, chain)
+        except UnreachableError:
+            if has_recent_changes(connection, inputs, chain):
+                raise
+            continue
+        except ConfigError:  # the contracts are newer than the final block
+            legs = []
+        if set(legs) != {leg for leg in inputs.legs if leg.chain == chain.id}:
+            finals[chain.id] = legs
+    return finals
+
+
+def as_seen(inputs: MarginInputs, finals: LegsByChain) -> tuple[Engine, list[Leg]]:
+    """Return the engine and the account's legs, with those of some chains replaced."""
+    # A position that is closed at the head has no funding index in `inputs`.
+    old = inputs.engine.marks
+    funding = {
+        (leg.chain, leg.venue, leg.market): leg.funding for legs in finals.values() for leg in legs
+    }
+    funding.update(old.funding)
+    marks = Marks(old.prices, funding, old.parameters, old.ages, old.fixed_latency, old.payable)
+    legs = [leg for leg in inputs.legs if leg.chain not in finals]
+    legs += (leg for final in finals.values() for leg in final)
+    return Engine(marks), sorted(legs, key=lambda leg: leg.key)
+
+
+def has_recent_changes(connection: Connection, inputs: MarginInputs, chain: ChainSpec) -> bool:
+    """Return whether a chain has an event of the account's balances or positions above finality."""
+    first = connection.final_head(chain.id).number + 1
+    sources = dict.fromkeys(inputs.vaults[chain.id], BALANCE_TOPIC)
+    if venue := chain.contract("Perps"):
+        sources[venue] = POSITION_TOPIC
+    return any(
+        connection.watch(chain.id, contract, (topic, connection.account), first)()
+        for contract, topic in sources.items()
+    )
+
+
+def _final_legs(connection: Connection, inputs: MarginInputs, chain: ChainSpec) -> list[Leg]:
+    """Return a chain's legs at its final block.
+
+    A balance that has fallen since stays lower, because keepers have decided that payment.
+    """
+    account, legs = connection.account, []
+    tokens = {token.asset: token.address for token in chain.tokens}
+    for leg in inputs.legs:
+        if leg.chain == chain.id and leg.kind is LegKind.COLLATERAL:
+            (balance,) = connection.read_at(
+                "finalized", chain.id, leg.venue, "Vault", "balance_of", account, tokens[leg.market]
+            )
+            legs.append(Leg(chain.id, leg.venue, leg.market, leg.kind, min(balance, leg.size)))
+    if chain.id in inputs.traded:
+        venue = connection.address(chain, "Perps")
+        source = "finalized", chain.id, venue, "Perps"
+        ((*_, held_markets),) = connection.read_at(*source, "credit", account)
+        markets = read_venue(connection, chain, "markets")[0] if held_markets else []
+        for bit, market in enumerate(markets):
+            if held_markets >> bit & 1:
+                (position,) = connection.read_at(*source, "position", account, market)
+                legs.append(Leg(chain.id, venue, market, LegKind.PERP, *position))
+    return [leg for leg in legs if leg.size]

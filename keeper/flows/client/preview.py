@@ -1,0 +1,88 @@
+"""Show what an order would cost, where it would leave the account, and how long it would take."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from keeper.common.amounts import dollars
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM, ChainId, symbol
+from keeper.flows.client import perps
+from keeper.flows.client.account import read_account
+from keeper.flows.client.connection import Connection
+from keeper.flows.client.errors import refusal
+from keeper.flows.client.keepers_view import view_of
+from keeper.flows.client.rates import TradeQuote, quote_order, read_pools
+from keeper.flows.client.standing import first_liquidation_price
+from keeper.flows.client.waits import waits_on
+from keeper.settings.waits import wait_text
+
+
+@dataclass(frozen=True, slots=True)
+class OrderPreview:
+    """An order as if it were filled at the venue's present price, and final.
+
+    Args:
+        size: the signed change of the position.
+        rates: the cost of holding an opening; None for a close.
+        health_ppm, liquidation_price_e8: those of `MarginAccountState` afterwards.
+        missing_collateral_uusd: if this is positive, the client refuses the order.
+        wait_s: the expected time until the fill, including any wait for credit.
+    """
+
+    chain: ChainId
+    market: str
+    size: int
+    price_e8: int
+    notional_uusd: int
+    fees_uusd: int
+    rates: TradeQuote | None
+    health_ppm: int | None
+    liquidation_price_e8: int | None
+    missing_collateral_uusd: int
+    wait_s: int
+
+    def __str__(self) -> str:
+        if self.missing_collateral_uusd:
+            return f"the order needs about {dollars(self.missing_collateral_uusd)} more collateral"
+        parts = [f"the order takes {wait_text(self.wait_s)} and costs {dollars(self.fees_uusd)}"]
+        if self.health_ppm is not None:
+            parts.append(f"the health is then {self.health_ppm / PPM:.2f}")
+        if self.liquidation_price_e8:
+            parts.append(f"liquidation begins at {dollars(self.liquidation_price_e8 // 100)}")
+        return "; ".join(parts)
+
+
+def preview_order(
+    connection: Connection, market: perps.Market, size: int, *, close: bool, api: Sequence[str]
+) -> OrderPreview:
+    """Return the preview of an order, whose arguments are those of `perps.place_order`.
+
+    Raises:
+        RefusedError: the order does not fit the position.
+    """
+    chain, name, inputs = market.chain, symbol(market.name), read_account(connection)
+    empty = Leg(chain.id, connection.address(chain, "Perps"), name, LegKind.PERP, 0)
+    legs = {leg.key: leg for leg in inputs.legs}
+    held, quote, credit = legs.get(empty.key, empty), None, None
+    if close:
+        if size > abs(held.size):
+            raise refusal("perps: size exceeds position", chain.id)
+        size = -size if held.size > 0 else size
+    elif held.size * size < 0:
+        raise refusal("perps: reduce first", chain.id)
+    else:
+        quote = quote_order(connection, market, size, read_pools(connection.spec.id, api))
+        credit = perps.credit_for(connection, inputs, market, size)
+    held = inputs.engine.with_funding(held) if held.size and inputs.margin() else held
+    cost = market.notional(size) * (1 if size > 0 else -1) + market.fees(size)
+    legs[held.key] = replace(held, size=held.size + size, quote=held.quote - cost)
+    after = replace(inputs, legs=tuple(legs.values()))
+    margin, view = after.margin(), view_of(connection, after, {})
+    price = first_liquidation_price(view, after.legs, name) if held.size + size else None
+    return OrderPreview(
+        chain.id, market.name, size, market.price_e8, market.notional(size), market.fees(size), quote,
+        health_ppm=margin.health_ppm if margin and margin.requirement else None,
+        liquidation_price_e8=price,
+        missing_collateral_uusd=credit.missing if credit else 0,
+        wait_s=waits_on(connection, chain.id).fill_s + (credit.wait_s if credit else 0),
+    )  # fmt: skip

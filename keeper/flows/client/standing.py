@@ -1,0 +1,166 @@
+"""Add the keepers' health, the positions' prices and the unfinalized events to a state."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from keeper.chain.port import Log
+from keeper.common.amounts import dollars
+from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import symbol
+from keeper.contracts.records.events import signed, unsigned
+from keeper.contracts.records.perps import (
+    CREDIT_REQUESTED_TOPIC,
+    CREDIT_SET_TOPIC,
+    FILLED_TOPIC,
+    ORDERED_TOPIC,
+)
+from keeper.contracts.records.vault import BALANCE_TOPIC, WITHDRAW_REQUESTED_TOPIC
+from keeper.flows.client.account import MarginAccountState, MarginInputs, PerpPosition, UnfinalEvent
+from keeper.flows.client.connection import Connection, hex_of
+from keeper.flows.client.history import DEFAULT_ENTRIES, HistoryReader
+from keeper.flows.client.keepers_view import KeepersView, lagging_legs, view_of
+from keeper.flows.client.reader import find_token
+from keeper.flows.client.vault import amount_text
+from keeper.flows.client.waits import final_in_s, waits_on
+from keeper.margin.engine import FUNDING_UNIT, Engine
+from keeper.margin.liquidation_price import liquidation_price
+from keeper.margin.marks import Unpriced
+from keeper.settings.network import ChainSpec
+
+
+def standing(history: HistoryReader, inputs: MarginInputs) -> MarginAccountState:
+    """Return the state that `Client.show` gives. A part that cannot be read gets its cause."""
+    connection, state = history.logs.connection, inputs.state
+    try:
+        view = view_of(
+            connection, inputs, lagging_legs(connection, inputs) if inputs.traded else {}
+        )
+        margin = view.margin()
+        state = replace(state, keepers_health_ppm=margin.health_ppm if margin.requirement else None)
+        if margin.requirement and not margin.healthy:
+            warning = "keepers can liquidate this account now"
+            state = replace(state, warnings=(warning, *state.warnings))
+    except (FlowkeeperError, Unpriced) as error:
+        view, state = (
+            view_of(connection, inputs, {}),
+            replace(state, keepers_health_unknown=str(error)),
+        )
+    events, unknown = list[UnfinalEvent](), []
+    for chain in connection.chains:
+        try:
+            events.extend(_in_flight(history, chain) if chain.vault else ())
+        except FlowkeeperError as error:
+            unknown.append(str(error))
+    return replace(
+        state,
+        positions=tuple(_priced(history, inputs, view, position) for position in state.positions),
+        in_flight=tuple(sorted(events, key=lambda event: event.final_in_s)),
+        in_flight_unknown="; ".join(unknown),
+    )
+
+
+def first_liquidation_price(view: KeepersView, newest: Sequence[Leg], market: bytes) -> int | None:
+    """Return the price at which keepers liquidate, now or once the `newest` legs are final."""
+
+    def is_safe(engine: Engine) -> bool:
+        return view.margin(engine).healthy and engine.margin(engine.rows(newest)).healthy
+
+    try:
+        view.engine.rows(newest)
+        return liquidation_price(view.engine.marks, market, is_safe)
+    except Unpriced:
+        return None
+
+
+def _priced(
+    history: HistoryReader, inputs: MarginInputs, view: KeepersView, position: PerpPosition
+) -> PerpPosition:
+    chain, name = history.logs.connection.chain(position.chain), symbol(position.market)
+    key = chain.id, chain.contract("Perps"), name, LegKind.PERP
+    leg, market = next(leg for leg in inputs.legs if leg.key == key), history.market(chain, name)[0]
+    entry_e8 = -leg.quote * 10 ** (position.decimals + 2) // leg.size
+    index = inputs.engine.marks.funding[leg.chain, leg.venue, name]
+    funding = -leg.size * (index - leg.funding) // FUNDING_UNIT
+    prices = entry_e8, position.price_e8
+    fees = sum(replace(market, price_e8=price).fees(leg.size) for price in prices)
+    return replace(
+        position,
+        notional_uusd=replace(market, price_e8=position.price_e8).notional(leg.size),
+        entry_price_e8=entry_e8,
+        liquidation_price_e8=first_liquidation_price(view, inputs.legs, name),
+        funding_uusd=funding,
+        fees_uusd=fees,
+        net_profit_uusd=position.profit_uusd + funding - fees if position.price_e8 else None,
+    )
+
+
+def _in_flight(history: HistoryReader, chain: ChainSpec) -> Iterator[UnfinalEvent]:
+    """Yield a chain's events above its final block, and then raise if some blocks are unread."""
+    connection = history.logs.connection
+    final, waits = connection.final_head(chain.id), waits_on(connection, chain.id)
+    logs = history.logs.read(chain, final.number + 1)
+    recent = logs.since(final.number + 1)
+    rows = [
+        (log.block.number, kind, text, hex_of(log.transaction))
+        for log, kind, text in (
+            *_vault_events(connection, chain, recent),
+            *_venue_requests(history, chain, recent),
+        )
+    ]
+    for entry in history.entries(chain, logs, final.number + 1, DEFAULT_ENTRIES):
+        kind = "liquidation" if entry.kind == "liquidation" else "trade"
+        rows.append((entry.block, kind, str(entry), entry.transaction))
+    for block, kind, text, sent in sorted(rows):
+        yield UnfinalEvent(chain.id, kind, text, sent, final_in_s(waits, block, final, logs.head))
+    if logs.unread is not None:
+        raise UnreachableError(
+            f"blocks up to {logs.unread} are not read yet, because the endpoint limits log queries",
+            where=f"chain {chain.id}",
+        )
+
+
+def _venue_requests(
+    history: HistoryReader, chain: ChainSpec, logs: Sequence[Log]
+) -> Iterator[tuple[Log, str, str]]:
+    """Yield the orders that are not filled, and a request for credit that has no answer."""
+    filled = {unsigned(log.data, 0) for log in logs if log.topics[0] == FILLED_TOPIC}
+    for log in logs:
+        if log.topics[0] == ORDERED_TOPIC and unsigned(log.data, 0) not in filled:
+            market = history.market(chain, log.data[32:64])[0]
+            action = market.describe(signed(log.data, 2), bool(unsigned(log.data, 3)))
+            yield log, "order", f"an unfilled order to {action}"
+    credits = [log for log in logs if log.topics[0] in (CREDIT_REQUESTED_TOPIC, CREDIT_SET_TOPIC)]
+    for log in credits[-1:]:
+        if log.topics[0] == CREDIT_REQUESTED_TOPIC and (limit := unsigned(log.data, 0)):
+            yield log, "credit", f"a request for a credit of {dollars(limit)}"
+
+
+def _vault_events(
+    connection: Connection, chain: ChainSpec, logs: Sequence[Log]
+) -> Iterator[tuple[Log, str, str]]:
+    """Yield each rise of a balance, and the withdrawals that are still open."""
+    newest = {(log.address, log.topics): log for log in logs}
+    balances: dict[tuple[bytes, bytes], int] = {}
+    for log in logs:
+        token, amount = find_token(chain, hex_of(log.topics[-1][12:])), unsigned(log.data, 0)
+        if token and log.topics[0] == BALANCE_TOPIC:
+            place = log.address, token.address
+            if place not in balances:
+                with suppress(UnreachableError, ConfigError):  # the final state is pruned
+                    arguments = "Vault", "balance_of", connection.account, token.address
+                    (balances[place],) = connection.read_at(
+                        "finalized", chain.id, log.address, *arguments
+                    )
+            before, balances[place] = balances.get(place), amount
+            if before is None:
+                yield log, "deposit", f"a new balance of {amount_text(amount, token)}"
+            elif amount > before:
+                yield log, "deposit", f"{amount_text(amount - before, token)} added to the account"
+        elif (
+            token
+            and amount
+            and newest.get((log.address, (WITHDRAW_REQUESTED_TOPIC, *log.topics[1:]))) is log
+        ):
+            yield log, "withdrawal", f"a request to withdraw {amount_text(amount, token)}"

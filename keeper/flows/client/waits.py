@@ -1,0 +1,26 @@
+"""Tell a trader how long a step is expected to take."""
+
+from keeper.common.units import ChainId
+from keeper.flows.client.reader import Head, NetworkReader
+from keeper.flows.client.rule_set import rule_set_in_force
+from keeper.settings.parameters import Parameters
+from keeper.settings.waits import Waits, expected_waits
+
+
+def waits_on(reader: NetworkReader, chain: ChainId) -> Waits:
+    """Return a chain's expected waits under the rule set in force."""
+    spec = reader.spec
+    default = None if spec.parameters else Parameters.devnet([each.id for each in spec.chains])
+    return expected_waits(spec, default, rule_set_in_force(reader))[chain]
+
+
+def final_in_s(waits: Waits, block: int, final: Head, head: Head) -> int:
+    """Return the expected time until a block above the final one becomes final.
+
+    Finality advances in steps, so the usual time applies until it is over or finality has stalled.
+    """
+    lag_s = head.timestamp - final.timestamp
+    age_s = lag_s * max(0, head.number - block) // max(1, head.number - final.number)
+    if lag_s > waits.longest_final_s:
+        return max(1, lag_s - age_s)
+    return max(1, (waits.final_s if age_s < waits.final_s else waits.longest_final_s) - age_s)
