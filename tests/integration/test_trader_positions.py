@@ -73,7 +73,7 @@ def test_an_order_gets_its_credit_and_a_withdrawal_gives_it_back(net):
     client, keeper = net
     trade = client.order("ETH-USD", 2, chain=VENUE)
     assert (trade.state, trade.size, trade.price_e8) == ("filled", 2 * ETH, 3_000 * ETH)
-    assert keeper.credits == [(VENUE, 318_255_000)]  # (5 % + 0.05 % of $6,000 + $0.10) · 1.05
+    assert keeper.credits == [(VENUE, 423_100_000)]  # 5 % + 0.05 % + 2 % of $6,000, and $0.10
     with pytest.raises(RefusedError, match="open positions need about"):
         client.withdraw(1_900, chain=HUB)
     with pytest.raises(RefusedError, match="more collateral"):
@@ -84,6 +84,63 @@ def test_an_order_gets_its_credit_and_a_withdrawal_gives_it_back(net):
     assert client.withdraw(1_900, chain=HUB).state == "paid"
     assert keeper.credits[1:] == [(VENUE, 0)]
     assert client.show().balances[0].wallet == 9_900 * USD
+
+
+def publish(keeper, dollars):
+    for venue in (VENUE, OTHER_VENUE):
+        keeper.publish(venue, dollars)
+
+
+def test_show_has_the_previewed_prices_and_a_history_that_adds_up(net, folder, monkeypatch):
+    client, keeper = net
+    monkeypatch.setenv("XDG_STATE_HOME", str(client.state_dir))
+    assert [event.text for event in client.show().in_flight] == ["2,000 USDC added to the account"]
+    assert client.preview("ETH-USD", 20, chain=VENUE).missing_collateral_uusd > 0
+    finalize(client, HUB)
+    preview = client.preview("ETH-USD", 2, chain=VENUE)
+    client.order("ETH-USD", 2, chain=VENUE)
+    state = client.show()
+    (position,) = state.positions
+    assert (position.entry_price_e8, position.fees_uusd) == (3_000 * ETH, 2 * preview.fees_uusd)
+    assert position.liquidation_price_e8 == pytest.approx(preview.liquidation_price_e8, rel=1e-5)
+    assert (state.keepers_health_ppm, state.in_flight[-1].kind) == (None, "trade")
+    assert client.preview("ETH-USD", "0.1", chain=VENUE).wait_s < preview.wait_s
+    publish(keeper, 2_900)
+    with pytest.raises(RefusedError):
+        client.order("ETH-USD", 1, chain=VENUE, close=True, worst=3_100)
+    client.order("ETH-USD", "0.5", chain=VENUE, close=True)
+    keeper.liquidate(VENUE, ETH)
+    finalize(client, VENUE)
+    show = ["trade", "account", "show", client.address, "--network", str(folder)]
+    text, raw = (CliRunner().invoke(app, show + more).stdout for more in ([], ["--json"]))
+    shown = json.loads(raw)
+    assert (shown["keepers_health_ppm"], shown["in_flight"]) == (shown["health_ppm"], [])
+    assert shown["positions"][0]["net_profit_uusd"] == pytest.approx(-51.675 * USD, abs=1_000)
+    entries = shown["history"]["entries"]
+    assert [(entry["kind"], entry["size"], entry["fee_uusd"]) for entry in entries] == [
+        ("liquidation", -ETH, 29 * USD),
+        ("close", -ETH // 2, 825_000),
+        ("cancelled", 0, 0),
+        ("open", 2 * ETH, 3_100_000),
+    ]
+    assert entries[0]["price_e8"] == pytest.approx(2_900 * ETH, abs=1_000)
+    realised = client.contract(VENUE, "Perps").functions.realised(client.account).call()
+    assert sum(entry["realised_uusd"] - entry["fee_uusd"] for entry in entries) == realised
+    assert "$29.00" in text
+    assert ",close,ETH-USD,-0.50000000,2900.00000000,0.825000," in client.history().csv()
+
+
+def test_spare_credit_covers_a_fall_and_is_given_back_for_another_venue(net):
+    client, keeper = net
+    client.order("ETH-USD", 4, chain=VENUE)
+    publish(keeper, 2_985)
+    client.order("ETH-USD", "0.4", chain=VENUE)
+    assert len(keeper.credits) == 1
+    client.order("ETH-USD", 4, chain=VENUE, close=True)
+    client.order("ETH-USD", 5, chain=OTHER_VENUE)
+    state = client.show()
+    assert state.free_collateral_uusd >= 0
+    assert state.venues[0].credit_uusd < 100 * USD
 
 
 def test_a_position_is_held_at_the_cheapest_venue(net):

@@ -147,6 +147,15 @@ class ApprovingKeeper:
         self.link.request(chain_id, "evm_increaseTime", 2)
         self._send(chain, "DevFeed", chain.feeds[0].address, "set_answer", dollars * 10**8)
 
+    def liquidate(self, chain_id: ChainId, size: int) -> None:
+        """Execute an award for a part of the account's position, with a bonus of 1 %."""
+        chain, now = self.link.chain(chain_id), self.link.clock(chain_id)
+        venue, to = (self.link.address(chain, name) for name in ("Perps", "Awards"))
+        task = now.to_bytes(32), self.account, venue, symbol("ETH-USD"), size, 0
+        award = *task, [self.link.owner], now, 600, 1, now + 601, now + 602, 0, 10_000
+        seal = make_seal(GROUP, 1, 1, leaves.AWARD_LEAF.leaf(NETWORK, 1, chain_id, to, *award))
+        self._send(chain, "Awards", to, "execute", seal, (), award, size, b"\x01" * 32)
+
     def _new(self, chain: ChainSpec, contract: str, event: str) -> list[Log]:
         topics = (topic(contract, event), self.account)
         logs = self.link.watch(chain.id, self.link.address(chain, contract), topics, 0)()

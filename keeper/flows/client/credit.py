@@ -94,8 +94,8 @@ def plan_credit(
         else:
             views, wait_s = [inputs, final], waits.credit_s
 
-    def is_short(credits: Mapping[Place, int]) -> bool:
-        return any(view.shortfall(credits) for view in views)
+    def is_short(planned: Mapping[Place, int]) -> bool:
+        return any(view.shortfall(planned) for view in views)
 
     for venue in connection.venues:  # the other side of a hedge must still fit
         other = venue.id, connection.address(venue, "Perps")

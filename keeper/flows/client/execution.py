@@ -10,6 +10,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError
+from keeper.common.units import ChainId
 from keeper.contracts import topic
 from keeper.contracts.order import decode_order
 from keeper.flows.client import account_steps, perps, protection, settler, vault
@@ -17,6 +18,7 @@ from keeper.flows.client.account import vaults
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import FINAL_STATES, IntentStep, IntentStore, TraderIntent
+from keeper.flows.client.waits import waits_on
 
 
 @dataclass
@@ -188,11 +190,13 @@ class IntentExecution:
                 lambda: None if self._observe_order(step) in ("open", "not opened") else True,
                 remedy,
                 extra_s=step.terms["within_s"],
+                expected_s=step.expected_s,
             )
             connection.wait(
                 "the refund, because no filler delivered in time",
                 lambda: True if self._observe_order(step) in ("filled", "refunded") else None,
                 f"{remedy}; without keepers, use `keeper trade intent escape`",
+                expected_s=waits_on(connection, ChainId(order.destination_chain)).decision_s,
             )
 
     def _observe_order(self, step: IntentStep) -> str:

@@ -193,8 +193,9 @@ class HistoryReader:
     def _read_entry(self, chain: ChainSpec, change: _VenueChange) -> HistoryEntry:
         last, after = change.last, change.after
         market = self.market(chain, after.topics[2] if after else last.data[32:64])[0]
+        block = self._connection.head(chain.id, last.block.number)
         entry = HistoryEntry(
-            chain.id, last.block.number, self._connection.head(chain.id, last.block.number).timestamp,
+            chain.id, last.block.number, block.timestamp,
             hex_of(last.transaction), "cancelled", market.name, market.decimals,
         )  # fmt: skip
         # The words of a `Filled` event are: number, market, size, price, reason for a cancellation.

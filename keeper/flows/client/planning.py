@@ -26,7 +26,9 @@ from keeper.flows.client import account, closing, perps, rates, settler, vault
 from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import IntentStep, TraderIntent
+from keeper.flows.client.preview import step_duration_s
 from keeper.flows.client.reader import LOG_SPAN, find_token
+from keeper.flows.client.waits import deadline_warning, waits_on
 from keeper.flows.migration import collateral_shortfall
 from keeper.settings.network import ChainSpec, Token
 
@@ -88,6 +90,9 @@ class Planner:
     def _finish(self, kind: str, goal: str) -> TraderIntent:
         gas = 0
         for step in self.steps:
+            step.expected_s = step.expected_s or step_duration_s(
+                self.connection, step, check=self.check
+            )
             if step.chain:
                 chain = self.connection.chain(step.chain)
                 gas += settler.gas_cost(self.connection, chain, step.action, self.prices)
@@ -99,7 +104,14 @@ class Planner:
                     )
         notes = list(dict.fromkeys(self.notes))
         return TraderIntent(
-            kind, goal, self.steps, self.fees_uusd, gas, notes, index=self.connection.index
+            kind,
+            goal,
+            self.steps,
+            self.fees_uusd,
+            gas,
+            notes,
+            index=self.connection.index,
+            expected_s=sum(step.expected_s for step in self.steps),
         )
 
     def _price(self, token: Token) -> int:
@@ -149,6 +161,8 @@ class Planner:
         )
         terms = {"order": hex_of(order.encode()), "within_s": within_s}
         self.steps.append(IntentStep("order", origin.id, text, terms))
+        if warning := deadline_warning(waits_on(self.connection, origin.id), within_s):
+            self.notes.append(warning)
         if not settler.has_recent_fills(self.connection, destination):
             self.notes.append(
                 f"no filler is known: chain {destination.id}"
@@ -254,6 +268,9 @@ class Planner:
             )
         for venue in vault.credits_to_lower(connection, parts, check=self.check):
             self.notes.append(f"unused credit on chain {venue} is given back first")
+            self.steps[0].expected_s = max(
+                waits_on(connection, chain).close_to_cash_s for chain in (venue, parts[0][0].id)
+            )
         amount_text = vault.amount_text(units, output_token)
         return self._finish(
             "withdraw", f"withdraw {amount_text} to {_name(to)} on chain {destination.id}"

@@ -10,11 +10,12 @@ from keeper.flows.client import perps
 from keeper.flows.client.account import read_account
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import refusal
+from keeper.flows.client.intent import IntentStep
 from keeper.flows.client.keepers_view import view_of
 from keeper.flows.client.rates import TradeQuote, quote_order, read_pools
 from keeper.flows.client.standing import first_liquidation_price
-from keeper.flows.client.waits import waits_on
-from keeper.settings.waits import wait_text
+from keeper.flows.client.waits import delivery_s, waits_on
+from keeper.settings.waits import DECISION_S, wait_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,9 +81,28 @@ def preview_order(
     margin, view = after.margin(), view_of(connection, after, {})
     price = first_liquidation_price(view, after.legs, name) if held.size + size else None
     return OrderPreview(
-        chain.id, market.name, size, market.price_e8, market.notional(size), market.fees(size), quote,
+        chain.id, market.name, size, market.price_e8, market.notional(size), market.fees(size),
+        rates=quote,
         health_ppm=margin.health_ppm if margin and margin.requirement else None,
         liquidation_price_e8=price,
         missing_collateral_uusd=credit.missing if credit else 0,
         wait_s=waits_on(connection, chain.id).fill_s + (credit.wait_s if credit else 0),
     )  # fmt: skip
+
+
+def step_duration_s(connection: Connection, step: IntentStep, *, check: bool) -> int:
+    """Return how long a step usually takes. With `check`, the account's collateral is read."""
+    if step.action == "monitor":
+        return int(step.terms["duration_s"])
+    chain = connection.chain(step.chain)
+    waits = waits_on(connection, chain.id)
+    if step.action == "trade":
+        if step.terms["close"] or not check:
+            return waits.fill_s + (0 if step.terms["close"] else waits.credit_s)
+        market = perps.read_market(connection, chain, step.terms["market"])
+        credit = perps.credit_for(
+            connection, read_account(connection), market, int(step.terms["size"])
+        )
+        return waits.fill_s + (credit.wait_s if credit else 0)
+    durations = {"withdraw": waits.decision_s, "order": delivery_s(waits)}
+    return durations.get(step.action, step.terms.get("seconds", DECISION_S))

@@ -131,8 +131,8 @@ def _venue_requests(
             market = history.market(chain, log.data[32:64])[0]
             action = market.describe(signed(log.data, 2), bool(unsigned(log.data, 3)))
             yield log, "order", f"an unfilled order to {action}"
-    credits = [log for log in logs if log.topics[0] in (CREDIT_REQUESTED_TOPIC, CREDIT_SET_TOPIC)]
-    for log in credits[-1:]:
+    changes = [log for log in logs if log.topics[0] in (CREDIT_REQUESTED_TOPIC, CREDIT_SET_TOPIC)]
+    for log in changes[-1:]:
         if log.topics[0] == CREDIT_REQUESTED_TOPIC and (limit := unsigned(log.data, 0)):
             yield log, "credit", f"a request for a credit of {dollars(limit)}"
 

@@ -1,10 +1,10 @@
 """Tell a trader how long a step is expected to take."""
 
-from keeper.common.units import ChainId
+from keeper.common.units import ChainId, ceil_div
 from keeper.flows.client.reader import Head, NetworkReader
 from keeper.flows.client.rule_set import rule_set_in_force
 from keeper.settings.parameters import Parameters
-from keeper.settings.waits import Waits, expected_waits
+from keeper.settings.waits import DECISION_S, Waits, expected_waits, wait_text
 
 
 def waits_on(reader: NetworkReader, chain: ChainId) -> Waits:
@@ -12,6 +12,24 @@ def waits_on(reader: NetworkReader, chain: ChainId) -> Waits:
     spec = reader.spec
     default = None if spec.parameters else Parameters.devnet([each.id for each in spec.chains])
     return expected_waits(spec, default, rule_set_in_force(reader))[chain]
+
+
+def delivery_s(origin: Waits) -> int:
+    """Return the time of a keeper's delivery, whose auction begins when the order is final."""
+    return origin.decision_s + DECISION_S
+
+
+def deadline_warning(origin: Waits, within_s: int) -> str:
+    """Return a warning if an order's deadline does not allow for finality, or an empty text."""
+    safe_s = delivery_s(origin) + origin.longest_final_s - origin.final_s
+    if within_s >= safe_s:
+        return ""
+    return (
+        f"THE DEADLINE {'IS' if within_s <= origin.final_s else 'MAY BE'} TOO SHORT: the order is"
+        f" final after {wait_text(origin.final_s)}, and only a keeper that fills early delivers"
+        " before that. Otherwise the tokens stay locked until the deadline is final, and are then"
+        f" refunded. Allow --within {ceil_div(safe_s, 60)}m"
+    )
 
 
 def final_in_s(waits: Waits, block: int, final: Head, head: Head) -> int:
