@@ -29,6 +29,7 @@ from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.pool import Lender, PoolShares, pool_requests
 from keeper.flows import certified_state
 from keeper.flows.client.connection import Connection, MinedTransaction
+from keeper.flows.client.errors import refusal
 from keeper.flows.client.reader import Head
 from keeper.flows.terms import read_flow
 from keeper.settings.keys import address_of
@@ -40,6 +41,7 @@ from tests.support.contracts import (
     ETH_USD,
     USD,
     ContractEnv,
+    Reverted,
     account_id,
     give_credit,
     republish_prices,
@@ -145,7 +147,10 @@ def home(
         def client_call(client, chain, to, data, _block="latest"):
             env = test_home.net.envs[chain - FIRST]
             with env.anchor():
-                return env.send(to, data, client.owner)[0]
+                try:
+                    return env.send(to, data, client.owner)[0]
+                except Reverted as error:
+                    raise refusal(str(error), chain) from None
 
         def transact(client, chain, calls, _):
             payer = next(key for key in KEYS if address_of(key) == client.owner)
@@ -155,6 +160,7 @@ def home(
         def balance(_, chain, token, owner):
             return test_home.net.envs[chain - FIRST].call("DevToken", "balanceOf", owner).value
 
+        monkeypatch.setattr(Connection, "gas_balance", lambda *_: 1)
         monkeypatch.setattr(Connection, "call", client_call)
         monkeypatch.setattr(Connection, "_transact", transact)
         monkeypatch.setattr(Connection, "receipt", lambda *_: MinedTransaction("0x01", 0, ()))

@@ -3,21 +3,23 @@
 import json
 import time
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from keeper.common.errors import UnreachableError
+from keeper.common.errors import ConfigError, UnreachableError
 from keeper.devnet.chains import free_port
-from keeper.flows.client import Client, RefusedError, connection
+from keeper.flows.client import Client, RefusedError, connection, protection
 from keeper.margin.cover import CoverLevel
 from keeper.node.api.status import StatusRoutes
 from keeper.snapshot.objects import AccountCover, AccountPool, PoolStatus, QueuePlace, SealedPools
 from keeper.transactions import session_sender
 from keeper.transactions.notes import PendingTransactions
 from keeper.web.server import Server
+from tests.support.alert_receiver import Receiver
 from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import (
     HUB,
@@ -81,9 +83,13 @@ def test_an_order_gets_its_credit_and_a_withdrawal_gives_it_back(net):
     with pytest.raises(RefusedError, match=r"cancelled the order.*worse than the order's limit"):
         client.order("ETH-USD", 1, chain=VENUE, close=True, worst=3_100)
     client.order("ETH-USD", 2, chain=VENUE, close=True)
-    assert client.withdraw(1_900, chain=HUB).state == "paid"
-    assert keeper.credits[1:] == [(VENUE, 0)]
-    assert client.show().balances[0].wallet == 9_900 * USD
+    with pytest.raises(RefusedError, match="unsettled losses and fees need about"):
+        client.withdraw(2_000, chain=HUB)
+    paid = client.withdraw("all", chain=HUB)
+    assert 1_991 * USD < paid.amount < 1_995 * USD  # the last fees and 0.1 % stay
+    state = client.show()
+    assert (len(keeper.credits), state.venues[0].credit_uusd) == (1, 0)
+    assert state.balances[0].wallet == 8_000 * USD + paid.amount
 
 
 def publish(keeper, dollars):
@@ -180,6 +186,71 @@ def test_protection_spends_its_budget_then_reduces_and_reports_failure(net):
     assert sum(balance.wallet for balance in client.show().balances) == before - 10 * USD
     assert protect(3, reduce=True).state == "completed"
     assert 2 * ETH < sizes(client)[VENUE] < 2.4 * ETH  # from a health of 2 to one of 3.6
+
+
+def between_rounds(monkeypatch, *actions):
+    left = list(actions)
+    clock = SimpleNamespace(monotonic=time.monotonic, sleep=lambda _: left.pop(0)())
+    monkeypatch.setattr(protection, "time", clock)
+
+
+@pytest.mark.filterwarnings("ignore:'imghdr' is deprecated:DeprecationWarning")
+def test_a_take_profit_closes_a_short_and_notifies(net, folder, monkeypatch):
+    client, keeper = net
+    monkeypatch.setenv("XDG_STATE_HOME", str(client.state_dir))
+    client.order("ETH-USD", 2, chain=VENUE, short=True)
+    with pytest.raises(ConfigError, match=r"already reached the stop loss of \$2,900"):
+        client.plan_protection(stop=2_900)
+    between_rounds(monkeypatch, lambda: publish(keeper, 2_900))
+    with Receiver() as receiver:
+        line = f"trade intent protect --stop 5000 --take $2,900 -y --notify {receiver.url}"
+        files = ["--network", str(folder), "--key", str(folder / "key")]
+        done = CliRunner().invoke(app, line.split() + files, catch_exceptions=False)
+    assert "LIQUIDATION BEGINS AT $3," in done.stderr
+    assert "completed: ETH-USD was closed after the take profit of $2,900.00" in done.stdout
+    assert [title for _, title in receiver.came] == ["Position closed", "The command has ended"]
+    assert sizes(client) == {}
+
+
+def test_a_liquidation_during_an_interruption_fails_the_protection(net, monkeypatch):
+    (client, keeper), titles = net, []
+    client.order("ETH-USD", 2, chain=VENUE)
+    plan = client.plan_protection(stop=2_800)
+    between_rounds(monkeypatch, Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        client.execute(plan)
+    keeper.liquidate(VENUE, ETH)
+    publish(keeper, 2_790)
+    ended = client.execute(plan.id, notify=lambda title, _: titles.append(title))
+    assert (ended.state, titles) == ("failed", ["Account liquidated", "Position closed"])
+    assert ended.detail.startswith("LIQUIDATED (liquidation: 1 ETH-USD on chain 31502")
+    assert "closed after the stop loss" in ended.detail
+
+
+def test_a_flow_locks_no_leg_if_a_later_one_would_fail(net, folder, tmp_path, monkeypatch):
+    client, _ = net
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    client.credit(500, chain=VENUE)  # for ten minutes
+    payer = {"payer": client.address, "token": "USDC"}
+    payment = payer | {"chain": HUB, "amount": 5_000 * USD, "receiver": "0x" + "22" * 20}
+    opening = payer | {"chain": VENUE, "market": "ETH-USD", "amount": ETH, "opens": "long"}
+
+    def lock(within, *legs):
+        (tmp_path / "legs").write_text(json.dumps(legs))
+        for line in (
+            f"draft {tmp_path}/legs --out {tmp_path}/flow --within {within}",
+            f"open {tmp_path}/flow --key {folder}/key",
+        ):
+            CliRunner().invoke(app, f"trade flow {line} --network {folder}", catch_exceptions=False)
+
+    for within, legs, cause in (
+        ("15m", [opening], "credit ends at .* UTC, and must outlast the flow's deadline of"),
+        ("5m", [payment], "its legs need 10,000,000,000"),
+    ):
+        with pytest.raises(RefusedError, match=f"nothing was sent, because leg 1 .*{cause}"):
+            lock(within, payment, *legs)
+    lock("5m", payment, opening)
+    assert client.show().balances[0].wallet == 3_000 * USD
 
 
 def test_a_hedge_is_closed_only_in_steps_that_one_side_alone_can_bear(net):

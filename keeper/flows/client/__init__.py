@@ -11,6 +11,8 @@ preview.py, waits.py   an order's effect, and the expected duration of each step
 vault.py, credit.py, perps.py, settler.py   the operations of each contract
 rates.py        borrowing rates, and the cost of holding a position
 intent.py, planning.py, execution.py   intents: their records, plans and steps
+protection.py, price_exits.py, liquidation_watch.py   the step that protects an account
+cash_out.py, flow_legs.py   the withdrawal of a whole balance, and a payer's legs of a flow
 standby.py, standby_quote.py, standby_orders.py   a borrower's standby orders
 
 An intent is an outcome that the trader asks for, such as holding a position or delivering tokens on

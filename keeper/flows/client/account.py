@@ -147,6 +147,8 @@ class MarginInputs:
     vaults: Mapping[ChainId, Sequence[bytes]] = field(default_factory=dict)
     traded: frozenset[ChainId] = frozenset()
     """The chains on which it has a position or has ever realised a result."""
+    heads: Mapping[ChainId, int] = field(default_factory=dict)
+    """Each chain's newest block before the account was read."""
 
     def margin(self) -> AccountMargin | None:
         """Return the margin, or None where a price is missing."""
@@ -235,8 +237,10 @@ def read_account(connection: Connection) -> MarginInputs:
     }
     balances, positions, venues = list[Balance](), list[PerpPosition](), list[VenueState]()
     limits, funding, ages = dict[Place, int](), dict[tuple[ChainId, bytes, bytes], int](), {}
+    heads = {}
     for chain in connection.chains:
         head = connection.head(chain.id)
+        heads[chain.id] = head.number
         final = connection.head(chain.id, max(0, head.number - chain.finality_depth))
         # The margin requirement grows with the age of the final state that the keepers see.
         ages[chain.id] = head.timestamp - final.timestamp + 2
@@ -303,7 +307,9 @@ def read_account(connection: Connection) -> MarginInputs:
         tuple(unread),
     )
     legs.sort(key=lambda leg: leg.key)
-    inputs = MarginInputs(state, tuple(legs), limits, engine, rules, vaults_of, frozenset(traded))
+    inputs = MarginInputs(
+        state, tuple(legs), limits, engine, rules, vaults_of, frozenset(traded), heads
+    )
     return inputs.estimated()
 
 

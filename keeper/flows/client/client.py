@@ -23,6 +23,7 @@ from keeper.flows.client import arguments, closing, perps, rates, settler, vault
 from keeper.flows.client.account import MarginAccountState, read_account
 from keeper.flows.client.account_logs import AccountLogs
 from keeper.flows.client.arguments import Amount, Chain, Duration
+from keeper.flows.client.cash_out import withdraw_all
 from keeper.flows.client.connection import TIMEOUT_S, USDC, Connection, Wallet
 from keeper.flows.client.cover import with_cover
 from keeper.flows.client.credit import Credit, set_credit
@@ -32,6 +33,8 @@ from keeper.flows.client.intent import IntentStore, TraderIntent
 from keeper.flows.client.pending import pending_transactions
 from keeper.flows.client.planning import Planner
 from keeper.flows.client.preview import OrderPreview, preview_order
+from keeper.flows.client.price_exits import exits_for
+from keeper.flows.client.protection import Notification
 from keeper.flows.client.standby import Standby
 from keeper.flows.client.standing import standing
 from keeper.settings import keys
@@ -234,9 +237,10 @@ class Client:
         asset = self.connection.token(spec, token)
         receiver = arguments.address(to or self.address)
         if arguments.decimal_text(amount).strip().lower() == "all":
-            units = vault.whole_balance(self.connection, spec, asset)
-        else:
-            units = arguments.token_units(amount, asset)
+            return withdraw_all(
+                self.connection, spec, asset, receiver, check=self._check, wait=wait
+            )
+        units = arguments.token_units(amount, asset)
         request = vault.request_withdrawal(
             self.connection, spec, asset, units, receiver, check=self._check
         )
@@ -323,33 +327,52 @@ class Client:
 
     def plan_protection(
         self,
-        health: Amount,
+        health: Amount | None = None,
         *,
         target: Amount | None = None,
         budget: Amount = 0,
         reduce: bool = False,
         duration: Duration = "1d",
+        stop: Amount | None = None,
+        take: Amount | None = None,
+        market: str = "",
     ) -> TraderIntent:
         """Plan to keep the health (equity / margin requirement) above a level while `execute` runs.
 
         Below the level, the client restores `target`, which is 20 % higher by default. It deposits
         at most `budget` dollars from the wallet and then, with `reduce`, shrinks the positions.
+        At the price `stop` or `take`, it closes the position in `market`, or the only one.
         """
-        floor_ppm = arguments.units(health, 6, "HEALTH")
+        stop_e8, take_e8 = (
+            0 if price is None else arguments.units(arguments.usd(price), PRICE_DECIMALS, option)
+            for price, option in ((stop, "--stop"), (take, "--take"))
+        )
+        exits, notes = None, []
+        if stop_e8 or take_e8:
+            exits = exits_for(state := self.show(), market, stop_e8, take_e8)
+            notes = exits.warnings(state)
+        elif health is None or market:
+            raise ConfigError("give a health level, or --stop or --take with an optional --market")
+        floor_ppm = PPM if health is None else arguments.units(health, 6, "HEALTH")
         target_ppm = (
             floor_ppm * 6 // 5 if target is None else arguments.units(target, 6, "--target")
         )
         budget_uusd = arguments.units(
             arguments.usd(budget), QUOTE_DECIMALS, "--budget", allow_zero=True
         )
-        return self.planner().protect(
-            floor_ppm, target_ppm, budget_uusd, reduce, arguments.seconds(duration)
+        intent = self.planner().protect(
+            floor_ppm, target_ppm, budget_uusd, reduce, arguments.seconds(duration), exits
         )
+        intent.notes += notes
+        return intent
 
-    def execute(self, intent: TraderIntent | str, *, wait: bool = True) -> TraderIntent:
+    def execute(
+        self, intent: TraderIntent | str, *, wait: bool = True, notify: Notification | None = None
+    ) -> TraderIntent:
         """Run a planned intent, or resume one by its id, and return it in its new state.
 
         With `wait=False`, the call returns as soon as only a filler's delivery is missing.
+        A protection calls `notify(title, body)` when it acts, fails or sees a liquidation.
 
         Raises:
             StillPendingError: a wait timed out. The intent can be resumed.
@@ -360,7 +383,7 @@ class Client:
                 raise ConfigError(f"another process is running intent {name}")
             if isinstance(intent, str) or self._store.ids(name):
                 intent = self._store.load(name)  # steps that were done are never repeated
-            self._execution(intent).run(wait=wait)
+            replace(self._execution(intent), notify=notify).run(wait=wait)
         return intent
 
     def status(self, intent_id: str) -> TraderIntent:

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 
 from keeper.chain.web3_contracts import call_data
 from keeper.common.amounts import dollars
-from keeper.common.errors import UnreachableError
+from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import PPM, ChainId, ppm_ceil
 from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
@@ -58,6 +58,23 @@ def credit_in_use(connection: Connection, chain: ChainSpec) -> int:
     """Return the initial margin and unrealised loss of the positions at a venue, in µUSD."""
     ((initial, _, unrealised),) = read_venue(connection, chain, "exposure", connection.account)
     return int(initial + max(0, -unrealised))
+
+
+def unseen_loss(connection: Connection, chain: ChainSpec, *, is_granted: bool = False) -> int:
+    """Return the realised losses and fees that use a credit, because keepers had not seen them.
+
+    The credit is a new one, or with `is_granted` the present one. Older venues give 0.
+    """
+    if not connection.spec.contracts_on(chain.id).credit_names_losses:
+        return 0
+    account, venue = connection.account, connection.address(chain, "Perps")
+    (lost,), (seen,) = (
+        read_venue(connection, chain, name, account) for name in ("lost", "seen_loss")
+    )
+    if lost > seen and not is_granted:
+        with suppress(UnreachableError, ConfigError):  # without the final state, `seen` is a bound
+            (seen,) = connection.read_at("finalized", chain.id, venue, "Perps", "lost", account)
+    return int(max(0, lost - seen))
 
 
 def without_unused(connection: Connection, limits: Mapping[Place, int]) -> dict[Place, int]:
@@ -133,8 +150,22 @@ def set_credit(connection: Connection, chain: ChainSpec, limit: int, *, check: b
 
 
 def lower_credit(connection: Connection, chain: ChainSpec, limit: int) -> Credit:
-    """Give back the credit above a limit."""
-    return request_credit(connection, chain, limit)
+    """Give back the credit above a limit. An older venue needs the keepers' answer for that."""
+    if not connection.spec.contracts_on(chain.id).lowers_credit_freely:
+        return request_credit(connection, chain, limit)
+    wait_for_orders(connection, chain)
+    ((granted, nonce, expiry, _),) = read_venue(connection, chain, "credit", connection.account)
+    (requested,) = read_venue(connection, chain, "request_nonce", connection.account)
+    # A request of 0 gets no answer, and replaces an open one that could raise the credit again.
+    functions = [("request_credit", 0)] if requested > nonce or limit >= granted else []
+    functions += [("lower_credit", limit)] if limit < granted else []
+    venue = connection.address(chain, "Perps")
+    calls = [
+        ContractCall(venue, call_data("Perps", function, connection.index, amount))
+        for function, amount in functions
+    ]
+    receipt = connection.send(chain.id, calls, f"lower the credit to {dollars(limit)}")
+    return Credit(chain.id, min(limit, granted), expiry, receipt.transaction)
 
 
 def wait_for_orders(connection: Connection, chain: ChainSpec) -> None:

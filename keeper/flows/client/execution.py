@@ -32,6 +32,7 @@ class IntentExecution:
     store: IntentStore
     intent: TraderIntent
     check: bool
+    notify: protection.Notification | None = None
 
     def _save(self, state: str, detail: str = "") -> None:
         self.intent.state, self.intent.detail = state, detail
@@ -96,7 +97,9 @@ class IntentExecution:
                 self._request(step)
             case "monitor":
                 # This protects the account from liquidation until the step's end time.
-                step.result["outcome"] = protection.monitor(self.connection, step, self._report)
+                step.result["outcome"] = protection.monitor(
+                    self.connection, step, self._report, self.notify
+                )
         step.state = "done"
 
     def _report(self, condition: str) -> None:

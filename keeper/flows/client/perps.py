@@ -12,6 +12,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts import topic
 from keeper.contracts.records.events import signed, unsigned
+from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
 from keeper.flows.client import credit
 from keeper.flows.client.account import MarginInputs, read_account, read_venue
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction
@@ -119,10 +120,15 @@ def market_terms(connection: Connection, chain: ChainSpec, name: bytes) -> tuple
     return Market(chain, symbol_text(name), decimals, 0, *terms), bytes.fromhex(feed[2:])
 
 
-def credit_needed(
-    connection: Connection, market: Market, size: int, move_ppm: int = SLACK_PPM
-) -> int:
-    """Return the credit in µUSD with which a size can be opened after a move of the price."""
+def credit_needed(connection: Connection, market: Market, size: int) -> int:
+    """Return the least credit to request for opening a size, in µUSD."""
+    return _credit_after(connection, market, size, SLACK_PPM) + credit.unseen_loss(
+        connection, market.chain
+    )
+
+
+def _credit_after(connection: Connection, market: Market, size: int, move_ppm: int) -> int:
+    """Return the credit that the positions and an opening use after a move of the price."""
     ((initial, _, unrealised),) = read_venue(
         connection, market.chain, "exposure", connection.account
     )
@@ -144,9 +150,10 @@ def _plan_credit(
     connection: Connection, inputs: MarginInputs, market: Market, size: int
 ) -> credit.CreditPlan:
     needed, wanted = (
-        credit_needed(connection, market, size, move) for move in (SLACK_PPM, SPARE_PPM)
+        _credit_after(connection, market, size, move) for move in (SLACK_PPM, SPARE_PPM)
     )
-    return credit.plan_credit(connection, inputs, market.chain, needed, wanted - needed)
+    lost = credit.unseen_loss(connection, market.chain)
+    return credit.plan_credit(connection, inputs, market.chain, needed + lost, wanted - needed)
 
 
 def check_collateral(connection: Connection, chain: ChainSpec, limit: int) -> None:
@@ -228,7 +235,10 @@ def trade_of(market: Market, receipt: MinedTransaction) -> Trade:
 def _credit_is_tight(connection: Connection, market: Market, size: int) -> bool:
     ((limit, _, expiry, _),) = read_venue(connection, market.chain, "credit", connection.account)
     # The credit suffices while at least half of its slack is left.
-    needed = credit_needed(connection, market, size, SLACK_PPM // 2)
+    needed = _credit_after(connection, market, size, SLACK_PPM // 2)
+    needed += credit.unseen_loss(connection, market.chain, is_granted=True)
+    if connection.spec.contracts_on(market.chain.id).delays_orders:
+        expiry -= MIN_CREDIT_LEFT_S - CREDIT_LEFT_S // 2  # the rest allows for the order's mining
     return bool(limit < needed or expiry < connection.clock(market.chain.id) + CREDIT_LEFT_S)
 
 

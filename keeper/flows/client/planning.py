@@ -7,7 +7,7 @@ account's maintenance margin in µUSD.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 
 from eth_utils.address import to_checksum_address
 
@@ -27,6 +27,7 @@ from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import IntentStep, TraderIntent
 from keeper.flows.client.preview import step_duration_s
+from keeper.flows.client.price_exits import PriceExits
 from keeper.flows.client.reader import LOG_SPAN, find_token
 from keeper.flows.client.waits import deadline_warning, waits_on
 from keeper.flows.migration import collateral_shortfall
@@ -378,33 +379,56 @@ class Planner:
             ((limit, _, expiry, _),) = account.read_venue(connection, chain, "credit", pool)
             (at_risk,) = account.read_venue(connection, chain, "at_risk")
             added = ppm_ceil(market.notional(size), market.gap_ppm)
-            if expiry < connection.clock(chain.id) or at_risk + added > limit:
+            (skew,) = account.read_venue(connection, chain, "skew", name)
+            is_exempt = (
+                connection.spec.contracts_on(chain.id).exempts_smaller_side
+                and (skew + size) * size <= 0
+            )
+            if expiry < connection.clock(chain.id) or (at_risk + added > limit and not is_exempt):
                 raise RefusedError("its liquidity pool cannot cover the position")
 
     def protect(
-        self, floor_ppm: int, target_ppm: int, budget_uusd: int, reduce: bool, duration_s: int
+        self,
+        floor_ppm: int,
+        target_ppm: int,
+        budget_uusd: int,
+        reduce: bool,
+        duration_s: int,
+        exits: PriceExits | None = None,
     ) -> TraderIntent:
-        """Plan to keep the health above a floor with deposits, and then by reducing positions."""
-        if not PPM < floor_ppm < target_ppm:
+        """Plan to keep the health above a floor with deposits, and then by reducing positions.
+
+        With `exits` and no action, the floor may be 1.
+        """
+        has_action = bool(budget_uusd or reduce)
+        if not (PPM < floor_ppm < target_ppm or (exits and not has_action and floor_ppm == PPM)):
             raise ConfigError("the health level must be above 1, and the target above the level")
-        if not budget_uusd and not reduce:
+        if not has_action and not exits:
             raise ConfigError(
-                "no protective action is allowed", remedy="give --budget, --reduce or both"
+                "no protective action is allowed",
+                remedy="give --budget, --reduce, --stop or --take",
             )
         state = account.read_account(self.connection).state
         actions = [f"deposit from the wallet, at most {dollars(budget_uusd)} in total"] * bool(
             budget_uusd
         )
         actions += ["reduce net exposure, and hedges in steps"] * reduce
-        text = (
-            f"for {duration_s} s, whenever the health is below {format_units(floor_ppm, 6)},"
-            " restore"
-            f" {format_units(target_ppm, 6)}: {', then '.join(actions)}"
+        response = (
+            f"restore {format_units(target_ppm, 6)}: {', then '.join(actions)}"
+            if actions
+            else "warn"
         )
-        terms = {
+        level = format_units(floor_ppm, 6)
+        text = f"for {duration_s} s, whenever the health is below {level}, {response}"
+        goals = [f"keep the health above {level}"] * has_action
+        terms: dict[str, object] = {
             "floor_ppm": floor_ppm, "target_ppm": target_ppm, "budget_uusd": budget_uusd,
             "reduce": reduce, "duration_s": duration_s,
         }  # fmt: skip
+        if exits:
+            terms["exits"], text = asdict(exits), f"{text}; {exits}"
+            goals.append(str(exits))
+            self.notes.append("a close is filled at the next price, which can be beyond its limit")
         self.steps.append(IntentStep("monitor", 0, text, terms))
         if state.health_ppm is not None:
             note = f"the health is {state.health_ppm / PPM:.2f} now"
@@ -416,7 +440,7 @@ class Planner:
             self.notes.append(note)
         self.notes.append("each deposit costs gas, and each reduction the venue's fees")
         self.notes.append("the account is protected only while this program runs")
-        return self._finish("protect", f"keep the health above {format_units(floor_ppm, 6)}")
+        return self._finish("protect", ", and ".join(goals))
 
 
 def _name(recipient: bytes) -> str:

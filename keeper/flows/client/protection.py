@@ -1,14 +1,17 @@
 """Keep an account's health above a floor: deposit from the wallet, then reduce positions.
 
 This is the "monitor" step of the trader's client (`keeper trade intent protect`).
+It also closes a position at its stop loss or take profit (price_exits.py).
 Margin spans all chains, so a deposit on any chain helps and no bridge is needed.
 
 Health is equity divided by the maintenance margin requirement. A step's `terms` are its inputs, and
 its `result` is its saved progress.
 """
 
+import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 from keeper.common.amounts import dollars
 from keeper.common.clock import CLOCK
@@ -16,63 +19,152 @@ from keeper.common.errors import FlowkeeperError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div, symbol_text
 from keeper.flows.client import perps, vault
-from keeper.flows.client.account import MarginInputs, read_account
+from keeper.flows.client.account import MarginInputs, pending_orders, read_account
 from keeper.flows.client.closing import changes_are_final, liquidation_warning
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.intent import IntentStep
 from keeper.flows.client.keepers_view import KeepersMargin
+from keeper.flows.client.liquidation_watch import LiquidationWatch
+from keeper.flows.client.price_exits import PriceExits
 from keeper.flows.deleverage import Reducer
 from keeper.flows.migration import collateral_shortfall
 from keeper.margin.engine import AccountMargin
 from keeper.margin.marks import Unpriced
 
 POLL_S = 3.0
+REPEAT_S = 600
+"""The least time from a warning to its all-clear, so that a wavering health sends no flood."""
+Notification = Callable[[str, str], None]
+"""Receives a title and a body. It must not block."""
 
 
-def monitor(connection: Connection, step: IntentStep, report: Callable[[str], None]) -> str:
+def monitor(
+    connection: Connection,
+    step: IntentStep,
+    report: Callable[[str], None],
+    notify: Notification | None = None,
+) -> str:
     """Protect the account until the step's end, and return a summary.
 
     `report` saves the step and records the current condition. A failed round is reported and
     retried, because giving up would leave the account unprotected.
 
     Raises:
-        RefusedError: the health was below the floor or unknown at the end, or keepers could still
-            liquidate the account.
+        RefusedError: the account was liquidated. Or at the end the health was below the floor or
+            unknown, a close was still due, or keepers could still liquidate the account.
     """
     result = step.result
     result.setdefault("until", CLOCK.unix_s() + step.terms["duration_s"])
-    result.setdefault("deposited_uusd", 0)
-    result.setdefault("reductions", 0)
-    result.setdefault("unprotected_checks", 0)
+    for counter in ("deposited_uusd", "reductions", "unprotected_checks"):
+        result.setdefault(counter, 0)
     step.state = "sent"
-    final = KeepersMargin(connection)
+    keepers, watch = KeepersMargin(connection), LiquidationWatch(connection, result)
+    notices = _Notices(notify or (lambda *_: None), result)
     while True:
-        doubt = ""
+        doubt, is_last = "", CLOCK.unix() >= result["until"]
         try:
-            last_error, inputs = _round(connection, step, report)
-            if CLOCK.unix() >= result["until"]:
-                final.forget()
-            if not last_error and inputs.state.positions:
-                last_error, doubt = _judge_final(final.read(inputs), step.terms["floor_ppm"])
-        except FlowkeeperError as error:
-            last_error = str(error)
-        summary = (
-            f"deposited {dollars(result['deposited_uusd'])}; reductions: {result['reductions']}"
-        )
-        if last_error:
-            result["unprotected_checks"] += 1
-        elif result["unprotected_checks"]:
-            summary += f"; unprotected at {result['unprotected_checks']} earlier checks"
-        if doubt:
-            summary = f"NOT CONFIRMED: {doubt}; {summary}"
+            watch.begin(inputs := read_account(connection))
+            exit_error, inputs = _exit(connection, step, inputs, report)
+            error, inputs = _round(connection, step, inputs, report)
+            if is_last:
+                keepers.forget()
+            if not (error := exit_error or error) and inputs.state.positions:
+                error, doubt = _judge_final(keepers.read(inputs), step.terms["floor_ppm"])
+            doubt = watch.check(inputs.state, is_last=is_last) or doubt
+            # Without a health level, nothing is left to do once the position is closed.
+            is_last |= "exit" in result and step.terms["floor_ppm"] == PPM and not doubt
+        except FlowkeeperError as failure:
+            error = str(failure)
+        result["unprotected_checks"] += bool(error)
+        lost = "".join(f"LIQUIDATED ({text}); " for text in watch.liquidations.values())
+        summary = _summary(result, error, doubt)
         condition = summary if doubt else f"the health is above the level; {summary}"
-        report(f"NOT PROTECTED: {last_error}" if last_error else condition)
-        if CLOCK.unix() >= result["until"]:
-            if last_error:
-                raise RefusedError(f"{last_error}; {summary}")
+        condition = lost + (f"NOT PROTECTED: {error}" if error else condition)
+        report(condition)
+        notices.send(condition, error, doubt)
+        if is_last:
+            if error or lost:
+                raise RefusedError(lost + (f"{error}; {summary}" if error else summary))
             return summary
         time.sleep(min(POLL_S, max(0.0, result["until"] - CLOCK.unix())))
+
+
+def _summary(result: Mapping[str, Any], error: str, doubt: str) -> str:
+    parts = [f"NOT CONFIRMED: {doubt}"] if doubt else []
+    parts += [result["exit"]] if "exit" in result else []
+    parts.append(
+        f"deposited {dollars(result['deposited_uusd'])}; reductions: {result['reductions']}"
+    )
+    if result["unprotected_checks"] and not error:
+        parts.append(f"unprotected at {result['unprotected_checks']} earlier checks")
+    return "; ".join(parts)
+
+
+class _Notices:
+    """Notifies the owner of each action and liquidation, and while the account is unprotected."""
+
+    def __init__(self, notify: Notification, result: Mapping[str, Any]) -> None:
+        self._notify, self._result = notify, result
+        self._sent, self._is_warned, self._warned_at = self._events(), False, -math.inf
+
+    def _events(self) -> dict[str, object]:
+        return {
+            "Account liquidated": len(self._result.get("liquidations", ())),
+            "Position closed": self._result.get("exit"),
+            "Collateral deposited": self._result["deposited_uusd"],
+            "Positions reduced": self._result["reductions"],
+        }
+
+    def send(self, condition: str, error: str, doubt: str) -> None:
+        """Send what has changed since the last round."""
+        before, self._sent = self._sent, self._events()
+        titles = [title for title, value in self._sent.items() if value != before[title]]
+        is_due = time.monotonic() >= self._warned_at + REPEAT_S
+        if error and not self._is_warned:
+            self._is_warned, self._warned_at = True, time.monotonic()
+            titles.append("Account not protected")
+        elif self._is_warned and is_due and not (error or doubt):
+            self._is_warned = False
+            titles.append("Account protected again")
+        for title in titles:
+            self._notify(title, condition)
+
+
+def _exit(
+    connection: Connection, step: IntentStep, inputs: MarginInputs, report: Callable[[str], None]
+) -> tuple[str, MarginInputs]:
+    """Close the position if its limit is reached. Return why it is still open, and a reading."""
+    result = step.result
+    if "exits" not in step.terms or "exit" in result:
+        return "", inputs
+    exits = PriceExits(**step.terms["exits"])
+    if exits.positions(inputs.state) and not (result.get("reached") or exits.reached(inputs.state)):
+        return "", inputs
+    is_unmined, problems = _has_unmined_order(connection, inputs), []
+    inputs = read_account(connection)  # one answer of an endpoint must not close a position
+    result["reached"] = limit = result.get("reached") or exits.reached(inputs.state)
+    if limit and (positions := exits.positions(inputs.state)):
+        orders = [
+            (
+                perps.read_market(connection, connection.chain(held.chain), held.market),
+                abs(held.size),
+            )
+            for held in positions
+        ]
+        if is_unmined or any(pending_orders(connection, market.chain) for market, _ in orders):
+            problems = ["earlier orders are still pending"]
+        elif warning := liquidation_warning(connection, inputs, orders):
+            problems = [warning]
+        else:
+            report(f"the price has reached {limit}; closing the position")
+            problems, inputs = _close(connection, orders), read_account(connection)
+    if exits.positions(inputs.state):
+        return limit and "; ".join([f"the position is still open at {limit}", *problems]), inputs
+    result["exit"] = (
+        f"{exits.market} was closed {f'after {limit}' if limit else 'before any limit'}"
+    )
+    return "", inputs
 
 
 def _judge_final(margin: AccountMargin | None, floor: int) -> tuple[str, str]:
@@ -89,10 +181,10 @@ def _judge_final(margin: AccountMargin | None, floor: int) -> tuple[str, str]:
 
 
 def _round(
-    connection: Connection, step: IntentStep, report: Callable[[str], None]
+    connection: Connection, step: IntentStep, inputs: MarginInputs, report: Callable[[str], None]
 ) -> tuple[str, MarginInputs]:
     """Restore the health if necessary. Return why it is still too low, and the last reading."""
-    floor, inputs = step.terms["floor_ppm"], read_account(connection)
+    floor = step.terms["floor_ppm"]
     if inputs.state.equity_uusd is None:
         return "the health is unknown because a price is missing", inputs
     health = inputs.state.health_ppm
@@ -185,7 +277,7 @@ def _reduce(connection: Connection, step: IntentStep, inputs: MarginInputs) -> l
     reduction = reducer.next_step(list(markets), target, is_final=False)
     if is_final := not reduction.reaches_target and changes_are_final(connection, inputs):
         reduction = reducer.next_step(list(markets), target)
-    problems, trades = [], []
+    problems = []
     if not reduction.reaches_target:
         problems.append("the next reduction waits until earlier deposits and trades are final")
         if reduction.gain <= sum(markets[leg].fill_fee or 0 for leg, _ in reduction.closes):
@@ -193,6 +285,14 @@ def _reduce(connection: Connection, step: IntentStep, inputs: MarginInputs) -> l
     orders = [(markets[leg], size) for leg, size in reduction.closes]
     if not is_final and (warning := liquidation_warning(connection, inputs, orders)):
         return [warning]
+    errors = _close(connection, orders)
+    step.result["reductions"] += len(orders) - len(errors)
+    return problems + errors
+
+
+def _close(connection: Connection, orders: Sequence[tuple[perps.Market, int]]) -> list[str]:
+    """Close some sizes, and return one error for each order that was not filled."""
+    problems, trades = [], []
     for market, size in orders:  # placed before any wait, so that hedges shrink together
         try:
             trades.append(perps.place_order(connection, market, size, close=True))
@@ -201,7 +301,6 @@ def _reduce(connection: Connection, step: IntentStep, inputs: MarginInputs) -> l
     for trade in trades:
         try:
             perps.wait_for_fill(connection, trade)
-            step.result["reductions"] += 1
         except (RefusedError, StillPendingError) as error:
             problems.append(str(error))
     return problems

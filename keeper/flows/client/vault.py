@@ -23,6 +23,10 @@ from keeper.flows.client.waits import waits_on
 from keeper.settings.network import ChainSpec, Token
 
 
+class BalanceTooLowError(RefusedError):
+    """The vault holds less than a withdrawal asks for."""
+
+
 @dataclass(frozen=True, slots=True)
 class Withdrawal:
     """A withdrawal. `state` is "requested" or "paid"; `amount` is in the token's smallest unit."""
@@ -124,6 +128,11 @@ def credits_to_lower(
         return {}
     lowered = without_unused(connection, inputs.credits)
     if check and (missing := inputs.shortfall({**inputs.credits, **lowered})):
+        if not inputs.state.positions:
+            raise RefusedError(
+                f"unsettled losses and fees need about {dollars(missing)} of this collateral",
+                remedy="withdraw that much less, or use `keeper trade account withdraw all`",
+            )
         raise RefusedError(
             f"the open positions need about {dollars(missing)} of this collateral",
             remedy="withdraw that much less, or close positions first",
@@ -141,7 +150,7 @@ def request_withdrawal(
     """
     balance, vault = largest_balance(connection, chain, token)
     if balance < amount:
-        raise RefusedError(
+        raise BalanceTooLowError(
             f"the account holds {amount_text(balance, token)} here,"
             f" not {amount_text(amount, token)}",
             where=f"chain {chain.id}",
@@ -206,7 +215,7 @@ def wait_for_payment(connection: Connection, withdrawal: Withdrawal) -> Withdraw
         low_polls = low_polls + 1 if balance < withdrawal.amount else 0
         if low_polls > 3:  # the logs of an endpoint can lag behind its state
             cancel_withdrawal(connection, chain, token)
-            raise RefusedError(
+            raise BalanceTooLowError(
                 f"the balance fell to {amount_text(balance, token)}, so the request was cancelled",
                 where=location,
                 remedy="fees or losses were settled meanwhile; withdraw at most this amount",

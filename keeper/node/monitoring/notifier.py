@@ -202,6 +202,11 @@ class Notifier:
             else:
                 self._sent.labels("dropped").inc()
 
+    @property
+    def queued(self) -> int:
+        """The number of messages that their receivers have not accepted yet."""
+        return sum(len(outbox.messages) for outbox in self._outboxes.values())
+
     def conditions(self) -> list[Condition]:
         """Report the receivers that are invalid or lose messages."""
         step = Remedy("Correct [notify] in keeper.toml, and test it:", "keeper notify test")

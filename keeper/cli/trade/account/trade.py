@@ -39,6 +39,9 @@ from keeper.common.errors import ConfigError, LocalError
 from keeper.common.text import printable
 from keeper.flows.client import Client, OrderPreview, TradeQuote
 from keeper.flows.client.connection import USDC
+from keeper.flows.client.vault import amount_text
+from keeper.flows.client.waits import waits_on
+from keeper.settings.waits import wait_text
 
 VaultChain = Annotated[str, typer.Option("--chain", help="Id or name of the vault's chain.")]
 VenueChain = Annotated[
@@ -56,6 +59,8 @@ def deposit(
 ) -> None:
     """Deposit tokens on one chain. They secure positions on every chain."""
     sent = client.deposit(amount, token, chain=chain)
+    final_s = waits_on(client.connection, client.connection.chain(chain).id).final_s
+    client.connection.progress(f"the deposit is final in {wait_text(final_s)}")
     value = {"account": client.account, "transaction": sent, "state": "deposited"}
     print_value("Deposit", value, as_json=as_json)
 
@@ -204,8 +209,9 @@ def withdraw(
     if as_json:
         print_json(asdict(withdrawal))
         return
+    asset = client.connection.token(client.connection.chain(chain), token)
     rows = [
-        ("amount", f"{amount} {withdrawal.token}"),
+        ("amount", amount_text(withdrawal.amount, asset)),
         ("to", withdrawal.to),
         ("state", withdrawal.state),
     ]

@@ -52,6 +52,7 @@ from keeper.contracts.records.escrow import (
 )
 from keeper.flows.certified_state import CertifiedState, latest_table, load_state, open_archive
 from keeper.flows.client.connection import Connection, ContractCall
+from keeper.flows.client.flow_legs import pledge_or_lock, stage_of
 from keeper.flows.payments import ALREADY_PAID, payments
 from keeper.flows.terms import (
     MAX_LEGS,
@@ -137,7 +138,7 @@ def open_flow(
     connection = connect(network, home, rpc, key)
     flow = check.read_with_warnings(connection.spec, file)
     function = "pledge" if flow.terms.arm_by else "prepare"
-    sent = [] if key is None else _pledge_or_lock(connection, flow, function)
+    sent = [] if key is None else pledge_or_lock(connection, flow, function)
     _print_flow(connection.spec, flow, sent, as_json)
 
 
@@ -154,42 +155,13 @@ def lock(
     connection = connect(network, home, rpc, key)
     flow = check.read_with_warnings(connection.spec, file)
     for index, leg in enumerate(flow.legs):
-        if flow.terms.arm_by and _stage(connection, flow, index) < STAGE_PLEDGED:
+        if flow.terms.arm_by and stage_of(connection, flow, index) < STAGE_PLEDGED:
             raise ConfigError(
                 f"the deposit of leg {index} is not placed",
                 where=f"chain {leg.chain}",
                 remedy="wait for its payer; after the deposit deadline, deposits are returned",
             )
-    _print_flow(connection.spec, flow, _pledge_or_lock(connection, flow, "prepare"), as_json)
-
-
-def _stage(connection: Connection, flow: Flow, index: int) -> int:
-    leg = flow.legs[index]
-    (stage,) = connection.read(leg.chain, leg.escrow, "Escrow", "stage", flow.id, leg.hash)
-    return int(stage)
-
-
-def _pledge_or_lock(connection: Connection, flow: Flow, function: str) -> list[str]:
-    """Approve, then pledge or lock a payer's remaining legs. Return the transaction hashes."""
-    payer, sent, is_payer = connection.owner, list[str](), False
-    target_stage = STAGE_LOCKED if function == "prepare" else STAGE_PLEDGED
-    for index, leg in enumerate(flow.legs):
-        if leg.payer != payer:
-            continue
-        is_payer = True
-        stage = _stage(connection, flow, index)
-        if stage >= target_stage:
-            continue
-        due = (leg.due if target_stage == STAGE_LOCKED else 0) + (0 if stage else leg.deposit)
-        enter = encode_call("Escrow", function, *flow.entry(index))
-        approval = connection.approval(leg.chain, leg.token, leg.escrow, due) if due else []
-        calls = [*approval, ContractCall(leg.escrow, enter)]
-        sent += connection.transact(leg.chain, calls, f"{function} leg {index}")
-    if not is_payer:
-        raise ConfigError(
-            f"no leg is paid by 0x{payer.hex()}", where="--key", remedy="give a payer's key"
-        )
-    return sent
+    _print_flow(connection.spec, flow, pledge_or_lock(connection, flow, "prepare"), as_json)
 
 
 def _print_flow(spec: NetworkSpec, flow: Flow, sent: list[str], as_json: bool) -> None:
@@ -392,7 +364,7 @@ def escape(
     flow = read_flow(connection.spec, read_json(file), str(file))
     payer, sent = connection.owner, list[str]()
     for leg in flow.legs:
-        if leg.payer == payer and _stage(connection, flow, leg.index) in ESCROWED_STAGES:
+        if leg.payer == payer and stage_of(connection, flow, leg.index) in ESCROWED_STAGES:
             data = encode_call("Escrow", "escape", flow.id, leg.struct)
             sent += connection.transact(
                 leg.chain, [ContractCall(leg.escrow, data)], "reclaim a leg"

@@ -13,15 +13,17 @@ import typer
 from keeper.cli.common.options import AMOUNT, CHAIN, DURATION, HEALTH, PERCENT
 from keeper.cli.common.output import JsonFlag, print_json, printable_lines
 from keeper.cli.common.trader import TokenName, with_client
+from keeper.cli.trade.intent.notifications import notifications
 from keeper.common.errors import ConfigError
 from keeper.flows.client import Client, TraderIntent
 from keeper.flows.client.connection import USDC
+from keeper.flows.client.protection import Notification
 
 Amount = Annotated[str, typer.Argument(help="Whole tokens that must arrive, such as 1000.")]
 Destination = Annotated[str, typer.Option("--chain", help="Id or name of the destination chain.")]
 Within = Annotated[
     str,
-    typer.Option(metavar=DURATION, help="Time for the delivery, such as 10m; then it is refunded."),
+    typer.Option(metavar=DURATION, help="Time for the delivery, such as 30m; then it is refunded."),
 ]
 Fee = Annotated[
     str | None,
@@ -32,6 +34,15 @@ Fee = Annotated[
 Dry = Annotated[bool, typer.Option("--dry", help="Only show the plan and its cost.")]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 Wait = Annotated[bool, typer.Option(help="Wait for the delivery or the refund.")]
+Receivers = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--notify",
+        envvar="KEEPER_TRADER_NOTIFY",
+        metavar="URL",
+        help="An Apprise URL that is told of a protection's events. It is not stored.",
+    ),
+]
 
 
 def print_intent(intent: TraderIntent, as_json: bool) -> None:
@@ -43,7 +54,14 @@ def print_intent(intent: TraderIntent, as_json: bool) -> None:
 
 
 def confirm_and_run(
-    client: Client, intent: TraderIntent, *, dry: bool, yes: bool, as_json: bool, wait: bool = True
+    client: Client,
+    intent: TraderIntent,
+    *,
+    dry: bool,
+    yes: bool,
+    as_json: bool,
+    wait: bool = True,
+    notify: Notification | None = None,
 ) -> None:
     """Show a plan, and run it once the user agrees."""
     if dry:
@@ -54,11 +72,23 @@ def confirm_and_run(
         if not sys.stdin.isatty():
             raise ConfigError("the plan was not confirmed", remedy="add --yes to run it")
         typer.confirm("Run this plan?", abort=True, err=True)
-    _run(client, intent, wait, as_json)
+    _run(client, intent, wait, as_json, notify)
 
 
-def _run(client: Client, intent: TraderIntent | str, wait: bool, as_json: bool) -> None:
-    result = client.execute(intent, wait=wait)
+def _run(
+    client: Client,
+    intent: TraderIntent | str,
+    wait: bool,
+    as_json: bool,
+    notify: Notification | None,
+) -> None:
+    outcome = "interrupted"
+    try:
+        result = client.execute(intent, wait=wait, notify=notify)
+        outcome = f"{result.state}: {result.detail}"
+    finally:
+        if notify:
+            notify("The command has ended", outcome)
     if as_json:
         print_intent(result, as_json)
     else:
@@ -135,8 +165,9 @@ def hold(
 def protect(
     client: Client,
     health: Annotated[
-        str, typer.Argument(help="The minimum health factor, such as 1.5. Liquidation starts at 1.")
-    ],
+        str | None,
+        typer.Argument(help="The minimum health factor, such as 1.5. Liquidation starts at 1."),
+    ] = None,
     target: Annotated[
         str | None,
         typer.Option(
@@ -152,23 +183,45 @@ def protect(
     duration: Annotated[
         str, typer.Option("--for", metavar=DURATION, help="How long to run, such as 12h.")
     ] = "1d",
+    stop: Annotated[
+        str | None,
+        typer.Option(metavar=AMOUNT, help="Stop loss: close the position at this price."),
+    ] = None,
+    take: Annotated[
+        str | None,
+        typer.Option(metavar=AMOUNT, help="Take profit: close the position at this price."),
+    ] = None,
+    market: Annotated[
+        str, typer.Option(help="The market of --stop and --take, if you hold several.")
+    ] = "",
+    receivers: Receivers = None,
     dry: Dry = False,
     yes: Yes = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Keep your account's health factor above a minimum for as long as this command runs."""
+    """Keep the health above a minimum, or close at a price, for as long as this command runs."""
     plan = client.plan_protection(
-        health, target=target, budget=budget, reduce=reduce, duration=duration
+        health,
+        target=target,
+        budget=budget,
+        reduce=reduce,
+        duration=duration,
+        stop=stop,
+        take=take,
+        market=market,
     )
-    confirm_and_run(client, plan, dry=dry, yes=yes, as_json=as_json)
+    with notifications(receivers or ()) as notify:
+        confirm_and_run(client, plan, dry=dry, yes=yes, as_json=as_json, notify=notify)
 
 
 @with_client(timeout="1h", check=True)
 def resume(
     client: Client,
     name: Annotated[str, typer.Argument(help="The intent's id, or a prefix of it.")],
+    receivers: Receivers = None,
     wait: Wait = True,
     as_json: JsonFlag = False,
 ) -> None:
     """Continue an interrupted intent. Steps that were done are not repeated."""
-    _run(client, name, wait, as_json)
+    with notifications(receivers or ()) as notify:
+        _run(client, name, wait, as_json, notify)
