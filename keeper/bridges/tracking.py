@@ -1,4 +1,4 @@
-"""Follow one transfer of the keeper's own funds from its origin to its destination.
+"""Follow one transfer from its origin to its destination.
 
     origin receipt ─▶ sent ─▶ fetch the attestation ─▶ attested ─▶ deliver ─▶ arrival reads ─▶ Stage
                        ▲                                              │
@@ -17,8 +17,9 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from keeper.bridges.port import AttestedBridge, Bridge, BridgeCall, Crossing, Stage, Transfer
+from keeper.bridges.reader import read_all, read_heads
 from keeper.bridges.services import Fetch, fetch_json, fetch_proof
-from keeper.chain.port import Receipt
+from keeper.chain.port import Chain, Receipt
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Backoff, Schedule
 
@@ -87,6 +88,19 @@ class TrackedTransfer:
         self.delay = "" if transfers else "the origin does not show the transfer"
         return bool(transfers)
 
+    async def read_stage(self, bridge: Bridge, destination: Chain) -> Stage:
+        """Return the stage at the destination's head. If it is unknown, `delay` says why."""
+        if self.sent and not self.attested and isinstance(bridge, AttestedBridge):
+            self.attested, self.delay = await fetch_proof(bridge, self.sent)
+        if self.transfer is None or self.delay:
+            return Stage.SENT
+        clients, reads = {destination.id: destination}, bridge.arrival_reads(self.transfer)
+        replies = await read_all(clients, reads, await read_heads(clients))
+        stage = stage_of(bridge, self.transfer, replies)
+        if stage is None:
+            self.delay = "the destination does not answer"
+        return stage or Stage.SENT
+
     async def advance(
         self, bridge: Bridge, send: Send, *, ready: bool, fetch: Fetch = fetch_json
     ) -> StepResult:
@@ -107,9 +121,9 @@ class TrackedTransfer:
             return StepResult.DELIVERED
         self.delay = f"the delivery failed: {failure}"
         url = bridge.renewal_url(self.attested, failure)
-        return await self._renew(url, fetch) if url else StepResult.FAILED
+        return await self.renew(url, fetch) if url else StepResult.FAILED
 
-    async def _renew(self, url: str, fetch: Fetch) -> StepResult:
+    async def renew(self, url: str, fetch: Fetch = fetch_json) -> StepResult:
         """Drop the expired attestation, and request a new one unless that was done recently."""
         self.attested = None
         if due := self.renewals.start_if_due(RENEW_S):

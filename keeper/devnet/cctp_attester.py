@@ -7,6 +7,7 @@ signature (the attestation).
 
 It also serves the fee and allowance endpoints. A burn that offers less than the fee, or exceeds the
 allowance, stays pending with a `delayReason`; the real service would attest it after finality.
+A burn that requests a standard transfer is attested without a fee, once its block is final.
 """
 
 import json
@@ -40,6 +41,12 @@ ATTESTATION_DELAY_S = 2.0
 FEE_PPM = 100
 REREAD_BLOCKS = 64
 """Each poll reads this many old blocks again, so its cost does not grow with the chain."""
+
+
+def _is_fast(log: Mapping[str, str]) -> bool:
+    """Return whether a burn's minimum finality, at byte 140 of its message, is the fast one."""
+    (raw,) = decode_output(("bytes",), bytes.fromhex(log["data"][2:]))
+    return int.from_bytes(raw[140:144]) <= FAST_THRESHOLD
 
 
 @dataclass
@@ -100,8 +107,13 @@ class CctpAttester:
             "topics": ["0x" + MESSAGE_SENT_TOPIC.hex()],
             "fromBlock": "0x0",
         }
+        waiting: list[Mapping[str, str]] = []
         while True:
             try:
+                final = -1
+                if waiting:
+                    block = await rpc.call("eth_getBlockByNumber", ["finalized", False])
+                    final = int(block["number"], 16)
                 head = int(await rpc.call("eth_blockNumber"), 16)
                 found = await rpc.call("eth_getLogs", [query])
             except RemoteFault:  # the chain is paused
@@ -111,7 +123,10 @@ class CctpAttester:
             seen |= {(log["transactionHash"], log["logIndex"]) for log in logs}
             query["fromBlock"] = hex(max(0, head - REREAD_BLOCKS))
             await trio.sleep(ATTESTATION_DELAY_S if logs else POLL_S)
-            self.attest(logs)
+            waiting += logs
+            due = [log for log in waiting if _is_fast(log) or int(log["blockNumber"], 16) <= final]
+            waiting = [log for log in waiting if log not in due]
+            self.attest(due)
 
     def attest(self, logs: Sequence[Mapping[str, str]]) -> None:
         """Sign the messages of some `MessageSent` logs."""
@@ -121,9 +136,10 @@ class CctpAttester:
             nonce = keccak(f"{log['transactionHash']}{log['logIndex']}".encode())
             # The offsets are those of CCTP v2's amount, nonce, finality and fee, in this order.
             amount = int.from_bytes(raw[HEADER_BYTES + 68 : HEADER_BYTES + 100], "big")
-            fee = ceil_div(amount * self.fee_ppm, 10**6)
+            is_fast = _is_fast(log)
+            fee = ceil_div(amount * self.fee_ppm, 10**6) if is_fast else 0
             message[12:44] = nonce
-            message[144:148] = FAST_THRESHOLD.to_bytes(4, "big")
+            message[144:148] = (FAST_THRESHOLD if is_fast else FINALIZED_THRESHOLD).to_bytes(4)
             message[HEADER_BYTES + 164 : HEADER_BYTES + 196] = fee.to_bytes(32, "big")
             assert len(message) == HEADER_BYTES + BODY_BYTES
             attestation = sign(self.key, keccak(bytes(message)))
@@ -131,7 +147,7 @@ class CctpAttester:
                 "message": "0x" + message.hex(), "eventNonce": "0x" + nonce.hex(),
                 "attestation": "0x" + attestation.hex(), "cctpVersion": 2, "status": "complete",
             }  # fmt: skip
-            if decode(raw).max_fee < fee or amount > self.allowance * 10**6:
+            if decode(raw).max_fee < fee or (is_fast and amount > self.allowance * 10**6):
                 too_cheap = decode(raw).max_fee < fee
                 delay = "insufficient_fee" if too_cheap else "insufficient_allowance_available"
                 row |= {"message": "0x", "attestation": "PENDING", "delayReason": delay}

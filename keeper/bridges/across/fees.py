@@ -175,11 +175,13 @@ async def quote(
     seconds: int,
     with_calls: bool,
     fetch: Fetch,
+    with_reserve: bool = True,
 ) -> ServiceQuote:
     """Return the terms and time of a deposit. An amount of 0 quotes the largest instant one.
 
     `seconds` is the route's 95th-percentile latency, and no shorter time is quoted. `with_calls` is
-    whether the fill also calls a contract, for example to repay a loan.
+    whether the fill also calls a contract, for example to repay a loan. Without `with_reserve`,
+    the deposit offers exactly the suggested fee.
     """
 
     def unusable(reason: str) -> ServiceQuote:
@@ -220,10 +222,10 @@ async def quote(
     if isinstance(price, ServiceAnswer):
         return unanswered(price)
     bounds = ServiceQuote(replace(ceiling, capacity=capacity), seconds, minimum, warning)
-    plain = _offer(price, price.gas, size, bounds)
+    plain = _offer(price, price.gas, size, bounds, with_reserve)
     if not with_calls:
         return plain
-    return replace(_offer(price, price.gas * CALL_GAS_FACTOR, size, bounds), plain=plain)
+    return replace(_offer(price, price.gas * CALL_GAS_FACTOR, size, bounds, with_reserve), plain=plain)
 
 
 def smallest_deposit(ceiling: LaneTerms, gas_fee: int, rate_ppm: int) -> int:
@@ -234,7 +236,7 @@ def smallest_deposit(ceiling: LaneTerms, gas_fee: int, rate_ppm: int) -> int:
     return ceil_div(excess * PPM, spare_ppm) if spare_ppm > 0 else ceiling.capacity + 1
 
 
-def _offer(price: _Price, gas_fee: int, size: int, bounds: ServiceQuote) -> ServiceQuote:
+def _offer(price: _Price, gas_fee: int, size: int, bounds: ServiceQuote, with_reserve: bool) -> ServiceQuote:
     """Return the offer for a deposit of `size`, within the fee ceiling and limits of `bounds`."""
     ceiling, seconds = bounds.terms, bounds.seconds
     minimum, capacity, warning = bounds.min_amount, ceiling.capacity, bounds.warning
@@ -242,9 +244,10 @@ def _offer(price: _Price, gas_fee: int, size: int, bounds: ServiceQuote) -> Serv
     if rate_ppm > ceiling.fee_ppm:
         reason = f"relayers ask {rate_ppm} ppm, above fee_ppm = {ceiling.fee_ppm}"
         return ServiceQuote(replace(ceiling, fault=reason), seconds)
-    fixed_fee = min(ceil_div(gas_fee * _OFFERED_FEE_PERCENT, 100), max(gas_fee, ceiling.fee_fixed))
-    fixed_fee = max(fixed_fee, min(size * _GAS_RESERVE_PPM // PPM, ceiling.fee_fixed))
-    rate_ppm = min(ceil_div(rate_ppm * _OFFERED_FEE_PERCENT, 100), ceiling.fee_ppm)
+    percent, reserve_ppm = (_OFFERED_FEE_PERCENT, _GAS_RESERVE_PPM) if with_reserve else (100, 0)
+    fixed_fee = min(ceil_div(gas_fee * percent, 100), max(gas_fee, ceiling.fee_fixed))
+    fixed_fee = max(fixed_fee, min(size * reserve_ppm // PPM, ceiling.fee_fixed))
+    rate_ppm = min(ceil_div(rate_ppm * percent, 100), ceiling.fee_ppm)
     if fixed_fee > ceiling.fee_fixed:  # only a large deposit then stays below the ceiling
         smallest = smallest_deposit(ceiling, fixed_fee, rate_ppm)
         reason = f"relayers ask {gas_fee} for gas, above fee_fixed = {ceiling.fee_fixed}"

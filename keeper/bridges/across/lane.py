@@ -13,6 +13,7 @@ The SpokePool is Across's contract on each chain, and a fill is the relayer's pa
 """
 
 from collections.abc import Sequence
+from copy import copy
 from dataclasses import dataclass
 
 from eth_abi.abi import encode
@@ -112,6 +113,13 @@ class Across(DeployedBridge[AcrossDeployment]):
         super().__init__(asset, ends, verifier, timing, security)
         self._fee = fee_fixed, fee_ppm
         self.fill_window_s, self._api = fill_window_s, api or fees.AcrossApi()
+        self._has_reserve = True
+
+    def without_reserve(self) -> "Across":
+        """Return this bridge with quotes of exactly the suggested fee, for use outside a crash."""
+        bridge = copy(self)
+        bridge._has_reserve = False
+        return bridge
 
     def address(self, crossing: Crossing) -> bytes:
         """Return the SpokePool on the origin."""
@@ -165,7 +173,7 @@ class Across(DeployedBridge[AcrossDeployment]):
         }  # fmt: skip
         return await fees.quote(
             self._api, route, amount, terms, seconds=seconds, with_calls=bool(destination.handler),
-            fetch=fetch,
+            fetch=fetch, with_reserve=self._has_reserve,
         )  # fmt: skip
 
     def relayer_rate(self, terms: LaneTerms) -> int:

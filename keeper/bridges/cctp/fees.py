@@ -13,6 +13,7 @@ CCTP is Circle's USDC bridge. An attestation is Circle's signature of a burn, wh
 """
 
 import math
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from typing import Any
@@ -39,13 +40,17 @@ class FastAllowance:
         """Return a fast transfer within the allowance if it covers `amount`, or a standard one."""
         if standard_s <= fast_s:
             return ServiceQuote(terms, fast_s)
+        if reason := self.shortage(min(amount, terms.capacity)):
+            return _standard(terms, standard_s, reason)
+        return ServiceQuote(replace(terms, capacity=min(terms.capacity, self.units)), fast_s)
+
+    def shortage(self, amount: int) -> str:
+        """Return why an amount cannot be sent fast, or an empty string."""
         if self.error:
-            reason = f"the fast transfer allowance is unknown ({self.error})"
-        elif self.units < max(min(amount, terms.capacity), 1):
-            reason = f"only {self.units // 10**6:,} USDC of the fast transfer allowance is left"
-        else:
-            return ServiceQuote(replace(terms, capacity=min(terms.capacity, self.units)), fast_s)
-        return _standard(terms, standard_s, reason)
+            return f"the fast transfer allowance is unknown ({self.error})"
+        if self.units < max(amount, 1):
+            return f"only {self.units // 10**6:,} USDC of the fast transfer allowance is left"
+        return ""
 
 
 async def read_allowance(service: str, fetch: Fetch) -> FastAllowance:
@@ -75,17 +80,10 @@ async def quote(
     def unusable(reason: str) -> ServiceQuote:
         return ServiceQuote(replace(terms, fault=reason), standard_s)
 
-    fees = await fetch("GET", f"{service}/v2/burn/USDC/fees/{domains[0]}/{domains[1]}")
-    if fees.error:
-        return unusable(f"the attestation service is unavailable: {fees.error}")
-    try:
-        ppm = {
-            row["finalityThreshold"]: _scaled(row["minimumFee"], _PPM_PER_BASIS_POINT)
-            for row in fees.body
-        }
-        standard_ppm = ppm[FINALIZED_THRESHOLD]
-    except (TypeError, KeyError, ValueError, ArithmeticError):
-        return unusable("the attestation service sent a fee table in an unknown format")
+    ppm = await _read_fees(service, domains, fetch)
+    if isinstance(ppm, str):
+        return unusable(ppm)
+    standard_ppm = ppm[FINALIZED_THRESHOLD]
     if standard_ppm > terms.fee_ppm:
         return unusable(f"the fee is {standard_ppm} ppm, above fee_ppm = {terms.fee_ppm}")
     capacity = min(terms.capacity, BURN_LIMIT)
@@ -100,6 +98,43 @@ async def quote(
         return _standard(priced, standard_s, reason)
     allowance = await read_allowance(service, fetch)
     return allowance.quote(amount, priced, fast_s=fast_s, standard_s=standard_s)
+
+
+async def exact_terms(
+    service: str,
+    domains: tuple[int, int],
+    amount: int,
+    terms: LaneTerms,
+    threshold: int,
+    fetch: Fetch,
+) -> LaneTerms:
+    """Return the terms of only a fast or only a standard transfer, at Circle's current fee."""
+    ppm = await _read_fees(service, domains, fetch)
+    if isinstance(ppm, str):
+        return replace(terms, fault=ppm)
+    if threshold not in ppm:
+        return replace(terms, fault="Circle offers no fast transfer on this route")
+    fault, capacity = "", min(terms.capacity, BURN_LIMIT)
+    if ppm[threshold] > terms.fee_ppm:
+        fault = f"the fee is {ppm[threshold]} ppm, above fee_ppm = {terms.fee_ppm}"
+    elif threshold == FAST_THRESHOLD:
+        fault = (await read_allowance(service, fetch)).shortage(min(amount, capacity))
+    return replace(terms, fee_ppm=min(ppm[threshold], terms.fee_ppm), capacity=capacity, fault=fault)
+
+
+async def _read_fees(service: str, domains: tuple[int, int], fetch: Fetch) -> dict[int, int] | str:
+    """Return the fee in ppm by finality threshold, or the reason why it is unknown."""
+    fees = await fetch("GET", f"{service}/v2/burn/USDC/fees/{domains[0]}/{domains[1]}")
+    if fees.error:
+        return f"the attestation service is unavailable: {fees.error}"
+    with suppress(TypeError, KeyError, ValueError, ArithmeticError):
+        ppm = {
+            row["finalityThreshold"]: _scaled(row["minimumFee"], _PPM_PER_BASIS_POINT)
+            for row in fees.body
+        }
+        if FINALIZED_THRESHOLD in ppm:
+            return ppm
+    return "the attestation service sent a fee table in an unknown format"
 
 
 def _standard(terms: LaneTerms, seconds: int, reason: str) -> ServiceQuote:

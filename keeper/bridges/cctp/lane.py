@@ -15,12 +15,13 @@ then the attestation once there is one.
 """
 
 from collections.abc import Sequence
+from copy import copy
 from dataclasses import dataclass, replace
 from typing import Any
 
 from keeper.bridges import known
 from keeper.bridges.cctp import fees
-from keeper.bridges.cctp.message import BODY_BYTES, FAST_THRESHOLD, HEADER_BYTES, attests, decode
+from keeper.bridges.cctp.message import BODY_BYTES, FAST_THRESHOLD, FINALIZED_THRESHOLD, HEADER_BYTES, attests, decode
 from keeper.bridges.deployments import DeployedBridge
 from keeper.bridges.port import (
     BridgeCall,
@@ -88,6 +89,16 @@ class Cctp(DeployedBridge[CctpDeployment]):
     ) -> None:
         super().__init__(asset, ends, verifier, timing, security)
         self._fee_ppm, self._service = fee_ppm, service.rstrip("/")
+        self._threshold: int | None = None
+
+    def in_mode(self, *, fast: bool) -> "Cctp":
+        """Return this bridge with only fast or only standard transfers, and no reserve in the fee.
+
+        The recipient gets an unused reserve, so a reserve is a cost to a sender who pays others.
+        """
+        bridge = copy(self)
+        bridge._threshold = FAST_THRESHOLD if fast else FINALIZED_THRESHOLD
+        return bridge
 
     def address(self, crossing: Crossing) -> bytes:
         """Return the TokenMessenger on the origin."""
@@ -146,11 +157,12 @@ class Cctp(DeployedBridge[CctpDeployment]):
     ) -> ServiceQuote:
         """Return Circle's current fee, limit and time for an amount."""
         origin, destination = self._pair(crossing)
-        return await fees.quote(
-            self._service, (origin.domain, destination.domain), amount, terms, fetch=fetch,
-            fast_s=ceil_div(self.timing.p95_ms, 1000),
-            standard_s=known.cctp_standard_s(origin.chain),
-        )  # fmt: skip
+        request = self._service, (origin.domain, destination.domain), amount, terms
+        fast_s, standard_s = ceil_div(self.timing.p95_ms, 1000), known.cctp_standard_s(origin.chain)
+        if self._threshold is None:
+            return await fees.quote(*request, fast_s=fast_s, standard_s=standard_s, fetch=fetch)
+        seconds = fast_s if self._threshold == FAST_THRESHOLD else standard_s
+        return ServiceQuote(await fees.exact_terms(*request, self._threshold, fetch), seconds)
 
     def sends(
         self, crossing: Crossing, amount: int, sender: bytes, recipient: bytes, terms: LaneTerms
@@ -168,7 +180,7 @@ class Cctp(DeployedBridge[CctpDeployment]):
             origin.token,
             bytes(32),  # destinationCaller: any account
             max_fee,
-            FAST_THRESHOLD,
+            self._threshold or FAST_THRESHOLD,
         )
         return BridgeCall(origin.chain, origin.token, approval), BridgeCall(
             origin.chain, origin.messenger, burn

@@ -15,9 +15,8 @@ import typer
 from keeper.bridges import known
 from keeper.bridges.port import Bridge, BridgeCall, Crossing, Stage, amount_after_fees
 from keeper.bridges.quotes import RouteQuote, amount_text, check_routes
-from keeper.bridges.reader import read_all, read_heads
 from keeper.bridges.settings import bridges_of_home
-from keeper.bridges.tracking import StepResult, TrackedTransfer, stage_of
+from keeper.bridges.tracking import StepResult, TrackedTransfer
 from keeper.cli.common.amounts import chain_of, parse_units
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import send, session_of
@@ -224,15 +223,8 @@ async def _advance(relay: SessionSender, bridge: Bridge, tracked: TrackedTransfe
             return str(error)
         return None
 
-    # `advance` fetches the attestation, and with `ready` it also calls `deliver`.
-    await tracked.advance(bridge, deliver, ready=False)  # the arrival reads need the attestation
-    if tracked.transfer is None or tracked.delay:
-        return Stage.SENT
-    clients, reads = {relay.chain.id: relay.chain}, bridge.arrival_reads(tracked.transfer)
-    replies = await read_all(clients, reads, await read_heads(clients))
-    stage = stage_of(bridge, tracked.transfer, replies)
-    if stage is None:
-        tracked.delay = "the destination does not answer"
-        return Stage.SENT
-    result = await tracked.advance(bridge, deliver, ready=stage is Stage.READY)
+    stage = await tracked.read_stage(bridge, relay.chain)
+    if stage is not Stage.READY:
+        return stage
+    result = await tracked.advance(bridge, deliver, ready=True)
     return Stage.ARRIVED if result is StepResult.DELIVERED else stage
