@@ -176,10 +176,10 @@ class Pooled:
         return {address_of(key): sign(key, digest) for key in keys}
 
 
-async def _locking(end: End) -> None:
+async def _locking(end: End, token: Contract | None = None) -> None:
     """A token of its own on this chain, locked in a box when it leaves."""
     parts, harness = end.parts, end.site.harness
-    token = parts["token"] = await harness.token("USDC", DECIMALS)
+    token = parts["token"] = token or await harness.token("USDC", DECIMALS)
     box = parts["box"] = await harness.deploy(*artifact("erc20_lock_box"), token.address)
     pool = parts["pool"] = await harness.deploy(
         *artifact("lock_release_token_pool"), token.address, DECIMALS, ZERO_ADDRESS,
@@ -235,6 +235,21 @@ async def pooled(binary: Path) -> AsyncIterator[Pooled]:
             verifier=VERIFIER, timing=LaneTiming(15_000, 60_000),
         )  # fmt: skip
         yield Pooled({HOME: home, AWAY: away}, route)
+
+
+async def locking_lane(sites: Sequence[Site], tokens: Sequence[Contract]) -> Ccip:
+    """Deploy CCIP on two chains, with pools that lock and release existing tokens."""
+    ends = [End(site, await _deploy(site.harness, site.chain.id)) for site in sites]
+    for end, token in zip(ends, tokens, strict=True):
+        await _locking(end, token)
+        await token.tx("mint", end.parts["box"].address, 10**12)
+    for here, there in (ends, ends[::-1]):
+        await _join(here, there)
+        await _serve(here, there)
+    timing = LaneTiming(15_000, 60_000)
+    return Ccip(
+        USDC, DECIMALS, list(map(end_of, ends)), COMMITTEE, verifier=VERIFIER, timing=timing
+    )
 
 
 def section(route: Ccip) -> dict[str, Any]:

@@ -131,6 +131,27 @@ async def _core(harness: EvmHarness, chain: ChainId, remote: ChainId) -> dict[st
     return {"mailbox": mailbox, "hook": hook, "module": module, "modules": modules}
 
 
+async def collateral_section(sites: Sequence[Site], tokens: Sequence[Contract]) -> dict[str, Any]:
+    """Deploy a warp route between existing tokens on two chains, and return its settings."""
+    chains = {}
+    for site, remote, token in zip(sites, sites[::-1], tokens, strict=True):
+        parts = site.parts = await _core(site.harness, site.chain.id, remote.chain.id)
+        router = parts["router"] = await site.harness.deploy(
+            *factory("HypERC20Collateral"), token.address, parts["mailbox"].address
+        )
+        await router.tx("initialize", ZERO_ADDRESS, ZERO_ADDRESS, site.harness.deployer)
+        await token.tx("mint", router.address, 10**12)
+        addresses = {name: parts[name].address for name in ("router", "mailbox", "hook", "module")}
+        chains[str(site.chain.id)] = {"domain": site.chain.id, "token": token.address, **addresses}
+    for site, remote in (sites, sites[::-1]):
+        peer = remote.parts["router"].raw.rjust(32, b"\0")
+        await site.parts["router"].tx("enrollRemoteRouter", remote.chain.id, peer)
+    return {
+        "kind": "hyperlane", "asset": "USDC", "p95_s": 60, "threshold": THRESHOLD,
+        "validators": ["0x" + address_of(key).hex() for key in KEYS], "chains": chains,
+    }  # fmt: skip
+
+
 @asynccontextmanager
 async def bridged(binary: Path) -> AsyncIterator[Bridged]:
     """Two chains, the core on both, and a warp route for USDC."""

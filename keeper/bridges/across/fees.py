@@ -225,7 +225,9 @@ async def quote(
     plain = _offer(price, price.gas, size, bounds, with_reserve)
     if not with_calls:
         return plain
-    return replace(_offer(price, price.gas * CALL_GAS_FACTOR, size, bounds, with_reserve), plain=plain)
+    return replace(
+        _offer(price, price.gas * CALL_GAS_FACTOR, size, bounds, with_reserve), plain=plain
+    )
 
 
 def smallest_deposit(ceiling: LaneTerms, gas_fee: int, rate_ppm: int) -> int:
@@ -236,7 +238,9 @@ def smallest_deposit(ceiling: LaneTerms, gas_fee: int, rate_ppm: int) -> int:
     return ceil_div(excess * PPM, spare_ppm) if spare_ppm > 0 else ceiling.capacity + 1
 
 
-def _offer(price: _Price, gas_fee: int, size: int, bounds: ServiceQuote, with_reserve: bool) -> ServiceQuote:
+def _offer(
+    price: _Price, gas_fee: int, size: int, bounds: ServiceQuote, with_reserve: bool
+) -> ServiceQuote:
     """Return the offer for a deposit of `size`, within the fee ceiling and limits of `bounds`."""
     ceiling, seconds = bounds.terms, bounds.seconds
     minimum, capacity, warning = bounds.min_amount, ceiling.capacity, bounds.warning

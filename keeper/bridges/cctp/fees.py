@@ -119,7 +119,9 @@ async def exact_terms(
         fault = f"the fee is {ppm[threshold]} ppm, above fee_ppm = {terms.fee_ppm}"
     elif threshold == FAST_THRESHOLD:
         fault = (await read_allowance(service, fetch)).shortage(min(amount, capacity))
-    return replace(terms, fee_ppm=min(ppm[threshold], terms.fee_ppm), capacity=capacity, fault=fault)
+    return replace(
+        terms, fee_ppm=min(ppm[threshold], terms.fee_ppm), capacity=capacity, fault=fault
+    )
 
 
 async def _read_fees(service: str, domains: tuple[int, int], fetch: Fetch) -> dict[int, int] | str:

@@ -21,7 +21,14 @@ from typing import Any
 
 from keeper.bridges import known
 from keeper.bridges.cctp import fees
-from keeper.bridges.cctp.message import BODY_BYTES, FAST_THRESHOLD, FINALIZED_THRESHOLD, HEADER_BYTES, attests, decode
+from keeper.bridges.cctp.message import (
+    BODY_BYTES,
+    FAST_THRESHOLD,
+    FINALIZED_THRESHOLD,
+    HEADER_BYTES,
+    attests,
+    decode,
+)
 from keeper.bridges.deployments import DeployedBridge
 from keeper.bridges.port import (
     BridgeCall,

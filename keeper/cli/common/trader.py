@@ -72,6 +72,13 @@ Timeout = Annotated[str, typer.Option(metavar=DURATION, help="Timeout of each wa
 Check = Annotated[
     bool, typer.Option(help="Estimate the margin first, and send nothing if it is too low.")
 ]
+Bridges = Annotated[
+    Path | None,
+    typer.Option(
+        help="A TOML file of bridges. By default those of the home, or bridges.toml beside"
+        " network.json, or the public lanes of CCTP and Across."
+    ),
+]
 TokenName = Annotated[str, typer.Argument(help="Symbol or address of the token.")]
 BROWSER_PORT = 8547
 READER = "0x" + "00" * 19 + "01"
@@ -97,6 +104,7 @@ def open_client(
     index: int = 0,
     timeout: str = "1h",
     check: bool = True,
+    bridges: Path | None = None,
 ) -> Client:
     """Return the client for a command's options. Progress goes to stderr.
 
@@ -104,7 +112,7 @@ def open_client(
         ConfigError: there is neither a network file nor a home.
     """
     endpoints: dict[int, tuple[str, ...]] = {}
-    state_dir, pending = None, None
+    state_dir, pending, sections = None, None, None
     if network is None:
         try:
             settings = config.load(home.resolve())
@@ -115,7 +123,7 @@ def open_client(
                 "no network is given", remedy="add --network network.json, or set KEEPER_NETWORK"
             ) from None
         network, state_dir = settings.network_file, settings.home / "trader"
-        pending = pending_transactions_of(settings)
+        pending, sections = pending_transactions_of(settings), settings.bridges or None
         endpoints |= {int(chain): tuple(urls) for chain, urls in settings.endpoints.items()}
         api = api or [dashboard_url(settings.http.host, settings.http.port).removesuffix("/")]
     if rpc:
@@ -145,6 +153,7 @@ def open_client(
         timeout=timeout,
         check_margin=check,
         state_dir=state_dir,
+        bridges=bridges or sections,
     )
     client.connection.chain_names = chain_names()
     client.connection.pending = pending or client.connection.pending
@@ -154,12 +163,13 @@ def open_client(
 def with_client(**defaults: object) -> Callable[[Callable[..., None]], Callable[..., None]]:
     """Replace a command's first parameter, a `Client`, by the options that open one.
 
-    `defaults` adds those of `index`, `timeout`, `check`, `api` and `address` that the command has.
+    `defaults` adds any of `index`, `timeout`, `check`, `api`, `address` and `bridges`.
     """
     defaults = {"network": None, "key": None, "browser": "", "rpc": None, "home": Path()} | defaults
     types = {
         "network": Network, "key": KeyFile, "browser": Browser, "rpc": Rpc, "home": Home,
         "index": Index, "timeout": Timeout, "check": Check, "api": Api, "address": Owner,
+        "bridges": Bridges,
     }  # fmt: skip
 
     def decorate(command: Callable[..., None]) -> Callable[..., None]:

@@ -13,6 +13,7 @@ rates.py        borrowing rates, and the cost of holding a position
 intent.py, planning.py, execution.py   intents: their records, plans and steps
 protection.py, price_exits.py, liquidation_watch.py   the step that protects an account
 cash_out.py, flow_legs.py   the withdrawal of a whole balance, and a payer's legs of a flow
+transfers/      the choice of a route, and transfers over bridges
 standby.py, standby_quote.py, standby_orders.py   a borrower's standby orders
 
 An intent is an outcome that the trader asks for, such as holding a position or delivering tokens on
@@ -31,6 +32,7 @@ from keeper.flows.client.rates import TradeQuote
 from keeper.flows.client.standby import Release
 from keeper.flows.client.standby_orders import LockedOrder
 from keeper.flows.client.standby_quote import StandbyQuote
+from keeper.flows.client.transfers.choice import RouteOption
 from keeper.flows.client.vault import Withdrawal
 
 __all__ = [
@@ -45,6 +47,7 @@ __all__ = [
     "PerpPosition",
     "RefusedError",
     "Release",
+    "RouteOption",
     "StandbyQuote",
     "StillPendingError",
     "Trade",

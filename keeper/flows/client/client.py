@@ -9,6 +9,7 @@ import re
 import warnings
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -37,6 +38,9 @@ from keeper.flows.client.price_exits import exits_for
 from keeper.flows.client.protection import Notification
 from keeper.flows.client.standby import Standby
 from keeper.flows.client.standing import standing
+from keeper.flows.client.transfers.choice import KEEPERS, trust_class
+from keeper.flows.client.transfers.lanes import BridgeSections, load_bridges
+from keeper.flows.client.transfers.routing import RoutePreference
 from keeper.settings import keys
 from keeper.settings import network as descriptor
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -65,6 +69,8 @@ class Client:
         timeout: the limit of each wait.
         check_margin: refuse to send a request that the estimated margin cannot cover.
         state_dir: where intents and pending transactions are recorded.
+        bridges: a TOML file with `[bridges.NAME]` sections, or these sections. The default is
+            `bridges.toml` beside `network.json`, or else the public lanes of CCTP and Across.
     """
 
     def __init__(
@@ -82,6 +88,7 @@ class Client:
         timeout: Duration = int(TIMEOUT_S),
         check_margin: bool = True,
         state_dir: str | Path | None = None,
+        bridges: str | Path | BridgeSections | None = None,
     ) -> None:
         spec, endpoints = load_network(network, rpc or {})
         secret = None if key is None else _secret(key, password)
@@ -105,6 +112,8 @@ class Client:
         self.state_dir = folder
         self._api = api or _listed_api(network)
         self.standby = Standby(self.connection, self._api, folder)
+        chains = [chain.id for chain in spec.chains]
+        self._bridges = partial(load_bridges, bridges, _network_file(network).parent, chains)
         self._store = IntentStore(folder / "intents")
         self._history = HistoryReader(AccountLogs(self.connection, folder / "events"))
         self._check = check_margin and not spec.has_bitcoin_chain  # the estimate cannot see bitcoin
@@ -264,9 +273,10 @@ class Client:
 
     # ------------------------------------------------------------------ intents
 
-    def planner(self) -> Planner:
+    def planner(self, via: str = KEEPERS, trust: str = "") -> Planner:
         """Return a planner for one intent, for callers that have raw amounts."""
-        return Planner(self.connection, self._check, api=self._api)
+        preference = RoutePreference(via.strip().lower(), trust_class(trust), self._bridges)
+        return Planner(self.connection, self._check, api=self._api, preference=preference)
 
     def plan_delivery(
         self,
@@ -278,17 +288,21 @@ class Client:
         source: Chain | None = None,
         within: Duration = "1h",
         fee: Amount | None = None,
+        via: str = KEEPERS,
+        trust: str = "",
     ) -> TraderIntent:
         """Plan to deliver an amount to an address or a margin account on a chain.
 
-        The wallet on the `source` chain pays the amount plus `fee`, in the same token.
+        The wallet on the `source` chain pays the amount and the fee, in the same token. `fee` is
+        the offer to the keepers. `via` is "keepers", a bridge's name, or "best" for the cheapest
+        route that is expected to deliver in time. `trust` is the weakest acceptable trust model.
         """
         try:
             recipient = read_bytes(to, 32)
         except ValueError:
             recipient = arguments.address(to or self.address)
         origin = None if source is None else self.connection.chain(source)
-        return self.planner().deliver(
+        return self.planner(via, trust).deliver(
             arguments.decimal_text(amount), token, self.connection.chain(chain), recipient, origin,
             arguments.seconds(within), "" if fee is None else arguments.decimal_text(fee),
         )  # fmt: skip
@@ -302,12 +316,14 @@ class Client:
         to: str = "",
         within: Duration = "1h",
         fee: Amount | None = None,
+        via: str = KEEPERS,
+        trust: str = "",
     ) -> TraderIntent:
         """Plan to withdraw an amount to a chain, wherever the collateral is deposited.
 
-        `within` and `fee` apply to each cross-chain order of the plan.
+        `within`, `fee`, `via` and `trust` apply to each transfer of the plan, as for a delivery.
         """
-        return self.planner().withdraw(
+        return self.planner(via, trust).withdraw(
             arguments.decimal_text(amount), token, self.connection.chain(chain),
             arguments.address(to or self.address),
             arguments.seconds(within), "" if fee is None else arguments.decimal_text(fee),
@@ -371,8 +387,9 @@ class Client:
     ) -> TraderIntent:
         """Run a planned intent, or resume one by its id, and return it in its new state.
 
-        With `wait=False`, the call returns as soon as only a filler's delivery is missing.
         A protection calls `notify(title, body)` when it acts, fails or sees a liquidation.
+        With `wait=False`, the call returns as soon as only the last delivery is missing. A
+        transfer over CCTP must then be resumed, because the client claims it.
 
         Raises:
             StillPendingError: a wait timed out. The intent can be resumed.
@@ -429,7 +446,7 @@ class Client:
 
     def _execution(self, intent: TraderIntent) -> IntentExecution:
         connection = replace(self.connection, index=intent.index)
-        return IntentExecution(connection, self._store, intent, self._check)
+        return IntentExecution(connection, self._store, intent, self._check, bridges=self._bridges)
 
 
 def _secret(key: Any, password: str) -> bytes:

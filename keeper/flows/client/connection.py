@@ -1,7 +1,7 @@
 """Connect a trader to a network's endpoints, send transactions, and wait for their results."""
 
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -31,7 +31,8 @@ hex_of = codec.to_hex
 
 T = TypeVar("T")
 Wallet = Callable[[dict[str, Any], str], bytes | str]
-"""Sends a transaction (`chainId`, `from`, `to`, `data`) with a description; returns its hash."""
+"""Sends a transaction (`chainId`, `from`, `to`, `data`) with a description; returns its hash.
+The transaction also has `value`, in wei, if that is not 0."""
 
 USDC = "USDC"
 """The default token."""
@@ -55,7 +56,7 @@ class ExpectedEvent:
 
 @dataclass(frozen=True, slots=True)
 class ContractCall:
-    """A contract's address and the call data.
+    """A contract's address, the call data, and the wei that are sent with it.
 
     With `effect`, a wallet's call is also found if the hash that the wallet returned is never
     mined, as after a speed-up or from a Safe.
@@ -64,6 +65,7 @@ class ContractCall:
     to: bytes
     data: bytes
     effect: ExpectedEvent | None = field(default=None, compare=False)
+    value: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +93,7 @@ class MinedTransaction:
 
 
 def _batch(calls: Sequence[ContractCall]) -> list[BatchCall]:
-    return [BatchCall(call.to, call.data) for call in calls]
+    return [BatchCall(call.to, call.data, call.value) for call in calls]
 
 
 @dataclass
@@ -146,6 +148,12 @@ class Connection(NetworkReader):
             raise ConfigError(f"chain {chain} has no endpoint", remedy=f"add --rpc {chain}=URL")
         self._session = self._session or BlockingSession(self.endpoints)
         return self._session.run(attempt)
+
+    def run_on_all(self, work: Callable[[Mapping[ChainId, EvmChain]], Awaitable[T]]) -> T:
+        """Run asynchronous work on all chains that have endpoints. It handles their failures."""
+        chains = [chain.id for chain in self.chains if self.endpoints.get(chain.id)]
+        self._session = self._session or BlockingSession(self.endpoints)
+        return self._session.run(lambda session: work(session.chains(chains)))
 
     def approval(
         self, chain: ChainId, token: bytes, spender: bytes, amount: int
@@ -233,12 +241,13 @@ class Connection(NetworkReader):
     def _send_by_wallet(
         self, wallet: Wallet, chain: ChainId, call: ContractCall, description: str
     ) -> MinedTransaction:
-        self.call(chain, call.to, call.data)
+        self.call(chain, call.to, call.data, value=call.value)
         request = {
             "chainId": chain,
             "from": to_checksum_address(self.owner),
             "to": to_checksum_address(call.to),
             "data": hex_of(call.data),
+            **({"value": call.value} if call.value else {}),
         }
         is_approval = call.data[:4] == calldata(_APPROVE, bytes(20), 0)[:4]
         replacements = self._watch_effect(chain, call.effect) if call.effect else list[str]
@@ -263,6 +272,25 @@ class Connection(NetworkReader):
 
         return count("pending") > count("latest")
 
+    def wait_for_unmined(self, chain: ChainId) -> None:
+        """Wait until the owner's pending transactions are mined."""
+        self.wait(
+            f"the wallet's pending transactions on chain {chain} to be mined",
+            lambda: None if self.has_unmined(chain) else True,
+            "speed them up or cancel them in the wallet, then try again",
+        )
+
+    def input_of(self, chain: ChainId, transaction: str) -> bytes:
+        """Return the call data of a mined transaction."""
+
+        def decode(row: Any) -> bytes | None:
+            return None if row is None else codec.data(row["input"])
+
+        return self.wait(
+            f"the endpoint to return transaction {transaction}",
+            lambda: self.request(chain, "eth_getTransactionByHash", transaction, decode=decode),
+        )
+
     def find_sent(
         self, chain: ChainId, calls: Sequence[ContractCall], event: bytes, first: int
     ) -> MinedTransaction | None:
@@ -271,28 +299,11 @@ class Connection(NetworkReader):
         The owner's pending transactions are awaited first. The call must emit `event` with the
         margin account as its first indexed argument.
         """
-
-        def input_of(transaction: str) -> bytes | None:
-            return self.request(
-                chain,
-                "eth_getTransactionByHash",
-                transaction,
-                decode=lambda row: None if row is None else codec.data(row["input"]),
-            )
-
-        self.wait(
-            f"the wallet's pending transactions on chain {chain} to be mined",
-            lambda: None if self.has_unmined(chain) else True,
-            "speed them up or cancel them in the wallet, then try again",
-        )
+        self.wait_for_unmined(chain)
         for call in calls:
             for log in self.watch(chain, call.to, (event, self.account), first)():
                 transaction = hex_of(log.transaction)
-                data = self.wait(
-                    f"the endpoint to return transaction {transaction}",
-                    partial(input_of, transaction),
-                )
-                if call.data in data:  # a wallet may wrap the call
+                if call.data in self.input_of(chain, transaction):  # a wallet may wrap the call
                     with suppress(OutcomeUnknownError):  # the log shows the outcome
                         if self.resumes(chain, [call]):
                             # This removes the note, so that the same call can be sent again later.

@@ -4,12 +4,14 @@ An "order" step is a cross-chain order, which a third party (the filler) deliver
 funds.
 """
 
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 
 from eth_utils.address import to_checksum_address
 
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError
+from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.contracts import topic
 from keeper.contracts.order import decode_order
@@ -18,6 +20,9 @@ from keeper.flows.client.account import vaults
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import FINAL_STATES, IntentStep, IntentStore, TraderIntent
+from keeper.flows.client.transfers import bridging
+from keeper.flows.client.transfers.lanes import NamedBridge
+from keeper.flows.client.transfers.payment import StepPayment
 from keeper.flows.client.waits import waits_on
 
 
@@ -33,13 +38,14 @@ class IntentExecution:
     intent: TraderIntent
     check: bool
     notify: protection.Notification | None = None
+    bridges: Callable[[], Sequence[NamedBridge]] = list
 
     def _save(self, state: str, detail: str = "") -> None:
         self.intent.state, self.intent.detail = state, detail
         self.store.save(self.intent)
 
     def run(self, *, wait: bool) -> None:
-        """Run the remaining steps. Without `wait`, a last step that is an order is only opened."""
+        """Run the remaining steps. Without `wait`, a last order or transfer is only sent."""
         intent = self.intent
         if intent.state in FINAL_STATES:
             return
@@ -49,7 +55,8 @@ class IntentExecution:
                 if step.state in ("planned", "sent"):
                     self._run_step(step, wait=wait or step is not intent.steps[-1])
             except (RefusedError, ConfigError) as error:
-                if isinstance(error, ConfigError) and step.state == "sent":
+                may_be_sent = step.state == "sent" or "call" in step.result
+                if isinstance(error, ConfigError) and may_be_sent:
                     raise
                 step.state = "failed"
                 done = sum(other.state == "done" for other in intent.steps)
@@ -67,6 +74,8 @@ class IntentExecution:
         for step in self.intent.steps:
             if step.action == "order" and step.state in ("planned", "sent") and step.result:
                 self._observe_order(step)
+            elif step.action == "bridge" and step.state == "sent":
+                self._bridge(step).observe()
         self._conclude()
 
     def _conclude(self) -> None:
@@ -79,6 +88,8 @@ class IntentExecution:
             self._save("refunded", step.result["outcome"])
         elif step is steps[-1] and step.action == "order" and step.state == "sent":
             self._save("waiting", f"the order is {step.result.get('state', 'open')}")
+        elif step is steps[-1] and bridging.arrives_unattended(step):
+            self._save("waiting", step.result.get("delay") or "the bridge has not delivered yet")
         else:
             self._save(
                 "interrupted", f"continue with `keeper trade intent resume {self.intent.id}`"
@@ -89,6 +100,11 @@ class IntentExecution:
             case "order":
                 self._order(step, wait=wait)
                 return
+            case "bridge":
+                self._bridge(step).run(wait=wait)
+                return
+            case "deposit" if "to" in step.terms:
+                bridging.deposit(self._payment(step))
             case "withdraw":
                 self._withdraw(step)
             case "trade":
@@ -101,6 +117,14 @@ class IntentExecution:
                     self.connection, step, self._report, self.notify
                 )
         step.state = "done"
+
+    def _payment(self, step: IntentStep) -> StepPayment:
+        tag = keccak(f"{self.intent.id}/{self.intent.steps.index(step)}".encode())[:8]
+        return StepPayment(self.connection, step, tag, lambda: self._save("running", step.text))
+
+    def _bridge(self, step: IntentStep) -> bridging.BridgeStep:
+        resume = f"`keeper trade intent resume {self.intent.id}`"
+        return bridging.BridgeStep(self._payment(step), self.bridges, resume)
 
     def _report(self, condition: str) -> None:
         if condition != self.intent.detail:

@@ -16,6 +16,7 @@ from keeper.common.amounts import dollars
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.files import read_text, replace_file
+from keeper.flows.client.transfers.choice import RouteOption
 from keeper.settings.waits import wait_text
 
 FINAL_STATES = ("completed", "refunded", "failed")
@@ -26,7 +27,7 @@ class IntentStep(msgspec.Struct):
 
     Args:
         action: "withdraw" from a vault, "order" across chains, "trade", or "monitor" the health;
-            "deposit" into a vault, "lend" to a pool, or "leave" it.
+            "deposit" into a vault, "lend" to a pool, or "leave" it; "bridge" across chains.
         chain: where the step's first transaction is sent; 0 for "monitor".
         text: the step's description.
         terms: the step's inputs.
@@ -35,7 +36,7 @@ class IntentStep(msgspec.Struct):
         expected_s: the step's usual duration, or 0 if it is unknown.
     """
 
-    action: Literal["withdraw", "order", "trade", "monitor", "deposit", "lend", "leave"]
+    action: Literal["withdraw", "order", "trade", "monitor", "deposit", "lend", "leave", "bridge"]
     chain: int
     text: str
     terms: dict[str, Any]
@@ -51,8 +52,8 @@ class TraderIntent(msgspec.Struct):
         kind: "deliver", "withdraw", "hold" or "protect".
         goal: the outcome's description.
         steps: the plan. It is empty if the outcome already holds.
-        fees_uusd: the fees of fillers and venues.
-        gas_uusd: an estimate of the owner's gas cost.
+        fees_uusd: the fees of fillers and venues, and the limit of a bridge's fee.
+        gas_uusd: an estimate of the owner's gas cost; for a bridge, its limit.
         notes: warnings, and the alternatives that were considered.
         state: "planned", "running", "waiting", "interrupted", "completed", "refunded" or "failed".
         detail: the result, or the cause of the state.
@@ -60,6 +61,7 @@ class TraderIntent(msgspec.Struct):
         id: identifies the intent on this machine.
         created: unix time.
         expected_s: the usual duration of all steps, or 0 if it is unknown.
+        routes: the routes that were compared for each transfer, the chosen one first.
     """
 
     kind: str
@@ -74,6 +76,7 @@ class TraderIntent(msgspec.Struct):
     id: str = msgspec.field(default_factory=lambda: secrets.token_hex(6))
     created: int = msgspec.field(default_factory=CLOCK.unix_s)
     expected_s: int = 0
+    routes: list[RouteOption] = []
 
     def __str__(self) -> str:
         lines = [f"{self.goal}: {self.state}" + (f" ({self.detail})" if self.detail else "")]
@@ -82,6 +85,7 @@ class TraderIntent(msgspec.Struct):
             f"  cost: {dollars(self.fees_uusd)} in fees, about {dollars(self.gas_uusd)} in gas"
         )
         lines += [f"  duration: {wait_text(self.expected_s)}"] if self.expected_s else []
+        lines += [f"  route: {route}" for route in self.routes]
         return "\n".join([*lines, *(f"  note: {note}" for note in self.notes)])
 
 

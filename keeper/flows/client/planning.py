@@ -8,6 +8,7 @@ account's maintenance margin in µUSD.
 
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
+from functools import partial
 
 from eth_utils.address import to_checksum_address
 
@@ -29,12 +30,20 @@ from keeper.flows.client.intent import IntentStep, TraderIntent
 from keeper.flows.client.preview import step_duration_s
 from keeper.flows.client.price_exits import PriceExits
 from keeper.flows.client.reader import LOG_SPAN, find_token
+from keeper.flows.client.transfers.choice import KEEPERS, RouteOption
+from keeper.flows.client.transfers.lanes import TransferPricer
+from keeper.flows.client.transfers.routing import PricedRoute, RoutePreference, TransferRouter
 from keeper.flows.client.waits import deadline_warning, waits_on
 from keeper.flows.migration import collateral_shortfall
 from keeper.settings.network import ChainSpec, Token
 
 MIN_WITHIN_S, MAX_WITHIN_S = 10, 30 * 86_400
 """An order's deadline. The upper bound catches a timestamp that was given as a duration."""
+
+
+def _check_deadline(within_s: int) -> None:
+    if not MIN_WITHIN_S <= within_s <= MAX_WITHIN_S:
+        raise ConfigError(f"a deadline in {within_s} s is not between 10 seconds and 30 days")
 
 
 def _low_fee_note(offered: int, usual: int, input_token: Token) -> str:
@@ -84,9 +93,12 @@ class Planner:
     notes: list[str] = field(default_factory=list)
     fees_uusd: int = 0
     api: Sequence[str] = ()
+    preference: RoutePreference = field(default_factory=RoutePreference)
+    routes: list[RouteOption] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.prices = account.prices(self.connection)
+        self._pricer = TransferPricer(self.connection, self.prices)
 
     def _finish(self, kind: str, goal: str) -> TraderIntent:
         gas = 0
@@ -94,7 +106,9 @@ class Planner:
             step.expected_s = step.expected_s or step_duration_s(
                 self.connection, step, check=self.check
             )
-            if step.chain:
+            if "gas_uusd" in step.terms:  # the router has priced and checked it
+                gas += step.terms["gas_uusd"]
+            elif step.chain:
                 chain = self.connection.chain(step.chain)
                 gas += settler.gas_cost(self.connection, chain, step.action, self.prices)
                 if not self.connection.gas_balance(chain.id):
@@ -113,45 +127,62 @@ class Planner:
             notes,
             index=self.connection.index,
             expected_s=sum(step.expected_s for step in self.steps),
+            routes=self.routes,
         )
-
-    def _price(self, token: Token) -> int:
-        if token.asset not in self.prices:
-            raise RefusedError(
-                f"{symbol_text(token.asset)} has no price", remedy="try again when its feed works"
-            )
-        return self.prices[token.asset]
-
-    def _value(self, amount: int, token: Token) -> int:
-        return ceil_div(amount * self._price(token), 10 ** (token.decimals + 2))
 
     def usual_fee(self, amount: int, input_token: Token, destination: ChainSpec) -> int:
         """Return the default fee for a delivery on a chain, in the given token's smallest unit."""
         gas = settler.gas_cost(self.connection, destination, "fill", self.prices)
-        return settler.default_fee(amount, input_token, self._price(input_token), gas)
+        return settler.default_fee(amount, input_token, self._pricer.price(input_token), gas)
 
-    def _input_for(
-        self, amount: int, output_token: Token, input_token: Token, destination: ChainSpec, fee: str
-    ) -> int:
-        """Return the input that an order must lock so that `amount` is delivered."""
+    def _order_input(
+        self, output_token: Token, destination: ChainSpec, fee: str, amount: int, input_token: Token
+    ) -> tuple[int, str]:
+        """Return the input that an order must lock to deliver `amount`, and any warning."""
         base_amount = ceil_div(amount * 10**input_token.decimals, 10**output_token.decimals)
         usual = self.usual_fee(base_amount, input_token, destination)
         if not fee:
-            return base_amount + usual
+            return base_amount + usual, ""
         fee = without_dollar_sign(fee, symbol_text(input_token.asset)) or fee
         offered = 0 if fee.strip("0. ") == "" else parse_units(fee, input_token.decimals, "--fee")
-        if note := _low_fee_note(offered, usual, input_token):
-            self.notes.append(note)
-        return base_amount + offered
+        return base_amount + offered, _low_fee_note(offered, usual, input_token)
+
+    def _router(
+        self, destination: ChainSpec, token: Token, recipient: bytes, within_s: int, fee: str
+    ) -> TransferRouter:
+        if self.preference.via != KEEPERS:
+            _check_deadline(within_s)
+        return TransferRouter(
+            self._pricer, self.preference, destination, token, recipient, within_s,
+            partial(self._order_input, token, destination, fee), self.notes,
+        )  # fmt: skip
+
+    def _can_pay_from(self, chain: ChainSpec) -> bool:
+        return self.preference.via != KEEPERS or bool(chain.contract("Intents"))
+
+    def _add_transfer(self, router: TransferRouter, route: PricedRoute, amount: int) -> None:
+        self.routes += route.ranking
+        if route.bridge:
+            steps = router.bridge_steps(*route.bridge, amount, route.max_input)
+            self.steps += steps
+            self.fees_uusd += sum(step.terms["fee_uusd"] for step in steps)
+            return
+        offered, requested = (
+            (router.token_on(route.origin), route.max_input),
+            (router.token, amount),
+        )
+        order = settler.make_order(
+            self.connection, offered, router.destination, requested, router.recipient
+        )
+        self._add_order(self.connection.chain(route.origin), order, router.within_s)
 
     def _add_order(self, origin: ChainSpec, order: OrderTerms, within_s: int) -> None:
-        if not MIN_WITHIN_S <= within_s <= MAX_WITHIN_S:
-            raise ConfigError(f"a deadline in {within_s} s is not between 10 seconds and 30 days")
+        _check_deadline(within_s)
         destination = self.connection.chain(order.destination_chain)
         input_token = self.connection.token(origin, hex_of(order.input_token))
         output_token = self.connection.token(destination, hex_of(order.output_token[12:]))
         self.connection.address(origin, "Intents")
-        self.fees_uusd += self._value(order.input_amount, input_token) - self._value(
+        self.fees_uusd += self._pricer.value(order.input_amount, input_token) - self._pricer.value(
             order.output_amount, output_token
         )
         text = (
@@ -191,28 +222,27 @@ class Planner:
         within_s: int,
         fee: str,
     ) -> TraderIntent:
-        """Plan a delivery, paid from the wallet on the other chain that holds the most."""
+        """Plan a delivery, paid from the wallet on another chain."""
         connection = self.connection
         output_token = connection.token(destination, name)
         name = symbol_text(output_token.asset)
         units = parse_units(without_dollar_sign(amount, name), output_token.decimals, "AMOUNT")
-        sources = [
-            (self._value(connection.token_balance(chain.id, token), token), chain.id)
+        origins = [source] if source else [
+            chain
             for chain in connection.chains
-            if chain != destination
-            and chain.contract("Intents")
-            and (token := find_token(chain, name))
-        ]
-        if source is None and not sources:
+            if chain != destination and self._can_pay_from(chain) and find_token(chain, name)
+        ]  # fmt: skip
+        if not origins:
             raise ConfigError(f"no other chain has {name} and a settler")
-        origin = source or connection.chain(max(sources)[1])
-        input_token = connection.token(origin, name)
-        locked = self._input_for(units, output_token, input_token, destination, fee)
-        vault.check_wallet(connection, origin, input_token, locked)
-        order = settler.make_order(
-            connection, (input_token, locked), destination, (output_token, units), recipient
-        )
-        self._add_order(origin, order, within_s)
+        router = self._router(destination, output_token, recipient, within_s, fee)
+        funds = {
+            chain.id: connection.token_balance(chain.id, router.token_on(chain.id))
+            for chain in origins
+        }
+        route = router.choose(units, funds)
+        origin = connection.chain(route.origin)
+        vault.check_wallet(connection, origin, router.token_on(origin.id), route.max_input)
+        self._add_transfer(router, route, units)
         amount_text = vault.amount_text(units, output_token)
         return self._finish(
             "deliver", f"deliver {amount_text} to {_name(recipient)} on chain {destination.id}"
@@ -221,52 +251,34 @@ class Planner:
     def withdraw(
         self, amount: str, name: str, destination: ChainSpec, to: bytes, within_s: int, fee: str
     ) -> TraderIntent:
-        """Plan a withdrawal: from the destination's vault first, then from the largest others."""
+        """Plan a withdrawal: from the destination's vault first, then from the others."""
         connection = self.connection
         output_token = connection.token(destination, name)
         name = symbol_text(output_token.asset)
         units = parse_units(without_dollar_sign(amount, name), output_token.decimals, "AMOUNT")
-        holdings = [
-            (chain, token, vault.largest_balance(connection, chain, token)[0])
+        router = self._router(destination, output_token, to, within_s, fee)
+        funds = {
+            chain.id: vault.largest_balance(connection, chain, token)[0]
             for chain in connection.chains
-            if (chain == destination or chain.contract("Intents"))
+            if (chain == destination or self._can_pay_from(chain))
             and (token := find_token(chain, name))
-        ]
-        holdings.sort(
-            key=lambda holding: (holding[0] != destination, -self._value(holding[2], holding[1]))
-        )
-        left, parts = units, []
-        for chain, token, balance in holdings:
-            part = withdrawn = min(left, balance * 10**output_token.decimals // 10**token.decimals)
-            if part > 0 and chain != destination:
-                withdrawn = self._input_for(part, output_token, token, destination, fee)
-                if withdrawn > balance:  # the fee comes out of this part
-                    part -= ceil_div(
-                        (withdrawn - balance) * 10**output_token.decimals, 10**token.decimals
-                    )
-                    withdrawn = balance
-            if part <= 0:
-                continue
-            receiver = to if chain == destination else connection.owner
-            text = (
-                f"withdraw {vault.amount_text(withdrawn, token)} from the vault on chain {chain.id}"
-                f" to {'your wallet' if receiver == connection.owner else _name(receiver)}"
-            )
-            terms = {"token": name, "amount": str(withdrawn), "to": hex_of(receiver)}
-            self.steps.append(IntentStep("withdraw", chain.id, text, terms))
-            if chain != destination:
-                order = settler.make_order(
-                    connection, (token, withdrawn), destination, (output_token, part), to
-                )
-                self._add_order(chain, order, within_s)
-            parts.append((chain, token, withdrawn))
-            left -= part
-        if left:
+        }
+        local = min(units, funds.pop(destination.id))
+        parts = [self._add_withdrawal(destination, name, local, to)] if local else []
+        transfers, causes = router.collect(units - local, funds)
+        for route, part in transfers:
+            origin = connection.chain(route.origin)
+            parts.append(self._add_withdrawal(origin, name, route.max_input, connection.owner))
+            self._add_transfer(router, route, part)
+        if (covered := local + sum(part for _, part in transfers)) < units:
+            if causes:
+                raise RefusedError("; ".join(causes))
             raise RefusedError(
                 f"after fees, the account's {name} on all chains covers only"
-                f" {vault.amount_text(units - left, output_token)}",
+                f" {vault.amount_text(covered, output_token)}",
                 remedy="withdraw at most this amount",
             )
+        self.notes += causes
         for venue in vault.credits_to_lower(connection, parts, check=self.check):
             self.notes.append(f"unused credit on chain {venue} is given back first")
             self.steps[0].expected_s = max(
@@ -276,6 +288,18 @@ class Planner:
         return self._finish(
             "withdraw", f"withdraw {amount_text} to {_name(to)} on chain {destination.id}"
         )
+
+    def _add_withdrawal(
+        self, chain: ChainSpec, name: str, amount: int, receiver: bytes
+    ) -> tuple[ChainSpec, Token, int]:
+        token = self.connection.token(chain, name)
+        text = (
+            f"withdraw {vault.amount_text(amount, token)} from the vault on chain {chain.id}"
+            f" to {'your wallet' if receiver == self.connection.owner else _name(receiver)}"
+        )
+        terms = {"token": name, "amount": str(amount), "to": hex_of(receiver)}
+        self.steps.append(IntentStep("withdraw", chain.id, text, terms))
+        return chain, token, amount
 
     def hold(self, name: str, size: str, slippage_ppm: int) -> TraderIntent:
         """Plan the trades after which the account holds a net size, all on one side."""

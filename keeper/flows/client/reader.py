@@ -183,9 +183,12 @@ class NetworkReader(ABC):
         result: T = response["result"]
         return result
 
-    def call(self, chain: ChainId, to: bytes, data: bytes, block: str = "latest") -> bytes:
+    def call(
+        self, chain: ChainId, to: bytes, data: bytes, block: str = "latest", value: int = 0
+    ) -> bytes:
         """Simulate a call from the owner, by default at the chain's head."""
         call = {"from": to_hex(self.owner), "to": to_hex(to), "data": to_hex(data)}
+        call |= {"value": hex(value)} if value else {}
         return self.request(chain, "eth_call", call, block, decode=codec.data)
 
     def read_struct(

@@ -23,12 +23,29 @@ Amount = Annotated[str, typer.Argument(help="Whole tokens that must arrive, such
 Destination = Annotated[str, typer.Option("--chain", help="Id or name of the destination chain.")]
 Within = Annotated[
     str,
-    typer.Option(metavar=DURATION, help="Time for the delivery, such as 30m; then it is refunded."),
+    typer.Option(
+        metavar=DURATION,
+        help="Time for the delivery, such as 30m. The keepers' order is then refunded.",
+    ),
 ]
 Fee = Annotated[
     str | None,
     typer.Option(
         metavar=AMOUNT, help="Tokens offered to the filler; by default 0.2 % plus its gas."
+    ),
+]
+Via = Annotated[
+    str,
+    typer.Option(
+        metavar="ROUTE",
+        help="keepers, a bridge's name, or best: the cheapest route that is expected in time.",
+    ),
+]
+Trust = Annotated[
+    str,
+    typer.Option(
+        metavar="CLASS",
+        help="The weakest trust model that you accept: canonical, optimistic, bonded or multisig.",
     ),
 ]
 Dry = Annotated[bool, typer.Option("--dry", help="Only show the plan and its cost.")]
@@ -97,7 +114,7 @@ def _run(
         raise typer.Exit(1)
 
 
-@with_client(timeout="1h")
+@with_client(timeout="1h", bridges=None)
 def deliver(
     client: Client,
     amount: Amount,
@@ -107,11 +124,16 @@ def deliver(
     source: Annotated[
         str | None,
         typer.Option(
-            "--from", metavar=CHAIN, help="The chain that pays; by default where you hold most."
+            "--from",
+            metavar=CHAIN,
+            help="The chain that pays; by default the cheapest, or with --via keepers"
+            " where you hold most.",
         ),
     ] = None,
     within: Within = "1h",
     fee: Fee = None,
+    via: Via = "keepers",
+    trust: Trust = "multisig",
     dry: Dry = False,
     yes: Yes = False,
     wait: Wait = True,
@@ -119,12 +141,20 @@ def deliver(
 ) -> None:
     """Deliver an amount to an address on a chain by a deadline, paid from another chain."""
     plan = client.plan_delivery(
-        amount, token, chain=chain, to=to, source=source, within=within, fee=fee
+        amount,
+        token,
+        chain=chain,
+        to=to,
+        source=source,
+        within=within,
+        fee=fee,
+        via=via,
+        trust=trust,
     )
     confirm_and_run(client, plan, dry=dry, yes=yes, as_json=as_json, wait=wait)
 
 
-@with_client(index=0, timeout="1h", check=True)
+@with_client(index=0, timeout="1h", check=True, bridges=None)
 def withdraw(
     client: Client,
     amount: Amount,
@@ -133,13 +163,17 @@ def withdraw(
     to: Annotated[str, typer.Option(help="The receiver; the owner by default.")] = "",
     within: Within = "1h",
     fee: Fee = None,
+    via: Via = "keepers",
+    trust: Trust = "multisig",
     dry: Dry = False,
     yes: Yes = False,
     wait: Wait = True,
     as_json: JsonFlag = False,
 ) -> None:
     """Withdraw from your margin account to any chain, wherever the collateral is deposited."""
-    plan = client.plan_withdrawal(amount, token, chain=chain, to=to, within=within, fee=fee)
+    plan = client.plan_withdrawal(
+        amount, token, chain=chain, to=to, within=within, fee=fee, via=via, trust=trust
+    )
     confirm_and_run(client, plan, dry=dry, yes=yes, as_json=as_json, wait=wait)
 
 
@@ -214,7 +248,7 @@ def protect(
         confirm_and_run(client, plan, dry=dry, yes=yes, as_json=as_json, notify=notify)
 
 
-@with_client(timeout="1h", check=True)
+@with_client(timeout="1h", check=True, bridges=None)
 def resume(
     client: Client,
     name: Annotated[str, typer.Argument(help="The intent's id, or a prefix of it.")],

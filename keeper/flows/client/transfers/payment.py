@@ -1,0 +1,111 @@
+"""Send the call that takes a step's tokens from the wallet exactly once, across any interruption.
+
+The step stores the call and the next block's number before anything is sent. The call data ends
+with a tag that is unique to the step, and that contracts ignore. A resumed step looks for the tag
+in the transactions that moved the owner's tokens, so it never mistakes an equal transfer for its own.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+from keeper.chain.evm import codec
+from keeper.common.abi import word
+from keeper.common.hashing import type_hash
+from keeper.flows.client.connection import Connection, ContractCall, ExpectedEvent, hex_of
+from keeper.flows.client.errors import RefusedError, StillPendingError
+from keeper.flows.client.intent import IntentStep
+from keeper.flows.client.vault import amount_text, paying_calls
+
+LOG_LAG_S = 30.0
+"""If the call's nonce is used, the tag is sought this long, because an endpoint's logs can lag."""
+_TRANSFER_TOPIC = type_hash("Transfer(address,address,uint256)")
+
+
+@dataclass
+class StepPayment:
+    """The payment of one step. `save` stores the step's intent durably."""
+
+    connection: Connection
+    step: IntentStep
+    tag: bytes
+    save: Callable[[], None]
+
+    def __post_init__(self) -> None:
+        self._chain = self.connection.chain(self.step.chain)
+        self._token = self.connection.token(self._chain, self.step.terms["token"])
+        self._topics = _TRANSFER_TOPIC, word(self.connection.owner)
+
+    def send(self, prepare: Callable[[], tuple[ContractCall, int]], purpose: str) -> None:
+        """Mark the step as sent. `prepare` returns the call and its tokens, if one is needed.
+
+        Raises:
+            RefusedError: the tokens have not left the wallet.
+        """
+        result = self.step.result
+        try:
+            transaction = self._earlier_attempt(purpose) if "call" in result else None
+            transaction = transaction or self._new_attempt(*prepare(), purpose)
+        except RefusedError:
+            # A wallet may have sent an earlier request meanwhile, which used up the approval.
+            if "call" not in result or not (transaction := self._find()):
+                raise
+        for key in ("call", "from_block"):
+            del result[key]
+        self.step.state, result["transaction"] = "sent", transaction
+        self.save()
+
+    def _new_attempt(self, call: ContractCall, amount: int, purpose: str) -> str:
+        connection, chain, result = self.connection, self._chain.id, self.step.result
+        effect = ExpectedEvent(self._token.address, self._topics)
+        call = replace(call, data=call.data + self.tag, effect=effect)
+        calls = paying_calls(connection, self._chain, self._token, amount, call)
+        result.setdefault("from_block", connection.head(chain).number + 1)
+        result["input"] = str(amount)
+        result["call"] = {
+            "to": hex_of(call.to), "data": hex_of(call.data), "value": str(call.value),
+            "nonce": self._used_nonces() + len(calls) - 1,
+        }  # fmt: skip
+        self.save()
+        transaction = self._transact(calls, purpose)
+        if connection.wallet is None or self._has_tag(transaction):
+            return transaction
+        # Another transfer of the wallet was mined first.
+        return connection.wait("the wallet's transaction to be mined", self._find)
+
+    def _transact(self, calls: list[ContractCall], purpose: str) -> str:
+        description = f"send {amount_text(int(self.step.result['input']), self._token)} {purpose}"
+        return self.connection.send(self._chain.id, calls, description).transaction
+
+    def _earlier_attempt(self, purpose: str) -> str | None:
+        connection, chain, stored = self.connection, self._chain.id, self.step.result["call"]
+        call = ContractCall(
+            codec.data(stored["to"]), codec.data(stored["data"]), value=int(stored["value"])
+        )
+        if connection.resumes(chain, [call]):  # it is signed, so no other call may replace it
+            amount = int(self.step.result["input"])
+            calls = paying_calls(connection, self._chain, self._token, amount, call)
+            return self._transact(calls, purpose)
+        connection.wait_for_unmined(chain)
+        if self._used_nonces() <= stored["nonce"]:  # the nonce of a contract wallet does not count
+            return self._find()
+        try:
+            brief = replace(connection, timeout_s=LOG_LAG_S)
+            return brief.wait("the logs of the interrupted attempt", self._find, first_pause_s=5)
+        except StillPendingError:
+            return self._find()  # this raises if the wait ended because no endpoint answers
+
+    def _used_nonces(self) -> int:
+        params = hex_of(self.connection.owner), "latest"
+        return self.connection.request(
+            self._chain.id, "eth_getTransactionCount", *params, decode=codec.count
+        )
+
+    def _find(self) -> str | None:
+        first = self.step.result["from_block"]
+        logs = self.connection.watch(self._chain.id, self._token.address, self._topics, first)()
+        # Anyone can log a transfer of 0 tokens from the owner, with a copied tag.
+        transactions = (hex_of(log.transaction) for log in logs if any(log.data))
+        return next(filter(self._has_tag, transactions), None)
+
+    def _has_tag(self, transaction: str) -> bool:
+        return self.tag in self.connection.input_of(self._chain.id, transaction)
