@@ -110,13 +110,14 @@ def check_trader(reader, output):
     assert sorted((intent.kind, intent.state) for intent in intents) == [
         (kind, "completed") for kind in ("deliver", "hold", "protect", "withdraw")
     ]
+    assert sum(intent.steps[-1].action == "bridge" for intent in intents) == 2
     topped_up = next(intent for intent in intents if intent.kind == "protect").steps[0].result
     assert 0 < topped_up["deposited_uusd"] <= 20_000 * USD
     state = client.show()
     assert [(intent.chain, intent.size) for intent in state.positions] == [(31502, 2 * 10**8)]
     assert state.health_ppm >= 50 * USD
     total = state.balances[1].wallet + state.balances[1].deposited
-    assert (102_000 - 260) * USD < total < (102_000 - 250) * USD  # fees are a few dollars
+    assert (102_000 - 260) * USD < total <= (102_000 - 250) * USD  # fees are a few dollars
     assert Client(folder / "net", address=PAYEE).show().balances[0].wallet == 250 * USD
     assert "withdrawal paid" in output["python first_trade.py"]
 

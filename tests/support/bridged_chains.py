@@ -1,9 +1,9 @@
 """A network's contracts with bridges between its chains, and the bridges' services and relayers.
 
 `ETHEREUM` has Ethereum's fees, and the other two chains those of a rollup: 150,000 gas cost $0.50
-and $0.02. Across asks 1 basis point plus a fill's gas, and fills at most $300,000 at once. Fast CCTP
-costs 1 basis point from Ethereum and 1.3 from a rollup. CCTP is the devnet's stand-in, and the other
-bridges are their real contracts.
+and $0.02. Across asks 1 basis point plus a fill's gas, and fills at most $300,000 at once. Fast
+CCTP costs 1 basis point from Ethereum and 1.3 from a rollup. CCTP is the devnet's stand-in, and
+the other bridges are their real contracts.
 
 The client's sleeps take no time. In each one, the relayers and an approving keeper do their work.
 """
@@ -13,6 +13,7 @@ import threading
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AsyncExitStack, contextmanager
+from dataclasses import replace
 from itertools import permutations
 from pathlib import Path
 from types import SimpleNamespace
@@ -42,6 +43,7 @@ from keeper.contracts import artifact
 from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import free_port
 from keeper.devnet.contract_harness import Contract
+from keeper.devnet.sizing import DevnetSize
 from keeper.flows.client import Client, connection
 from keeper.flows.client.connection import hex_of
 from keeper.settings import network
@@ -81,8 +83,10 @@ class BridgedChains:
     async def deploy(self, stack: AsyncExitStack, *, all_bridges: bool) -> None:
         """Start the chains and the services. CCIP and Hyperlane join only the two rollups."""
         anvils = [await stack.enter_async_context(chain_of(pinned_anvil(), id_)) for id_ in CHAINS]
-        await deploy_network(anvils, self.folder)
+        urls = await deploy_network(anvils, self.folder)
         spec, port = network.load(self.folder / "network.json"), free_port()
+        spec = replace(spec, parameters=DevnetSize(10, FINALITY_S).parameters(CHAINS).encode())
+        (self.folder / "network.json").write_text(json.dumps(spec.to_json() | {"rpc": urls}))
         sites, tokens, messengers, cctp, across = [], [], [], {}, {}
         for domain, (anvil, chain) in enumerate(zip(anvils, spec.chains, strict=True)):
             harness, address = EvmHarness(anvil), to_checksum_address(chain.tokens[0].address)
@@ -150,7 +154,6 @@ class BridgedChains:
         with (
             reverting(client),
             patch.object(connection, "time", clock),
-            patch("keeper.flows.client.waits.finality_s", lambda *_: FINALITY_S),
         ):
             self._next_block = {chain: self.link.head(chain).number + 1 for chain in CHAINS}
             for chain in CHAINS:

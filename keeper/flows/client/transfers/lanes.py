@@ -206,11 +206,11 @@ class TransferPricer:
         """Return a quote's time, corrected by the origin's finality if the bridge waits for it."""
         origin, bridge = quote.crossing.origin, named.bridge
         if named.mode == ":standard" and known.cctp_domain(origin) is None:
-            return waits.finality_s(self.connection, origin) + bridge.timing.p95_ms // 1000
+            return waits.waits_on(self.connection, origin).final_s + bridge.timing.p95_ms // 1000
         if (
             named.mode == ":standard"
             or bridge.name == "ccip"
             or bridge.security is BridgeClass.BONDED
         ):
-            return max(quote.seconds, waits.finality_s(self.connection, origin))
+            return max(quote.seconds, waits.waits_on(self.connection, origin).final_s)
         return quote.seconds

@@ -2,7 +2,7 @@
 
 The step stores the call and the next block's number before anything is sent. The call data ends
 with a tag that is unique to the step, and that contracts ignore. A resumed step looks for the tag
-in the transactions that moved the owner's tokens, so it never mistakes an equal transfer for its own.
+in the transactions that moved the owner's tokens, so it ignores an equal transfer.
 """
 
 from collections.abc import Callable

@@ -212,7 +212,7 @@ class TransferRouter:
         gas = pricer.gas(origin, CallKind.APPROVAL, CallKind.OPEN_ORDER)
         option = RouteOption(
             KEEPERS, origin, "bonded", pricer.value(locked, token) - value + gas,
-            waits.delivery_s(connection, origin), refundable=True,
+            waits.delivery_s(waits.waits_on(connection, origin)), refundable=True,
             reason=reason or self._shortage(origin, locked, balance),
         )  # fmt: skip
         return option, PricedRoute(origin, locked)

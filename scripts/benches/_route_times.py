@@ -1,0 +1,89 @@
+"""Time deliveries and withdrawals on a devnet with 16 minutes to finality, on virtual time.
+
+The devnet has one complete member and its CCTP stand-in, which takes 20 s for an attestation, as
+Circle does at most. Each transfer has a trader of its own, and is timed from before its plan.
+"""
+
+# ruff: noqa: E402
+from tests.support.faults import clock
+
+clock.install()
+
+import tempfile
+from functools import partial
+from pathlib import Path
+from unittest.mock import patch
+
+import trio
+
+from keeper.common.hashing import keccak
+from keeper.devnet import cctp_attester, playground
+from keeper.devnet.cluster import Cluster
+from keeper.devnet.feeds import publishing_prices
+from keeper.devnet.launch import run_cluster
+from keeper.flows.client import Client
+from scripts.benches._figure import at_most, figure
+from scripts.benches._resource_usage import progress
+from tests.support.anvil import CACHE
+from tests.support.faults.blocking import in_loop, run_blocking
+from tests.support.faults.inline_policy import instant_policies
+from tests.support.faults.stories.trader import run_client
+from tests.support.virtual_devnet.anvils import virtual_anvils
+from tests.support.virtual_devnet.keepers import keepers_as_tasks
+from tests.support.virtual_devnet.socket_clock import SocketClock
+
+FINALITY_S, TICK_MS = 960, 2_000
+GOAL_MINUTES = {"delivery": 1, "withdrawal": 17}
+
+
+async def _transfer(cluster: Cluster, kind: str, via: str, within: str) -> None:
+    name, (origin, destination) = f"{kind}, --via {via} --within {within}", cluster.chains
+    urls = {int(chain): anvil.url for chain, anvil in cluster.chains.items()}
+    client = Client(cluster.folder, keccak(name.encode()), rpc=urls, state_dir=cluster.folder)
+    by_name = {str(chain): url for chain, url in urls.items()}
+    await playground.faucet(cluster.contracts, by_name, client.connection.owner, 20_000)
+    await run_blocking(partial(client.deposit, 10_000, chain=origin))
+    plan = client.plan_delivery if kind == "delivery" else client.plan_withdrawal
+    began = trio.current_time()
+    intent = await run_blocking(
+        lambda: client.execute(plan(2_000, chain=destination, via=via, within=within))
+    )
+    minutes = (trio.current_time() - began) / 60
+    progress(str(intent))
+    if within == "1m" and intent.state == "completed":
+        at_most(name, minutes, "minutes", GOAL_MINUTES[kind])
+    else:
+        figure(name, minutes, "minutes", ok=intent.state == "completed")
+
+
+async def _transfers(cluster: Cluster) -> None:
+    async with trio.open_nursery() as nursery:
+        for kind in GOAL_MINUTES:
+            for via, within in (("best", "1m"), ("best", "1h"), ("keepers", "1h")):
+                nursery.start_soon(_transfer, cluster, kind, via, within)
+
+
+async def _measure(folder: Path) -> None:
+    async with run_cluster(
+        folder, CACHE, keepers=1, chains=2, announce=progress, accounts=30, playground=True,
+        finality_s=FINALITY_S, tick_ms=TICK_MS,
+    ) as cluster:  # fmt: skip
+        keys = cluster.keepers[0].keys
+        assert keys is not None
+        for chain in cluster.contracts:
+            payer = cluster.wallets[chain.id]
+            await payer.send(*playground.keeper_calls(cluster.spec, chain, payer.address, keys.operator))
+        async with publishing_prices(cluster):
+            await run_client(partial(in_loop, _transfers, cluster))
+
+
+if __name__ == "__main__":
+    virtual = clock.go_virtual(clock.now(), SocketClock())
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        virtual_anvils(),
+        keepers_as_tasks(),
+        instant_policies(),
+        patch.multiple(cctp_attester, ATTESTATION_DELAY_S=20, POLL_S=1),
+    ):
+        trio.run(_measure, Path(directory), clock=virtual)

@@ -1,0 +1,94 @@
+"""Measure `--via best`: the route and cost of 18 transfers, and times at 16 minutes to finality.
+
+`--part costs` sends each transfer over every route on local chains with published fees
+(tests/support/bridged_chains.py), and reads the costs from the wallet. `--part times` runs a devnet
+on virtual time.
+"""
+
+import argparse
+import subprocess
+import sys
+import tempfile
+from itertools import product
+from pathlib import Path
+from typing import NamedTuple
+
+from keeper.common.units import ChainId
+from keeper.flows.client import Client, RefusedError, TraderIntent
+from scripts.benches._figure import at_least, at_most, figure
+from tests.support.bridged_chains import ETHEREUM, OTHER_ROLLUP, ROLLUP, BridgedChains, bridged_chains
+from tests.support.trader_chains import USD
+
+DIRECTIONS = {
+    "between rollups": (ROLLUP, OTHER_ROLLUP),
+    "from Ethereum": (ETHEREUM, ROLLUP),
+    "to Ethereum": (ROLLUP, ETHEREUM),
+}
+IN_TIME = {"1m": ("across", "cctp:fast"), "30m": ("across", "cctp:fast", "cctp:standard", "keepers")}
+"""The routes that deliver within each deadline. The last two wait for finality."""
+CENT, PAYEE = 10_000, b"\x77" * 20
+
+
+class _Case(NamedTuple):
+    origin: ChainId
+    destination: ChainId
+    dollars: int
+
+    def plan(self, client: Client, via: str, within: str = "30m") -> TraderIntent:
+        return client.plan_delivery(
+            self.dollars, chain=self.destination, source=self.origin, to="0x" + PAYEE.hex(),
+            via=via, within=within,
+        )  # fmt: skip
+
+
+def _send(chains: BridgedChains, case: _Case, via: str) -> tuple[int, int] | None:
+    """Return the real and the confirmed cost in µUSD. The keepers' order is only opened."""
+    with chains.scenario(chains.folder / "state") as client:
+        try:
+            intent, before = case.plan(client, via), chains.wealth(client)
+        except RefusedError:
+            return None
+        client.execute(intent, wait=via != "keepers")
+        has_arrived = chains.tokens(case.destination, PAYEE) == case.dollars * USD
+        if not (intent.state == "waiting" if via == "keepers" else has_arrived):
+            raise SystemExit(f"the transfer failed: {intent}")
+        return before - chains.wealth(client) - case.dollars * USD, intent.fees_uusd + intent.gas_uusd
+
+
+def _costs(chains: BridgedChains) -> None:
+    best = baseline = 0
+    shares = []
+    for direction, dollars in product(DIRECTIONS, (100, 10_000, 1_000_000)):
+        case = _Case(*DIRECTIONS[direction], dollars)
+        sent = {via: costs for via in IN_TIME["30m"] if (costs := _send(chains, case, via))}
+        shares += [real / confirmed for real, confirmed in sent.values()]
+        for via, (real, _) in sent.items():
+            figure(f"${dollars:,} {direction} via {via}", real / USD, "USD")
+        for within, routes in IN_TIME.items():
+            costs_in_time = {via: sent[via][0] for via in routes if via in sent}
+            lowest = min(costs_in_time.values())
+            cheapest = [via for via, cost in costs_in_time.items() if cost < lowest + CENT]
+            with chains.scenario(chains.folder / "state") as client:
+                chosen = case.plan(client, "best", within).routes[0]
+            name = f"${dollars:,} {direction} within {within}: expected for {chosen.name}"
+            figure(name, chosen.cost_uusd / USD, "USD", " or ".join(cheapest), chosen.name in cheapest)
+            best, baseline = best + (chosen.name in cheapest), baseline + ("keepers" in cheapest)
+    figure("cheapest route in time, --via keepers", baseline, "of 18")
+    at_least("cheapest route in time, --via best", best, "of 18", 18)
+    at_most("highest real cost, as a share of the confirmed one", max(shares), "ratio", 1)
+
+
+def main() -> None:
+    """Print the figures."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--part", choices=("costs", "times"))
+    part = parser.parse_args().part
+    if part != "times":
+        with tempfile.TemporaryDirectory() as name, bridged_chains(Path(name)) as chains:
+            _costs(chains)
+    if part != "costs":
+        subprocess.run([sys.executable, "-m", "scripts.benches._route_times"], check=True)
+
+
+if __name__ == "__main__":
+    main()
