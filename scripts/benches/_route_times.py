@@ -72,7 +72,9 @@ async def _measure(folder: Path) -> None:
         assert keys is not None
         for chain in cluster.contracts:
             payer = cluster.wallets[chain.id]
-            await payer.send(*playground.keeper_calls(cluster.spec, chain, payer.address, keys.operator))
+            await payer.send(
+                *playground.keeper_calls(cluster.spec, chain, payer.address, keys.operator)
+            )
         async with publishing_prices(cluster):
             await run_client(partial(in_loop, _transfers, cluster))
 

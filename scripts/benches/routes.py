@@ -16,7 +16,13 @@ from typing import NamedTuple
 from keeper.common.units import ChainId
 from keeper.flows.client import Client, RefusedError, TraderIntent
 from scripts.benches._figure import at_least, at_most, figure
-from tests.support.bridged_chains import ETHEREUM, OTHER_ROLLUP, ROLLUP, BridgedChains, bridged_chains
+from tests.support.bridged_chains import (
+    ETHEREUM,
+    OTHER_ROLLUP,
+    ROLLUP,
+    BridgedChains,
+    bridged_chains,
+)
 from tests.support.trader_chains import USD
 
 DIRECTIONS = {
@@ -24,7 +30,10 @@ DIRECTIONS = {
     "from Ethereum": (ETHEREUM, ROLLUP),
     "to Ethereum": (ROLLUP, ETHEREUM),
 }
-IN_TIME = {"1m": ("across", "cctp:fast"), "30m": ("across", "cctp:fast", "cctp:standard", "keepers")}
+IN_TIME = {
+    "1m": ("across", "cctp:fast"),
+    "30m": ("across", "cctp:fast", "cctp:standard", "keepers"),
+}
 """The routes that deliver within each deadline. The last two wait for finality."""
 CENT, PAYEE = 10_000, b"\x77" * 20
 
@@ -52,7 +61,9 @@ def _send(chains: BridgedChains, case: _Case, via: str) -> tuple[int, int] | Non
         has_arrived = chains.tokens(case.destination, PAYEE) == case.dollars * USD
         if not (intent.state == "waiting" if via == "keepers" else has_arrived):
             raise SystemExit(f"the transfer failed: {intent}")
-        return before - chains.wealth(client) - case.dollars * USD, intent.fees_uusd + intent.gas_uusd
+        return before - chains.wealth(
+            client
+        ) - case.dollars * USD, intent.fees_uusd + intent.gas_uusd
 
 
 def _costs(chains: BridgedChains) -> None:
@@ -71,7 +82,9 @@ def _costs(chains: BridgedChains) -> None:
             with chains.scenario(chains.folder / "state") as client:
                 chosen = case.plan(client, "best", within).routes[0]
             name = f"${dollars:,} {direction} within {within}: expected for {chosen.name}"
-            figure(name, chosen.cost_uusd / USD, "USD", " or ".join(cheapest), chosen.name in cheapest)
+            figure(
+                name, chosen.cost_uusd / USD, "USD", " or ".join(cheapest), chosen.name in cheapest
+            )
             best, baseline = best + (chosen.name in cheapest), baseline + ("keepers" in cheapest)
     figure("cheapest route in time, --via keepers", baseline, "of 18")
     at_least("cheapest route in time, --via best", best, "of 18", 18)

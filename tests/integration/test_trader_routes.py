@@ -16,10 +16,11 @@ from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError
 from keeper.flows.client import RefusedError, StillPendingError
 from keeper.flows.client.connection import Connection, hex_of
+from keeper.flows.client.errors import refusal
 from keeper.flows.client.intent import IntentStore
 from keeper.transactions.notes import PendingTransactions
 from tests.support.bridged_chains import ETHEREUM, OTHER_ROLLUP, ROLLUP, bridged_chains
-from tests.support.trader_chains import KEY, USD
+from tests.support.trader_chains import KEY, USD, reverting
 
 pytestmark = pytest.mark.anvil
 PAYEE = b"\x77" * 20
@@ -77,8 +78,8 @@ def test_each_bridge_delivers_the_exact_amount_within_the_confirmed_cost(
 def test_the_deadline_and_the_accepted_trust_change_the_choice(client):
     assert reasons(plan(client)) == {
         "cctp:standard": "",
-        "across": "it costs $0.98 more",
-        "cctp:fast": "it costs $1.30 more",
+        "across": "it costs $0.99 more",
+        "cctp:fast": "it costs $1.31 more",
         "keepers": "it costs $20.10 more",
     }
     urgent = reasons(plan(client, within="1m"))
@@ -187,6 +188,23 @@ def test_a_claim_that_is_too_dear_or_unaffordable_can_be_resumed(chains, client)
     assert client.execute(intent.id).state == "completed"
 
 
+def test_a_claim_is_repeated_after_an_expired_attestation_and_after_a_reorg(chains, client):
+    intent = client.execute(plan(client, via="cctp:fast"), wait=False)
+    expired = refusal("Message expired and must be re-signed", OTHER_ROLLUP)
+    with (
+        patch.object(Connection, "send", side_effect=expired),
+        patch("keeper.bridges.tracking.TrackedTransfer.renew", side_effect=Killed) as renew,
+        suppress(Killed),
+    ):
+        client.execute(intent.id)
+    assert "/v2/reattest/0x" in renew.call_args.args[0]
+    with reverting(client):
+        assert client.execute(intent.id).state == "completed"
+    assert chains.tokens(OTHER_ROLLUP, PAYEE) == 0
+    chains.client().execute(intent.id)
+    assert chains.tokens(OTHER_ROLLUP, PAYEE) == 10_000 * USD
+
+
 def test_status_follows_a_deposit_that_no_relayer_fills(chains, client):
     sections = {"across": chains.sections["across"] | {"api_key": "a-secret"}}
     intent = client.execute(plan(chains.client(bridges=sections), via="across"), wait=False)
@@ -227,7 +245,7 @@ def killed_at(number):
     ("via", "signer"),
     [
         ("cctp:fast", "key"),
-        ("across", "wallet"),
+        pytest.param("across", "wallet", marks=pytest.mark.long),
         *(
             pytest.param(via, "key", marks=pytest.mark.long)
             for via in ("across", "ccip", "hyperlane")

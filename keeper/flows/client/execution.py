@@ -47,6 +47,10 @@ class IntentExecution:
     def run(self, *, wait: bool) -> None:
         """Run the remaining steps. Without `wait`, a last order or transfer is only sent."""
         intent = self.intent
+        if intent.state == "completed":
+            for step in intent.steps:
+                if step.action == "bridge" and self._bridge(step).is_claim_undone():
+                    step.state, intent.state = "sent", "running"
         if intent.state in FINAL_STATES:
             return
         self._save("running")

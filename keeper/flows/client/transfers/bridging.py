@@ -168,6 +168,10 @@ class BridgeStep:
             )
         return stage
 
+    def is_claim_undone(self) -> bool:
+        """Return whether a reorg has removed the claim of a step that was done."""
+        return isinstance(self._bridge, AttestedBridge) and self.observe() is Stage.READY
+
     def _arrive(self) -> None:
         arrived, destination = amount_text(self._amount, self._token), self._crossing.destination
         self._step.state = "done"

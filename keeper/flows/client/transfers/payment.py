@@ -58,7 +58,7 @@ class StepPayment:
         connection, chain, result = self.connection, self._chain.id, self.step.result
         effect = ExpectedEvent(self._token.address, self._topics)
         call = replace(call, data=call.data + self.tag, effect=effect)
-        calls = paying_calls(connection, self._chain, self._token, amount, call)
+        calls = self._with_approvals(call, amount)
         result.setdefault("from_block", connection.head(chain).number + 1)
         result["input"] = str(amount)
         result["call"] = {
@@ -72,6 +72,13 @@ class StepPayment:
         # Another transfer of the wallet was mined first.
         return connection.wait("the wallet's transaction to be mined", self._find)
 
+    def _with_approvals(self, call: ContractCall, amount: int) -> list[ContractCall]:
+        *approvals, _ = paying_calls(self.connection, self._chain, self._token, amount, call)
+        # A key's signed approval is abandoned if the next quote differs. With the tag, no later
+        # command resumes it. A wallet displays an approval properly only without the tag.
+        tag = self.tag if self.connection.signer else b""
+        return [*(replace(approval, data=approval.data + tag) for approval in approvals), call]
+
     def _transact(self, calls: list[ContractCall], purpose: str) -> str:
         description = f"send {amount_text(int(self.step.result['input']), self._token)} {purpose}"
         return self.connection.send(self._chain.id, calls, description).transaction
@@ -83,7 +90,7 @@ class StepPayment:
         )
         if connection.resumes(chain, [call]):  # it is signed, so no other call may replace it
             amount = int(self.step.result["input"])
-            calls = paying_calls(connection, self._chain, self._token, amount, call)
+            calls = self._with_approvals(call, amount)
             return self._transact(calls, purpose)
         connection.wait_for_unmined(chain)
         if self._used_nonces() <= stored["nonce"]:  # the nonce of a contract wallet does not count
