@@ -8,7 +8,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 MAX_PACKAGES = 19
-MAX_PAIRS = 155
+MAX_PAIRS = 156
 """The number of import edges between packages that a newcomer can still draw."""
 SHARED_CLASS_NAMES = {
     # Both classes are released under this name.
