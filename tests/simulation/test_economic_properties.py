@@ -4,7 +4,9 @@ import pytest
 
 from keeper.settings.rules import RULE_SETS
 from tests.support.campaign_economy import SLOW_S, SMALL
+from tests.support.campaign_open_gains import OpenGainRun
 from tests.support.campaign_paths import CRASH_DAYS, crash_day, through
+from tests.support.campaign_small_lenders import SmallLendersRun
 from tests.support.campaign_solvency import SolvencyRun, UpgradeRun
 from tests.support.campaign_waiting import WaitingRun
 from tests.support.contracts import USD
@@ -46,3 +48,15 @@ def test_pools_are_worth_their_tokens_after_a_real_crash():
 def test_a_lender_is_paid_to_wait_for_the_risk_that_the_venue_logged_before_a_fall():
     run = WaitingRun(13, NEWEST)
     assert (run.play(), bool(run.rate)) == ({}, True)
+
+
+def test_an_owner_spends_an_open_gain_twice_under_rule_set_4_only():
+    assert set(OpenGainRun(2, 4).play()) == {"spent once"}
+    run = OpenGainRun(2, NEWEST)
+    assert not run.play()
+    assert run.round_trips > 100
+
+
+def test_small_lenders_set_the_rate_under_rule_set_4_only():
+    assert set(SmallLendersRun(0, 4).play()) == {"small lenders"}
+    assert not SmallLendersRun(0, NEWEST).play()

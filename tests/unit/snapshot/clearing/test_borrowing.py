@@ -6,9 +6,11 @@ import pytest
 
 from keeper.contracts.records.ledger import decode
 from keeper.margin.borrowing import RateCurve
+from keeper.network.status.pools import pool_status
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.parameter_set import unknown_to
 from keeper.settings.rules import NEWEST_RULE_SET, RULES
+from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.clearing import borrowing
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.derive import NO_BOOK
@@ -164,3 +166,40 @@ def test_the_parameters_need_rule_set_4_and_possible_values(name, value):
     assert (unknown_to(RULES[3], raw), unknown_to(RULES[4], raw)) == ([name], [])
     with pytest.raises(ValueError, match=name):
         Parameters.decode(raw)
+
+
+def test_the_rate_rises_four_points_an_hour_with_a_warning_and_falls_at_once():
+    env = ClearingEnv()
+    env.deposit(HOUSE, A, 10_000 * USD)
+    run(env)
+    hold(env, ALICE)
+    for hours, percent, target in (
+        (24, 12, 600_000),
+        (1, 16, 600_000),
+        (10, 56, 600_000),
+        (2, 60, None),
+    ):
+        run(env, hours * HOUR_S, views=4)
+        pool = pool_status(B, ledger(env), BASE, None)
+        assert (pool.borrowing_rate_ppm // 10_000, pool.target_rate_ppm) == (percent, target)
+        book, states = env.snapshot.book, env.snapshot.state.rules
+        warnings = account_cover(book, states, ALICE, 0, rules=RULES[5])["warnings"]
+        assert ("to 60.00 % a year within 12 hours" in str(warnings)) == bool(target)
+    env.deposit(HOUSE, A, 17_778 * USD - paid(env))
+    run(env, views=4)
+    assert ledger(env).borrowing[B].rate_ppm == 60_000
+
+
+def test_short_steps_add_up_to_the_whole_rise():
+    curve = RateCurve(800_000, 120_000, 120_012)
+    assert sum(curve.rise_ppm(second, second + 1) for second in range(HOUR_S)) == 1
+
+
+@pytest.mark.parametrize(("rule_set", "reserved"), [(4, 6_250), (5, 7_500)])
+def test_an_open_loss_counts_as_used_although_no_lender_waits(rule_set, reserved):
+    env = ClearingEnv(rule_set=rule_set)
+    env.prices[ETH] = 1_250 * E8
+    env.deposit(HOUSE, A, 50_000 * USD)
+    hold(env, ALICE)
+    run(env)
+    assert ledger(env).borrowing[B].reserved == reserved * USD

@@ -5,7 +5,10 @@ from dataclasses import replace
 import pytest
 
 from keeper.settings.parameters import Parameters
-from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
+from keeper.settings.rules import RULES
+from keeper.snapshot.account_cover import account_cover
+from keeper.snapshot.competition.deleveraging import MAX_TASKS
+from tests.support.clearing_model import BTC, ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
 
 GAINS = (3_000, 2_000, 1_000)
 
@@ -45,3 +48,56 @@ def test_the_largest_gains_are_closed_until_the_cover_is_one_and_a_half(side, po
 )
 def test_all_closes_together_stay_within_the_limit_on_liquidated_value(window, closed):
     assert closed_dollars(0, window=window) == closed
+
+
+def with_positions(pool_value, positions, rule_set=5):
+    """Return a network with one account for each (market, signed value, gain) in dollars."""
+    base = Parameters.devnet([A, B])
+    limits = replace(base.liquidation, window_value=10**7 * USD)
+    env = ClearingEnv(parameters=replace(base, liquidation=limits), rule_set=rule_set)
+    env.deposit(HOUSE, B, (pool_value + sum(gain for *_, gain in positions)) * USD)
+    for number, (market, value, gain) in enumerate(positions):
+        env.deposit(trader(number), A, abs(value) * USD)
+        size = value * USD * UNIT // env.value(market, UNIT)
+        env.chains[B].set_position(trader(number), market, size, (gain - value) * USD)
+    env.view()
+    return env
+
+
+SPLIT = [(ETH, 150_000, 15_000), *[(ETH, 50_000, 5_000)] * 3]
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "pool_value", "positions", "closed", "places"),
+    [
+        (5, 13_950, SPLIT, [75_000, 25_000, 25_000, 25_000], [1, 1, 1, 1]),
+        (4, 13_950, [(ETH, 250_000, 9_000), SPLIT[1]], [150_000, 0], [1, 2]),
+        (5, 13_950, [(ETH, 250_000, 9_000), SPLIT[1]], [100_000, 50_000], [2, 1]),
+        (5, 13_950, [(ETH, 240_000, 9_000), (BTC, 60_000, 0)], [150_000, 0], [1, 2]),
+        # ETH is closed only until both of its sides are equal.
+        (
+            5,
+            0,
+            [SPLIT[0], (ETH, -100_000, 0), (BTC, -60_000, -600)],
+            [50_000, 0, 60_000],
+            [1, 1, 2],
+        ),
+    ],
+)
+def test_closes_and_forecast_places_follow_one_order(
+    rule_set, pool_value, positions, closed, places
+):
+    env, accounts = (
+        with_positions(pool_value, positions, rule_set),
+        [*map(trader, range(len(closed)))],
+    )
+    values = {task.target.account: round(task.value / USD) for task in env.competition.tasks}
+    assert [values.get(account, 0) for account in accounts] == closed
+    book, states = env.snapshot.book, env.snapshot.state.rules
+    covers = [account_cover(book, states, at, 0, rules=RULES[rule_set]) for at in accounts]
+    assert [cover["deleveraging"][0]["place"] for cover in covers] == places
+
+
+def test_more_equal_positions_than_tasks_still_restore_the_cover():
+    tasks = with_positions(13_950, [(ETH, 3_000, 300)] * 100).competition.tasks
+    assert (len(tasks), round(sum(task.value for task in tasks) / USD)) == (MAX_TASKS, 150_000)

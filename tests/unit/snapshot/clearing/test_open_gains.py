@@ -1,0 +1,36 @@
+"""Exact cases of the free collateral that an open result adds or takes."""
+
+import pytest
+
+from keeper.common.legs import LegKind
+from keeper.margin.engine import Engine
+from keeper.settings.rules import RULES
+from keeper.snapshot.clearing.outstanding import free_collateral
+from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
+
+
+def free_dollars(rule_set, gain, chain, limit):
+    env, account = ClearingEnv(rule_set=rule_set), trader(1)
+    env.deposit(HOUSE, B, 100_000 * USD)
+    env.deposit(account, A, 10_000 * USD)
+    env.chains[B].set_position(account, ETH, 5 * UNIT, (gain - 10_000) * USD)
+    env.view()
+    legs = env.snapshot.legs[account]
+    (venue,) = (leg.venue for leg in legs if leg.kind is LegKind.PERP)
+    engine, limits = Engine(env.snapshot.book.marks), {(chain, venue): limit * USD}
+    return free_collateral(engine, legs, limits, rules=RULES[rule_set]) // USD
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "gain", "chain", "limit", "counted"),
+    [
+        (4, 1_000, B, 600, 900),
+        (5, 1_000, B, 600, 0),
+        (5, 1_000, B, 0, 900),
+        (5, 1_000, A, 600, 900),
+        (5, -1_000, B, 600, -1_000),
+    ],
+)
+def test_a_gain_is_not_free_while_its_venue_has_a_credit(rule_set, gain, chain, limit, counted):
+    without = free_dollars(rule_set, 0, chain, limit)
+    assert free_dollars(rule_set, gain, chain, limit) - without == counted
