@@ -236,6 +236,9 @@ class Rules:
     ages_tasks: bool = since(3)
     """A task without bids ages, which changes its size and bonus. A briefly stale price does not
     reset that."""
+    ages_executable_tasks: bool = since(5)
+    """A deleveraging does not age while members wait for its venue's feed. Otherwise that wait
+    multiplies the bonus that the pool pays."""
     window_follows_views: bool = since(3)
     """The limit on liquidated value refills while a chain finalizes nothing."""
     counts_awards_in_turn: bool = since(4)

@@ -131,6 +131,14 @@ def agree_feed_prices(
     return agreed
 
 
+def feed_readings(
+    network: NetworkSpec, observed: Sequence[AttachedObservation], feeds: Collection[FeedKey]
+) -> list[tuple[FeedKey, list[int]]]:
+    """Return each of some feeds with the members' readings of it; 0 for a member without one."""
+    readings = [_rounds_of(network, observation.body) for observation in observed if feeds]
+    return [(feed, [rounds.get(feed, _UNREAD)[0] for rounds in readings]) for feed in feeds]
+
+
 def _rounds_of(network: NetworkSpec, body: ObservationBody) -> dict[FeedKey, Round]:
     newest = {price.market: (price.price_e8, price.published_at) for price in body.prices}
     differing = {feed.index: (feed.price_e8, feed.published_at) for feed in body.feeds}

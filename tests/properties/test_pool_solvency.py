@@ -7,7 +7,7 @@ from keeper.margin.cover import CHARGE_AFTER_S, NOTICE_S, CoverLevel, PoolCover
 from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.clearing.valuation import covers_in
 from tests.support.campaign_economy import FAST_S, HUB, LARGE, SLOW_S, SMALL, Economy, played_once
-from tests.support.contracts import USD
+from tests.support.contracts import ETH_USD, USD
 
 
 @played_once
@@ -196,6 +196,20 @@ def test_the_largest_gain_is_closed_first_and_the_pool_refunds_the_bonus():
     assert cover(net).value == pytest.approx(pool.value - award.task.bonus, abs=2 * USD)
     assert cover(net).cover_ppm == pytest.approx(1.5 * PPM, rel=0.01)
     assert net.margin("ann").equity == pytest.approx(before, rel=0.002)  # USDC has a haircut
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "feed_price", "ages"), [(4, 2_955, True), (5, 2_955, False), (5, 2_985, True)]
+)
+def test_a_deleveraging_does_not_age_while_members_wait_for_the_feed(rule_set, feed_price, ages):
+    net = funded(100_000, rule_set=rule_set)
+    net.enter((SMALL, "ann", 175_000))
+    net.move_to(2_940, most=0.08)
+    net.price, net.feed_prices[SMALL, ETH_USD] = 3_000, feed_price
+    for _ in range(10):
+        net.let_pass(1)
+    (task,) = net.auctions.tasks
+    assert task.bonus_ppm == (1_000 if ages else 500)
 
 
 def test_after_a_gap_all_gains_bear_the_same_share_whoever_closes_first():

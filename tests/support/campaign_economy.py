@@ -34,12 +34,13 @@ from keeper.margin.engine import AccountMargin
 from keeper.network.deploy.creation import FILL_FEE, HOURLY_LIMIT_UUSD
 from keeper.network.duties.due_calls.call import KINDS, DueCall
 from keeper.network.duties.due_calls.upkeep import market_calls, upkeep_calls
-from keeper.network.runners.auction.deleveraging_checks import is_complete, is_near
+from keeper.network.runners.auction.deleveraging_checks import is_complete
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.bids import Bid
+from keeper.snapshot.competition.deleveraging import is_near
 from keeper.snapshot.competition.state import OpenAward
 from keeper.snapshot.competition.task import LiquidationTask
 from tests.support.campaign_chains import FEEDS, HOUR, USDC, Chain, Terms, deploy

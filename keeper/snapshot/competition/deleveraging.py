@@ -49,6 +49,7 @@ from keeper.snapshot.competition.task import (
     liquidatable_markets,
 )
 from keeper.snapshot.decisions import Context
+from keeper.snapshot.feed_prices import FeedKey, feed_readings
 
 MAX_TASKS = 64
 """For the pools, and as many for hedges. Half of the places for tasks stay with liquidations."""
@@ -59,6 +60,8 @@ HEDGE_HEALTH_PPM = 1_250_000
 the other side is closed even if no keeper can close that position."""
 HEDGE_S = 86_400
 """A broken hedge whose other side no keeper could close for this long is left to its owner."""
+MAX_FEED_GAP_PPM = 10_000
+"""Two correct feeds with the usual deviation threshold of 0.5 % can differ by this much."""
 MAX_HEDGES = 1_024
 """A view reads each broken hedge. The largest stay, so small ones cannot displace them."""
 
@@ -268,6 +271,31 @@ def needs_members(context: Context, task: LiquidationTask) -> bool:
         return bool(task.awaits)
     is_healthy = not context.book.is_unhealthy(task.target.account)
     return is_healthy and context.pool_pays(ChainId(task.pool))
+
+
+def is_near(feed_price: int, agreed_price: int) -> bool:
+    """Return whether a venue with this price may close a healthy account's position."""
+    return abs(feed_price - agreed_price) * PPM <= agreed_price * MAX_FEED_GAP_PPM
+
+
+def lagging_markets(context: Context, tasks: Iterable[LiquidationTask]) -> set[FeedKey]:
+    """Return the tasks' markets in which more than f members wait for the venue's feed."""
+    if not context.rules.ages_executable_tasks:
+        return set()
+    markets = {(task.target.chain, task.target.market) for task in tasks if task.pool}
+    return {
+        (chain, market)
+        for (chain, market), readings in feed_readings(context.network, context.observed, markets)
+        if sum(not is_near(reading, context.prices[market].price_e8) for reading in readings)
+        > context.faults
+    }
+
+
+def awaits_feed(context: Context, task: LiquidationTask, lagging: AbstractSet[FeedKey]) -> bool:
+    """Return whether members withhold their bids for a task, whatever its bonus is."""
+    target = task.target
+    is_lagging = task.pool == target.chain and (target.chain, target.market) in lagging
+    return is_lagging and needs_members(context, task)
 
 
 def without_failed_closes(

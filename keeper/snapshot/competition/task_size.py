@@ -10,7 +10,7 @@ from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import slowed
 from keeper.snapshot.competition.bond import FreeBonds
-from keeper.snapshot.competition.deleveraging import Deleveraging
+from keeper.snapshot.competition.deleveraging import Deleveraging, awaits_feed, lagging_markets
 from keeper.snapshot.competition.state import AwardState, BrokenHedges, OpenAward
 from keeper.snapshot.competition.task import (
     MAX_TASKS,
@@ -63,6 +63,7 @@ class TaskSizer:
             for task in sorted(self.before.tasks, key=lambda task: task.age)
         }
         context, windows, stale = self.context, self._window_capacity(), self.stale_views().keys()
+        lagging = lagging_markets(context, self.before.tasks)
 
         def max_value(target: Target) -> int | None:
             return self._max_task_value(free_bonds, previous.get(target))
@@ -74,7 +75,8 @@ class TaskSizer:
             view = self.context.view if old is None else old.view
             task = make_task(self.context, view, part)
             if old is not None:
-                age = old.age + (ages and not part.awaits)
+                is_waiting = part.awaits or awaits_feed(context, task, lagging)
+                age = old.age + (ages and not is_waiting)
                 task = replace(task, reserve=min(task.reserve, old.reserve), age=age)
             return task
 

@@ -117,7 +117,7 @@ def _pool_shares(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
         {
             "chain": chain,
             "part_ppm": lender.shares * PPM // shares.total,
-            "leaving_ppm": lender.leaving * PPM // shares.total,
+            "leaving_ppm": shares.leaving_shares(shares.committed)[account] * PPM // shares.total,
         }
         for chain, shares in sorted(pools.items())
         for lender in [shares.lenders.get(account)]

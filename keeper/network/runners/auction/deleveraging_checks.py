@@ -20,19 +20,13 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.awards import EXECUTED_TOPIC, closed_size
 from keeper.network.duties.used_leaves import LOOKBACK_BLOCKS, MAX_READ_S
 from keeper.settings.network import NetworkSpec
+from keeper.snapshot.competition.deleveraging import is_near
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.derive import Snapshot
 
-MAX_FEED_GAP_PPM = 10_000
-"""Two correct feeds with the usual deviation threshold of 0.5 % can differ by this much."""
 MIN_CLOSED_PPM = 990_000
 """After a smaller execution, the other side waits until a final block shows its size."""
-
-
-def is_near(feed_price: int, agreed_price: int) -> bool:
-    """Return whether a venue with this price may close a healthy account's position."""
-    return abs(feed_price - agreed_price) * PPM <= agreed_price * MAX_FEED_GAP_PPM
 
 
 def is_complete(closed: int, awarded: int) -> bool:

@@ -8,10 +8,11 @@ import pytest
 from keeper.margin.book import Book
 from keeper.margin.breaker import GLOBAL_SCOPE, TripRule, chain_scope
 from keeper.margin.readings import FinalityBroken, ScopePaused, ScopeUnpaused
+from keeper.network.epoch.member import rules
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.clearing.readings import cascade_of, finality_breaks, pauses
 from keeper.snapshot.decisions import DecisionRule
-from tests.support.clearing_model import ETH, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support.clearing_model import ETH, NETWORK, UNIT, USD, A, B, ClearingEnv, trader
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +83,7 @@ def test_finality_is_broken_once_more_than_f_members_see_another_cut_block(witne
     [(4, 400_000, True), (5, 400_000, False), (5, 50_000, True)],
 )
 def test_only_simulated_bad_debt_trips_the_cascade_breaker(rule_set, collateral, trips):
-    env = ClearingEnv(rule_set=rule_set)
+    env = ClearingEnv(rules=rules(NETWORK), rule_set=rule_set)
     env.deposit(trader(1), A, collateral * USD)
     env.chains[B].set_position(trader(1), ETH, 1_000 * UNIT, -2_000_000 * USD)
     env.view()
