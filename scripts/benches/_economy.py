@@ -1,7 +1,8 @@
 """Check the economic properties, as a part of `scripts/bench campaign`.
 
 `PYTHONPATH=. python scripts/benches/_economy.py [SEEDS [FIRST_SEED]]`. Each must hold under
-the newest rule set. As a control, it must fail under rule set 3, which gets a third of the seeds.
+the newest rule set. As a control, it must fail under the rule set before its remedy, which gets
+a third of the seeds.
 """
 
 import sys
@@ -10,15 +11,24 @@ from collections.abc import Iterator
 
 from keeper.settings.rules import RULE_SETS
 from scripts.benches._figure import at_least, at_most, figure
+from tests.support.campaign_open_gains import OpenGainRun
 from tests.support.campaign_paths import CRASH_DAYS, crash_day
+from tests.support.campaign_small_lenders import SmallLendersRun
 from tests.support.campaign_solvency import SolvencyRun, UpgradeRun
 from tests.support.campaign_waiting import WaitingRun
 
 SEEDS, CONTROL = 48, 3
 PROPERTIES = ("pool value", "no subsidy", "paid to wait")
+POOL_PROPERTIES, POOL_CONTROL = ("spent once", "small lenders"), 4
+Runs = Iterator[tuple[str, SolvencyRun | WaitingRun | OpenGainRun | SmallLendersRun]]
 
 
-def _runs(seeds: range, rule_set: int) -> Iterator[tuple[str, SolvencyRun | WaitingRun]]:
+def _runs(seeds: range, rule_set: int) -> Runs:
+    for seed in seeds if rule_set >= POOL_CONTROL else ():
+        yield f"seed {seed}", OpenGainRun(seed, rule_set)
+        yield f"seed {seed}", SmallLendersRun(seed, rule_set)
+    if rule_set == POOL_CONTROL:
+        return
     for seed in seeds:
         yield f"seed {seed}", SolvencyRun(seed, rule_set)
         yield f"seed {seed}", WaitingRun(seed, rule_set)
@@ -45,13 +55,15 @@ def main(count: int = SEEDS, first: int = 0) -> None:
     """Print how many runs violate each property."""
     seeds, newest = range(first, first + count), RULE_SETS[-1]
     violated = _violations(seeds, newest)
-    for name in (*PROPERTIES, "rule change"):
+    for name in (*PROPERTIES, *POOL_PROPERTIES, "rule change"):
         at_most(
             f"campaign.rules_{newest}.{name.replace(' ', '_')}", violated[name], "violations", 0
         )
-    violated = _violations(seeds[: count // 3], CONTROL)
-    for name in PROPERTIES if count >= SEEDS else ():
-        at_least(f"campaign.rules_3.{name.replace(' ', '_')}", violated[name], "violations", 1)
+    for control, names in ((CONTROL, PROPERTIES), (POOL_CONTROL, POOL_PROPERTIES)):
+        violated = _violations(seeds[: count // 3], control)
+        for name in names if count >= SEEDS else ():
+            label = f"campaign.rules_{control}.{name.replace(' ', '_')}"
+            at_least(label, violated[name], "violations", 1)
 
 
 if __name__ == "__main__":

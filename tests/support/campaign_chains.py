@@ -32,6 +32,7 @@ from tests.support.contracts import (
     ZERO,
     account_id,
 )
+from tests.support.released_contracts import COMMITS
 from tests.support.revm_chain import Swift
 
 START, HOUR = 1_700_000_000, 3_600
@@ -81,6 +82,8 @@ class Terms:
     skew_scale: int = 10**14
     fill_fee: int = 0
     order_delay_s: int = 0
+    version: int = CURRENT_VERSION
+    """The contracts' version, from 4 on. Older ones are named by their commit."""
     initial_ppm: tuple[int, ...] = (50_000,) * len(FEEDS)
     """The venue's initial ratio in each of `markets`."""
 
@@ -92,7 +95,8 @@ def deploy(
     chain: int, commit: str, markets: tuple[bytes, ...], terms: Terms = SMALL_TERMS
 ) -> tuple[Swift, ChainSpec]:
     """Return a chain with every contract that holds or moves money; chain 1 is the hub."""
-    env, hub = ReleaseChain(id=chain, time=START, commit=commit), chain == 1
+    released = commit or ("" if terms.version == CURRENT_VERSION else COMMITS[terms.version])
+    env, hub = ReleaseChain(id=chain, time=START, commit=released), chain == 1
     for _ in range(2 * chain):  # addresses differ between chains; the hub has one more contract
         env.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")
     env.deploy("Committee", NETWORK, 2 * HOUR, 168 * HOUR)
@@ -124,7 +128,7 @@ def deploy(
         ZERO,
         terms.fill_fee,
         traded,
-        *([] if commit else [terms.order_delay_s]),
+        *([] if released else [terms.order_delay_s]),
     )
     env.deploy("House", snapshots)
     token = env.deploy("DevToken", "Dollar", "USDC", 6)
@@ -144,7 +148,7 @@ def deploy(
     contracts = sorted((name, env.at[name]) for name in [*names, "Vault"] + ["Bonds"] * hub)
     feeds = tuple(Feed(one, feed_of.get(one, feed_of[ETH_USD])) for one in sorted(markets))
     tokens = (Token(USDC, token, 6),)
-    version = 0 if commit else CURRENT_VERSION
+    version = 0 if commit else terms.version
     return env, ChainSpec(
         ChainId(chain), tuple(contracts), tokens, feeds, folds=True, version=version
     )

@@ -11,7 +11,7 @@ from dataclasses import replace
 from random import Random
 
 from keeper.snapshot.competition.bids import Bid
-from tests.support.campaign_chains import FEEDS, Terms
+from tests.support.campaign_chains import FEEDS
 from tests.support.campaign_economy import DEPLOYED, FAST_S, HUB, LARGE, SLOW_S, SMALL, Economy
 from tests.support.contracts import BTC_USD, E8, ETH_USD, USD
 
@@ -34,8 +34,9 @@ class _Outbid(Economy):
 class OpenGainRun:
     """One seed's owner. `play` returns the violated property with a detail."""
 
-    def __init__(self, seed: int, rule_set: int, terms: Terms = DEPLOYED) -> None:
-        self.draw, terms = Random(seed), replace(terms, threshold_ppm=5_000)
+    def __init__(self, seed: int, rule_set: int) -> None:
+        version = (DEPLOYED.version, 4)[seed // 2 % 2]  # the rules alone must suffice
+        self.draw, terms = Random(seed), replace(DEPLOYED, threshold_ppm=5_000, version=version)
         self.net = _Outbid(rule_set, (SLOW_S, FAST_S)[seed % 2], INSURANCE, terms)
         self.round_trips = 0
 
