@@ -2,6 +2,7 @@
 
 import json
 import time
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -227,6 +228,32 @@ def test_a_liquidation_during_an_interruption_fails_the_protection(net, monkeypa
     assert "closed after the stop loss" in ended.detail
 
 
+@pytest.mark.long
+def test_a_stop_loss_outlasts_a_false_price_a_missing_position_and_an_unfilled_order(
+    net, monkeypatch
+):
+    client, keeper = net
+    empty = protection.read_account(client.connection)
+    client.order("ETH-USD", 2, chain=VENUE)
+    true = protection.read_account(client.connection)
+    cheap = [replace(position, price_e8=ETH) for position in true.state.positions]
+    readings = [replace(true, state=replace(true.state, positions=cheap)), true, empty, empty]
+    read = protection.read_account
+    monkeypatch.setattr(
+        protection, "read_account", lambda link: readings.pop(0) if readings else read(link)
+    )
+
+    def fall():
+        assert sizes(client) == {VENUE: 2 * ETH}
+        client.order("ETH-USD", 1, chain=VENUE, close=True, wait=False)
+        keeper.skip_orders(VENUE)
+        publish(keeper, 2_700)
+
+    between_rounds(monkeypatch, Mock(), fall, Mock())
+    assert "after the stop loss" in client.execute(client.plan_protection(stop=2_800)).detail
+    assert sizes(client) == {}
+
+
 def test_a_flow_locks_no_leg_if_a_later_one_would_fail(net, folder, tmp_path, monkeypatch):
     client, _ = net
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
@@ -315,8 +342,9 @@ def test_a_realised_loss_counts_while_it_is_not_final(net):
 
 
 @pytest.mark.long
-def test_protection_is_not_confirmed_before_keepers_see_its_deposit(net):
+def test_protection_is_not_confirmed_before_keepers_see_its_deposit(net, folder):
     client, keeper = net
+    client.connection.spec = replace(client.connection.spec, rule_set=4)  # it counts no reports
     client.order("ETH-USD", 4, chain=VENUE)
     finalize(client, HUB, VENUE)
 
@@ -329,6 +357,9 @@ def test_protection_is_not_confirmed_before_keepers_see_its_deposit(net):
     failed = protect(2_600)
     assert failed.state == "failed"
     assert "can liquidate the account" in failed.detail
+    older, newest = client.show(), Client(folder, address=client.address).show()
+    assert older.keepers_health_ppm < USD < newest.keepers_health_ppm == newest.health_ppm
+    assert older.positions[0].liquidation_price_e8 > 2_600 * ETH
     finalize(client, HUB, VENUE, OTHER_VENUE)
     assert protect(2_600).detail.startswith("deposited $0")
 

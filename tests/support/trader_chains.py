@@ -163,6 +163,10 @@ class ApprovingKeeper:
         self._answered |= {log.transaction for log in new}
         return new
 
+    def skip_orders(self, chain_id: ChainId) -> None:
+        """Never fill the orders that are pending now."""
+        self._new(self.link.chain(chain_id), "Perps", "Ordered")
+
     def work(self) -> None:
         """Answer everything that is pending. Tests put this in the place of the client's sleep."""
         account = self.account

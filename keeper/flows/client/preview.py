@@ -105,4 +105,4 @@ def step_duration_s(connection: Connection, step: IntentStep, *, check: bool) ->
         )
         return waits.fill_s + (credit.wait_s if credit else 0)
     durations = {"withdraw": waits.decision_s, "order": delivery_s(waits)}
-    return durations.get(step.action, step.terms.get("seconds", DECISION_S))
+    return durations.get(step.action, DECISION_S)

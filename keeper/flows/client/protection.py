@@ -11,6 +11,7 @@ its `result` is its saved progress.
 import math
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from keeper.common.amounts import dollars
@@ -63,6 +64,7 @@ def monitor(
     notices = _Notices(notify or (lambda *_: None), result)
     while True:
         doubt, is_last = "", CLOCK.unix() >= result["until"]
+        had_exit = "exit" in result
         try:
             watch.begin(inputs := read_account(connection))
             exit_error, inputs = _exit(connection, step, inputs, report)
@@ -71,7 +73,10 @@ def monitor(
                 keepers.forget()
             if not (error := exit_error or error) and inputs.state.positions:
                 error, doubt = _judge_final(keepers.read(inputs), step.terms["floor_ppm"])
-            doubt = watch.check(inputs.state, is_last=is_last) or doubt
+            if unexplained := watch.check(inputs.state, is_last=is_last):
+                doubt = unexplained
+                if not had_exit:  # an endpoint that lags must not end a stop loss
+                    result.pop("exit", None)
             # Without a health level, nothing is left to do once the position is closed.
             is_last |= "exit" in result and step.terms["floor_ppm"] == PPM and not doubt
         except FlowkeeperError as failure:
@@ -152,8 +157,12 @@ def _exit(
             )
             for held in positions
         ]
-        if is_unmined or any(pending_orders(connection, market.chain) for market, _ in orders):
+        queued = [market.chain for market, _ in orders if pending_orders(connection, market.chain)]
+        if is_unmined or queued:
             problems = ["earlier orders are still pending"]
+            for chain in () if is_unmined else queued:  # keepers skip an order that pays too little
+                with suppress(RefusedError):
+                    perps.fill_oldest(connection, chain)
         elif warning := liquidation_warning(connection, inputs, orders):
             problems = [warning]
         else:

@@ -49,6 +49,7 @@ from keeper.flows.client.standby_orders import (
     with_state,
 )
 from keeper.flows.client.standby_quote import CONTRACT, StandbyQuote, read_balance, read_loan
+from keeper.flows.client.waits import slowest_decision_s
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.duties import duty_lock, max_penalty
@@ -296,6 +297,7 @@ class Standby:
             "the funds are locked and NOBODY IS ON DUTY; check `keeper guard standby show` later,"
             " or cancel and offer a higher --premium",
             first_pause_s=_FINALITY_POLL_S,
+            expected_s=slowest_decision_s(connection),
         )
 
     def cancel(self, order: str = "", *, wait: bool = True) -> Release:
@@ -342,6 +344,7 @@ class Standby:
             f"the order is cancelled; `keeper guard standby escape` needs no keepers from"
             f" {utc_time(terms.escape_at)}",
             first_pause_s=_FINALITY_POLL_S,
+            expected_s=slowest_decision_s(connection),
         )
         transaction = hex_of(log.transaction)
         if balance.is_rest_unpaid:

@@ -102,7 +102,7 @@ def _in_flight(history: HistoryReader, chain: ChainSpec) -> Iterator[UnfinalEven
     final, waits = connection.final_head(chain.id), waits_on(connection, chain.id)
     logs = history.logs.read(chain, final.number + 1)
     recent = logs.since(final.number + 1)
-    rows = [
+    rows: list[tuple[int, str, str, str]] = [
         (log.block.number, kind, text, hex_of(log.transaction))
         for log, kind, text in (
             *_vault_events(connection, chain, recent),

@@ -1,17 +1,31 @@
 """Tell a trader how long a step is expected to take."""
 
+from collections.abc import Mapping
+
 from keeper.common.units import ChainId, ceil_div
 from keeper.flows.client.reader import Head, NetworkReader
 from keeper.flows.client.rule_set import rule_set_in_force
+from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.waits import DECISION_S, Waits, expected_waits, wait_text
 
 
 def waits_on(reader: NetworkReader, chain: ChainId) -> Waits:
     """Return a chain's expected waits under the rule set in force."""
-    spec = reader.spec
-    default = None if spec.parameters else Parameters.devnet([each.id for each in spec.chains])
-    return expected_waits(spec, default, rule_set_in_force(reader))[chain]
+    return _waits(reader.spec, rule_set_in_force(reader))[chain]
+
+
+def slowest_decision_s(reader: NetworkReader) -> int:
+    """Return the time in which keepers act on a final event of any EVM chain. Nothing is read."""
+    waits = _waits(reader.spec, reader.spec.rule_set)
+    return max(
+        (waits[chain.id].decision_s for chain in reader.chains if chain.id in waits), default=0
+    )
+
+
+def _waits(spec: NetworkSpec, rule_set: int) -> Mapping[ChainId, Waits]:
+    default = None if spec.parameters else Parameters.devnet([chain.id for chain in spec.chains])
+    return expected_waits(spec, default, rule_set)
 
 
 def delivery_s(origin: Waits) -> int:
