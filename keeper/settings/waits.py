@@ -5,7 +5,7 @@
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from keeper.common.chain_finality import FINALITY
 from keeper.common.units import ChainId, ceil_div
@@ -14,8 +14,9 @@ from keeper.settings.parameters import ChainParameters, Parameters
 
 DECISION_S = 15
 """The time in which members see an event, agree on a decision and have it mined."""
-FILL_S = 60
-"""The time from an order to its fill while the feed publishes no round. A round shortens it."""
+QUIET_FILL_S, FILL_S = 50, 60
+"""The time from an order to its fill while the feed publishes no round: without an order delay, and
+with the default one. A round shortens it."""
 FIRST_REPORTING_VERSION = 5
 """The first rule set, and the first contract version, with which unfinalized events count."""
 
@@ -35,6 +36,10 @@ class Waits:
     longest_final_s: int
     counts_reports: bool
     fill_s: int = FILL_S
+
+    def with_order_delay(self, delay_s: int) -> "Waits":
+        """Return the waits at a venue with this order delay."""
+        return replace(self, fill_s=QUIET_FILL_S + delay_s)
 
     @property
     def decision_s(self) -> int:

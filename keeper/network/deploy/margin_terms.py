@@ -16,6 +16,9 @@ from keeper.settings.parameters import MarginParameters, MarketParameters, Param
 
 BUCKETS_S = (1_200, 3_600, 5_400, 7_200, 14_400, 86_400)
 """Fast chains get no shorter bucket, because ether has fallen by 10 % within a minute."""
+TARGET_HEALTH_PPM = 1_120_000
+"""A position gets no second award until the first is final. It then needs the same margin as a new
+position, which keepers do not see for as long."""
 
 
 def with_known_finality(timings: Mapping[ChainId, BlockTiming]) -> dict[ChainId, BlockTiming]:
@@ -32,11 +35,12 @@ def with_known_finality(timings: Mapping[ChainId, BlockTiming]) -> dict[ChainId,
 
 
 def with_margin_terms(parameters: Parameters, venues: Collection[ChainId]) -> Parameters:
-    """Return the set without bridge latencies, with `BUCKETS_S`, and with the venues' ratios."""
+    """Return the set without bridge latencies, and with this module's other terms."""
     margin = parameters.margin
     chains = tuple(replace(chain, bridge_p95_s=0) for chain in margin.chains)
     margin = _with_buckets(replace(margin, chains=chains))
-    return with_venue_ratios(replace(parameters, margin=margin), venues)
+    liquidation = replace(parameters.liquidation, target_health_ppm=TARGET_HEALTH_PPM)
+    return with_venue_ratios(replace(parameters, margin=margin, liquidation=liquidation), venues)
 
 
 def with_venue_ratios(parameters: Parameters, venues: Collection[ChainId]) -> Parameters:

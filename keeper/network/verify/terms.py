@@ -6,7 +6,7 @@ from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.margin.latency import latency_haircut, time_to_act
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.creation import FEE_PPM
-from keeper.network.deploy.network_plan import NetworkPlan
+from keeper.network.deploy.network_plan import MarketPlan, NetworkPlan
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.waits import Waits, chain_waits, expected_waits, wait_text
@@ -45,9 +45,11 @@ def terms_rows(
         if chain.tokens:
             rows[f"collateral on chain {chain.id}"] = _collateral_text(own)
         if chain.markets:
+            has_delay = not deployed or deployed.contracts_on(chain.id).delays_orders
+            own = own.with_order_delay(chain.order_delay_s if has_delay else 0)
             rows[f"trading on chain {chain.id}"] = _trading_text(own)
             rows[f"leverage on chain {chain.id}"] = "; ".join(
-                _leverage_text(parameters, prices, chain.id, market.symbol, own)
+                _leverage_text(parameters, prices, chain.id, market, own)
                 for market in chain.markets
             )
             if not own.counts_reports:
@@ -73,14 +75,20 @@ def _trading_text(waits: Waits) -> str:
 
 
 def _leverage_text(
-    parameters: Parameters, prices: Mapping[bytes, int], chain: ChainId, market: bytes, waits: Waits
+    parameters: Parameters,
+    prices: Mapping[bytes, int],
+    chain: ChainId,
+    planned: MarketPlan,
+    waits: Waits,
 ) -> str:
     """Return a market's leverage just before a step of finality, and its maintenance margin."""
+    market = planned.symbol
+    cost_ppm = FEE_PPM + planned.threshold_ppm  # a quiet feed worsens the price by its threshold
     if market not in prices:
         return f"{symbol_text(market)} unknown, because it has no price or no parameters"
     margin, row = parameters.margin, parameters.margin.market_of[market]
     leverage_ppm = max_leverage_ppm(
-        parameters, prices, chain, market, age_s=waits.longest_final_s, fee_ppm=FEE_PPM
+        parameters, prices, chain, market, age_s=waits.longest_final_s, fee_ppm=cost_ppm
     )
     maintenance_ppm = row.maintenance_ppm + latency_haircut(
         margin.latency, margin.underlying_of[row.underlying], time_to_act(margin.chain_of[chain], 0)

@@ -33,7 +33,7 @@ def max_leverage_ppm(
         chain: the chain of the venue and of the collateral.
         market: the position's market.
         age_s: the age of that chain's final block.
-        fee_ppm: the venue's trading fee, which also uses credit.
+        fee_ppm: the cost of opening, which also uses credit.
     """
     margin = parameters.margin
     dollar = margin.asset_of[parameters.clearing.settlement_assets[0]]

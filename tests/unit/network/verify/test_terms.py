@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, symbol
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
@@ -29,7 +30,8 @@ def planned(folder, venue, final_s, rule_set=5):
         'name = "x"\nset = "main"\ntick_ms = 1000\ncommittee_size = 4\nhub = 1\n'
         '[chains.1]\nrpc = ["/ipc"]\n[chains.1.tokens]\n'
         f'USDC = {{ address = "0x{"01" * 20}", feed = "0x{"03" * 20}" }}\n'
-        f'[chains.{venue}]\nrpc = ["/ipc"]\n[chains.{venue}.markets]\nETH-USD = "0x{FEED.hex()}"\n'
+        f'[chains.{venue}]\nrpc = ["/ipc"]\n[chains.{venue}.markets]\n'
+        f'ETH-USD = {{ feed = "0x{FEED.hex()}", threshold_ppm = 500 }}\n'
     )
     plan = network_plan.read(folder / "plan")
     timings = dict.fromkeys((1, venue), BlockTiming(2_000, final_s, prices_e8={FEED: PRICES[ETH]}))
@@ -72,6 +74,20 @@ def test_verify_states_the_leverage(tmp_path, venue, final_s, text):
     assert LACKS_ROW not in rows
 
 
+def test_a_liquidation_restores_the_margin_of_a_new_position(tmp_path):
+    *_, parameters = planned(tmp_path, BASE, 960)
+    engine = Engine(Marks(PRICES, {}, parameters.margin, {BASE: 0}))
+    margin = engine.margin(engine.rows([Leg(BASE, FEED, ETH, LegKind.PERP, 10**9)]))
+    restored = margin.requirement * parameters.liquidation.target_health_ppm // PPM
+    assert restored >= margin.initial_requirement
+
+
+def test_a_fill_waits_for_the_plans_order_delay(tmp_path):
+    plan, *inputs = planned(tmp_path, BASE, 960)
+    plan = replace(plan, chains=tuple(replace(chain, order_delay_s=30) for chain in plan.chains))
+    assert "quiet feed about 80 s" in terms_rows(plan, *inputs)[f"trading on chain {BASE}"]
+
+
 def test_an_older_network_keeps_its_terms_and_is_told_what_it_lacks(tmp_path):
     plan, timings, old = planned(tmp_path, BASE, 960, rule_set=4)
     assert {chain.bridge_p95_s for chain in old.margin.chains} == {1_440}
@@ -80,7 +96,7 @@ def test_an_older_network_keeps_its_terms_and_is_told_what_it_lacks(tmp_path):
     chains = tuple(ChainSpec(chain, (), (), (), version=4) for chain in timings)
     spec = NetworkSpec(bytes(32), 0, 1_000, 1, chains, old.encode(), 4, rule_set=4)
     rows = terms_rows(plan, timings, old, spec)
-    assert rows[f"leverage on chain {BASE}"].startswith("ETH-USD up to 3.1,")
+    assert rows[f"leverage on chain {BASE}"].startswith("ETH-USD up to 3.0,")
     assert "becomes cash in about 32 minutes" in rows[f"trading on chain {BASE}"]
     assert "early credit" in rows[LACKS_ROW]
 
