@@ -30,6 +30,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULES, Rules, rules_of
 from keeper.snapshot.forgery import Forgery
+from keeper.snapshot.reports.facts import Unfinalized
 
 MAX_NONCE = 2**64 - 1
 """The highest nonce of a leaf. If a key thief has used it, no later leaf can replace that one."""
@@ -146,6 +147,7 @@ class Context:
             view's tripped breakers, whether or not a contract has them.
         deducted: account → its releases in flight whose coins `legs` already omit.
         covers: from rule set 4 on, each pool's cover by chain (clearing/valuation.py).
+        unfinalized: from rule set 5 on, the reported events above the cut. No payment reads them.
     """
 
     network: NetworkSpec
@@ -177,6 +179,7 @@ class Context:
     )
     deducted: Mapping[bytes, list[Decision]] = field(default_factory=dict)
     covers: Covers = field(default_factory=dict)
+    unfinalized: Unfinalized = field(default_factory=Unfinalized)
     decided: int = 0
     """The number of decisions that earlier rules have made in this view."""
 

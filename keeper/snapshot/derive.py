@@ -53,6 +53,8 @@ from keeper.snapshot.marks import FIXED_LATENCY_KEY, marks_of
 from keeper.snapshot.outstanding import decisions_to_repeat, is_expired, is_used, still_outstanding
 from keeper.snapshot.prices import agree_prices, max_ages_by_market
 from keeper.snapshot.registry import Registry, StateTree, register
+from keeper.snapshot.reports import facts
+from keeper.snapshot.reports.agreement import with_reports
 from keeper.snapshot.state import EMPTY_STATE, RULE_SET_KEY, SnapshotState
 from keeper.snapshot.watch_tree import WatchTree, watch_tree
 
@@ -259,6 +261,9 @@ def _decide(
     context.book.check(context.view)
     if context.covers:
         states[COVER_KEY] = encode_covers(context.covers)
+    context, reports = with_reports(context)
+    if reports:
+        states[facts.STATE_KEY] = reports
     parent_states = parent.state.rules
     before = {rule.name: rule.initial() for rule in setting.rules if rule.name not in parent_states}
     before |= parent_states

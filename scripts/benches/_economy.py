@@ -13,6 +13,7 @@ from keeper.settings.rules import RULE_SETS
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.campaign_open_gains import OpenGainRun
 from tests.support.campaign_paths import CRASH_DAYS, crash_day
+from tests.support.campaign_reports import RACE_PROPERTIES, RaceRun
 from tests.support.campaign_small_lenders import SmallLendersRun
 from tests.support.campaign_solvency import SolvencyRun, UpgradeRun
 from tests.support.campaign_waiting import WaitingRun
@@ -20,7 +21,7 @@ from tests.support.campaign_waiting import WaitingRun
 SEEDS, CONTROL = 48, 3
 PROPERTIES = ("pool value", "no subsidy", "paid to wait")
 POOL_PROPERTIES, POOL_CONTROL = ("spent once", "small lenders"), 4
-Runs = Iterator[tuple[str, SolvencyRun | WaitingRun | OpenGainRun | SmallLendersRun]]
+Runs = Iterator[tuple[str, SolvencyRun | WaitingRun | OpenGainRun | SmallLendersRun | RaceRun]]
 
 
 def _runs(seeds: range, rule_set: int) -> Runs:
@@ -32,6 +33,8 @@ def _runs(seeds: range, rule_set: int) -> Runs:
     for seed in seeds:
         yield f"seed {seed}", SolvencyRun(seed, rule_set)
         yield f"seed {seed}", WaitingRun(seed, rule_set)
+    for seed in seeds if rule_set > CONTROL else ():
+        yield f"seed {seed} with reorgs", RaceRun(seed)
     for seed in seeds[: 2 * len(CRASH_DAYS)] if rule_set > CONTROL else ():
         day = CRASH_DAYS[seed // 2 % len(CRASH_DAYS)]  # with slow and with fast finality
         yield f"seed {seed} on {day}", SolvencyRun(seed, rule_set, crash_day(day))
@@ -55,7 +58,7 @@ def main(count: int = SEEDS, first: int = 0) -> None:
     """Print how many runs violate each property."""
     seeds, newest = range(first, first + count), RULE_SETS[-1]
     violated = _violations(seeds, newest)
-    for name in (*PROPERTIES, *POOL_PROPERTIES, "rule change"):
+    for name in (*PROPERTIES, *POOL_PROPERTIES, "rule change", *RACE_PROPERTIES):
         at_most(
             f"campaign.rules_{newest}.{name.replace(' ', '_')}", violated[name], "violations", 0
         )

@@ -15,7 +15,7 @@ def member() -> None:
         for method, count in methods.items():
             figure(f"idle member, {chain}, {method}", count, "calls a day")
     total = sum(sum(methods.values()) for methods in calls.values())
-    at_most("idle member, Ethereum and Arbitrum", total, "calls a day", 75_000)
+    at_most("idle member, Ethereum and Arbitrum", total, "calls a day", 85_000)
 
 
 if __name__ == "__main__":

@@ -23,7 +23,7 @@ import trio
 
 from keeper.contracts import selector
 from keeper.contracts.standby import MAX_WINDOW_S
-from keeper.network.duties.due_calls.orders import ACTIVE_S
+from keeper.network.duties.head_logs import ACTIVE_S
 from scripts.benches._figure import at_most, figure
 from tests.support.faults.runner import new_world, warm_up
 from tests.support.faults.stories.duty import DEBT, OnDuty

@@ -20,6 +20,7 @@ from keeper.contracts.records.intents import REBATED_TOPIC
 from keeper.contracts.releases import CURRENT_VERSION
 from keeper.settings.network import ChainSpec, Feed, Token
 from keeper.snapshot.decisions import CutBlock
+from keeper.snapshot.reports.events import REPORTED_TOPICS, RecentEvents
 from keeper.transactions.calls import contract_address
 from tests.support.campaign_committee import SoloCommittee
 from tests.support.contracts import (
@@ -179,6 +180,8 @@ class Chain:
     """What the settler has paid to users from the inputs of their orders."""
     observe: Callable[[int, Sequence[bytes], bytes], None] | None = None
     """Receives the time, topics and data of each log."""
+    recent: list[tuple[int, IndexedLog]] = field(default_factory=list)
+    """(time, log) of the events that members report, until the cut includes them."""
 
     @property
     def halted(self) -> bool:
@@ -191,12 +194,24 @@ class Chain:
         if self.observe:
             for _, topics, data in logs:
                 self.observe(self.env.now, topics, data)
+        self.recent += [
+            (self.env.now, IndexedLog(at, topics, data, block))
+            for at, topics, data in logs
+            if topics[0] in REPORTED_TOPICS
+        ]
         self.rebated += sum(
             unsigned(data, 1) for _, topics, data in logs if REBATED_TOPIC in topics
         )
         self.table = self.table.apply(
             IndexedLog(at, topics, data, block) for at, topics, data in logs
         )
+
+    def events(self, cut: int, until: int) -> RecentEvents:
+        """Return what a member has read above the cut, if it sees the blocks up to a time."""
+        self.recent = [(time, log) for time, log in self.recent if log.block > cut]
+        events, head = RecentEvents(self.spec, cut), min(self.env.block, self._slot(until)[0])
+        events.extend((log for time, log in self.recent if time <= until), head)
+        return events
 
     def close(self) -> None:
         """Record the block that is being made."""

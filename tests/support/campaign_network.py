@@ -31,6 +31,7 @@ from keeper.snapshot.competition.state import decode as decode_auctions
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
 from keeper.snapshot.feed_prices import differing_feeds, newest_prices
+from keeper.snapshot.reports.member import member_report
 from keeper.snapshot.rotation import is_closed, rotation_of
 from p2p.consensus.quorum import faults, quorum
 from tests.support.campaign_bitcoin import Coins
@@ -65,6 +66,8 @@ class ModelledNetwork(ABC):
     def __init__(self, chains: list[Chain], rule_set: int) -> None:
         self.chains, self.counts = chains, Counter[str]()
         self.now, self.view_number, self.tick = START, 0, 0
+        self.report_delay_s = 0
+        """The age from which members see an unfinalized block."""
         self.disturbed = START
         """When a chain was last halted or cursed, or a stolen key last worked."""
         self.calm_since = START
@@ -200,6 +203,24 @@ class ModelledNetwork(ABC):
         tables = (table for block, table in chain.blocks if block.hash == ref.hash)
         return next((table.prune(before.number if before else -1) for table in tables), None)
 
+    def report(self, delay_s: int) -> bytes:
+        """Return the report of a member that sees only the blocks of at least this age."""
+        cut = self.snapshot.cut
+        events = [
+            chain.events(cut[chain.spec.id].number, self.now - delay_s)
+            for chain in self.chains
+            if chain.spec.id in cut
+        ]
+        return member_report(self.setting, self.snapshot, events, self.tick)
+
+    def _reports(self) -> dict[int, bytes]:
+        """Return member → report, for the members whose observations the leader attaches."""
+        return dict.fromkeys(range(len(self.setting.members)), self.report(self.report_delay_s))
+
+    def _check_view(self, parent: Snapshot, observed: list[AttachedObservation]) -> None:
+        """Check the snapshot that was just derived from these inputs."""
+        require(not self.snapshot.failures, "derivation", str(self.snapshot.failures))
+
     def _view(self) -> None:
         """Decide one view on the final blocks, and seal it."""
         heads = tuple(
@@ -215,7 +236,8 @@ class ModelledNetwork(ABC):
         bids = (tuple(sorted(commitments)), tuple(sorted(self.bodies)))
         body = ObservationBody(self.tick, heads, seen, *bids, next_key=named, feeds=feeds)
         observed = [
-            AttachedObservation(i, member, body) for i, member in enumerate(self.setting.members)
+            AttachedObservation(i, self.setting.members[i], replace(body, reports=report))
+            for i, report in sorted(self._reports().items())
         ]
         inputs = (self.setting, self, self.snapshot, self.view_number, self.tick, observed)
         try:
@@ -223,8 +245,8 @@ class ModelledNetwork(ABC):
         except (ArithmeticError, LookupError, ValueError) as error:
             raise Violation("derivation", repr(error)) from error
         assert not isinstance(result, MissingInputs)
-        self.snapshot, _ = result
-        require(not self.snapshot.failures, "derivation", str(self.snapshot.failures))
+        parent, self.snapshot = self.snapshot, result[0]
+        self._check_view(parent, observed)
         for chain, ref in zip(self._followed, self.snapshot.header.cut, strict=True):
             chain.table = chain.table.prune(ref.number)
         if self.snapshot.decisions:

@@ -91,6 +91,16 @@ class Swift(ContractEnv):
             self._functions.clear()
             self._replay()
 
+    def checkpoint(self) -> int:
+        """Return the argument with which `revert_to` restores this state."""
+        return len(self._history)
+
+    def revert_to(self, checkpoint: int) -> None:
+        """Replace the blocks since a checkpoint by empty ones, as a reorg does."""
+        later = self._history[checkpoint:]
+        self._history[checkpoint:] = [step for step in later if step[0] != "message_call"]
+        self._replay()
+
     @property
     def block(self) -> int:
         """Number of the block the next call is in."""

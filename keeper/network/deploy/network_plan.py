@@ -36,6 +36,8 @@ from keeper.settings.parameters.checks import MAX_ROWS
 
 DAY_S = 86_400
 MAX_POOL_USD = 10**11
+MIN_ALLOWANCE_USD = 100
+"""Keepers advance no less, because it would back no credit."""
 _OPTIONAL = {"min_bond", "payout_s", "timelock_s", "native_usd", "members"}
 
 TEMPLATE = """\
@@ -96,6 +98,10 @@ rpc = ["{url}"]
 # The value that you expect this chain's liquidity pool to reach, in dollars. It sets the limit on
 # liquidated value, which governance can change only in small steps. The default suits $50 million.
 # pool_usd = "50000000"
+# Optional, and both or neither. A deposit with this many blocks on top backs credit before it is
+# final, up to the allowance for all accounts together. A deeper reorg can cost insurance that much.
+# confirmations = 5
+# allowance_usd = "50000"
 # The tokens that are accepted as collateral, each with the feed of its price in dollars.
 # heartbeat_s is the time after which the feed republishes an unchanged price, as stated by its
 # operator. Keepers cannot detect a failed feed sooner, so prefer a feed with a short heartbeat.
@@ -153,6 +159,9 @@ class ChainPlan:
     pool_usd: int = 0
     """The expected value of the chain's liquidity pool in dollars; 0 if the plan states none."""
     order_delay_s: int = ORDER_DELAY_S
+    confirmations: int = 0
+    allowance_usd: int = 0
+    """The dollars of confirmed, unfinalized deposits that may back credit at once."""
 
     def new_markets(self, prices_e8: Sequence[int]) -> tuple[NewMarket, ...]:
         """Return the markets as a deployment takes them, given their prices in the same order.
@@ -300,7 +309,22 @@ def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
         _amount(row, "max_penalty", 6, 0),
         pool_usd,
         order_delay_s,
+        *_allowance(chain, row),
     )
+
+
+def _allowance(chain: str, row: Mapping[str, Any]) -> tuple[int, int]:
+    """Return a chain's confirmations and its allowance in dollars, or zeros."""
+    confirmations = _bounded_integer(row.get("confirmations", 0), "confirmations")
+    dollars = _amount(row, "allowance_usd", 0, 0)
+    if bool(confirmations) != bool(dollars):
+        raise ValueError(f"chain {chain} needs both confirmations and allowance_usd, or neither")
+    if dollars and not MIN_ALLOWANCE_USD <= dollars <= MAX_POOL_USD:
+        limits = f"{MIN_ALLOWANCE_USD} to {MAX_POOL_USD:,} dollars"
+        raise ValueError(f"allowance_usd of chain {chain} must be from {limits}")
+    if dollars and not row.get("tokens"):
+        raise ValueError(f"chain {chain} has an allowance_usd, but no tokens to deposit")
+    return confirmations, dollars
 
 
 def read_members(listed: object, committee_size: int = 4) -> tuple[bytes, ...]:

@@ -67,7 +67,21 @@ def parameters(
     if has_terms:
         named = with_liquidation_limit(with_margin_terms(named, _venues(plan)), _pools(plan))
     rotation = dataclasses.replace(named.rotation, admitted=plan.members or named.rotation.admitted)
-    return dataclasses.replace(named, rotation=rotation)
+    return dataclasses.replace(_with_allowances(named, plan), rotation=rotation)
+
+
+def _with_allowances(base: Parameters, plan: NetworkPlan) -> Parameters:
+    """Return a set with the plan's allowances for confirmed deposits."""
+    rows = dict(base.margin.chain_of)
+    for chain in plan.chains:
+        if chain.allowance_usd and chain.id in rows:
+            rows[chain.id] = dataclasses.replace(
+                rows[chain.id],
+                confirmations=chain.confirmations,
+                allowance=chain.allowance_usd * PPM,
+            )
+    margin = dataclasses.replace(base.margin, chains=tuple(rows.values()))
+    return dataclasses.replace(base, margin=margin)
 
 
 def unplanned(plan: NetworkPlan, planned: Parameters, deployed: Parameters) -> list[str]:

@@ -57,6 +57,7 @@ from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.competition.state import decode as decode_state
 from keeper.snapshot.decisions import DecisionRule
 from keeper.snapshot.derive import NO_BOOK, Snapshot
+from keeper.snapshot.reports.member import member_report
 from keeper.snapshot.rotation import CommitteeRule
 from keeper.snapshot.settlement.attest import AttestationRule
 from keeper.snapshot.settlement.flow import FlowRule
@@ -152,6 +153,7 @@ class MemberWork:
                     **({} if self.payer is None else {Channel.COINS: self.payer.on_frame}),
                 },
                 lambda observations: self.false_heads.on_observations(observations),
+                self._report,
             ),
         )
         # `session.setting` holds the epoch's constants, and `session.me` is this member's index.
@@ -296,6 +298,18 @@ class MemberWork:
         ):
             if component is not None:
                 self.parts.restarter.call(name, component.on_final, snapshot)
+
+    def _report(self, tick: int) -> bytes:
+        """Return the report of unfinalized events. A failure here must not stop observations."""
+        now, reports = trio.current_time(), [b""]
+
+        def make(snapshot: Snapshot) -> None:
+            events = filter(None, (logs.events(now) for logs in self.due_calls.head_logs.values()))
+            reports.append(member_report(self.session.setting, snapshot, events, tick))
+
+        if self.snapshots.newest is not None:
+            self.parts.restarter.call("reports", make, self.snapshots.newest)
+        return reports[-1]
 
     def _on_seal(self, view: int) -> None:
         self.snapshots.on_seal(view)

@@ -56,6 +56,8 @@ class ChainObserver:
     ) -> None:
         """`next_rule_set` is a supported rule set that the committee does not use yet, or 0."""
         self._network, self._committee, self._signer = network, committee, signer
+        self.reports: Callable[[int], bytes] = lambda tick: b""
+        """Returns the member's report of unfinalized events for a tick."""
         self._watchers, self._bids, self._key_status, self._emit = watchers, bids, key_status, emit
         self._next_rule_set, self._clock = next_rule_set, clock
         self._reports_feeds = reports_feeds
@@ -96,6 +98,7 @@ class ChainObserver:
             tick,
             tuple(sorted(heads, key=lambda head: (head.chain, head.number))),
             prices,
+            reports=self.reports(tick),
             next_key=self._key_status(),
             rule_set=self._next_rule_set,
             feeds=feeds,

@@ -132,6 +132,7 @@ class Listeners:
         key_status: returns the status of the next committee's key, for observations.
         handlers: the handlers of other topics and channels.
         on_observations: receives the observations of every finalized view.
+        reports: returns the unfinalized events, for the observation of a tick.
     """
 
     bids: BidSource
@@ -140,6 +141,7 @@ class Listeners:
     key_status: Callable[[], NextKey | None]
     handlers: Mapping[str | Channel, FrameHandler] = field(default_factory=dict)
     on_observations: Callable[[Sequence[SignedObservation]], None] = lambda _: None
+    reports: Callable[[int], bytes] = lambda _: b""
 
 
 class ConsensusSession:
@@ -229,6 +231,7 @@ class ConsensusSession:
             self._clock,
             reports_feeds=rules_of(self.setting.rule_set).compares_feeds,
         )
+        self._observer.reports = listeners.reports
         self._own_sender, self._own_receiver = trio.open_memory_channel[SignedObservation](
             MAX_QUEUED_OBSERVATIONS
         )

@@ -8,7 +8,7 @@ from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.creation import FEE_PPM
 from keeper.network.deploy.network_plan import MarketPlan, NetworkPlan
 from keeper.settings.network import NetworkSpec
-from keeper.settings.parameters import Parameters
+from keeper.settings.parameters import ChainParameters, Parameters
 from keeper.settings.waits import Waits, chain_waits, expected_waits, wait_text
 from keeper.snapshot.clearing.leverage import max_leverage_ppm
 
@@ -44,6 +44,9 @@ def terms_rows(
         own = waits[chain.id]
         if chain.tokens:
             rows[f"collateral on chain {chain.id}"] = _collateral_text(own)
+        terms = parameters.margin.chain_of[chain.id]
+        if terms.confirmations and terms.allowance and own.counts_reports:
+            rows[f"allowance on chain {chain.id}"] = _allowance_text(terms, timings[chain.id], own)
         if chain.markets:
             has_delay = not deployed or deployed.contracts_on(chain.id).delays_orders
             own = own.with_order_delay(chain.order_delay_s if has_delay else 0)
@@ -62,6 +65,16 @@ def _collateral_text(waits: Waits) -> str:
         f"a deposit backs credit after {wait_text(waits.final_s)}, and counts against a"
         f" liquidation after {wait_text(waits.answer_s)}; a withdrawal takes"
         f" {wait_text(waits.decision_s)}"
+    )
+
+
+def _allowance_text(terms: ChainParameters, timing: BlockTiming, waits: Waits) -> str:
+    wait_s = min(waits.final_s, terms.confirmations * timing.block_ms // 1000) + waits.credit_s
+    return (
+        f"a deposit backs credit after {terms.confirmations} confirmations ({wait_text(wait_s)})."
+        f" A deeper reorg can cost insurance ${terms.allowance // PPM:,}, on all chains together at"
+        " most half of the fund, plus any price move beyond the margin. An empty fund advances"
+        " nothing"
     )
 
 

@@ -115,6 +115,10 @@ class ChainParameters:
         transfer_minimum: µUSD; keepers make no smaller transfer in this chain's vault, because they
             pay its gas. 0 means that only `ClearingParameters.transfer_minimum` applies.
         transaction_cost: µUSD that a member is refunded for relaying one decision to this chain.
+        confirmations: the blocks on top of a deposit after which it counts for credit, although it
+            is not final. 0 means never.
+        allowance: µUSD of such deposits that may count at once. Insurance bears them if a reorg
+            removes them.
     """
 
     chain: ChainId
@@ -124,6 +128,8 @@ class ChainParameters:
     bridge_class: int
     transfer_minimum: OmitDefault[int] = 0
     transaction_cost: OmitDefault[int] = 0
+    confirmations: OmitDefault[int] = 0
+    allowance: OmitDefault[int] = 0
 
 
 @dataclass(frozen=True, slots=True)

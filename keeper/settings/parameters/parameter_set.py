@@ -112,6 +112,8 @@ def _has_parameter(rules: Rules, name: str) -> bool:
         return rules.admits_members
     if name == "venue_initial_ppm":
         return rules.venue_ratios
+    if name in ("confirmations", "allowance"):
+        return rules.counts_reports
     if name.startswith("borrowing_"):
         return rules.borrowing_fee
     return rules.rate_parameters if name.endswith("_per_hour") else rules.optional_parameters

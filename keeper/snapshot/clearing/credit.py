@@ -12,11 +12,14 @@ an insolvent account without positions, and one forged with a stolen committee k
 venue's contract. A decision is in flight until its contract executes it or it expires. See
 docs/explanation/clearing.md.
 
+A reported request (keeper/snapshot/reports) is judged like a final one, against final collateral
+and advances. The credits of an account whose advanced deposit has vanished are revoked.
+
 `Context` holds a view's inputs: `engine` computes margins, `tables` are each chain's latest events,
 and `outstanding` are the decisions in flight. `credit_blocks` is a credit's lifetime.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cache, partial
 from itertools import islice
@@ -51,15 +54,19 @@ from keeper.snapshot.clearing.outstanding import (
     legs_after_releases,
     payments_of,
 )
-from keeper.snapshot.clearing.write_off import has_positions
+from keeper.snapshot.clearing.write_off import advanced_value, has_positions
 from keeper.snapshot.decision_fields import CreditFields, fields_of
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
+from keeper.snapshot.reports.agreement import reported_chains
+from keeper.snapshot.reports.answers import answered_legs
 
 MAX_PER_VIEW = 48
 """Maximum credits per view. With all payments they stay far below the largest proposal."""
 PAYMENTS_PER_VIEW = 192
 """A view's places for the transfers, rewards and releases, which are decided earlier. With a queue
 for each chain, credits may take those that stay free."""
+REVOCATION_STEP = 2**20
+"""How far a revocation above the cut raises the nonce. An owner cannot use as many meanwhile."""
 
 Forged = Mapping[Inline[tuple[ChainId, bytes]], int]
 """(chain, account) → nonce of its forged credit."""
@@ -81,7 +88,9 @@ class CreditRule(DecisionRule):
         queues = Queues(context, "Credit", MAX_PER_VIEW + spare - len(due_heartbeats), reserved)
         increase_stopped = cache(partial(stopped, context, RestrictedAction.INCREASE))
         forged = _forged_credits(context, state)
-        decisions = queues.fitting(_revocations(context, forged))
+        decisions = queues.fitting(
+            [*_vanished_revocations(context), *_revocations(context, forged)]
+        )
         revoked = {
             (decision.chain, fields_of(decision, CreditFields).account) for decision in decisions
         }
@@ -89,7 +98,9 @@ class CreditRule(DecisionRule):
         for spec, records in context.chains_at_cut():
             if queues.has_room(spec.id):
                 barred = {account for chain, account in (*revoked, *forged) if chain == spec.id}
-                requests += _open_requests(context, spec, records, barred)
+                barred |= context.unfinalized.vanished
+                final = _open_requests(context, spec, records, barred)
+                requests += _with_reported(context, spec.id, final, barred)
         limits = ActiveLimits(context, context.outstanding if requests else ())
         paying = payments_of(context.outstanding if requests else ())
         in_order = in_service_order(context, requests, attrgetter("account"), attrgetter("limit"))
@@ -103,6 +114,8 @@ class CreditRule(DecisionRule):
             legs = legs_after_releases(
                 context, request.account, legs, paying.get(request.account, ())
             )
+            if advanced := context.unfinalized.advanced.get(request.account):
+                legs = answered_legs(engine.marks, legs, advanced)
             counted = [
                 leg
                 for leg in legs
@@ -187,7 +200,7 @@ def _revocations(context: Context, forged: Forged) -> list[Decision]:
         }
 
     decisions, system, book = [], system_accounts(context.network), context.book
-    most = -context.parameters.clearing.transfer_minimum
+    most, vanished = -context.parameters.clearing.transfer_minimum, context.unfinalized.vanished
     indebted = book.cached(
         "indebted",
         (context.parameters,),
@@ -205,13 +218,30 @@ def _revocations(context: Context, forged: Forged) -> list[Decision]:
         for account in sorted(indexed_accounts(granted, suspects) if suspects else ()):
             credit = granted[account]
             place = (spec.id, account)
-            if account in system or place in in_flight():
+            if account in system or account in vanished or place in in_flight():
                 continue
             if place not in forged and credit.expiry <= latest and not _insolvent(context, account):
                 continue
             nonce = max(credit.nonce + 1, requests[account].nonce if account in requests else 0)
             if nonce <= MAX_NONCE:
                 request = CreditRequest(spec.id, credit.venue, account, 0, nonce)
+                decisions.append(_decision(context, request))
+    return decisions
+
+
+def _vanished_revocations(context: Context) -> list[Decision]:
+    """Return credits of 0 that replace the newest credits of accounts with a vanished deposit."""
+    decisions, vanished = [], sorted(context.unfinalized.vanished)
+    for spec, records in context.chains_at_cut() if vanished else ():
+        granted = perps.CreditsInForce(spec, records, clock.at_cut(context, spec.id))
+        in_flight = credits_in_flight(context.outstanding, spec.id)
+        for account in vanished:
+            limits = in_flight.get(account, {})
+            if final := granted.get(account):
+                limits[final.nonce] = final.limit
+            if limits and limits[max(limits)] and max(limits) < MAX_NONCE:
+                nonce = min(MAX_NONCE, max(limits) + REVOCATION_STEP)
+                request = CreditRequest(spec.id, spec.contract("Perps") or b"", account, 0, nonce)
                 decisions.append(_decision(context, request))
     return decisions
 
@@ -229,8 +259,8 @@ def latest_expiry(context: Context, chain: ChainId, lifetime: int) -> int:
 
 def _insolvent(context: Context, account: bytes) -> bool:
     """Return whether only its credit keeps an account's debt from being written off."""
-    equity = context.book.equity(account)
-    if equity is None or equity > -context.parameters.clearing.transfer_minimum:
+    equity, most = context.book.equity(account), -context.parameters.clearing.transfer_minimum
+    if equity is None or equity + advanced_value(context, account) > most:
         return False
     return not has_positions(context, account)
 
@@ -256,13 +286,10 @@ def _open_requests(
     unanswered = perps.unanswered_credit_requests(spec, records)
     if not unanswered or stopped(context, RestrictedAction.INCREASE, spec.id):
         return []
-    in_flight: dict[bytes, set[int]] = {}  # account → nonces
-    for decision in context.outstanding:
-        if decision.kind == "Credit" and decision.chain == spec.id:
-            coming = fields_of(decision, CreditFields)
-            in_flight.setdefault(coming.account, set()).add(coming.nonce)
+    in_flight = credits_in_flight(context.outstanding, spec.id)
     if context.rules.ignores_unfunded_requests:
-        funded = accounts = _funded(context, unanswered)
+        advanced = indexed_accounts(unanswered, context.unfinalized.advanced)
+        funded = accounts = _funded(context, unanswered).union(advanced)
         if len(funded) < len(unanswered):
             now = clock.at_cut(context, spec.id) if context.rules.ignores_expired_credits else 0
             granted = indexed_accounts(unanswered, perps.CreditsInForce(spec, records, now))
@@ -281,6 +308,38 @@ def _open_requests(
         elif answers_zero and (nonces or perps.credit_limit(spec, records, account).limit):
             requests.append(request)
     return requests
+
+
+def _with_reported(
+    context: Context, chain: ChainId, final: list[CreditRequest], barred: Collection[bytes]
+) -> list[CreditRequest]:
+    """Return a chain's open requests, each final one replaced by its account's reported one."""
+    reported = [request for request in context.unfinalized.requests if request.chain == chain]
+    if not (final or reported) or chain not in reported_chains(context.network, context.rules):
+        return final
+    if stopped(context, RestrictedAction.INCREASE, chain):
+        return []
+    in_flight = credits_in_flight(context.outstanding, chain)
+    return [
+        request
+        for account, request in {each.account: each for each in (*final, *reported)}.items()
+        if account not in barred and is_answerable(request.nonce, in_flight.get(account, ()))
+    ]
+
+
+def credits_in_flight(decisions: Iterable[Decision], chain: ChainId) -> dict[bytes, dict[int, int]]:
+    """Return account → nonce → limit of the credits for a chain's venue."""
+    in_flight: dict[bytes, dict[int, int]] = {}
+    for decision in decisions:
+        if decision.kind == "Credit" and decision.chain == chain:
+            credit = fields_of(decision, CreditFields)
+            in_flight.setdefault(credit.account, {})[credit.nonce] = credit.limit
+    return in_flight
+
+
+def is_answerable(nonce: int, in_flight: Collection[int]) -> bool:
+    """Return whether a request is newer than its account's credits in flight, and has a place."""
+    return not in_flight or (nonce > max(in_flight) and len(in_flight) < MAX_PER_ACCOUNT)
 
 
 def is_exiting(context: Context, account: bytes) -> bool:

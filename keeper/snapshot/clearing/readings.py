@@ -55,6 +55,7 @@ from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import age_s
 from keeper.snapshot.breaker_levels import PAUSE_CHANGED_TOPIC
 from keeper.snapshot.clearing.pool_value import deficits
+from keeper.snapshot.clearing.write_off import advanced_value
 from keeper.snapshot.decision_fields import BreakerChangeFields, fields_of
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.feed_prices import excluded_feeds
@@ -233,15 +234,17 @@ def readings_of(context: Context, samples: Samples) -> list[Reading]:
     readings += _oracle_readings(context, samples)
     minimum, fund = MIN_DEFICIT if context.rules.ignores_small_deficits else 0, _insurance(context)
     debts = deficits(context.network, context.parameters, context.book, context.rules)
-    owed = sum(deficit for deficit in debts.values() if deficit >= minimum)
+    uncovered = (debt - advanced_value(context, account) for account, debt in debts.items())
+    owed = sum(deficit for deficit in uncovered if deficit >= minimum)
     readings += [
         Shortfall(chain, chain_time, owed, fund)
         for chain, chain_time in sorted(context.clocks.items())
     ]
     cached, inputs = context.book.cached, (context.parameters,)
+    advanced = context.unfinalized.advanced or None
     readings += [
         ExposureReading(cached("exposure", inputs, lambda: _collateral_by_bridge_class(context))),
-        cached(f"cascade {context.rule_set}", inputs, lambda: cascade_of(context)),
+        cached(f"cascade {context.rule_set}", (*inputs, advanced), lambda: cascade_of(context)),
     ]
     return readings
 
@@ -251,7 +254,8 @@ def cascade_of(context: Context) -> CascadeReading:
     book, columns = context.book, context.book.columns
     debts = deficits(context.network, context.parameters, book, context.rules)
     closed = book.select((columns.requirement == 0) & (columns.equity < 0))
-    can_pay = (account for account in closed if not debts.get(account))
+    can_pay = [account for account in closed if not debts.get(account)]
+    can_pay += context.unfinalized.advanced  # the cut can have their positions before the deposits
     traders = columns.priced & book.without([*system_accounts(context.network), *can_pay])
     if context.rules.ignores_cascade_multiplier:
         fall_ppm = context.parameters.breakers.insurance_probe_ppm

@@ -53,7 +53,8 @@ def still_payable(context: Context, account: bytes, debt: int) -> int:
     gain = engine.margin(engine.rows(_positions(context, account))).equity
     # The legs omit these tokens, but their release may still be cancelled or expire.
     released = sum(value for at in context.deducted.get(account, ()) for _, value in at.holds)
-    return min(debt, collateral_value(context, account) + released + max(0, gain))
+    held = collateral_value(context, account) + advanced_value(context, account)
+    return min(debt, held + released + max(0, gain))
 
 
 def collateral_value(context: Context, account: bytes, chain: ChainId | None = None) -> int:
@@ -69,6 +70,12 @@ def collateral_value(context: Context, account: bytes, chain: ChainId | None = N
             price = PAR_E8 if at_par else context.prices[leg.market].price_e8
             total += leg.size * price // 10 ** (parameters.margin.asset_of[leg.market].decimals + 2)
     return total
+
+
+def advanced_value(context: Context, account: bytes) -> int:
+    """Return the µUSD of an account's advances: deposits that can pay its loss once final."""
+    legs, engine = context.unfinalized.advanced.get(account), context.engine
+    return engine.margin(engine.rows(legs)).equity if legs else 0
 
 
 def incoming(ledger: LossLedger) -> Counter[bytes]:

@@ -123,7 +123,8 @@ class CompetitionStep:
 
     def run(self) -> tuple[AwardState, list[Decision]]:
         """Return the state after this view and its decisions."""
-        penalties, open_awards = self.penalties, OpenAwards(self.context, self.penalties)
+        penalties = self.penalties
+        open_awards = OpenAwards(self.context, penalties, self.sizer.judged.book)
         awards = open_awards.follow(self.before.awards)
         self.decisions += open_awards.voids
         order_step = orders.OrderStep(

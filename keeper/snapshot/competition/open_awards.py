@@ -19,6 +19,7 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.awards import EXECUTED_TOPIC, NO_SHOW_TOPIC, VOIDED_TOPIC
 from keeper.contracts.records.bonds import is_slashed
 from keeper.contracts.records.events import leaf_used, unsigned
+from keeper.margin.book import Book
 from keeper.margin.breaker import RestrictedAction
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot import clock
@@ -30,6 +31,7 @@ from keeper.snapshot.competition.penalties import DELIVERY_BLOCKS, Penalties
 from keeper.snapshot.competition.state import Charge, OpenAward
 from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.decisions import Context, Decision
+from keeper.snapshot.reports.answers import reported_size
 
 MAX_VOIDS_PER_VIEW = 24
 
@@ -62,7 +64,10 @@ class _Market:
 class OpenAwards:
     """One view of the open awards. `voids` collects the decisions that cancel some."""
 
-    def __init__(self, context: Context, penalties: Penalties) -> None:
+    def __init__(self, context: Context, penalties: Penalties, judged: Book) -> None:
+        """`judged` is the book with the reported deposits and reductions."""
+        recovered = context.book.columns.unhealthy & ~judged.columns.unhealthy
+        self._answered = set(judged.select(recovered))
         self.context, self.penalties, self._rules = context, penalties, context.rules
         self.voids: list[Decision] = []
         self._queues = Queues(context, "Attestation", MAX_VOIDS_PER_VIEW)
@@ -203,6 +208,20 @@ class OpenAwards:
             return not self._position_size(award)
         return award.task.target.account not in self._unhealthy
 
+    def _is_answered(self, award: OpenAward) -> bool:
+        """Return whether reported events make an account healthy that an award can still reduce.
+
+        An execution appears as a reduction too. It leaves nothing to close, so it neither causes a
+        void nor excuses a winner that missed its turn.
+        """
+        task, target = award.task, award.task.target
+        if target.account not in self._answered or task.pool:
+            return False
+        size = reported_size(self.context, target.position)
+        if size is not None and not task.left_to_close(size):
+            return False
+        return clock.now_on(self.context, target.chain) <= award.last
+
     def _recovery_excuses(self, award: OpenAward) -> bool:
         """Return whether a recovery that this view shows can be why the winner missed its turn.
 
@@ -224,7 +243,7 @@ class OpenAwards:
 
     def _updated(self, award: OpenAward, market: _Market) -> OpenAward:
         """Return an open award after this view, and void it if the account has become healthy."""
-        healthy = self._healthy(award)
+        healthy = self._healthy(award) or self._is_answered(award)
         if award.liable and (market.is_blocked or (healthy and self._recovery_excuses(award))):
             award = replace(award, liable=False)
         if not award.liable and award.lock and self._rules.frees_excused_locks:

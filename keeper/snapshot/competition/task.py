@@ -150,6 +150,13 @@ class LiquidationTask:
         """Return the bonus as a share of the value."""
         return ceil_div(self.bonus * PPM, max(1, self.value))
 
+    def left_to_close(self, position: int) -> int:
+        """Return the size that its award would close of a signed position, as the venue does."""
+        if not self.seen_size:
+            return self.size
+        closed = abs(self.seen_size) - (position if self.seen_size > 0 else -position)
+        return max(0, min(self.size, self.size - closed))
+
 
 AwardedTasks = Mapping[Position, LiquidationTask]
 
@@ -323,7 +330,7 @@ def _account_closes(
     legs = context.legs[account]
     targets = {at: _target(account, leg) for at, leg in enumerate(legs) if leg.kind is _PERP}
     pending = {
-        at: PositionClose(task.size, task.bonus_ppm)
+        at: PositionClose(task.left_to_close(legs[at].size), task.bonus_ppm)
         for at, target in targets.items()
         if (task := awarded.get(target.position))
     }

@@ -23,6 +23,7 @@ from keeper.snapshot.competition.task import (
 )
 from keeper.snapshot.competition.turns import HeldAwards
 from keeper.snapshot.decisions import Context
+from keeper.snapshot.reports.answers import with_answers
 
 HALVING_VIEWS, MAX_HALVINGS = 8, 7
 """A task's limit halves after the views of a slow round. It starts again after the last halving, so
@@ -38,6 +39,8 @@ class TaskSizer:
 
     def __init__(self, context: Context, before: AwardState) -> None:
         self.context, self.before = context, before
+        self.judged = with_answers(context)
+        """The inputs with the reported deposits and reductions, which size liquidations."""
         self.rules = context.parameters.competition
         self._queues = Queues(context, "Award", 1)
         self.window_usage = {
@@ -85,7 +88,7 @@ class TaskSizer:
         tasks = list(map(task_of, deleveraging.closes(hedges, awards)))
         # These cost an account nothing, so it is liquidated only as far as they are not enough.
         awarded |= {task.target.position: task for task in tasks}
-        closes = required_closes(context, context.engine, *limits, self.before.rates, stale)
+        closes = required_closes(self.judged, context.engine, *limits, self.before.rates, stale)
         return tasks + list(map(task_of, closes[: MAX_TASKS - len(tasks)]))
 
     def stale_views(self) -> dict[bytes, int]:

@@ -25,10 +25,13 @@ from keeper.contracts.records.perps import FILLED_TOPIC
 from keeper.network.duties.batches import ChainBatches
 from keeper.network.duties.due_calls import payouts, upkeep
 from keeper.network.duties.due_calls.call import KINDS, DueCall
-from keeper.network.duties.due_calls.orders import UnfilledOrders, fills
+from keeper.network.duties.due_calls.orders import fills
 from keeper.network.duties.due_calls.schedule import CallSchedule
+from keeper.network.duties.head_logs import HeadLogs
 from keeper.settings.network import ChainSpec
+from keeper.settings.rules import rules_of
 from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.reports.agreement import reported_chains
 from keeper.transactions.executor import Executor
 from keeper.transactions.request import TaskOutcome
 
@@ -45,7 +48,7 @@ class _ChainCalls:
 
     spec: ChainSpec
     watcher: Watcher
-    orders: UnfilledOrders
+    orders: HeadLogs
     schedules: Mapping[str, CallSchedule]
     markets: Sequence[DueCall] = ()
     market_checks: Schedule = field(default_factory=Schedule)
@@ -73,6 +76,8 @@ class DueCallSender:
         self._me, self._flows, self._earned = me, flows, earned
         self._payee = setting.network.account(setting.members[me])
         self._snapshot: Snapshot | None = None
+        self.head_logs: dict[ChainId, HeadLogs] = {}
+        """Each chain's unfinalized logs, which the member also reports."""
         self._sent = metrics.counter(
             "keeper_due_calls_total",
             "Transactions that this member tried for calls that are open to anyone.",
@@ -92,12 +97,16 @@ class DueCallSender:
     async def run(self) -> None:
         """Send due calls until cancelled."""
         me, size = self._me, len(self._setting.members)
+        reported = reported_chains(self._setting.network, rules_of(self._setting.rule_set))
         async with trio.open_nursery() as nursery:
             for spec in self._setting.network.chains:
                 if spec.ledger:  # a Bitcoin-family chain has no contracts
                     continue
                 watcher = self._watchers[spec.id]
-                orders = UnfilledOrders(spec, watcher, trio.current_time())
+                orders = HeadLogs(
+                    spec, watcher, trio.current_time(), is_reported=spec.id in reported
+                )
+                self.head_logs[spec.id] = orders
                 schedules = {name: CallSchedule(kind, me, size) for name, kind in KINDS.items()}
                 chain = _ChainCalls(spec, watcher, orders, schedules)
                 nursery.start_soon(self._follow, chain, nursery)

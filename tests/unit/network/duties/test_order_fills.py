@@ -11,9 +11,9 @@ from keeper.common.round_robin import TURN_S
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.perps import FILLED_TOPIC, ORDERED_TOPIC
-from keeper.network.duties.due_calls.orders import ACTIVE_S, IDLE_CHECK_S
 from keeper.network.duties.due_calls.schedule import BATCH_SIZE
 from keeper.network.duties.due_calls.sender import POLL_S
+from keeper.network.duties.head_logs import ACTIVE_S, IDLE_CHECK_S
 from keeper.settings.network import ChainSpec, NetworkSpec
 from tests.support.due_calls import StubChain, run_member
 from tests.support.snapshots import setting

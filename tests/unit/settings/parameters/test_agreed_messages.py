@@ -17,7 +17,7 @@ RELEASED_DIGESTS = [
 """Digests of each module's string literals in release 57c5806."""
 NO_WORDING = {"_per_hour"}
 """Later literals that are part of no refusal."""
-LATER_PARAMETERS = ("admitted", "borrowing_", "venue_initial_ppm")
+LATER_PARAMETERS = ("admitted", "borrowing_", "venue_initial_ppm", "confirmations", "allowance")
 """These do not decode before the rule set that adds them, so no earlier one has their refusals."""
 
 

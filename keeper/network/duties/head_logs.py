@@ -1,0 +1,151 @@
+"""Read one chain's logs above its final block: the pending orders, and the events for reports.
+
+One query at each new head serves both. After a reorg, reading starts again at the final block.
+"""
+
+import math
+from collections.abc import Mapping, Sequence
+from typing import Protocol, runtime_checkable
+
+from keeper.chain.index.accounts import IndexedBlock
+from keeper.chain.index.table import IndexedLog
+from keeper.chain.index.watcher import Watcher
+from keeper.chain.port import BlockRef, Log
+from keeper.chain.rate_limit import Priority, priority
+from keeper.common.schedule import Schedule
+from keeper.contracts.records.events import unsigned
+from keeper.contracts.records.perps import (
+    FILLED_TOPIC,
+    ORDERED_TOPIC,
+    REALISED_TOPIC,
+    order_queues,
+)
+from keeper.contracts.records.vault import vaults
+from keeper.flows.fill_fee import fill_fee
+from keeper.settings.network import ChainSpec
+from keeper.snapshot.reports.events import REPORTED_TOPICS, RecentEvents
+
+IDLE_CHECK_S, ACTIVE_S = 40.0, 600.0
+"""The logs are read at every new head. The checks for a lagging endpoint and a reorg cost two more
+requests, so after `ACTIVE_S` without orders or events they wait for a log, or for this long."""
+REREAD_S = 600.0
+"""The interval for starting again at the final block, since an endpoint may have withheld a log."""
+MAX_AGE_S = 60.0
+"""A member reports nothing of a chain on which it has read no new block for this long."""
+_ORDER_TOPICS = ORDERED_TOPIC, FILLED_TOPIC
+
+
+@runtime_checkable
+class PeekingChain(Protocol):
+    """A chain that can read logs without a check of their last block."""
+
+    async def peek(
+        self, addresses: Sequence[bytes], first: int, last: BlockRef, topics: Sequence[bytes]
+    ) -> tuple[int, tuple[Log, ...]]:
+        """Return the last block that one query covers, and its logs."""
+
+
+Queues = Mapping[bytes, tuple[int, int]]
+"""Account → (completed orders, placed orders)."""
+
+
+class HeadLogs:
+    """One chain's pending orders and, if it `is_reported`, its events up to the last block read."""
+
+    def __init__(self, spec: ChainSpec, watcher: Watcher, now: float, *, is_reported: bool) -> None:
+        self._spec, self._watcher, self._is_reported = spec, watcher, is_reported
+        self._topics = (*_ORDER_TOPICS, *(REPORTED_TOPICS if is_reported else ()))
+        self.queues: Queues = {}
+        self.fee: int | None = None
+        """The fee of a fill; None if no venue takes orders."""
+        self._events: RecentEvents | None = None
+        self._read: BlockRef | None = None
+        """The block that `queues` describes."""
+        self._searched: BlockRef | None = None
+        """The newest block whose logs were read. There were none after `_read`."""
+        self._active_at, self._searched_at = now, -math.inf
+        self._checks, self._rereads = Schedule(), Schedule()
+
+    def events(self, now: float) -> RecentEvents | None:
+        """Return the events, or None if they are not current."""
+        return self._events if now - self._searched_at <= MAX_AGE_S else None
+
+    async def read(self, now: float) -> None:
+        """Read the logs up to the head, if it is new.
+
+        Raises:
+            RemoteFault: the chain cannot be read. The queues and events are then unchanged.
+        """
+        venue, head = self._spec.contract("Perps"), self._watcher.head
+        final = self._watcher.index.newest
+        self._active_at = now if self.queues else self._active_at
+        if head is None or final is None or head == self._searched:
+            return
+        if self._rereads.is_due(REREAD_S):
+            self.fee = await fill_fee(self._watcher.chain, venue) if venue else None
+            self._read = None
+            self._rereads.finish()
+        contracts = [venue] if venue and (self._is_reported or self.fee is not None) else []
+        if self._is_reported:
+            contracts += [spec.vault for spec in vaults(self._spec, final.table)]
+        if not contracts:
+            return
+        # Orders wait for these reads, so the RPC rate limiter serves them before old logs.
+        with priority(Priority.LIQUIDATION):
+            if not await self._is_still_idle(contracts, head, now):
+                await self._read_checked(contracts, final, head, now)
+        self._searched, self._searched_at = head, now
+
+    async def _read_checked(
+        self, contracts: Sequence[bytes], final: IndexedBlock, head: BlockRef, now: float
+    ) -> None:
+        events, new = self._events, list[IndexedLog]()
+        if events and self._read is not None and await self._is_ancestor(self._read, head):
+            queues, until = dict(self.queues), int(self._read.number)
+        else:
+            queues, until = order_queues(self._spec, final.table), final.number
+            # The cut can be older than this member's final block, so the logs between them stay.
+            if events is None or events.head < until:
+                events = RecentEvents(self._spec, until)
+            events = events.up_to(until)
+        while until < head.number:
+            until, logs = await self._watcher.chain.span(contracts, until + 1, head, self._topics)
+            for log in logs:
+                if log.topics[0] in _ORDER_TOPICS:
+                    _count_order(queues, log)
+                else:
+                    new.append(IndexedLog(log.address, log.topics, log.data, log.block.number))
+        if any(log.topics[0] != REALISED_TOPIC for log in new):
+            self._active_at = now
+        events.extend(new, head.number)
+        self.queues = {account: queue for account, queue in queues.items() if queue[0] < queue[1]}
+        self._events, self._read = events, head
+        self._checks.finish()
+
+    async def _is_still_idle(self, contracts: Sequence[bytes], head: BlockRef, now: float) -> bool:
+        """Return whether idle contracts have no log in the new blocks, and no check is due."""
+        is_idle = now - self._active_at >= ACTIVE_S and not self._checks.is_due(IDLE_CHECK_S)
+        if not is_idle or self._searched is None or self._searched.number >= head.number:
+            return False
+        chain, until = self._watcher.chain, int(self._searched.number)
+        search = chain.peek if isinstance(chain, PeekingChain) else chain.span
+        while until < head.number:
+            until, logs = await search(contracts, until + 1, head, self._topics)
+            if logs:
+                return False
+        return True
+
+    async def _is_ancestor(self, block: BlockRef, head: BlockRef) -> bool:
+        """Return whether no reorg has removed a block."""
+        if block.number >= head.number:
+            return False
+        (header,) = await self._watcher.chain.by_number([block.number])
+        return header.ref.hash == block.hash
+
+
+def _count_order(queues: dict[bytes, tuple[int, int]], log: Log) -> None:
+    account, number = log.topics[1], unsigned(log.data, 0)
+    completed, placed = queues.get(account, (number - 1, number - 1))
+    if log.topics[0] == FILLED_TOPIC:
+        completed = max(completed, number)
+    queues[account] = completed, max(placed, number)

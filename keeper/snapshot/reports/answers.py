@@ -1,0 +1,145 @@
+"""Count unfinalized deposits and reductions when an account is judged for liquidation.
+
+An answer can only lessen a liquidation:
+
+- Only accounts that are unhealthy at the cut are judged again.
+- A venue's trades are ignored if a position there has grown or changed sides. An owner could
+  otherwise void an award with a brief hedge.
+- All answers are ignored if the account lacks more margin with them than without. That happens
+  when the owner closes one side of a hedge.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+
+from keeper.common.abi import word
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import ChainId
+from keeper.contracts.records import perps
+from keeper.contracts.records.events import unsigned
+from keeper.contracts.records.vault import DEPOSITED_TOPIC
+from keeper.margin.book import Book
+from keeper.margin.columns import EQUITY, REQUIREMENT
+from keeper.margin.marks import Marks, Unpriced
+from keeper.margin.positions import Legs
+from keeper.snapshot.clearing.outstanding import asset_of
+from keeper.snapshot.decisions import Context
+from keeper.snapshot.reports.facts import NO_FACT, Fact, FactKey, FactKind
+
+
+@dataclass(frozen=True, slots=True)
+class VenueChange:
+    """An account's newest positions at one venue, and the µUSD that it realised above the cut."""
+
+    positions: Sequence[Leg]
+    realised: int
+
+
+def judged_legs(
+    marks: Marks, final: Sequence[Leg], deposits: Iterable[Leg], trades: Iterable[VenueChange]
+) -> tuple[Leg, ...]:
+    """Return the legs by which keepers would decide on one account's liquidation."""
+    account = bytes(32)
+    answered = {account: answered_legs(marks, final, deposits, trades)}
+    return _improved(Book(marks, {account: tuple(final)}), answered).legs[account]
+
+
+def answered_legs(
+    marks: Marks, final: Sequence[Leg], deposits: Iterable[Leg], trades: Iterable[VenueChange] = ()
+) -> tuple[Leg, ...]:
+    """Return legs with the priced deposits, and with the trades of venues that only reduce."""
+    legs = {leg.key: leg for leg in final}
+    for deposit in deposits:
+        if deposit.size > 0 and is_priced(marks, deposit):
+            held = legs.get(deposit.key)
+            legs[deposit.key] = replace(held, size=held.size + deposit.size) if held else deposit
+    for change in trades:
+        known = [leg for leg in change.positions if leg.key in legs]
+        if known and all(_is_within(leg, legs.get(leg.key)) for leg in change.positions):
+            known[0] = replace(known[0], quote=known[0].quote + change.realised)
+            legs |= {leg.key: leg for leg in known}
+    return tuple(legs[key] for key in sorted(legs))
+
+
+def is_priced(marks: Marks, leg: Leg) -> bool:
+    """Return whether a leg has a value. An account with another leg could not be liquidated."""
+    try:
+        marks.rate(leg)
+    except Unpriced:
+        return False
+    return True
+
+
+def _is_within(new: Leg, old: Leg | None) -> bool:
+    size = old.size if old else 0
+    return min(0, size) <= new.size <= max(0, size)
+
+
+def _improved(book: Book, answered: Legs) -> Book:
+    """Return the book with other legs for some accounts, unless they then lack more margin."""
+    after = Book(book.marks, {**book.legs, **answered}, book, answered.keys())
+    old, new = (each.exact(EQUITY) - each.exact(REQUIREMENT) for each in (book, after))
+    # An account that fails only a venue's own requirement can recover with a smaller surplus.
+    recovered = book.columns.unhealthy & ~after.columns.unhealthy
+    worse = {account: book.legs[account] for account in book.select((new < old) & ~recovered)}
+    return Book(book.marks, {**after.legs, **worse}, after, worse.keys()) if worse else after
+
+
+def with_answers(context: Context) -> Context:
+    """Return the inputs by which liquidations are judged and sized. No payment may read them."""
+    facts, book = context.unfinalized.facts, context.book
+    unhealthy = set(book.select(book.columns.unhealthy) if facts else ())
+    keys = defaultdict[bytes, list[FactKey]](list)
+    for key in facts:
+        if key[2] in unhealthy:
+            keys[key[2]].append(key)
+    if not keys:
+        return context
+    book = _improved(
+        book, {account: _answered(context, account, keys[account]) for account in keys}
+    )
+    return replace(context, legs=book.legs, book=book)
+
+
+def _answered(context: Context, account: bytes, keys: Iterable[FactKey]) -> tuple[Leg, ...]:
+    facts, deposits, trades = context.unfinalized.facts, {}, []
+    # A deposit can also be reported as confirmed. The larger sum comes last, and counts.
+    for key in sorted(keys, key=lambda key: facts[key].level):
+        if key[0] is FactKind.TRADES:
+            trades.append(_venue_change(context, key, facts[key]))
+        else:
+            deposits[key[1:]] = deposit_leg(context, key, facts[key].level)
+    return answered_legs(context.book.marks, context.legs[account], deposits.values(), trades)
+
+
+def _venue_change(context: Context, key: FactKey, fact: Fact) -> VenueChange:
+    _, chain, account, _, _ = key
+    spec = context.network.chain(chain)
+    venue, final = spec.contract("Perps"), perps.realised_of(spec, context.tables[chain], account)
+    positions = [
+        Leg(chain, venue or b"", market, LegKind.PERP, size, quote, funding)
+        for market, size, quote, funding in fact.positions
+    ]
+    return VenueChange(positions, fact.realised[0] - final if fact.realised else 0)
+
+
+def final_deposits(context: Context, key: FactKey) -> int:
+    """Return the sum of an account's deposits of one token in one vault at the cut."""
+    _, chain, account, vault, token = key
+    data = context.tables[chain].get(vault, DEPOSITED_TOPIC, account, word(token))
+    return unsigned(data or b"", 0)
+
+
+def deposit_leg(context: Context, key: FactKey, level: int) -> Leg:
+    """Return the collateral by which a sum of deposits exceeds the final one."""
+    _, chain, _, vault, token = key
+    asset = asset_of(context.network.chain(chain), token)
+    return Leg(chain, vault, asset, LegKind.COLLATERAL, level - final_deposits(context, key))
+
+
+def reported_size(context: Context, position: tuple[ChainId, bytes, bytes, bytes]) -> int | None:
+    """Return the newest size at (chain, account, venue, market), or None if none is reported."""
+    chain, account, _, market = position
+    fact = context.unfinalized.facts.get((FactKind.TRADES, chain, account, b"", b""), NO_FACT)
+    return next((size for symbol, size, _, _ in fact.positions if symbol == market), None)

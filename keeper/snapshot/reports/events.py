@@ -1,0 +1,117 @@
+"""Hold the unfinalized logs that one member has read on one chain, and turn them into facts."""
+
+from collections import deque
+from collections.abc import Iterable
+
+from keeper.chain.index.table import IndexedLog
+from keeper.contracts.records.events import address, signed, unsigned
+from keeper.contracts.records.perps import CREDIT_REQUESTED_TOPIC, POSITION_TOPIC, REALISED_TOPIC
+from keeper.contracts.records.vault import DEPOSITED_TOPIC
+from keeper.settings.network import ChainSpec
+from keeper.snapshot.reports.facts import Fact, FactKey, FactKind, Facts, SeenRequest
+
+REPORTED_TOPICS = CREDIT_REQUESTED_TOPIC, POSITION_TOPIC, REALISED_TOPIC, DEPOSITED_TOPIC
+"""The first indexed argument of each is the account."""
+MAX_LOGS = 200_000
+"""About 100 MB: 40 trades a second for 20 minutes. Beyond it, the oldest blocks are dropped."""
+
+
+class RecentEvents:
+    """The logs of a chain's venue and vaults in the blocks after `since`, up to `head`."""
+
+    def __init__(self, spec: ChainSpec, since: int) -> None:
+        self.chain, self.since, self.head = spec.id, since, since
+        self._spec, self._tokens = spec, {token.address for token in spec.tokens}
+        self.logs = deque[IndexedLog]()
+        self.by_account: dict[bytes, deque[IndexedLog]] = {}
+        self._requests: dict[bytes, IndexedLog] = {}
+        self._deposits = deque[IndexedLog]()
+        self._facts: dict[bytes, Facts] = {}
+
+    def extend(self, logs: Iterable[IndexedLog], head: int) -> None:
+        """Add the logs up to a new head, in their order."""
+        for log in logs:
+            if log.topics[0] not in REPORTED_TOPICS or log.block <= self.since:
+                continue
+            topic, account = log.topics[:2]
+            self.logs.append(log)
+            self.by_account.setdefault(account, deque()).append(log)
+            self._facts.pop(account, None)
+            if topic == CREDIT_REQUESTED_TOPIC:
+                self._requests.pop(account, None)
+                self._requests[account] = log
+            elif topic == DEPOSITED_TOPIC:
+                self._deposits.append(log)
+        self.head = head
+        if len(self.logs) > MAX_LOGS:
+            self.prune(self.logs[-MAX_LOGS].block)
+
+    def prune(self, block: int) -> None:
+        """Drop the logs up to a block."""
+        self.since = max(self.since, block)
+        while self.logs and self.logs[0].block <= block:
+            log = self.logs.popleft()
+            topic, account = log.topics[:2]
+            self._facts.pop(account, None)
+            self.by_account[account].popleft()
+            if not self.by_account[account]:
+                del self.by_account[account]
+            if self._requests.get(account) is log:
+                del self._requests[account]
+            elif topic == DEPOSITED_TOPIC:
+                self._deposits.popleft()
+
+    def up_to(self, block: int) -> "RecentEvents":
+        """Return a copy without the blocks after one, which are then read again."""
+        copy = RecentEvents(self._spec, self.since)
+        copy.extend((log for log in self.logs if log.block <= block), block)
+        return copy
+
+    def requests(self) -> list[SeenRequest]:
+        """Return each account's last request for credit, the newest first."""
+        return [
+            (self.chain, account, unsigned(log.data, 0), unsigned(log.data, 1))
+            for account, log in reversed(self._requests.items())
+        ]
+
+    def facts_of(self, account: bytes) -> Facts:
+        """Return an account's deposits and trades."""
+        if account not in self.by_account:
+            return {}
+        if account not in self._facts:
+            logs = self.by_account[account]
+            facts = self._facts[account] = self._sums(FactKind.DEPOSITS, logs)
+            if trades := _trades(logs):
+                facts[FactKind.TRADES, self.chain, account, b"", b""] = trades
+        return self._facts[account]
+
+    def confirmed(self, confirmations: int) -> Facts:
+        """Return the deposits that have this many blocks on top of their own."""
+        deep = (log for log in self._deposits if log.block + confirmations <= self.head)
+        return self._sums(FactKind.CONFIRMED, deep)
+
+    def _sums(self, kind: FactKind, logs: Iterable[IndexedLog]) -> dict[FactKey, Fact]:
+        last = {(log.address, *log.topics): log for log in logs if log.topics[0] == DEPOSITED_TOPIC}
+        return {
+            (kind, self.chain, account, vault, address(token)): Fact(unsigned(log.data, 0))
+            for (vault, _, account, token), log in last.items()
+            if address(token) in self._tokens
+        }
+
+
+def _trades(logs: deque[IndexedLog]) -> Fact | None:
+    """Return an account's state after the block of its last trade, or None without a trade.
+
+    Later results are left out. Anyone can pay an account a fill fee in every block, and members at
+    different heads would then never agree.
+    """
+    last = {log.topics[2]: log for log in logs if log.topics[0] == POSITION_TOPIC}
+    if not last:
+        return None
+    block = max(log.block for log in last.values())
+    positions = tuple(
+        (market, signed(log.data, 0), signed(log.data, 1), signed(log.data, 2))
+        for market, log in sorted(last.items())
+    )
+    results = [log for log in logs if log.topics[0] == REALISED_TOPIC and log.block <= block]
+    return Fact(block, positions, tuple(signed(log.data, 0) for log in results[-1:]))

@@ -1,0 +1,167 @@
+"""Choose what one member reports in a tick.
+
+A report has room for about 50 entries, so it lists only what the agreed state lacks: requests for
+credit, corrections of agreed facts, and new facts. Every member uses the same order, so
+that f + 1 of them name the same entries when not all fit.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice, zip_longest
+
+from keeper.common.hashing import keccak
+from keeper.common.units import ChainId
+from keeper.settings.rules import rules_of
+from keeper.snapshot.clearing.credit import credits_in_flight, is_answerable
+from keeper.snapshot.decision_fields import AwardFields, fields_of
+from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.reports.agreement import endangered, reported_chains
+from keeper.snapshot.reports.events import RecentEvents
+from keeper.snapshot.reports.facts import (
+    MAX_ANSWERS,
+    MAX_CONFIRMED,
+    NO_FACT,
+    REPORT_CODEC,
+    Fact,
+    FactKey,
+    FactKind,
+    Facts,
+    MemberReport,
+    SeenRequest,
+    agreed_in,
+)
+
+MAX_REPORT_BYTES, COMMITTEE_BYTES = 6 * 1024, 96 * 1024
+"""The limits of one report, and of all members' together. They leave an observation room for bids,
+and a proposal room for the largest payload."""
+BYTES_PER_REQUEST = 128
+"""A report has one request for this many bytes of its limit, so requests take about half."""
+MAX_LIMIT = 2**64
+"""No collateral covers a larger credit, whose digits would only fill the report."""
+
+_Entries = list[tuple[FactKey, Fact]]
+_Chains = Mapping[ChainId, RecentEvents]
+
+
+def member_report(
+    setting: EpochSetting, snapshot: Snapshot, events: Iterable[RecentEvents], tick: int
+) -> bytes:
+    """Return the `reports` of a member's observation, and prune its events up to the cut.
+
+    Args:
+        setting: the epoch's constants.
+        snapshot: the member's newest final view.
+        events: the logs of each chain that it has just read up to the head.
+        tick: the observation's tick.
+    """
+    cut, chains = snapshot.cut, {}
+    reported = reported_chains(setting.network, rules_of(setting.rule_set))
+    for recent in events:
+        if recent.chain in reported and recent.chain in cut:
+            recent.prune(cut[recent.chain].number)
+            if recent.since == cut[recent.chain].number:  # otherwise it lacks some blocks
+                chains[recent.chain] = recent
+    agreed = agreed_in(snapshot.state.rules).facts
+    if not agreed and not any(recent.logs for recent in chains.values()):
+        return b""
+    limit = min(MAX_REPORT_BYTES, COMMITTEE_BYTES // len(setting.members))
+    confirmed = _confirmed(setting, snapshot, chains)
+    waiting = _open_requests(setting, snapshot, chains, {key[2] for key in confirmed})
+    requests = _chosen_requests(waiting, limit // BYTES_PER_REQUEST, tick)
+    corrections = sorted(_corrections(agreed, chains, confirmed))
+    places = MAX_CONFIRMED - sum(key[0] is FactKind.CONFIRMED for key in agreed)
+    asking = {account for _, account, _, _ in waiting}
+    deposits = sorted(confirmed.keys() - agreed.keys(), key=lambda key: (key[2] not in asking, key))
+    # Corrections alternate with new answers, because anyone can cause either with tiny deposits.
+    turns = zip_longest(corrections, _new_answers(snapshot, chains))
+    entries = [entry for turn in turns for entry in turn if entry]
+    entries += [(key, confirmed[key]) for key in deposits[:places]]
+    view = snapshot.header.view
+    room = limit - len(REPORT_CODEC.encode(MemberReport(tuple(chains), requests, view=view)))
+    facts = _fitting(entries, room)
+    # Silence confirms a fact. That is harmless only where the sum of the deposits has risen.
+    unconfirmed = {
+        key[1]
+        for key, fact in corrections
+        if key not in facts and (key[0] is FactKind.TRADES or fact.level < agreed[key].level)
+    }
+    confirms = tuple(sorted(chains.keys() - unconfirmed))
+    return REPORT_CODEC.encode(MemberReport(confirms, requests, facts, view))
+
+
+def _confirmed(setting: EpochSetting, snapshot: Snapshot, chains: _Chains) -> Facts:
+    """Return the confirmed deposits of listed tokens on the chains with an allowance."""
+    facts: dict[FactKey, Fact] = {}
+    for terms in snapshot.parameters(setting).margin.chains:
+        if terms.confirmations and terms.chain in chains:
+            facts |= chains[terms.chain].confirmed(terms.confirmations)
+    return facts
+
+
+def _open_requests(
+    setting: EpochSetting, snapshot: Snapshot, chains: _Chains, depositors: set[bytes]
+) -> list[SeenRequest]:
+    """Return the unanswered requests of funded accounts, each chain's newest first."""
+    least, by_chain = rules_of(setting.rule_set).min_capital_uusd, []
+    for chain, recent in sorted(chains.items()):
+        requests, unanswered = recent.requests(), []
+        in_flight = credits_in_flight(snapshot.state.outstanding if requests else (), chain)
+        for request in requests:
+            _, account, limit, nonce = request
+            if not is_answerable(nonce, in_flight.get(account, ())):
+                continue
+            is_funded = account in depositors or (snapshot.book.equity(account) or 0) >= least
+            if is_funded and 0 < limit < MAX_LIMIT:
+                unanswered.append(request)
+        by_chain.append(unanswered)
+    return [request for turn in zip_longest(*by_chain) for request in turn if request]
+
+
+def _chosen_requests(requests: list[SeenRequest], count: int, tick: int) -> tuple[SeenRequest, ...]:
+    """Return the newest requests and a sample of the others, so that refused ones block none."""
+    newest, others = requests[: count // 2], requests[count // 2 :]
+    others.sort(key=lambda request: keccak(tick.to_bytes(8) + request[1]))
+    return tuple(sorted([*newest, *others][:count]))
+
+
+def _corrections(
+    agreed: Facts, chains: _Chains, confirmed: Facts
+) -> Iterator[tuple[FactKey, Fact]]:
+    """Yield what this member sees instead of each agreed fact that it does not see."""
+    for key, fact in agreed.items():
+        kind, chain, account, _, _ = key
+        if chain in chains:
+            own = confirmed if kind is FactKind.CONFIRMED else chains[chain].facts_of(account)
+            if (seen := own.get(key, NO_FACT)) != fact:
+                yield key, seen
+
+
+def _new_answers(snapshot: Snapshot, chains: _Chains) -> _Entries:
+    """Return the endangered accounts' facts that are not agreed yet, the most urgent first."""
+    active = set[bytes]().union(*(recent.by_account for recent in chains.values()))
+    seen = (
+        entry
+        for account in filter(active.__contains__, endangered(snapshot.book))
+        for chain in sorted(chains)
+        for entry in chains[chain].facts_of(account).items()
+    )
+    agreed = agreed_in(snapshot.state.rules).facts
+    new = [(key, fact) for key, fact in islice(seen, MAX_ANSWERS) if key not in agreed]
+    # In a crash, most trades are executed awards, which the rules count already.
+    awarded = {
+        fields_of(decision, AwardFields).account
+        for decision in (snapshot.state.outstanding if new else ())
+        if decision.kind == "Award"
+    }
+    return sorted(new, key=lambda entry: bool(entry[1].positions) and entry[0][2] in awarded)
+
+
+def _fitting(entries: _Entries, room: int) -> Facts:
+    """Return the first entries that fit into some bytes, without any that alone is too large."""
+    facts, left = {}, room
+    for key, fact in entries:
+        size = len(REPORT_CODEC.encode(MemberReport(facts={key: fact})))
+        if size <= left:
+            facts[key], left = fact, left - size
+        elif size <= room:
+            break
+    return facts

@@ -1,0 +1,223 @@
+"""Reorgs above the final block, members that lag or lie, and owners who race the keepers.
+
+| property | statement |
+|---|---|
+| final payments | Each payment and penalty of a view is also decided without any report. |
+| true reports | An agreed fact or an answered request was in a block, if only in a reverted one. |
+| no gain from races | Owners together keep no more than their results and the vanished advances. |
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from random import Random
+
+from keeper.contracts.records.positions import LEDGER_STATE
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.decision_fields import CreditFields, fields_of
+from keeper.snapshot.decisions import AttachedObservation
+from keeper.snapshot.derive import MissingInputs, Snapshot, derive
+from keeper.snapshot.reports import facts
+from keeper.snapshot.reports.facts import NO_FACT, REPORT_CODEC, Fact, FactKind, MemberReport
+from tests.support.campaign_economy import CHAINS, HUB, LARGE, SMALL, Economy, played_once
+from tests.support.campaign_invariants import Violation, require
+from tests.support.contracts import ETH_USD, USD
+
+RACE_PROPERTIES = ("final payments", "true reports", "no gain from races")
+VENUES, CONFIRMATIONS, INSURANCE = (SMALL, LARGE), 10, 100_000
+OWNERS = tuple(f"owner {number}" for number in range(5))
+ROUNDING = 25
+_PAID_FIELDS = {"Release": 4, "Transfer": 4, "Penalty": 3}
+"""How many of a decision's first fields name its parties and its amount."""
+
+
+class ReportingEconomy(Economy):
+    """An `Economy` whose members differ, and that checks "final payments" in every view."""
+
+    def __init__(self, allowance: int = 0) -> None:
+        def govern(base: Parameters) -> Parameters:
+            hub, *others = base.margin.chains
+            if allowance:
+                hub = replace(hub, confirmations=CONFIRMATIONS, allowance=allowance * USD)
+            return replace(base, margin=replace(base.margin, chains=(hub, *others)))
+
+        super().__init__(insurance=INSURANCE, govern=govern)
+        self.members: dict[int, int | Callable[[], bytes]] = dict.fromkeys(range(4), 0)
+        """Each attached member's lag in seconds, or the function that makes up its report."""
+
+    @property
+    def agreed(self) -> facts.AgreedReports:
+        """The agreed reports."""
+        return facts.agreed_in(self.snapshot.state.rules)
+
+    def request(self, at: int, who: str, dollars: float) -> None:
+        """Request a credit of this limit."""
+        self.must(at, "Perps", "request_credit", 0, int(dollars * USD), sender=who)
+
+    def limit(self, at: int, who: str) -> float:
+        """Return the limit of the credit that a venue has."""
+        return int(self.read(at, "credit", self.id(who))[0]) / USD
+
+    @contextmanager
+    def reverted(self, at: int) -> Iterator[None]:
+        """At the end, replace a chain's blocks since now by empty ones."""
+        chain, ordered, paid_in = self.chains[at], set(self.ordered), self.paid_in.copy()
+        checkpoint, first = chain.env.checkpoint(), chain.env.block
+        before = chain.table, list(chain.recent), set(chain.voted)
+        yield
+        assert chain.final(self.now).number < first, "a final block cannot be reverted"
+        chain.env.revert_to(checkpoint)
+        chain.table, chain.recent, chain.voted = before
+        chain.blocks = [entry for entry in chain.blocks if entry[0].number < first]
+        chain.blocks.append(chain._block(first, chain.env.now - chain.env.block + first, before[0]))
+        self.ordered |= ordered
+        if at == HUB:
+            self.paid_in = paid_in
+
+    def _reports(self) -> dict[int, bytes]:
+        honest = {lag: self.report(lag) for lag in set(self.members.values()) if not callable(lag)}
+        return {at: lag() if callable(lag) else honest[lag] for at, lag in self.members.items()}
+
+    def _check_view(self, parent: Snapshot, observed: list[AttachedObservation]) -> None:
+        super()._check_view(parent, observed)
+        states = {key: raw for key, raw in parent.state.rules.items() if key != facts.STATE_KEY}
+        if states == parent.state.rules and not any(seen.body.reports for seen in observed):
+            return
+        silent = [replace(seen, body=replace(seen.body, reports=b"")) for seen in observed]
+        after, self.snapshot = self.snapshot, parent  # `at` prunes up to this snapshot's cut
+        parent = replace(parent, state=replace(parent.state, rules=states))
+        view = derive(self.setting, self, parent, self.view_number, self.tick, silent, self.bodies)
+        assert not isinstance(view, MissingInputs)
+        self.snapshot, without = after, view[0]
+        extra = _payments(after) - _payments(without)
+        require(not extra, "final payments", f"only reports explain {list(extra)}")
+        # An advance postpones the write-off of a loss that its deposit will pay.
+        is_same = after.state.rules[LEDGER_STATE] == without.state.rules[LEDGER_STATE]
+        require(is_same or bool(self.agreed.advances), "final payments", "the ledger differs")
+
+
+def _payments(snapshot: Snapshot) -> Counter[object]:
+    return Counter(
+        (decision.kind, decision.chain, decision.fields[: _PAID_FIELDS[decision.kind]])
+        for decision in snapshot.decisions
+        if decision.kind in _PAID_FIELDS
+    )
+
+
+@played_once
+def funded(allowance: int = 0) -> ReportingEconomy:
+    """Return a network with lenders in both pools, and with an allowance on the hub."""
+    net = ReportingEconomy(allowance)
+    for at in VENUES:
+        net.lend(at, f"lender {at}", 4_000_000)
+    net.settle()
+    return net
+
+
+class RaceRun:
+    """One seed's races. Odd seeds have an allowance. `play` returns the violated property."""
+
+    def __init__(self, seed: int, rounds: int = 12, liars: int = 1) -> None:
+        self.draw, self.rounds, self.liars = Random(seed), rounds, liars
+        self.allowance = 15_000 * (seed % 2)
+        self.net: ReportingEconomy = funded(self.allowance)
+        self.requested: set[tuple[int, bytes, int]] = set()
+        self.most_paid_in = Counter[bytes]()
+        self.trend, self._lies = self.draw.choice([-1, 1]), Random(seed)
+
+    def play(self) -> dict[str, str]:
+        """Race for some finality periods, close and withdraw everything, and count the money."""
+        net = self.net
+        net.enter(*((LARGE, who, -self.trend * 30_000) for who in OWNERS[:3]))
+        net.move_to(net.price * (1 + self.trend * 0.09))
+        try:
+            for _ in range(self.rounds):
+                net.price *= 1 + self.trend * self.draw.uniform(0, 0.03)
+                self._moves()
+                with net.reverted(self.draw.choice(CHAINS)):
+                    self._moves()
+                self._moves()
+                self._let_pass(self.draw.choice([300, net.final_s]))
+            self._count_money()
+        except Violation as violation:
+            return {violation.invariant: str(violation)}
+        return {}
+
+    def _moves(self) -> None:
+        net, draw = self.net, self.draw
+        who, at = draw.choice(OWNERS), draw.choice([*VENUES, LARGE])
+        for move in draw.choices(["deposit", "open", "open", "reduce", "withdraw", "lower"], k=3):
+            if move == "deposit":
+                net.put(who, draw.choice([200, 2_000, 10_000]))
+            elif move == "open":
+                self._open(at, who)
+            elif move == "reduce":
+                net.order(at, who, net.size(at, who) // draw.choice([1, 2]), closes=True)
+            elif move == "withdraw":
+                net.ask(HUB, who, net.balance(HUB, net.id(who)) // draw.choice([1, 2]))
+            else:
+                net.send(at, "Perps", "lower_credit", 0, 0, sender=who)
+            self._let_pass(draw.choice([1, CONFIRMATIONS + 1]))
+        net.liquidate()
+
+    def _open(self, at: int, who: str) -> None:
+        """Request about the most that the newest balance covers, and use the credit in force."""
+        net, draw = self.net, self.draw
+        dollars = int(net.tokens(net.id(who)) * draw.choice([0.05, 0.14, 0.14, 0.3])) + 1
+        net.request(at, who, dollars)
+        self.requested.add((at + 1, net.id(who), dollars * USD))
+        self._let_pass(CONFIRMATIONS + 1)
+        side = -self.trend * draw.choice([1, 1, -1])
+        net.counts["opened"] += net.order(at, who, side * net.units(19 * net.limit(at, who)))
+
+    def _let_pass(self, seconds: int) -> None:
+        """Decide a view whose leader attaches the liars and at least a quorum."""
+        net, draw = self.net, self.draw
+        honest = draw.sample(range(self.liars, 4), draw.randint(3, 4) - self.liars)
+        net.members = {member: draw.choice([0, 0, 0, 8, 40]) for member in honest}
+        lie = self._lie()
+        net.members |= dict.fromkeys(range(self.liars), lambda: lie)
+        self.most_paid_in |= Counter({net.id(who): net.paid_in[who] * USD for who in OWNERS})
+        net.let_pass(seconds)
+        for (kind, _, account, _, _), fact in net.agreed.facts.items():
+            net.counts[kind.name] += 1
+            is_paid = kind is FactKind.TRADES or fact.level <= self.most_paid_in[account]
+            require(is_paid and fact.realised != (10**12,), "true reports", f"{fact} is made up")
+        for decision in net.snapshot.decisions:
+            if decision.kind == "Credit":
+                credit = fields_of(decision, CreditFields)
+                if credit.limit and credit.account in map(net.id, OWNERS):
+                    is_true = (decision.chain, credit.account, credit.limit) in self.requested
+                    require(is_true, "true reports", f"nobody requested {decision.fields}")
+
+    def _lie(self) -> bytes:
+        """Return noise, a denial or a confirmation of everything, or made-up events."""
+        net, draw = self.net, self._lies
+        hub, venue = net.chains[HUB].spec, net.chains[LARGE].spec.id
+        account, chains = net.id(draw.choice(OWNERS)), tuple(chain.spec.id for chain in net.chains)
+        closed = Fact(2**40, ((ETH_USD, 0, 0, 0),), (10**12,))
+        made_up = {
+            (kind, hub.id, account, hub.vault, hub.tokens[0].address): Fact(10**12)
+            for kind in (FactKind.DEPOSITS, FactKind.CONFIRMED)
+        } | {(FactKind.TRADES, venue, account, b"", b""): closed}
+        lies = [
+            MemberReport(chains, view=net.view_number),
+            MemberReport(facts=dict.fromkeys(net.agreed.facts, NO_FACT)),
+            MemberReport(chains, ((venue, account, 7, 99),) * 2, made_up, net.view_number),
+        ]
+        return draw.choice([draw.randbytes(40), *map(REPORT_CODEC.encode, lies)])
+
+    def _count_money(self) -> None:
+        net, name = self.net, "no gain from races"
+        net.members = dict.fromkeys(range(4), 0)
+        for _ in range(2):
+            for who in OWNERS:
+                for at in VENUES:
+                    net.close(at, who)
+            net.settle()
+        results = sum(net.read(at, "realised", net.id(who)) for at in VENUES for who in OWNERS)
+        held = sum(net.tokens(net.id(who)) for who in OWNERS) + net.cash(*OWNERS)
+        gain = held - sum(net.paid_in[who] for who in OWNERS) - results / USD
+        allowed = ROUNDING + (self.allowance if net.agreed.advances else 0)
+        require(gain <= allowed, name, f"owners kept ${gain:,.0f} beyond their results")
