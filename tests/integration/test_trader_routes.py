@@ -147,6 +147,7 @@ def test_bad_options_name_their_cause(client):
         ({"via": "acros"}, "choose one of best, keepers, across, cctp:fast"),
         ({"trust": "high"}, "not a trust model"),
         ({"via": "keepers", "trust": "optimistic"}, "trust model is bonded"),
+        ({"via": "across", "fee": 1}, "sets its own fee"),
         ({"within": 1}, "not between 10 seconds"),
         ({"to": "0x" + "00" * 20}, "zero address"),
     ):

@@ -183,10 +183,9 @@ class BridgedChains:
     def mined(self, chain: ChainId, method: str, transaction: object) -> str:
         """Send a transaction, and return its hash once it has succeeded."""
         sent: str = self.link.request(chain, method, transaction)
-        while not (receipt := self.link.request(chain, "eth_getTransactionReceipt", sent)):
+        while not self.link.response(chain, "eth_getTransactionReceipt", [sent])["result"]:
             self.link.request(chain, "evm_mine")
-        assert receipt["status"] == "0x1"
-        return sent
+        return self.link.receipt(chain, sent).transaction
 
     def tokens(self, chain: ChainId, owner: bytes) -> int:
         token = self.link.chain(chain).tokens[0].address
@@ -212,7 +211,7 @@ class BridgedChains:
             if first > last:
                 continue
             self._next_block[chain] = last + 1
-            rows = self.link.request(
+            rows: list[Any] = self.link.request(
                 chain, "eth_getLogs", {"fromBlock": hex(first), "toBlock": hex(last)}
             )
             burns = [row for row in rows if row["topics"][0] == hex_of(MESSAGE_SENT_TOPIC)]

@@ -30,7 +30,7 @@ from keeper.flows.client.intent import IntentStep, TraderIntent
 from keeper.flows.client.preview import step_duration_s
 from keeper.flows.client.price_exits import PriceExits
 from keeper.flows.client.reader import LOG_SPAN, find_token
-from keeper.flows.client.transfers.choice import KEEPERS, RouteOption
+from keeper.flows.client.transfers.choice import BEST, KEEPERS, RouteOption
 from keeper.flows.client.transfers.lanes import TransferPricer
 from keeper.flows.client.transfers.routing import PricedRoute, RoutePreference, TransferRouter
 from keeper.flows.client.waits import deadline_warning, waits_on
@@ -152,6 +152,8 @@ class Planner:
     ) -> TransferRouter:
         if self.preference.via != KEEPERS:
             _check_deadline(within_s)
+        if fee and self.preference.via not in (BEST, KEEPERS):
+            raise ConfigError("a bridge sets its own fee", where="--fee", remedy="leave it out")
         return TransferRouter(
             self._pricer, self.preference, destination, token, recipient, within_s,
             partial(self._order_input, token, destination, fee), self.notes,

@@ -178,9 +178,10 @@ class TransferPricer:
             quote = quote.plain
         connection, crossing, terms = self.connection, quote.crossing, quote.terms
         origin, destination = crossing.origin, crossing.destination
-        for chain, carried in ((destination, quote.token_out), (origin, quote.token_in)):
-            token = connection.token(connection.chain(chain), symbol_text(crossing.asset))
-            if carried != token.address:
+        asset = symbol_text(crossing.asset)
+        token = connection.token(connection.chain(origin), asset)
+        for chain, carried in ((origin, quote.token_in), (destination, quote.token_out)):
+            if carried != connection.token(connection.chain(chain), asset).address:
                 quote = quote.unusable(f"its token on chain {chain} is not the network's")
         input_amount = ceil_div((amount + terms.fee_fixed) * PPM, max(PPM - terms.fee_ppm, 1))
         native_fee = self.native_value(origin, terms.value)
