@@ -13,14 +13,27 @@ from contextlib import contextmanager
 from dataclasses import replace
 from random import Random
 
+from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.positions import LEDGER_STATE
+from keeper.network.deploy.block_timing import BlockTiming
+from keeper.network.deploy.margin_terms import with_margin_terms
+from keeper.network.deploy.plan_parameters import main_set
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.decision_fields import CreditFields, fields_of
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.derive import MissingInputs, Snapshot, derive
 from keeper.snapshot.reports import facts
 from keeper.snapshot.reports.facts import NO_FACT, REPORT_CODEC, Fact, FactKind, MemberReport
-from tests.support.campaign_economy import CHAINS, HUB, LARGE, SMALL, Economy, played_once
+from tests.support.campaign_economy import (
+    CHAINS,
+    DEPLOYED,
+    HUB,
+    LARGE,
+    SLOW_S,
+    SMALL,
+    Economy,
+    played_once,
+)
 from tests.support.campaign_invariants import Violation, require
 from tests.support.contracts import ETH_USD, USD
 
@@ -35,14 +48,22 @@ _PAID_FIELDS = {"Release": 4, "Transfer": 4, "Penalty": 3}
 class ReportingEconomy(Economy):
     """An `Economy` whose members differ, and that checks "final payments" in every view."""
 
-    def __init__(self, allowance: int = 0) -> None:
+    def __init__(self, allowance: int, is_planned: bool) -> None:
         def govern(base: Parameters) -> Parameters:
+            if is_planned:
+                base = with_margin_terms(base, [ChainId(at + 1) for at in VENUES])
             hub, *others = base.margin.chains
             if allowance:
                 hub = replace(hub, confirmations=CONFIRMATIONS, allowance=allowance * USD)
             return replace(base, margin=replace(base.margin, chains=(hub, *others)))
 
-        super().__init__(insurance=INSURANCE, govern=govern)
+        timings = {ChainId(at + 1): BlockTiming(1_000, SLOW_S) for at in CHAINS}
+        markets = govern(main_set(Parameters.devnet(list(timings)), timings)).margin.market_of
+        ratios = tuple(markets[market].credit_ppm for market in DEPLOYED.markets)
+        self.venue_ratio = ratios[0] / PPM
+        terms = replace(DEPLOYED, initial_ppm=ratios)
+        super().__init__(insurance=INSURANCE, terms=terms, govern=govern)
+        self.ratio = 1.05 * self.venue_ratio if is_planned else self.ratio
         self.members: dict[int, int | Callable[[], bytes]] = dict.fromkeys(range(4), 0)
         """Each attached member's lag in seconds, or the function that makes up its report."""
 
@@ -54,6 +75,10 @@ class ReportingEconomy(Economy):
     def request(self, at: int, who: str, dollars: float) -> None:
         """Request a credit of this limit."""
         self.must(at, "Perps", "request_credit", 0, int(dollars * USD), sender=who)
+
+    def credit(self, at: int, who: str, notional: float) -> None:
+        """Request the credit for a position's margin and fee."""
+        self.request(at, who, abs(notional) * (self.venue_ratio + 0.0007) + 1)
 
     def limit(self, at: int, who: str) -> float:
         """Return the limit of the credit that a venue has."""
@@ -106,9 +131,12 @@ def _payments(snapshot: Snapshot) -> Counter[object]:
 
 
 @played_once
-def funded(allowance: int = 0) -> ReportingEconomy:
-    """Return a network with lenders in both pools, and with an allowance on the hub."""
-    net = ReportingEconomy(allowance)
+def funded(allowance: int = 0, *, is_planned: bool = False) -> ReportingEconomy:
+    """Return a network with lenders in both pools, and with an allowance on the hub.
+
+    `is_planned` gives it the margins of `keeper network new`, where credit has the least backing.
+    """
+    net = ReportingEconomy(allowance, is_planned)
     for at in VENUES:
         net.lend(at, f"lender {at}", 4_000_000)
     net.settle()
@@ -121,7 +149,7 @@ class RaceRun:
     def __init__(self, seed: int, rounds: int = 12, liars: int = 1) -> None:
         self.draw, self.rounds, self.liars = Random(seed), rounds, liars
         self.allowance = 15_000 * (seed % 2)
-        self.net: ReportingEconomy = funded(self.allowance)
+        self.net: ReportingEconomy = funded(self.allowance, is_planned=True)
         self.requested: set[tuple[int, bytes, int]] = set()
         self.most_paid_in = Counter[bytes]()
         self.trend, self._lies = self.draw.choice([-1, 1]), Random(seed)
@@ -130,7 +158,6 @@ class RaceRun:
         """Race for some finality periods, close and withdraw everything, and count the money."""
         net = self.net
         net.enter(*((LARGE, who, -self.trend * 30_000) for who in OWNERS[:3]))
-        net.move_to(net.price * (1 + self.trend * 0.09))
         try:
             for _ in range(self.rounds):
                 net.price *= 1 + self.trend * self.draw.uniform(0, 0.03)
@@ -164,12 +191,13 @@ class RaceRun:
     def _open(self, at: int, who: str) -> None:
         """Request about the most that the newest balance covers, and use the credit in force."""
         net, draw = self.net, self.draw
-        dollars = int(net.tokens(net.id(who)) * draw.choice([0.05, 0.14, 0.14, 0.3])) + 1
+        dollars = int(net.tokens(net.id(who)) * draw.choice([0.3, 0.7, 0.95, 2])) + 1
         net.request(at, who, dollars)
         self.requested.add((at + 1, net.id(who), dollars * USD))
         self._let_pass(CONFIRMATIONS + 1)
         side = -self.trend * draw.choice([1, 1, -1])
-        net.counts["opened"] += net.order(at, who, side * net.units(19 * net.limit(at, who)))
+        notional = draw.choice([0.3, 0.99]) * net.limit(at, who) / net.venue_ratio
+        net.counts["opened"] += net.order(at, who, side * net.units(notional))
 
     def _let_pass(self, seconds: int) -> None:
         """Decide a view whose leader attaches the liars and at least a quorum."""

@@ -70,7 +70,11 @@ def member_report(
     corrections = sorted(_corrections(agreed, chains, confirmed))
     places = MAX_CONFIRMED - sum(key[0] is FactKind.CONFIRMED for key in agreed)
     asking = {account for _, account, _, _ in waiting}
-    deposits = sorted(confirmed.keys() - agreed.keys(), key=lambda key: (key[2] not in asking, key))
+    deposits = [
+        key
+        for key in sorted(confirmed, key=lambda key: (key[2] not in asking, key))
+        if key not in agreed and _can_back_credit(setting, snapshot, key, confirmed[key])
+    ]
     # Corrections alternate with new answers, because anyone can cause either with tiny deposits.
     turns = zip_longest(corrections, _new_answers(snapshot, chains))
     entries = [entry for turn in turns for entry in turn if entry]
@@ -95,6 +99,15 @@ def _confirmed(setting: EpochSetting, snapshot: Snapshot, chains: _Chains) -> Fa
         if terms.confirmations and terms.chain in chains:
             facts |= chains[terms.chain].confirmed(terms.confirmations)
     return facts
+
+
+def _can_back_credit(setting: EpochSetting, snapshot: Snapshot, key: FactKey, fact: Fact) -> bool:
+    """Return whether a sum of deposits is worth the least capital, so that dust takes no place."""
+    _, chain, _, _, address = key
+    token = next(token for token in setting.network.chain(chain).tokens if token.address == address)
+    price = snapshot.state.prices.get(token.asset)
+    value: int = fact.level * price.price_e8 // 10 ** (token.decimals + 2) if price else 0
+    return value >= rules_of(setting.rule_set).min_capital_uusd
 
 
 def _open_requests(

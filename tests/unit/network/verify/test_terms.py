@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from keeper.common.errors import ConfigError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, symbol
 from keeper.margin.engine import Engine
@@ -24,11 +25,11 @@ PRICES = {ETH: 3_000 * 10**8, symbol("BTC-USD"): 90_000 * 10**8, symbol("SOL-USD
 BASE, BASE_SEPOLIA, AVALANCHE, UNKNOWN = 8453, 84_532, 43_114, 31_502
 
 
-def planned(folder, venue, final_s, rule_set=5):
+def planned(folder, venue, final_s, rule_set=5, hub=""):
     """Return the plan, timings and parameters of Ethereum and one venue."""
     (folder / "plan").write_text(
         'name = "x"\nset = "main"\ntick_ms = 1000\ncommittee_size = 4\nhub = 1\n'
-        '[chains.1]\nrpc = ["/ipc"]\n[chains.1.tokens]\n'
+        f'[chains.1]\nrpc = ["/ipc"]\n{hub}\n[chains.1.tokens]\n'
         f'USDC = {{ address = "0x{"01" * 20}", feed = "0x{"03" * 20}" }}\n'
         f'[chains.{venue}]\nrpc = ["/ipc"]\n[chains.{venue}.markets]\n'
         f'ETH-USD = {{ feed = "0x{FEED.hex()}", threshold_ppm = 500 }}\n'
@@ -129,3 +130,28 @@ def test_governance_cannot_claim_a_higher_ratio_than_the_venues_have(old, new):
     before, after = (with_ratio(Parameters.devnet(), ratio) for ratio in (old, new))
     assert "fixed with the venues" in refused_proposal(before, after, 5)
     assert unknown_to(RULES[4], after.encode()) == ["venue_initial_ppm"]
+
+
+def test_verify_states_the_most_that_an_allowance_can_cost(tmp_path):
+    assert "allowance on chain 1" not in terms_rows(*planned(tmp_path, BASE, 960))
+    *inputs, parameters = planned(tmp_path, BASE, 960, hub='confirmations=5\nallowance_usd="50000"')
+    row = terms_rows(*inputs, parameters)["allowance on chain 1"]
+    assert "after 5 confirmations" in row
+    assert "can cost insurance $50,000" in row
+    assert {"confirmations", "allowance"} <= set(unknown_to(RULES[4], parameters.encode()))
+    assert Parameters.decode(parameters.encode()) == parameters
+
+
+@pytest.mark.parametrize(
+    ("keys", "cause"),
+    [
+        ("confirmations = 5", "needs both"),
+        ("confirmations = 0\nallowance_usd = 500", "needs both"),
+        ("confirmations = -1\nallowance_usd = 500", "confirmations -1 is not"),
+        ("confirmations = 5\nallowance_usd = 99", "must be from 100"),
+        ('confirmations = 5\nallowance_usd = "much"', "not a positive amount"),
+    ],
+)
+def test_a_plan_with_an_unusable_allowance_is_refused(tmp_path, keys, cause):
+    with pytest.raises(ConfigError, match=cause):
+        planned(tmp_path, BASE, 960, hub=keys)

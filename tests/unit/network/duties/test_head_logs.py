@@ -1,0 +1,36 @@
+"""A member reads the unfinalized deposits of a chain without a venue."""
+
+from keeper.chain.port import Log
+from keeper.common.abi import word
+from keeper.contracts.records.vault import DEPOSITED_TOPIC
+from keeper.network.duties.head_logs import MAX_AGE_S, HeadLogs
+from keeper.settings.network import ChainSpec, Token
+from tests.support.due_calls import StubChain, StubWatcher
+
+VAULT, TOKEN, ACCOUNT = b"v" * 20, b"t" * 20, b"a" * 32
+SPEC = ChainSpec(StubChain.id, (("Vault", VAULT),), (Token(b"USDC", TOKEN, 6),))
+
+
+def deposit(chain, total, token=TOKEN):
+    chain.logs.append(None)
+    topics = DEPOSITED_TOPIC, ACCOUNT, word(token)
+    chain.logs[-1] = Log(chain.ref, 0, b"", VAULT, topics, total.to_bytes(32))
+
+
+async def test_deposits_follow_a_reorg_and_are_not_reported_from_a_stuck_endpoint():
+    chain = StubChain()
+    logs = HeadLogs(SPEC, StubWatcher(chain=chain, index=chain), 0, is_reported=True)
+
+    async def sums(now):
+        await logs.read(now)
+        events = logs.events(now)
+        return events and [fact.level for fact in events.facts_of(ACCOUNT).values()]
+
+    for total in (5, 9):
+        deposit(chain, total)
+        assert await sums(1) == [total]
+    chain.logs, chain.branch = chain.logs[:1], b"other"
+    for total in (1, 2):
+        deposit(chain, total, token=b"unlisted".ljust(20))
+    assert await sums(2) == [5]
+    assert await sums(3 + MAX_AGE_S) is None
