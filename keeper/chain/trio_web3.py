@@ -152,12 +152,20 @@ def _modules() -> dict[str, Any]:
     return {**get_async_default_modules(), "eth": TrioEth}
 
 
-async def call_getter(w3: TrioWeb3, address: bytes, name: str, *outputs: str) -> Any:
-    """Return the result of a function without arguments, or None if the contract lacks it."""
+async def call_getter(
+    w3: TrioWeb3,
+    address: bytes,
+    name: str,
+    *outputs: str,
+    arguments: Sequence[tuple[str, object]] = (),
+) -> Any:
+    """Return a function's result, or None if it reverts or is absent. Arguments are typed."""
     results = [{"name": "", "type": kind} for kind in outputs]
-    abi = [{"type": "function", "name": name, "inputs": [], "outputs": results}]
+    inputs = [{"name": "", "type": kind} for kind, _ in arguments]
+    abi = [{"type": "function", "name": name, "inputs": inputs, "outputs": results}]
     try:
-        return await w3.eth.contract(to_checksum_address(address), abi=abi).functions[name]().call()
+        function = w3.eth.contract(to_checksum_address(address), abi=abi).functions[name]
+        return await function(*(value for _, value in arguments)).call()
     except (BadFunctionCallOutput, ContractLogicError, Web3RPCError):
         # Some nodes report a revert as a generic RPC error. With `plain_web3`, no other failure
         # becomes a `Web3RPCError`.

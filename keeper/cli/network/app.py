@@ -46,6 +46,7 @@ from keeper.network.verify.plan import (
     check_pins,
     check_plan,
     plan_rows,
+    untimed_rows,
 )
 from keeper.network.verify.terms import terms_rows
 from keeper.settings import network as descriptor
@@ -116,7 +117,8 @@ async def verify(
             "--strict",
             help="Exit with status 1 for a warning about the plan, unsafe, unproven or undeployed"
             " contracts, a chain without a committee, a stale endpoint, a member with no bond left"
-            " to slash, or a network founded with rule set 4 or later without its record.",
+            " to slash, a feed without times of observation,"
+            " or a network founded with rule set 4 or later without its record.",
         ),
     ] = False,
     record: Annotated[
@@ -137,6 +139,7 @@ async def verify(
     timings, parameters, tokens = await check_plan(session, plan, deployed)
     rows = plan_rows(plan, timings, parameters, tokens, pins)
     rows |= terms_rows(plan, timings, parameters, deployed)
+    rows |= await untimed_rows(session, plan, timings)
     rows |= plan_capacity.describe(plan, timings, parameters, deployed)
     rows |= {"deployment": "not deployed yet", "unsafe_contracts": None}
     if deployment.progress_file(path).exists():

@@ -14,7 +14,7 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, feed_price_e8
 from keeper.transactions.session import Session
 
-_ROUND_TYPES = ("uint80", "int256", "uint256", "uint256", "uint80")
+ROUND_TYPES = ("uint80", "int256", "uint256", "uint256", "uint80")
 _MAX_DESCRIPTION_BYTES = 64
 """Messages quote a feed's description, whose length the feed chooses."""
 _CHAIN_ID_TIMEOUT_S = 10.0
@@ -98,7 +98,7 @@ async def _read_feeds(
     w3 = plain_web3(rpc)
     updated, prices, names, untimed = {}, {}, {}, set()
     for feed in dict.fromkeys(feeds):
-        latest = await call_getter(w3, feed, "latestRoundData", *_ROUND_TYPES)
+        latest = await call_getter(w3, feed, "latestRoundData", *ROUND_TYPES)
         if latest is None:
             continue
         _, answer, started, updated[feed], _ = latest

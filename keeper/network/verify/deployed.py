@@ -49,6 +49,7 @@ from keeper.transactions.session import Session
 
 SEATS, NO_BOND, COMPLETE = "a third of the seats", UNBONDED_SEATS.replace("_", " "), "complete"
 QUORUM, MEMBERS, FIRST_KEY = "a quorum without a list", "members", "first group key"
+UNTIMED_ROW = "untimed feeds"
 UNPROVEN_ROW, STALE_ROW = "creation", "stale state"
 
 
@@ -63,7 +64,7 @@ def is_unfit(rows: Mapping[str, Any]) -> bool:
     return bool(
         rows["unsafe_contracts"]
         or (rows["deployment"], rows.get("committee")) != (COMPLETE, REGISTERED)
-        or rows.keys() & {NO_BOND, UNPROVEN_ROW, STALE_ROW}
+        or rows.keys() & {NO_BOND, UNPROVEN_ROW, STALE_ROW, UNTIMED_ROW}
     )
 
 

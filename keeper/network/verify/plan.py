@@ -11,7 +11,8 @@ from keeper.margin.feeds import feeds_by_asset
 from keeper.network.deploy import block_timing, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
-from keeper.network.verify.deployed import MEMBERS, QUORUM, SEATS, members_text
+from keeper.network.verify.deployed import MEMBERS, QUORUM, SEATS, UNTIMED_ROW, members_text
+from keeper.network.verify.feed_times import CHECKED_ROUNDS, is_untimed
 from keeper.network.verify.pins import checked_pin_text
 from keeper.network.verify.tokens import checked_tokens, planned_feeds
 from keeper.settings.network import NetworkSpec
@@ -67,6 +68,21 @@ async def check_plan(
         read = partial(checked_tokens, plan=chain, parameters=parameters)
         tokens[f"tokens on chain {chain.id}"] = await session.read(chain.id, read)
     return timings, parameters, tokens
+
+
+async def untimed_rows(
+    session: Session, plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]
+) -> dict[str, str]:
+    """Return a row, which fails `--strict`, if a market's feed has several untimed rounds."""
+    markets = [
+        f"{symbol_text(market.symbol)} on chain {chain.id}"
+        for chain in plan.chains
+        for market in chain.markets
+        if market.feed in timings[chain.id].untimed_feeds
+        and await is_untimed(session.rpc(chain.id), market.feed)
+    ]
+    cause = f"the last {CHECKED_ROUNDS} rounds have no time of observation; choose another feed"
+    return {UNTIMED_ROW: f"{', '.join(markets)}: {cause}"} if markets else {}
 
 
 def _feed_prices(chain: ChainPlan, timing: BlockTiming) -> str:
