@@ -221,6 +221,8 @@ def test_an_upgrade_preserves_every_position_and_balance(
     status, report = up(tmp_path / "net", "--scenario", "upgrade", "--from-release", release, *old)
     assert (status, report["failed"]) == (0, [])
     assert (report["rule_sets"], report["keepers_upgraded"]) == (rule_sets, 4 if commit else 0)
+    assert report["contract_version"] == (4 if commit else 3)
+    assert any("early credit" in defect for defect in report["contract_defects"])
     assert (report["positions_kept"], report["positions_changed"]) == (60, 0)
     assert report["owned_otherwise"] == report["left_in_old_vaults"] == 0
     assert report["owned_alike"] > 24

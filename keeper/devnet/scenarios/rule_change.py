@@ -5,10 +5,12 @@ from typing import Any
 
 from keeper.common.units import ChainId
 from keeper.contracts.records import perps
+from keeper.contracts.releases import defects
 from keeper.devnet.cluster import Cluster, keeper_command
 from keeper.devnet.results import read_events
 from keeper.devnet.scenarios.liquidation import Announce, KeeperStatuses, wait_until_idle
 from keeper.network.deploy.contract_calls import transaction
+from keeper.network.verify.contracts import contract_versions
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot import governance
 
@@ -37,7 +39,12 @@ async def change_release(cluster: Cluster, announce: Announce) -> dict[str, Any]
         await _wait_for_views(cluster, number)
     await wait_until_idle(cluster, "the end of the new rules' first tasks", 60)
     after = await _positions(cluster)
+    versions: dict[str, int] = {}
+    for spec in cluster.contracts:  # the check of `keeper network verify`
+        versions |= await contract_versions(cluster.chains[spec.id].rpc, cluster.spec, spec)
     return {
+        "contract_version": min(versions.values()),
+        "contract_defects": [f"{defect.contract}: {defect.text}" for defect in defects(versions)],
         "keepers_upgraded": len(outdated),
         "rule_sets": rule_sets,
         "positions_kept": len(before & after),
