@@ -97,6 +97,7 @@ DEFECTS = (
     Defect("Perps", 4, True, "a trader can drop a priced opening for only the fill fee"),
     Defect("Breaker", 4, False, "a stolen group key can halt a chain until the governor acts"),
     Defect("Perps", 5, False, "early credit is unsafe and stays off, so credit waits for finality"),
+    Defect("Perps", 5, False, "a credit forgets the loss of a gain realised after its request"),
     Defect("Perps", 5, False, "without an order delay, traders can front-run a feed that is late"),
     Defect("Perps", 5, False, "an award also closes a position that was reduced or reversed since"),
     Defect("Perps", 5, False, "an owner can cancel an opening for free, by ending its credit"),

@@ -183,9 +183,8 @@ def test_too_few_signatures(auction: ContractEnv) -> None:
 def test_the_winner_cannot_avoid_paying_the_price(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction, price=300 * USD)
     pot = auction.call("Perps", "pot").value
-    with auction.anchor():  # half the position earns a bonus of 225, all taken as the price
+    with auction.reverts("awards: not the awarded size"):
         execute(auction, sealed, leaf, fields, sender="keeper 0", size=5 * E8)
-        assert auction.call("Perps", "realised", pot).value == 225 * USD
     with auction.reverts("awards: invalid Merkle proof"):
         execute(auction, sealed, leaf, {**fields, "price": 0}, sender="keeper 0")
     execute(auction, sealed, leaf, fields, sender="keeper 0")

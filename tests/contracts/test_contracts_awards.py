@@ -318,3 +318,35 @@ def test_the_bonus_receiver_cannot_be_the_liquidated_account(unhealthy: Contract
                 *(10 * E8, receiver),
                 sender="keeper 0",
             )
+
+
+@pytest.mark.parametrize("side", [1, -1], ids=["long", "short"])
+@pytest.mark.parametrize(
+    ("held", "closed"), [(12, 4), (10, 4), (9, 3), (7, 1), (6, 0), (2, 0), (0, 0), (-10, 0)]
+)
+def test_an_award_closes_only_what_the_owner_has_not(
+    env: ContractEnv, side: int, held: int, closed: int
+) -> None:
+    """Keepers saw ten ETH, and awarded four for $40. The bonus is $50 for each."""
+    give_credit(env, "trader", 5_000 * USD)
+    if held:
+        trade(env, "trader", side * held * E8)
+    fields, sealed, leaf = award(env, max_size=4 * E8, price=40 * USD, position=side * 10 * E8)
+    receipt = execute(env, sealed, leaf, fields, sender="keeper 0")
+    left = env.call("Perps", "position", fields["account"], fields["market"]).value[0]
+    assert left == side * (held - closed) * E8
+    assert env.events(receipt, "Awards", "Executed")[0]["size"] == closed * E8
+    (given,) = env.events(receipt, "Awards", "Given")
+    assert given["amount"] == realised(env, "keeper 0") == closed * 40 * USD
+
+
+@pytest.mark.parametrize("position", [0, 9 * E8, -10 * E8])
+def test_a_caller_cannot_change_an_awards_position(unhealthy: ContractEnv, position: int) -> None:
+    fields, sealed, leaf = award(unhealthy, position=10 * E8)
+    with unhealthy.reverts("awards: invalid Merkle proof"):
+        execute(unhealthy, sealed, leaf, fields | {"position": position}, sender="keeper 0")
+    place = (unhealthy.chain, unhealthy.at["Awards"])
+    lock = ("Bonds", "lock", sealed.seal, sealed.proof(leaf), *place, award_tuple(fields))
+    with unhealthy.reverts("bonds: invalid Merkle proof"):
+        unhealthy.call(*lock, position)
+    unhealthy.call(*lock, 10 * E8)

@@ -91,7 +91,7 @@ def test_a_payer_cannot_cancel_a_queued_transfer(env: ContractEnv) -> None:
 
 def test_positions_of_a_retired_feed_are_wound_down_by_anyone(env: ContractEnv) -> None:
     fund(env, "alice", 5_000 * USD)
-    give_credit(env, "alice", 1_000 * USD, expiry=env.now + 5)
+    give_credit(env, "alice", 1_000 * USD, expiry=env.now + 125)
     trade(env, "alice", E8)
     account = account_id(env.actor("alice"))
     env.mine(10, 3_600)

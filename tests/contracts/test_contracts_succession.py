@@ -5,7 +5,9 @@ from random import Random
 
 import pytest
 
+from keeper.common.abi import word
 from keeper.contracts import leaves
+from keeper.contracts.records.vault import DEPOSITED_TOPIC
 from tests.support.contracts import HAND_OVER, USD, ContractEnv, Reverted, account_id
 
 BIG = 100_000 * USD
@@ -210,3 +212,16 @@ def test_migration_preserves_all_balances_after_any_history(env: ContractEnv, se
     assert sum(after.values()) + out == total
     assert env.call("DevToken", "balanceOf", successor).value == sum(after.values())
     assert env.call("DevToken", "balanceOf", env.at["Vault"]).value == 0
+
+
+def test_the_sum_of_deposits_leaves_out_a_migration(env: ContractEnv) -> None:
+    deposit(env, "alice", 1_000)
+    account, token = account_id(env.actor("alice")), env.at["DevToken"]
+    vote(env, deploy_successor(env))
+    env.mine(1, HAND_OVER)
+    assert env.events(env.call("Vault", "move", account, token), "Next", "Deposited") == []
+    deposit(env, "alice", 30, "Next")
+    env.call("DevToken", "mint", env.actor("bob"), 4)
+    env.call("DevToken", "approve", env.at["Next"], 4, sender="bob")
+    receipt = env.call("Next", "deposit_for", account, token, 4, sender="bob")
+    assert receipt.logs[-1][1:] == ((DEPOSITED_TOPIC, account, word(token)), (34).to_bytes(32))

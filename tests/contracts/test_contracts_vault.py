@@ -337,7 +337,7 @@ def test_an_unused_exit_expires_and_must_be_restarted(env: ContractEnv) -> None:
 
 def test_an_account_that_is_active_at_a_local_venue_cannot_exit(env: ContractEnv) -> None:
     fund(env, "alice", 5_000 * USD)
-    give_credit(env, "alice", 1_000 * USD, expiry=env.now + 5)
+    give_credit(env, "alice", 1_000 * USD, expiry=env.now + 125)
     trade(env, "alice", E8)
     env.call("Vault", "start_exit", 0, sender="alice")
     env.mine(200)

@@ -30,8 +30,7 @@ RICH, THIEF = b"\1" * 32, b"\2" * 32
 @pytest.fixture(scope="module")
 def deployed():
     net = Net()
-    net.network = replace(net.network, chains=(replace(net.network.chains[0], version=4),))
-    net.setting = replace(net.setting, network=net.network, rule_set=NEWEST_RULE_SET)
+    net.setting = replace(net.setting, rule_set=NEWEST_RULE_SET)
     fund(net, RICH, LARGE)
     fund(net, pool_account(net.network, net.chain), 5_000_000 * USD)
     fund(net, account_id(net.env.actor("alice")), 220_000 * USD)

@@ -15,6 +15,7 @@ from tests.support.contracts import (
     USD,
     Reverted,
     account_id,
+    back_house,
     fill,
     give_credit,
     hexed,
@@ -99,3 +100,34 @@ def test_too_little_gas_does_not_pass_for_a_failed_feed(env):
         with suppress(Reverted):
             env.call("Perps", "fill", account, account, gas=gas)
     fill(env, "trader")
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_a_second_failure_after_a_wind_down_waits_three_days_again(env, closes):
+    first, second = opened(env, "first"), opened(env, "second", 2 * E8)
+    with failed_feed(env):
+        for _ in range(2):
+            env.mine(1, 4 * DAY)
+            env.call("Perps", "wind_down", first, ETH_USD)
+    republish_prices(env)
+    back_house(env, nonce=2)
+    give_credit(env, "second", 10_000 * USD)
+    trade(env, "second", E8, closes=closes)
+    with failed_feed(env):
+        env.call("Perps", "wind_down", second, ETH_USD)
+        with env.reverts("perps: feed is still active"):
+            env.call("Perps", "wind_down", second, ETH_USD)
+
+
+def test_an_order_in_another_market_does_not_cancel_a_flows_close_at_a_stale_feed(env):
+    account = opened(env, "trader")
+    opened(env, "trader", market=BTC_USD)
+    env.mine(1, DAY)
+    env.call("Perps", "reduce_for", env.actor("trader"), 0, ETH_USD, E8, sender=env.at["Escrow"])
+    env.call("Perps", "order", 0, BTC_USD, E8, True, 0, sender="trader")
+    env.mine(1, 600)
+    with env.reverts("perps: price not yet available"):
+        fill(env, "trader")
+    republish_prices(env)
+    fill(env, "trader")
+    assert env.call("Perps", "position", account, ETH_USD).value[0] == 0

@@ -127,7 +127,8 @@ def _prepare(evm: Evm, operators: int) -> tuple[ContractEnv, Callable[[], None]]
 def awarded(env: ContractEnv, task: bytes, **changes: Any) -> tuple[dict[str, Any], Sealed, bytes]:
     """Return (fields, seal, leaf) of an award under a root of 16 leaves."""
     fields = award_fields(env, task=task, **changes)
-    leaf = leaves.AWARD_LEAF.leaf(*env.place("Awards"), **fields)
+    fields["position"] = env.call("Perps", "position", fields["account"], ETH_USD).value[0] or E8
+    leaf = leaves.AWARD_WITH_POSITION_LEAF.leaf(*env.place("Awards"), **fields)
     return fields, env.seal(leaf, *FILLER), leaf
 
 
@@ -226,10 +227,11 @@ def account_rows(evm: Evm) -> Iterator[Row]:
         "nonce": 2,
         "expiry": NEVER,
     }
-    leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), **credit)
-    yield Row("Perps.apply_credit", submit_decision(env, "Perps", "apply_credit", leaf, credit).gas)
-    credit["nonce"] = 3
-    leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), **credit)
+    seen = credit | {"seen_loss": env.call("Perps", "lost", credit["account"]).value}
+    leaf = leaves.CREDIT_WITH_LOSS_LEAF.leaf(*env.place("Perps"), **seen)
+    yield Row("Perps.apply_credit", submit_decision(env, "Perps", "apply_credit", leaf, seen).gas)
+    credit = seen | {"nonce": 3}
+    leaf = leaves.CREDIT_WITH_LOSS_LEAF.leaf(*env.place("Perps"), **credit)
     renewed = submit_decision(env, "Perps", "apply_credit", leaf, credit)
     yield Row("Perps.apply_credit: renewal", renewed.gas)
     for closes, name in ((False, "to increase: two markets held"), (True, "to close")):
@@ -326,7 +328,8 @@ def bond_rows(evm: Evm) -> Iterator[Row]:
     fields, sealed, leaf = awarded(env, keccak(b"lock"))
     place = (env.chain, env.at["Awards"])
     locked = env.call(
-        *("Bonds", "lock", sealed.seal, sealed.proof(leaf), *place, award_tuple(fields))
+        *("Bonds", "lock", sealed.seal, sealed.proof(leaf), *place, award_tuple(fields)),
+        fields["position"],
     )
     yield Row("Bonds.lock", locked.gas)
     config, view = keccak(b"config"), 7

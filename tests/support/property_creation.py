@@ -46,7 +46,10 @@ def _founders_copy(change: Change | None, lengths: dict[str, int]) -> Iterator[N
             data[change.offset] ^= 1
         return bytes(data)
 
-    with patch.object(creation, "deploy_data", changed):
+    def of_version(name: str, _version: int, *args: object) -> bytes:
+        return changed(name, *args)
+
+    with patch.multiple(creation, deploy_data=changed, creation_data=of_version):
         yield
 
 

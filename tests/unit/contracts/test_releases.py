@@ -1,11 +1,21 @@
 """Deployed code is attributed to the release that compiled it."""
 
+from dataclasses import replace
+
 import pytest
 
 from keeper.contracts import artifact
 from keeper.contracts.releases import CURRENT_VERSION, defects, describe, release_of
 from keeper.devnet import previous_release
-from keeper.settings.network import CONTRACTS
+from keeper.network.deploy.creation import (
+    Arguments,
+    Delays,
+    VaultRules,
+    chain_creations,
+    successor_creations,
+)
+from keeper.settings.network import CONTRACTS, ChainSpec
+from keeper.settings.parameters import Parameters
 from tests.support.released_contracts import released_code, released_creation, sample_code
 
 
@@ -41,3 +51,14 @@ def test_the_description_states_whether_real_money_is_at_risk():
     assert defects({"Vault": CURRENT_VERSION, "Bonds": CURRENT_VERSION}) == []
     assert "must not hold real money" in describe(defects({"Bonds": 2}))
     assert "lesser defects, which can still cost money" in describe(defects({"Breaker": 2}))
+
+
+def test_a_chain_of_version_4_and_its_next_vault_have_the_released_creation_code():
+    arguments = Arguments(b"\1" * 20, Delays(), True, (), {}, wrapped=b"\2" * 20).publish()
+    chain = ChainSpec(1, (), (), (), version=4, arguments=arguments)
+    made = chain_creations(bytes(32), Parameters.devnet([1]), chain, hub=True)
+    chain = replace(chain, contracts=made.listed())
+    successor = successor_creations(chain, chain.vault, VaultRules(1, 1, 1, {}, bytes(20)))
+    assert made.factory_code.startswith(released_creation("Factory", 4))
+    for name, creation in (*made.by_name.items(), *successor.by_name.items()):
+        assert creation.code.startswith(released_creation(name, 4)), name

@@ -347,3 +347,11 @@ def test_the_rules_read_the_gap_that_a_deployment_publishes(tmp_path):
     plan = venue_plan(tmp_path, market=f'ETH-USD = {{ feed = "0x{FEED.hex()}", gap_ppm = 7 }}')
     arguments = Arguments(FEED, Delays(), True, plan.chains[1].new_markets([1]), {})
     assert gap_ppm(ChainSpec(POLYGON, (), arguments=arguments.publish()), symbol("ETH-USD")) == 7
+
+
+def test_the_order_delay_is_ten_seconds_or_what_the_plan_says(tmp_path):
+    assert venue_plan(tmp_path).chains[1].order_delay_s == 10
+    assert venue_plan(tmp_path, "order_delay_s = 30").chains[1].order_delay_s == 30
+    for value in ("31", "-1", "1.5", "true", '"10"'):
+        with pytest.raises(ConfigError, match="order_delay_s of chain 137 must be from 0 to 30"):
+            venue_plan(tmp_path, f"order_delay_s = {value}")

@@ -284,3 +284,11 @@ def test_a_reward_that_arrives_during_an_upgrade_counts_once(env) -> None:
     env.view()
     env.view()
     assert env.scores()[SECOND] == (0, 7 * USD, 0)
+
+
+def test_a_winners_income_follows_the_lower_price_after_an_owners_reduction(env):
+    (task,) = env.fall()
+    env.auction({FIRST: {task: 20 * USD}, SECOND: {task: 15 * USD}})
+    env.close(trader(1), ETH, B, env.competition.awards[0].task.size // 2)
+    env.execute_awards()
+    assert env.scores()[FIRST][1] == env.chains[B].realised[env.network.account(FIRST)] > 0

@@ -53,6 +53,7 @@ SELECTORS = {
     for name, args in {
         "markets": (), "fill_fee": (), "market": (ETH,), "skew": (ETH,),
         "credit": (ACCOUNT,), "exposure": (ACCOUNT,), "waiting": (ACCOUNT,),
+        "lost": (ACCOUNT,), "seen_loss": (ACCOUNT,),
     }.items()
 }  # fmt: skip
 
@@ -80,6 +81,8 @@ class Venue:
             "markets": ([ETH],),
             "fill_fee": (20_000,),
             "skew": (0,),
+            "lost": (9_000 * USD,),
+            "seen_loss": (4_000 * USD,),
             "market": ((ETH, "0x" + "11" * 20, 60, 8, 50_000, 30_000, 500, 20_000, 0, 10**12, 0),),
             "credit": ((self.limit if own else 0, 1, self.until, 0),),
             "exposure": ((0, 0, 0),),
@@ -353,3 +356,13 @@ async def test_an_invalid_step_of_any_policy_is_refused(kind, size, account, err
         await complete_round(runner, snapshot())
     assert orders(executor) == []
     assert error in logged[-1]["error"]
+
+
+async def test_a_venue_of_version_5_offers_less_credit_for_less_time(autojump_clock) -> None:
+    chains = (NETWORK.chains[0], replace(NETWORK.chains[1], version=5))
+    runner, _, _, policy = hedger(network=replace(NETWORK, chains=chains))
+    with trio.move_on_after(5):
+        runner.on_final(snapshot())
+        await runner.run()
+    older, newer = policy.views[0].venues
+    assert (newer.room, newer.until_ms) == (older.room // 2, older.until_ms - 120_000)

@@ -1,0 +1,84 @@
+"""An opening's price comes after the order delay, and unseen losses use up its credit."""
+
+import pytest
+
+from keeper.contracts import leaves
+from keeper.contracts.records.perps import LOST_TOPIC
+from tests.support.contracts import (
+    E8,
+    ETH_USD,
+    NEVER,
+    USD,
+    account_id,
+    back_house,
+    close,
+    fill,
+    give_credit,
+    perps_args,
+    seal_credit,
+    set_price,
+    trade,
+)
+
+
+@pytest.mark.parametrize(
+    ("observed_s", "due_s", "price"), [(1, 51, 2_211), (10, 51, 2_211), (11, 20, 2_200)]
+)
+def test_a_round_observed_within_the_order_delay_is_worsened_by_the_threshold(
+    env, observed_s, due_s, price
+):
+    env.deploy("Perps", *perps_args(env, order_delay=10))
+    back_house(env)
+    give_credit(env, "trader", 1_000 * USD)
+    env.call("Perps", "order", 0, ETH_USD, E8, False, 0, sender="trader")
+    placed = env.now
+    env.mine(20)
+    env.call("ETH feed", "report", 2_200 * E8, placed + observed_s, sender="deployer")
+    while env.now < placed + due_s:
+        with env.reverts("perps: price not yet available"):
+            fill(env, "trader")
+        env.mine()
+    assert env.events(fill(env, "trader"), "Perps", "Filled")[0]["price"] == price * E8
+
+
+@pytest.mark.parametrize(("seen", "needed"), [(0, 2_205), (1_500, 705), (2_004, 201), (9_999, 201)])
+def test_losses_that_a_credit_does_not_name_use_it_up_despite_gains(env, seen, needed):
+    """The trader loses $2,000 and gains $1,998, and pays $4 in other fees. One ETH needs $201."""
+    account = account_id(env.actor("trader"))
+    give_credit(env, "trader", 10_000 * USD)
+    size = 2 * E8
+    give_credit(env, "other", 10_000 * USD)
+    trade(env, "other", -size)  # without a skew, no funding accrues
+    for exit_price in (1_000, 2_000):
+        trade(env, "trader", size)
+        set_price(env, "ETH", exit_price)
+        close(env, "trader", size)
+    assert env.call("Perps", "lost", account).value == 2_004 * USD
+    seal_credit(env, account, (needed - 1) * USD, 2, NEVER, seen * USD)
+    with env.reverts("perps: above the credit"):
+        trade(env, "trader", E8)
+    seal_credit(env, account, needed * USD, 3, NEVER, seen * USD)
+    losses = [log[1:] for log in trade(env, "trader", E8).logs if log[1][0] == LOST_TOPIC]
+    assert losses == [((LOST_TOPIC, account), (2_005 * USD).to_bytes(32))]
+
+
+@pytest.mark.parametrize("kind", [leaves.CREDIT_LEAF, leaves.CREDIT_WITH_LOSS_LEAF])
+def test_a_caller_cannot_raise_the_losses_that_a_credit_names(env, kind):
+    credit = (account_id(env.actor("trader")), USD, 1, NEVER)
+    leaf = kind.leaf(*env.place("Perps"), *(*credit, 5)[: len(kind.types)])
+    sealed = env.seal(leaf)
+    with env.reverts("perps: invalid Merkle proof"):
+        env.call("Perps", "apply_credit", sealed.seal, sealed.proof(leaf), *credit, 6)
+
+
+@pytest.mark.parametrize("side", [1, -1])
+def test_a_full_pool_accepts_the_smaller_side_until_both_are_equal(env, side):
+    for actor in ("larger", "smaller"):
+        give_credit(env, actor, 10_000 * USD)
+    trade(env, "larger", side * 10 * E8)
+    back_house(env, USD, 2)
+    for actor, size in (("larger", side), ("smaller", -side * (10 * E8 + 1))):
+        with env.reverts("perps: insufficient pool credit"):
+            trade(env, actor, size)
+    trade(env, "smaller", -side * 10 * E8)
+    assert env.call("Perps", "at_risk").value == 10_000 * USD
