@@ -30,7 +30,7 @@ ROWS = {
     CallKind.OPEN_ORDER: "Intents.open",
     CallKind.FILL_ORDER: "Intents.fill",
     CallKind.WITHDRAWAL_REQUEST: "Vault.request_withdraw",
-    CallKind.CREDIT_REQUEST: "Perps.request_credit",
+    CallKind.CREDIT_REQUEST: "Perps.request_credit: first",
     CallKind.CREDIT_RENEWAL: "Perps.apply_credit: renewal",
     CallKind.TRADE: "Perps.order to increase: two markets held",
     CallKind.VAULT_TRANSFER: "Vault.transfer",

@@ -220,7 +220,8 @@ def account_rows(evm: Evm) -> Iterator[Row]:
     leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **move)
     yield Row("Vault.transfer", submit_decision(env, "Vault", "transfer", leaf, move).gas)
     ask = ("Perps", "request_credit", 0, 4_000 * USD)
-    yield Row("Perps.request_credit", env.call(*ask, sender="other").gas)
+    yield Row("Perps.request_credit: first", env.call(*ask, sender="newcomer").gas)
+    env.call(*ask, sender="other")
     credit: dict[str, Any] = {
         "account": account_id(env.actor("other")),
         "limit": 4_000 * USD,
