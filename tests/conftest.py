@@ -7,6 +7,7 @@ import fcntl
 import gc
 import os
 import re
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import cache
@@ -84,12 +85,23 @@ def pytest_collection_finish() -> None:
     gc.set_threshold(20_000)
 
 
+def _skip_reason(report: pytest.TestReport | pytest.CollectReport) -> str:
+    reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else report.longrepr
+    return str(reason).removeprefix("Skipped: ")
+
+
+def pytest_terminal_summary(terminalreporter) -> None:
+    """Print one line for each cause of skips. `-rs` lists the tests."""
+    skipped = terminalreporter.stats.get("skipped", ())
+    for cause, count in Counter(_skip_reason(r).partition(":")[0] for r in skipped).most_common():
+        terminalreporter.line(f"skipped {count}: {cause}")
+
+
 def _fail_if_skipped(
     report: pytest.TestReport | pytest.CollectReport, config: pytest.Config
 ) -> None:
     if report.skipped and not hasattr(report, "wasxfail") and config.getoption("--no-skips"):
-        reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else report.longrepr
-        report.outcome, report.longrepr = "failed", f"unexpected skip: {reason}"
+        report.outcome, report.longrepr = "failed", f"unexpected skip: {_skip_reason(report)}"
 
 
 @pytest.hookimpl(wrapper=True)

@@ -39,10 +39,12 @@ PACKAGES = {
     "guard": "keeper/guard",
     "transactions": "keeper/transactions",
     "venues": "keeper/venues",
-    "clearing": "keeper/snapshot/clearing",
+    "snapshot": "keeper/snapshot",
     "margin": "keeper/margin",
 }
 FAST = ("unit", "properties", "vectors", "simulation")
+PINNED = re.compile(r"pinned|golden")
+"""These test files compare digests, which would preserve a new rule's faults too."""
 LIBRARIES = ("numpy", "trio", "trio.testing", "httpx", "eth_account", "hypothesis.stateful", "web3")
 MAX_MEMORY = 4 << 30
 """Stops a mutant that allocates in an endless loop."""
@@ -111,7 +113,8 @@ def test_files() -> list[str]:
         if re.search(names, path.read_text()):
             names += rf"|tests\.support(\.| import .*\b){path.stem}\b"
     paths = (path for name in FAST for path in Path("tests", name).rglob("test_*.py"))
-    return sorted(str(path) for path in paths if re.search(names, path.read_text()))
+    judges = (path for path in paths if not PINNED.search(path.name))
+    return sorted(str(path) for path in judges if re.search(names, path.read_text()))
 
 
 @cache

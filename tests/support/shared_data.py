@@ -13,5 +13,5 @@ def shared_path(name: str) -> Path:
     """Return `../shared/NAME`, or skip the test saying why."""
     path = ROOT.parent / "shared" / name
     if not path.exists():
-        pytest.skip(f"needs {name} of the shared folder beside the repository")
+        pytest.skip(f"needs the shared folder beside the repository: {name}")
     return path
