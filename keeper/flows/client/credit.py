@@ -5,23 +5,25 @@ also binds collateral, so the client lowers it when a withdrawal or another venu
 """
 
 from bisect import bisect_left
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from keeper.chain.web3_contracts import call_data
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError, UnreachableError
-from keeper.common.units import PPM, ChainId, ppm_ceil
+from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
 from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
 from keeper.flows.client.account import MarginInputs, pending_orders, read_account, read_venue
 from keeper.flows.client.connection import Connection, ContractCall
 from keeper.flows.client.errors import RefusedError
-from keeper.flows.client.keepers_view import as_seen, lagging_legs
-from keeper.flows.client.waits import waits_on
+from keeper.flows.client.keepers_view import lagging_legs, view_of
+from keeper.flows.client.waits import fill_s, waits_on
 from keeper.settings.network import ChainSpec
+from keeper.settings.waits import Waits
 from keeper.snapshot.clearing.outstanding import Place
+from keeper.snapshot.reports.answers import answered_legs, is_priced
 
 KEPT_CREDIT_PPM = 50_000
 """A lowered credit stays this far above its use, because the price moves meanwhile."""
@@ -101,15 +103,10 @@ def plan_credit(
         return CreditPlan(needed, lowered, missing, max(wait_s, waits.credit_s))
     views, wait_s = [inputs], waits.decision_s
     with suppress(UnreachableError):  # the final state is pruned
-        finals = lagging_legs(connection, inputs)
-        engine, legs = as_seen(inputs, finals)
-        final = replace(inputs, engine=engine, legs=tuple(legs))
-        if final.shortfall(limits):
-            wait_s = max(
-                waits.credit_s, *(waits_on(connection, late).decision_s for late in finals)
-            )
-        else:
-            views, wait_s = [inputs, final], waits.credit_s
+        for counted, counted_s in _as_counted(connection, inputs, waits):
+            if not counted.shortfall(limits):
+                views, wait_s = [inputs, counted], counted_s
+                break
 
     def is_short(planned: Mapping[Place, int]) -> bool:
         return any(view.shortfall(planned) for view in views)
@@ -124,6 +121,36 @@ def plan_credit(
         range(spare), True, key=lambda more: is_short(limits | {place: needed + 2 * more})
     )
     return CreditPlan(needed + extra, {}, 0, wait_s)
+
+
+def _as_counted(
+    connection: Connection, inputs: MarginInputs, waits: Waits
+) -> Iterator[tuple[MarginInputs, int]]:
+    """Yield the account as keepers count it for credit, with the wait until they do.
+
+    They count the final legs, then confirmed deposits within an allowance, and then everything.
+    The estimate assumes that no other account uses the allowance.
+    """
+    finals = lagging_legs(connection, inputs)
+    view = view_of(connection, inputs, finals)
+    final, marks = replace(inputs, engine=view.engine, legs=tuple(view.final)), view.engine.marks
+    yield final, waits.credit_s
+    advances, confirmed_s = [], 0
+    rooms = {terms.chain: terms.allowance for terms in marks.parameters.chains}
+    for deposit in view.deposits:
+        if deposit.size and rooms[deposit.chain] and is_priced(marks, deposit):
+            rate, chain = marks.rate(deposit), connection.chain(deposit.chain)
+            size = min(deposit.size, rooms[chain.id] * rate.divisor // rate.price)
+            rooms[chain.id] -= size * rate.price // rate.divisor
+            advances.append(replace(deposit, size=size))
+            blocks = marks.parameters.chain_of[chain.id].confirmations
+            final_s = waits_on(connection, chain.id).final_s
+            confirmed_s = max(confirmed_s, ceil_div(blocks * final_s, max(1, chain.finality_depth)))
+    yield (
+        replace(final, legs=answered_legs(marks, view.final, advances)),
+        waits.credit_s + confirmed_s,
+    )
+    yield inputs, max([waits.credit_s, *(waits_on(connection, late).decision_s for late in finals)])
 
 
 def refuse_uncovered(chain: ChainSpec, limit: int, missing: int) -> None:
@@ -174,7 +201,7 @@ def wait_for_orders(connection: Connection, chain: ChainSpec) -> None:
         "earlier orders to be filled",
         lambda: None if pending_orders(connection, chain) else True,
         "run `keeper trade account fill`",
-        expected_s=waits_on(connection, chain.id).fill_s,
+        expected_s=fill_s(connection, chain),
     )
 
 

@@ -6,7 +6,7 @@ the deposits and reductions since. They liquidate an account only if it is unhea
 
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
 from keeper.common.legs import Leg, LegKind
@@ -19,6 +19,7 @@ from keeper.flows.client.waits import waits_on
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
 from keeper.settings.network import ChainSpec
+from keeper.snapshot.reports.answers import VenueChange, answered_legs, judged_legs
 
 REREAD_S = 30
 """Time between two readings of the final blocks while the account's changes are not final."""
@@ -27,17 +28,26 @@ LegsByChain = Mapping[ChainId, Sequence[Leg]]
 
 @dataclass(frozen=True, slots=True)
 class KeepersView:
-    """An account's legs at the final blocks, and with the answers that keepers count."""
+    """An account's legs at the final blocks, and the answers that members report."""
 
     engine: Engine
     final: Sequence[Leg]
-    answered: Sequence[Leg]
+    deposits: Sequence[Leg] = ()
+    trades: Sequence[VenueChange] = ()
 
-    def margin(self, engine: Engine | None = None) -> AccountMargin:
+    def margin(self) -> AccountMargin:
         """Return the margin that decides a liquidation, or raise `Unpriced`."""
-        engine = engine or self.engine
-        margins = (engine.margin(engine.rows(legs)) for legs in (self.final, self.answered))
-        return max(margins, key=lambda margin: (margin.healthy, margin.health_ppm))
+        rows = self.engine.rows(self.final)
+        if self.deposits or self.trades:
+            rows = self.engine.rows(
+                judged_legs(self.engine.marks, self.final, self.deposits, self.trades)
+            )
+        return self.engine.margin(rows)
+
+    def is_healthy(self, engine: Engine) -> bool:
+        """Return whether keepers would leave the account alone at another engine's prices."""
+        answered = answered_legs(engine.marks, self.final, self.deposits, self.trades)
+        return any(engine.margin(engine.rows(legs)).healthy for legs in (self.final, answered))
 
 
 class KeepersMargin:
@@ -69,26 +79,27 @@ class KeepersMargin:
 
 def view_of(connection: Connection, inputs: MarginInputs, finals: LegsByChain) -> KeepersView:
     """Return the keepers' view, given the result of `lagging_legs`."""
-    answered = {
-        chain: _with_answers(final, [leg for leg in inputs.legs if leg.chain == chain])
-        if waits_on(connection, chain).counts_reports
-        else final
-        for chain, final in finals.items()
-    }
-    return KeepersView(*as_seen(inputs, finals), as_seen(inputs, answered)[1])
-
-
-def _with_answers(final: Sequence[Leg], newest: Sequence[Leg]) -> Sequence[Leg]:
-    """Return a chain's newest balances, and its newest positions unless one has grown."""
-    sizes = {leg.key: leg.size for leg in final}
-    if all(
-        min(0, sizes.get(leg.key, 0)) <= leg.size <= max(0, sizes.get(leg.key, 0))
-        for leg in newest
-        if leg.kind is LegKind.PERP
-    ):
-        return newest
-    balances = [leg for leg in newest if leg.kind is LegKind.COLLATERAL]
-    return balances + [leg for leg in final if leg.kind is LegKind.PERP]
+    deposits, trades = list[Leg](), []
+    for chain, final in finals.items():
+        if not waits_on(connection, chain).counts_reports:
+            continue
+        newest, sizes = (
+            [leg for leg in inputs.legs if leg.chain == chain],
+            {leg.key: leg.size for leg in final},
+        )
+        # A balance also rises when keepers pay a gain, which they have counted before.
+        deposits += (
+            replace(leg, size=leg.size - sizes.get(leg.key, 0))
+            for leg in newest
+            if leg.kind is LegKind.COLLATERAL
+        )
+        positions = {
+            leg.key: replace(leg, size=0, quote=0) for leg in final if leg.kind is LegKind.PERP
+        }
+        positions |= {leg.key: leg for leg in newest if leg.kind is LegKind.PERP and leg.size}
+        realised = sum(leg.quote for leg in newest if not leg.size)
+        trades.append(VenueChange(list(positions.values()), realised))
+    return KeepersView(*as_seen(inputs, finals), deposits, trades)
 
 
 def lagging_legs(connection: Connection, inputs: MarginInputs) -> LegsByChain:

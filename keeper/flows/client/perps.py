@@ -17,7 +17,7 @@ from keeper.flows.client import credit
 from keeper.flows.client.account import MarginInputs, read_account, read_venue
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction
 from keeper.flows.client.errors import RefusedError, refusal
-from keeper.flows.client.waits import waits_on
+from keeper.flows.client.waits import fill_s
 from keeper.settings.network import ChainSpec
 
 SLACK_PPM, SPARE_PPM = 2_500, 20_000
@@ -277,7 +277,7 @@ def wait_for_fill(connection: Connection, trade: Trade) -> Trade:
         "the next price and the fill",
         filled,
         "the order stays pending; run `keeper trade account fill`",
-        expected_s=waits_on(connection, chain.id).fill_s,
+        expected_s=fill_s(connection, chain),
     )
     # The words of a `Filled` event are: number, market, size, price, reason for a cancellation.
     if not signed(data, 2):

@@ -14,7 +14,7 @@ from keeper.flows.client.intent import IntentStep
 from keeper.flows.client.keepers_view import view_of
 from keeper.flows.client.rates import TradeQuote, quote_order, read_pools
 from keeper.flows.client.standing import first_liquidation_price
-from keeper.flows.client.waits import delivery_s, waits_on
+from keeper.flows.client.waits import delivery_s, fill_s, waits_on
 from keeper.settings.waits import DECISION_S, wait_text
 
 
@@ -86,7 +86,7 @@ def preview_order(
         health_ppm=margin.health_ppm if margin and margin.requirement else None,
         liquidation_price_e8=price,
         missing_collateral_uusd=credit.missing if credit else 0,
-        wait_s=waits_on(connection, chain.id).fill_s + (credit.wait_s if credit else 0),
+        wait_s=fill_s(connection, chain) + (credit.wait_s if credit else 0),
     )  # fmt: skip
 
 
@@ -98,11 +98,11 @@ def step_duration_s(connection: Connection, step: IntentStep, *, check: bool) ->
     waits = waits_on(connection, chain.id)
     if step.action == "trade":
         if step.terms["close"] or not check:
-            return waits.fill_s + (0 if step.terms["close"] else waits.credit_s)
+            return fill_s(connection, chain) + (0 if step.terms["close"] else waits.credit_s)
         market = perps.read_market(connection, chain, step.terms["market"])
         credit = perps.credit_for(
             connection, read_account(connection), market, int(step.terms["size"])
         )
-        return waits.fill_s + (credit.wait_s if credit else 0)
+        return fill_s(connection, chain) + (credit.wait_s if credit else 0)
     durations = {"withdraw": waits.decision_s, "order": delivery_s(waits)}
     return durations.get(step.action, DECISION_S)

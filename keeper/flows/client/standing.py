@@ -65,7 +65,7 @@ def first_liquidation_price(view: KeepersView, newest: Sequence[Leg], market: by
     """Return the price at which keepers liquidate, now or once the `newest` legs are final."""
 
     def is_safe(engine: Engine) -> bool:
-        return view.margin(engine).healthy and engine.margin(engine.rows(newest)).healthy
+        return view.is_healthy(engine) and engine.margin(engine.rows(newest)).healthy
 
     try:
         view.engine.rows(newest)

@@ -1,11 +1,13 @@
 """Tell a trader how long a step is expected to take."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 
+from keeper.common.errors import FlowkeeperError
 from keeper.common.units import ChainId, ceil_div
 from keeper.flows.client.reader import Head, NetworkReader
 from keeper.flows.client.rule_set import rule_set_in_force
-from keeper.settings.network import NetworkSpec
+from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.waits import DECISION_S, Waits, expected_waits, wait_text
 
@@ -26,6 +28,18 @@ def slowest_decision_s(reader: NetworkReader) -> int:
 def _waits(spec: NetworkSpec, rule_set: int) -> Mapping[ChainId, Waits]:
     default = None if spec.parameters else Parameters.devnet([chain.id for chain in spec.chains])
     return expected_waits(spec, default, rule_set)
+
+
+def fill_s(reader: NetworkReader, chain: ChainSpec) -> int:
+    """Return the time from an order to its fill on a quiet feed, with the venue's own delay."""
+    waits = _waits(reader.spec, reader.spec.rule_set)[chain.id]
+    if reader.spec.contracts_on(chain.id).delays_orders:
+        with suppress(FlowkeeperError):  # the usual delay is still a good estimate
+            (delay_s,) = reader.read(
+                chain.id, reader.address(chain, "Perps"), "Perps", "order_delay"
+            )
+            waits = waits.with_order_delay(delay_s)
+    return waits.fill_s
 
 
 def delivery_s(origin: Waits) -> int:

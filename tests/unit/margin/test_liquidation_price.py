@@ -25,7 +25,7 @@ def holding(asset, amount, sizes):
 
 def shown(network):
     legs = network.snapshot.legs[OWNER]
-    view = KeepersView(Engine(network.snapshot.book.marks), legs, legs)
+    view = KeepersView(Engine(network.snapshot.book.marks), legs)
     return first_liquidation_price(view, legs, ETH)
 
 
