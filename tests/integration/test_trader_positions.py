@@ -466,7 +466,7 @@ async def test_a_trader_sees_the_rate_after_its_order_and_opens_where_it_is_lowe
             with pytest.raises(UnreachableError, match=cause):
                 informed.pools()
 
-    routes = StatusRoutes("live", None, None, (), lambda: SimpleNamespace(pools=lambda: answer))
+    routes = StatusRoutes("live", None, None, (), lambda: SimpleNamespace(pools=lambda _: answer))
     server = Server("127.0.0.1", port, routes.routes())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(server.serve, await server.listen(""))

@@ -292,6 +292,18 @@ def test_an_interrupted_intent_does_not_adopt_an_equal_transfer(chains, client):
     assert chains.tokens(OTHER_ROLLUP, PAYEE) == 20_000 * USD
 
 
+def test_an_interrupted_transfer_is_discarded_only_if_it_was_not_sent(chains, client):
+    unsent, sent = plan(client, via="across"), plan(client, via="across")
+    for intent, number in ((unsent, 2), (sent, 4)):
+        with killed_at(number) as effect:
+            with_wallet(chains, effect).execute(intent)
+    with_wallet(chains).discard(unsent.id)
+    with pytest.raises(RefusedError, match="between chains"):
+        with_wallet(chains).discard(sent.id)
+    ends = [with_wallet(chains).execute(intent.id).state for intent in (unsent, sent)]
+    assert (ends, chains.tokens(OTHER_ROLLUP, PAYEE)) == (["failed", "completed"], 10_000 * USD)
+
+
 def test_logs_that_lag_do_not_cause_a_second_transfer(chains, client):
     intent, polls, watch = plan(client, via="across"), count(), Connection.watch
     with killed_at(4) as effect:

@@ -160,14 +160,21 @@ class BrowserWallet:
         end = time.monotonic() + scaled_timeout(3 * TIMEOUT_S)
         while text not in (status := browser.text("#say")):
             assert time.monotonic() < end, (status, browser.text("#requests"))
-            for request in browser.run("return window.walletRequests.splice(0)"):
-                number, method, params = json.loads(request)
-                try:
-                    answer = {"result": self.request(method, params)}
-                except WalletError as error:
-                    answer = {"error": dict(zip(("code", "message"), error.args, strict=True))}
-                browser.run("window.walletAnswers(...arguments)", number, answer)
+            self.answer(browser)
             time.sleep(POLL_S)
+
+    def answer(self, browser: Browser, holds: str = "") -> Any:
+        """Answer the page's requests. Return the parameters of the method `holds`, unanswered."""
+        for request in browser.run("return window.walletRequests.splice(0)"):
+            number, method, params = json.loads(request)
+            if method == holds:
+                return params
+            try:
+                answer = {"result": self.request(method, params)}
+            except WalletError as error:
+                answer = {"error": dict(zip(("code", "message"), error.args, strict=True))}
+            browser.run("window.walletAnswers(...arguments)", number, answer)
+        return None
 
 
 def _exact(text: str) -> int:

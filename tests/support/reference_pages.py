@@ -283,7 +283,7 @@ the keeper's `http.port`; [Monitor a keeper](../how-to/monitor.md) says how to r
 | `/status` | `KeeperStatus`, with `StandaloneStatus` or `NetworkKeeperStatus` in the same object |
 | `/account?id=` | `SealedAccount`, or status 404 |
 | `/accounts?owner=` | a list of `SealedAccount`, status 400 for a bad address, or status 404 |
-| `/pools` | `SealedPools`, or status 404 |
+| `/pools`, `/pools?id=` | `SealedPools`, or status 404 |
 | `/standby?orders=ID,ID` | `SealedStandby`, status 400 for a bad ID, or status 404 |
 | `/proof?id=`, `/proof?at=` | a list of proof files, each as a string, or status 404 |
 | `/overview` | the [dashboard's sections](#dashboard), by name |

@@ -154,6 +154,15 @@ async def _shock(running: control.Control, market: str, change_ppm: int) -> tupl
     )
 
 
+def create_test_key(key: Path) -> None:
+    """Write a new, unencrypted key, unless the file exists."""
+    if not key.expanduser().exists():
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
+        with os.fdopen(os.open(key.expanduser(), flags, 0o600), "w") as file:
+            file.write(secrets.token_hex(32) + "\n")
+        typer.echo(f"Wrote a new unencrypted key to {key}. Use it on devnets only.", err=True)
+
+
 def fund(
     address: Annotated[str, typer.Argument(help="The address to fund. Omit it with --key.")] = "",
     folder: Annotated[Path, typer.Option("--dir", help="Directory of a running devnet.")] = Path(
@@ -173,11 +182,8 @@ def fund(
     if bool(address) == (key is not None):
         raise ConfigError("give either an address or --key", remedy="keeper devnet fund ADDRESS")
     running = control.read(folder)
-    if key is not None and not key.expanduser().exists():
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
-        with os.fdopen(os.open(key.expanduser(), flags, 0o600), "w") as file:
-            file.write(secrets.token_hex(32) + "\n")
-        typer.echo(f"Wrote a new unencrypted key to {key}. Use it on devnets only.", err=True)
+    if key is not None:
+        create_test_key(key)
     receiver = (
         parse_address_option(address, "ADDRESS")
         if key is None

@@ -39,14 +39,14 @@ from keeper.common.units import PPM, QUOTE_DECIMALS, ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records import perps
 from keeper.contracts.records.ledger import decode
-from keeper.contracts.records.pool import Lender, PoolShares
+from keeper.contracts.records.pool import PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE, accounts, pool_account
 from keeper.flows.certified_state import account_id, load_state
 from keeper.flows.client.connection import Connection, ContractCall
 from keeper.margin.book import Book
 from keeper.margin.cover import cover_text
-from keeper.network.status.pools import pool_status
-from keeper.snapshot.clearing.pool_value import PoolValue, pool_holdings, pool_value
+from keeper.network.status.pools import lender_share, pool_status
+from keeper.snapshot.clearing.pool_value import pool_holdings, pool_value
 from keeper.snapshot.clearing.share_price import book_at, share_value
 from keeper.snapshot.dust import MIN_CAPITAL_UUSD
 from keeper.snapshot.objects import PoolStatus
@@ -108,7 +108,7 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
                 "credit_uusd": credit.limit,
                 "until": format_expiry(credit.expiry),
                 "lenders": len(shares.lenders),
-                **_provider_share(shares, account, of_shares),
+                **lender_share(shares, account, of_shares.low if of_shares else 0),
             }
         )
     pools = [
@@ -170,18 +170,6 @@ def _print_rates(pools: list[PoolStatus]) -> None:
     ]
     if covers:
         print_table(("chain", "state", "cover", "gains payable"), covers, "Deleveraging below 1")
-
-
-def _provider_share(shares: PoolShares, account: bytes, value: PoolValue | None) -> dict[str, int]:
-    """Return the value of a liquidity provider's shares, pending withdrawal and pending deposit."""
-    lender = shares.lenders.get(account, Lender(0))
-    # `value.low` is the pool's value if bad debts are never paid.
-    low, total = max(0, value.low) if value else 0, max(1, shares.total)
-    return {
-        "yours_uusd": low * lender.shares // total,
-        "leaving_uusd": low * shares.leaving_shares(shares.committed).get(account, 0) // total,
-        "joining_uusd": shares.unpriced_deposits(account),
-    }
 
 
 def _dollars(key: str, value: int | str | None) -> str:

@@ -1,4 +1,4 @@
-"""The steps of an intent that end with their transaction: "deposit", "lend" and "leave"."""
+"""The steps of an intent that are one call to a contract: "deposit", "lend" and "leave"."""
 
 from keeper.chain.web3_contracts import call_data
 from keeper.contracts import topic
@@ -28,3 +28,12 @@ def send(connection: Connection, step: IntentStep) -> str:
         token = connection.token(chain, step.terms["token"])
         return vault.deposit(connection, chain, token, int(step.terms["amount"]))
     return connection.send(chain.id, possible_calls(connection, step)[0], step.text).transaction
+
+
+def wait_until_final(connection: Connection, step: IntentStep) -> None:
+    """Wait until keepers can see a step's transaction."""
+    chain = connection.chain(step.chain).id
+    block = connection.receipt(chain, step.result["transaction"]).block
+    connection.wait(
+        "the request to become final", lambda: connection.final_head(chain).number >= block or None
+    )

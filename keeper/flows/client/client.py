@@ -161,9 +161,13 @@ class Client:
         )
         return set_credit(self.connection, spec, limit, check=self._check)
 
-    def pools(self) -> list[PoolStatus]:
-        """Return each liquidity pool's borrowing rate and yield, as a keeper reports them."""
-        pools = rates.read_pools(self.connection.spec.id, self._api)
+    def pools(self, *, own: bool = False) -> list[PoolStatus]:
+        """Return each liquidity pool's borrowing rate and yield, as a keeper reports them.
+
+        With `own`, the keeper adds this account's share of each pool.
+        """
+        lender = self.connection.account if own else b""
+        pools = rates.read_pools(self.connection.spec.id, self._api, lender)
         if isinstance(pools, str):
             raise UnreachableError(pools, remedy="name a running keeper with --api URL")
         return pools
@@ -411,6 +415,14 @@ class Client:
             if locked:
                 self._execution(intent).refresh()
         return intent
+
+    def discard(self, intent_id: str) -> None:
+        """End an interrupted intent, unless its tokens are between chains. Nothing is undone."""
+        name = self._store.load(intent_id).id
+        with self._store.lock(name) as locked:
+            if not locked:
+                raise ConfigError(f"intent {name} is running")
+            self._execution(self._store.load(name)).discard()
 
     def intents(self) -> list[TraderIntent]:
         """Return the owner's intents that were started on this machine, oldest first."""

@@ -82,6 +82,17 @@ class IntentExecution:
                 self._bridge(step).observe()
         self._conclude()
 
+    def discard(self) -> None:
+        """End the intent without its remaining steps; see `Client.discard`."""
+        self.refresh()
+        if self.intent.state in FINAL_STATES:
+            return
+        for step in self.intent.steps:
+            is_sent = step.action in ("order", "bridge") and step.state == "sent"
+            if is_sent or (step.action == "bridge" and self._payment(step).may_be_sent()):
+                raise RefusedError("its tokens may be between chains", remedy="resume it")
+        self._save("failed", "discarded; what was sent stays in effect")
+
     def _conclude(self) -> None:
         steps = self.intent.steps
         step = next((step for step in steps if step.state != "done"), None)
@@ -160,6 +171,8 @@ class IntentExecution:
             earlier = self._earlier_attempt(step, calls, event)
             sent = earlier.transaction if earlier else account_steps.send(self.connection, step)
             self._sent(step, {"transaction": sent})
+        if step.action != "deposit":  # the account shows a deposit at once
+            account_steps.wait_until_final(self.connection, step)
 
     def _withdraw(self, step: IntentStep) -> None:
         connection, terms = self.connection, step.terms

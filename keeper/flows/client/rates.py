@@ -72,12 +72,12 @@ class TradeQuote:
         return f"{text}; {self.note}" if self.note else text
 
 
-def read_pools(network: bytes, urls: Sequence[str]) -> list[PoolStatus] | str:
+def read_pools(network: bytes, urls: Sequence[str], lender: bytes = b"") -> list[PoolStatus] | str:
     """Return the first fresh answer of the keepers, or why there is none."""
-    errors = []
+    errors, params = [], {"id": lender.hex()} if lender else {}
     for url in urls[:MAX_KEEPERS]:
         try:
-            response = request_sync("GET", url, path="/pools", timeout_s=TIMEOUT_S)
+            response = request_sync("GET", url, path="/pools", params=params, timeout_s=TIMEOUT_S)
             if response.status != 200:
                 errors.append(f"{response.origin} reports no pools (HTTP {response.status})")
                 continue

@@ -1,7 +1,10 @@
 """Describe each venue's liquidity pool, for the API, the dashboard and `keeper trade pool show`."""
 
+from msgspec.structs import replace
+
 from keeper.common.units import ChainId
 from keeper.contracts.records.ledger import LossLedger, decode
+from keeper.contracts.records.pool import Lender, PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.margin.borrowing import utilization_ppm
 from keeper.margin.cover import PoolCover
@@ -11,15 +14,32 @@ from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.objects import PoolStatus
 
 
-def pool_statuses(setting: EpochSetting, snapshot: Snapshot) -> list[PoolStatus]:
-    """Return the pools of a snapshot."""
+def pool_statuses(
+    setting: EpochSetting, snapshot: Snapshot, lender: bytes | None = None
+) -> list[PoolStatus]:
+    """Return the pools of a snapshot, with an account's share of those whose value is known."""
     ledger = decode(snapshot.state.rules.get(LEDGER_STATE, b""))
     covers = covers_in(snapshot.state.rules)
-    return [
+    pools = [
         pool_status(spec.id, ledger, snapshot.parameters(setting), covers.get(spec.id))
         for spec in setting.network.chains
         if spec.contract("Perps") is not None
     ]
+    for index, pool in enumerate(pools):
+        if lender is not None and pool.value_uusd is not None:
+            shares = ledger.pool_shares.get(ChainId(pool.chain), PoolShares())
+            pools[index] = replace(pool, **lender_share(shares, lender, pool.value_uusd))
+    return pools
+
+
+def lender_share(shares: PoolShares, account: bytes, pool_uusd: int) -> dict[str, int]:
+    """Return the value of a liquidity provider's shares, pending withdrawal and pending deposit."""
+    value, total = max(0, pool_uusd), max(1, shares.total)
+    return {
+        "yours_uusd": value * shares.lenders.get(account, Lender(0)).shares // total,
+        "leaving_uusd": value * shares.leaving_shares(shares.committed).get(account, 0) // total,
+        "joining_uusd": shares.unpriced_deposits(account),
+    }
 
 
 def pool_status(

@@ -109,14 +109,14 @@ class SnapshotRoutes:
                 accounts.append(value | OwnedAccount(number=number).json())
         return accounts
 
-    def pools(self) -> dict[str, Any] | None:
+    def pools(self, lender: bytes | None = None) -> dict[str, Any] | None:
         """Return the liquidity pools; None without a snapshot."""
         if self.sealed is None:
             return None
         return SealedPools(
             network="0x" + self.setting.network.id.hex(),
             time=self._time_of(self.sealed),
-            pools=[pool.json() for pool in pool_statuses(self.setting, self.sealed)],
+            pools=[pool.json() for pool in pool_statuses(self.setting, self.sealed, lender)],
         ).json()
 
     def _time_of(self, snapshot: Snapshot) -> int:

@@ -64,8 +64,8 @@ class SealedAccounts(Protocol):
         """Return the duties of some standby orders."""
         ...
 
-    def pools(self) -> dict[str, Any] | None:
-        """Return the liquidity pools."""
+    def pools(self, lender: bytes | None = None) -> dict[str, Any] | None:
+        """Return the liquidity pools, with an account's shares."""
         ...
 
     def proofs(self, account: bytes) -> list[str]:
@@ -162,9 +162,9 @@ class StatusRoutes:
             return Response(b'{"error": "there is no sealed snapshot yet"}', 404)
         return json_response(duties)
 
-    def _pools(self, _query: str) -> Response:
+    def _pools(self, query: str) -> Response:
         snapshots = self._snapshots()
-        pools = None if snapshots is None else snapshots.pools()
+        pools = None if snapshots is None else snapshots.pools(account_id(query))
         if pools is None:
             return Response(b'{"error": "there is no sealed snapshot yet"}', 404)
         return json_response(pools)

@@ -54,6 +54,12 @@ class StepPayment:
         self.step.state, result["transaction"] = "sent", transaction
         self.save()
 
+    def may_be_sent(self) -> bool:
+        """Return whether an interrupted attempt has taken the tokens, or may still take them."""
+        if "call" not in self.step.result:
+            return False
+        return self.connection.has_unmined(self._chain.id) or self._find() is not None
+
     def _new_attempt(self, call: ContractCall, amount: int, purpose: str) -> str:
         connection, chain, result = self.connection, self._chain.id, self.step.result
         effect = ExpectedEvent(self._token.address, self._topics)

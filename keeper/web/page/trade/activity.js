@@ -1,0 +1,42 @@
+// Lists the intents with their progress, and the account's events that are not final yet.
+import { $, html, icon, keep, redraw, write } from "../network/draw.js";
+import { chainName, clock, span, title } from "./format.js";
+import { command } from "./session.js";
+
+const ICONS = { completed: "done", failed: "failed", refunded: "none", interrupted: "none" };
+const isUnfinished = ({ state }) => ["running", "interrupted"].includes(state);
+const item = () => html("li", {}, html("span", "badge"), html("b"), html("small"), html("div", "chips"));
+
+function button(action, id) {
+  const node = html("button", { class: "chip", value: action }, title(action));
+  node.addEventListener("click", () => command(action, { id }).then(() => "", (error) => error.message).then((text) => write($("#say"), text)));
+  return node;
+}
+
+function progress({ state, steps, detail, created }) {
+  const step = steps.length > 1 && state !== "completed" && `Step ${steps.findIndex((next) => next.state !== "done") + 1} of ${steps.length}`;
+  return [state === "completed" ? clock(created) : state !== "running" && state, step, detail].filter(Boolean).map(title).join(" · ");
+}
+
+function showIntent(node, intent, canSign) {
+  const buttons = (canSign && intent.buttons) || [];
+  node.dataset.progress = intent.state;
+  redraw($(".badge", node), intent.state, () => [ICONS[intent.state] && icon(ICONS[intent.state])]);
+  write($("b", node), title(intent.goal));
+  write($("small", node), progress(intent));
+  $("small", node).className = /^(NOT |LIQUIDATED)/.test(intent.detail) ? "act" : "";
+  redraw($(".chips", node), buttons, () => buttons.map((action) => button(action, intent.id)));
+}
+
+export function showActivity({ intents, signer, sections: { account } }) {
+  const unfinished = intents.filter(isUnfinished), events = account.value?.in_flight ?? [];
+  for (const [id, rows] of [["#unfinished", unfinished], ["#ended", intents.filter((intent) => !isUnfinished(intent))]]) {
+    keep($(id), rows, (intent) => intent.id, item, (node, intent) => showIntent(node, intent, signer));
+  }
+  keep($("#unfinalized"), events, (event) => events.indexOf(event), item, (node, event) => {
+    write($("b", node), title(event.text));
+    write($("small", node), `Final in about ${span(event.final_in_s)} on ${chainName(event.chain)}`);
+  });
+  const unknown = account.value?.in_flight_unknown, isSettled = account.value && !unfinished.length && !events.length;
+  write($("#settled"), unknown ? `More may be in flight: ${unknown}` : isSettled ? "Nothing is in flight." : "");
+}

@@ -1,0 +1,102 @@
+// Polls the command's state, passes it to each part of the page, and marks what is out of date.
+import { $, html, redraw, write } from "../network/draw.js";
+import { showActivity } from "./activity.js";
+import { showChart } from "./chart.js";
+import { chainName, health, level, nameChains, span, title, usd } from "./format.js";
+import { showMap } from "./map.js";
+import { command, enter } from "./session.js";
+import { signNext } from "./signing.js";
+import { showTables } from "./tables.js";
+import { chosenMarket, showTicket } from "./ticket.js";
+
+const POLL_MS = 1000;
+const STALE_S = 15, SLOW_STALE_S = 45; // the history and the pools are read less often
+const SIGNERS = { key: "Key", wallet: "Wallet", "": "Read only" };
+
+let state, receivedAt, failure = "";
+
+/** Return a section's age in seconds. It also grows while the command does not answer. */
+const age = (section) => (section?.age_s ?? Infinity) + Math.abs(Date.now() - receivedAt) / 1000;
+
+function showFigures(account) {
+  write($("#equity"), usd(account.equity_uusd));
+  write($("#free"), usd(account.free_collateral_uusd));
+  write($("#required"), usd(account.requirement_uusd));
+  for (const [id, ppm] of [["#health", account.health_ppm], ["#keepers-health", account.keepers_health_ppm]]) {
+    write($(id), health(ppm));
+    $(id).className = level(ppm);
+  }
+}
+
+function warnings() {
+  const { account: { value: account, error }, lags } = state.sections;
+  const unprotected = state.intents.filter((intent) => intent.kind === "protect" && intent.state === "interrupted");
+  return [
+    error && `the account cannot be read: ${error}`,
+    ...lags.value ?? [],
+    ...unprotected.map((intent) => `this protection is not running: ${intent.goal}`),
+    ...state.intents.filter((intent) => intent.state === "running" && intent.detail.includes("NOT PROTECTED")).map((intent) => intent.detail),
+    account?.equity_uusd === null && "the margin is unknown, because a price is missing",
+    account?.keepers_health_unknown && `the health that keepers see is unknown: ${account.keepers_health_unknown}`,
+    ...account?.unread_chains.map((chain) => `recent results on ${chainName(chain)} are not counted, because its final state cannot be read`) ?? [],
+    ...account?.warnings ?? [],
+  ];
+}
+
+function showFreshness() {
+  const { account, history, pools, lags } = state?.sections ?? {};
+  const isOld = !(age(account) <= STALE_S), isStale = isOld || lags.value?.length > 0;
+  const status = !account?.value ? "connecting" : isStale ? "stale" : failure ? "halted" : "live";
+  document.body.dataset.state = status;
+  write($("#state"), { connecting: "Connecting", live: "Live", halted: "Offline", stale: isOld ? `Stale: ${span(age(account))} old` : "Stale" }[status]);
+  for (const id of ["#figures", "#map", "#positions", "#unfinalized"]) $(id).dataset.stale = isStale;
+  $("#unfinished").dataset.stale = Boolean(failure);
+  $("#history").dataset.stale = age(history) > SLOW_STALE_S;
+  $("#pools").dataset.stale = age(pools) > SLOW_STALE_S;
+  const market = chosenMarket(), prices = state?.sections[`prices ${market?.chain ?? state.chains.find((chain) => chain.venue)?.id}`];
+  const priceError = prices?.error || market?.error;
+  $("#chart").dataset.stale = Boolean(market?.error) || age(prices) > STALE_S;
+  const texts = [failure, priceError && `the price cannot be read: ${priceError}`, ...(state ? warnings() : [])].filter(Boolean);
+  redraw($("#warnings"), texts, () => texts.map((text) => html("li", {}, title(text))));
+}
+
+function show() {
+  if (!state) return;
+  const account = state.sections.account.value;
+  nameChains(state.chains);
+  write($("#owner"), `${SIGNERS[state.signer]} · ${state.owner.slice(0, 6)}…${state.owner.slice(-4)}`);
+  $("#owner").title = state.owner;
+  showTicket(state);
+  showChart(state, chosenMarket());
+  showTables(state);
+  showActivity(state);
+  if (!account) return;
+  showFigures(account);
+  showMap(state);
+}
+
+async function poll() {
+  // A hidden tab needs no figures, but its wallet must still be asked for an intent's next step.
+  if (document.hidden && state && !(state.signer === "wallet" && state.intents.some((intent) => intent.state === "running"))) return;
+  try {
+    state = await command("state");
+    [receivedAt, failure] = [Date.now(), ""];
+    show();
+    signNext(state);
+  } catch (error) {
+    failure = error.message;
+  }
+  showFreshness();
+}
+
+window.addEventListener("hashchange", enter);
+window.addEventListener("resize", show);
+$("#chart").addEventListener("change", show);
+document.addEventListener("visibilitychange", showFreshness);
+setInterval(showFreshness, POLL_MS);
+
+await enter();
+for (;;) {
+  await poll();
+  await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+}

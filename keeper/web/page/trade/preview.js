@@ -1,0 +1,88 @@
+// Shows the command's plan for a form. The button confirms only the plan on screen, by its id.
+import { $, html, redraw, write } from "../network/draw.js";
+import { health, percent, price, span, title, usd } from "./format.js";
+import { command } from "./session.js";
+
+const TYPING_MS = 200, REFRESH_MS = 10_000, RETRY_MS = 3_000;
+let wanted, shown = null, timer, isAsking = false, isConfirming = false;
+
+function figures({ intent, order } = {}) {
+  const wait = order?.wait_s ?? intent?.expected_s, daily = order?.rates?.daily_uusd;
+  if (wanted.fields.form === "protect") return [];
+  const trade = [
+    ["Order value", usd(order?.notional_uusd)],
+    ["Worst price", price(intent?.steps[0]?.terms.worst_e8)],
+    ["Liquidation price", price(order?.liquidation_price_e8)],
+    ["Health afterwards", health(order?.health_ppm)],
+    order?.rates && ["Funding, borrowing a year", `${percent(order.rates.funding_rate_ppm)}, ${percent(order.rates.borrowing_rate_ppm)}`],
+    order?.rates && [daily < 0 ? "Holding earns" : "Holding costs", `${usd(Math.abs(daily))} a day`],
+  ];
+  return [
+    ...(wanted.fields.form === "trade" ? trade : []),
+    [intent?.routes.length ? "Fees, at most" : "Fees", usd(order?.fees_uusd ?? intent?.fees_uusd)],
+    [intent?.routes.length ? "Gas, at most" : "Gas, about", usd(intent?.gas_uusd)],
+    ["Expected wait", wait ? span(wait) : "–"],
+  ].filter(Boolean);
+}
+
+const route = ({ name, cost_uusd: cost, seconds, trust, refundable, reason }) => html("li", { "data-chosen": !reason },
+  html("b", {}, name), html("span", {}, cost && `${usd(cost)} · ${span(seconds)}`),
+  html("small", {}, title(reason || `best route · ${trust} · ${refundable ? "refunded if it is late" : "no refund"}`)));
+
+function details({ intent, order }) {
+  const steps = ["withdraw", "protect"].includes(wanted.fields.form) ? intent.steps : [];
+  return [
+    html("ul", "routes", ...intent.routes.map(route)),
+    html("ol", "note", ...steps.map((step) => html("li", {}, title(step.text)))),
+    ...[...intent.notes, order?.rates?.note].filter(Boolean).map((note) => html("p", "note", `${title(note)}.`)),
+  ];
+}
+
+function show(preview, refusal = "") {
+  shown = preview;
+  redraw($("#preview"), [preview, wanted.fields.form], () => [
+    html("dl", {}, ...figures(preview ?? {}).flatMap(([name, value]) => [html("dt", {}, name), html("dd", {}, value)])),
+    ...(preview ? details(preview) : []),
+  ]);
+  write($("#refusal"), refusal);
+  const waiting = !wanted.isFilled ? "Enter an amount" : refusal ? "Not possible" : "Checking…";
+  write($("#confirm"), !wanted.canSign ? "Read only" : preview ? title(preview.intent.goal) : waiting);
+  $("#confirm").disabled = !preview || !wanted.canSign || isConfirming;
+  $("#confirm").dataset.side = wanted.fields.side ?? "";
+}
+
+function askAfter(ms) {
+  clearTimeout(timer);
+  if (wanted.isFilled) timer = setTimeout(ask, ms);
+}
+
+async function ask() {
+  if (isAsking || isConfirming || document.hidden) return askAfter(TYPING_MS);
+  const asked = wanted;
+  isAsking = true;
+  const [preview, refusal] = await command("preview", asked.fields).then((value) => [value], (error) => [null, error.message]);
+  isAsking = false;
+  if (asked !== wanted) return;
+  show(preview, refusal);
+  askAfter(preview ? REFRESH_MS : RETRY_MS);
+}
+
+export function requestPreview(form) {
+  if (JSON.stringify(form) === JSON.stringify(wanted)) return;
+  wanted = form;
+  show(null);
+  askAfter(TYPING_MS);
+}
+
+/** Confirm the plan on screen, and return whether the command has accepted it.
+ * The form is cleared first, so a lost answer leaves nothing that could be confirmed again. */
+export async function confirm(clearForm) {
+  const { id, goal } = shown.intent;
+  isConfirming = true;
+  clearForm();
+  requestPreview({ ...wanted, isFilled: false });
+  const failure = await command("confirm", { id }).then(() => "", (error) => `${title(goal)}: ${error.message}`);
+  isConfirming = false;
+  write($("#say"), failure);
+  return !failure;
+}

@@ -1,0 +1,79 @@
+// Shows the positions, the history and the pools.
+import { $, html, keep, redraw, write } from "../network/draw.js";
+import { chainTag, date, percent, price, result, side, title, units, usd } from "./format.js";
+import { command } from "./session.js";
+import { openForm } from "./ticket.js";
+
+function button(label, ...form) {
+  const node = html("button", "chip", label);
+  node.addEventListener("click", () => openForm(...form));
+  return node;
+}
+
+const POSITIONS = {
+  Position: (row) => html("span", {}, side(row.size), ` ${units(row.size, row.decimals)} ${row.market}`),
+  Venue: (row) => chainTag(row.chain),
+  Entry: (row) => price(row.entry_price_e8),
+  Price: (row) => price(row.price_e8 || null),
+  Liquidation: (row) => price(row.liquidation_price_e8),
+  Funding: (row) => usd(row.funding_uusd),
+  "Profit after fees": (row) => result(row.net_profit_uusd),
+  "": (row) => html("span", "chips", button("Protect", "protect", {}, row), button("Close", "trade", { side: "close", size: "100%" }, row)),
+};
+const HISTORY = {
+  Trade: (row) => html("span", { title: row.transaction }, html("b", row.kind === "liquidation" ? "act" : "", title(row.kind)),
+    row.size && ` ${row.size > 0 ? "+" : "−"}${units(row.size, row.decimals)}`, ` ${row.market}`, row.note && html("small", {}, row.note)),
+  Time: (row) => date(row.time),
+  Venue: (row) => chainTag(row.chain),
+  Price: (row) => price(row.price_e8 || null),
+  Fees: (row) => usd(row.fee_uusd),
+  "Result before fees": (row) => result(row.realised_uusd),
+};
+const POOLS = {
+  Pool: (row) => chainTag(row.chain),
+  Value: (row) => usd(row.value_uusd),
+  "In use": (row) => percent(row.utilization_ppm),
+  "Yield a year": (row) => percent(row.yield_ppm),
+  Yours: (row) => usd(row.yours_uusd),
+  Joining: (row) => usd(row.joining_uusd),
+  Leaving: (row) => usd(row.leaving_uusd),
+  "": (row) => html("span", "chips", button("Lend", "lend", { side: "lend", chain: row.chain }), button("Leave", "lend", { side: "leave", chain: row.chain })),
+};
+
+/** Only changed cells are replaced, so a new price takes no button away from the pointer. */
+function showTable(place, columns, rows, notes) {
+  const names = Object.keys(columns);
+  redraw(place, names, () => [
+    html("table", {}, html("thead", {}, html("tr", {}, ...names.map((name) => html("th", { scope: "col" }, name)))), html("tbody")),
+    html("p", "note"),
+  ]);
+  $("table", place).hidden = !rows?.length;
+  write($("p.note", place), notes.filter(Boolean).map(title).join("\n"));
+  keep($("tbody", place), rows ?? [], (row) => [row.chain, row.market, rows.indexOf(row)],
+    () => html("tr", {}, ...names.map((name) => html("td", { "data-name": name }))),
+    (node, row) => names.forEach((name, column) => redraw(node.children[column], name && row, () => [columns[name](row)])));
+}
+
+export function showTables({ sections: { account, history, pools } }) {
+  const { positions, cover_unknown: unknown } = account.value ?? {}, { entries, notes = [] } = history.value ?? {};
+  showTable($("#positions"), POSITIONS, positions, [positions?.length === 0 && "no open position.", unknown && `the pools' cover is unknown: ${unknown}`]);
+  showTable($("#history"), HISTORY, entries, [entries?.length === 0 && "no trade was found.", history.error, ...notes]);
+  showTable($("#pools"), POOLS, pools.value, [pools.error]);
+}
+
+function chooseTable(name) {
+  for (const tab of $("#tables nav").children) {
+    tab.ariaPressed = tab.value === name;
+    $(`#${tab.value}`).hidden = tab.value !== name;
+  }
+  $("#export").hidden = name !== "history";
+}
+
+async function download() {
+  const href = URL.createObjectURL(new Blob([await command("export", {})], { type: "text/csv" }));
+  html("a", { href, download: "flowkeeper-history.csv" }).click();
+}
+
+$("#tables nav").addEventListener("click", ({ target }) => target.value && chooseTable(target.value));
+$("#export").addEventListener("click", () => download().catch((error) => write($("#say"), error.message)));
+chooseTable("positions");

@@ -1,0 +1,95 @@
+// Keeps the forms' choices and hints current, and passes the open form's text to the preview.
+import { $, html, redraw, write } from "../network/draw.js";
+import { chainName, percent, title, units, usd } from "./format.js";
+import { confirm, requestPreview } from "./preview.js";
+
+const PARTS = ["10%", "25%", "50%", "100%"], LEVERAGES = ["1×", "2×", "3×", "4×"];
+let state, markets = [], form = $("#trade"), isUntouched = true;
+
+const marketKey = ({ chain, market }) => `${chain} ${market}`;
+const amounts = (within) => [...within.querySelectorAll("[data-amount]")];
+export const chosenMarket = () => markets.find((market) => marketKey(market) === $("#market").value);
+
+/** Give a list its options, each a value and a label, and keep the choice. */
+function offer(select, options) {
+  const chosen = select.value;
+  redraw(select, options, () => options.map(([value, label]) => new Option(label, value, false, String(value) === chosen)));
+}
+
+function hint({ chain, token, side, source }) {
+  const account = state.sections.account.value, market = chosenMarket();
+  if (form.id === "trade") return market ? `${market.market} on ${chainName(market.chain)}` : "";
+  if (form.id === "withdraw") return source === "account" ? `Free ${usd(account?.free_collateral_uusd)}` : "Paid on another chain";
+  if (form.id === "lend") {
+    const pool = state.sections.pools.value?.find((listed) => listed.chain === Number(chain));
+    return side === "leave" ? `Yours ${usd(pool?.yours_uusd)}` : `Yield ${percent(pool?.yield_ppm)} a year`;
+  }
+  const balance = account?.balances.find((held) => held.chain === Number(chain) && held.token === token);
+  return `Wallet ${units(balance?.wallet, balance?.decimals)}`;
+}
+
+function showChoices() {
+  const { chain, token } = form.elements, balances = state.sections.account.value?.balances ?? [];
+  if (chain) offer(chain, state.chains.filter(({ venue }) => venue || form.id !== "lend").map(({ id, name }) => [id, title(name)]));
+  if (token) offer(token, balances.filter((held) => held.chain === Number(chain.value)).map((held) => [held.token, held.token]));
+}
+
+function showForm() {
+  for (const tab of $("#ticket nav").children) {
+    tab.ariaPressed = tab.value === form.id;
+    $(`#${tab.value}`).hidden = tab.value !== form.id;
+  }
+  if (!state) return;
+  showChoices();
+  const fields = { form: form.id, ...Object.fromEntries(new FormData(form)) }, market = chosenMarket();
+  if (["trade", "protect"].includes(form.id)) fields.market = market?.market ?? "";
+  if (form.id === "trade") fields.chain = String(market?.chain ?? "");
+  const chips = ["long", "short"].includes(fields.side) ? LEVERAGES : PARTS;
+  if ($(".chips", form)) redraw($(".chips", form), chips, () => chips.map((value) => html("button", { class: "chip", type: "button", value }, value)));
+  if ($(".hint", form)) write($(".hint", form), hint(fields));
+  requestPreview({ fields, isFilled: amounts(form).some((input) => input.value.trim()), canSign: Boolean(state.signer) });
+}
+
+/** Open a form with some of its fields set, and optionally for another market. */
+export function openForm(name, values = {}, market = null) {
+  [form, isUntouched] = [$(`#${name}`), false];
+  if (market) $("#market").value = marketKey(market);
+  if (state) showChoices();
+  for (const [field, value] of Object.entries(values)) form.elements[field].value = value;
+  showForm();
+  $("#ticket").scrollIntoView({ block: "nearest" });
+}
+
+export function showTicket(latest) {
+  state = latest;
+  markets = state.chains.flatMap(({ id }) => (state.sections[`prices ${id}`]?.value ?? []).map((market) => ({ ...market, chain: id })));
+  offer($("#market"), markets.map((market) => [marketKey(market), `${market.market} · ${title(chainName(market.chain))}`]));
+  const account = state.sections.account.value;
+  if (isUntouched && account) { // an empty account begins with a deposit, and any other with its position
+    const held = account.positions.map(marketKey).find((key) => markets.some((market) => marketKey(market) === key));
+    form = $(account.balances.some((balance) => balance.deposited) ? "#trade" : "#deposit");
+    if (held) $("#market").value = held;
+  }
+  showForm();
+}
+
+async function submit() {
+  const submitted = form;
+  if (!await confirm(() => amounts(submitted).forEach((input) => { input.value = ""; }))) return;
+  if (form.id === "deposit") form = $("#trade");
+  showForm();
+}
+
+$("main").addEventListener("input", ({ target }) => {
+  isUntouched = false;
+  const [amount] = amounts(form);
+  if (target.name === "side" && /[%×x]/.test(amount.value)) amount.value = ""; // it was a part of something else
+  showForm();
+});
+$("#ticket").addEventListener("submit", (event) => event.preventDefault());
+$("#ticket").addEventListener("click", ({ target, detail: clicks }) => {
+  if (target.matches("nav button")) openForm(target.value);
+  else if (target.matches(".chip")) openForm(form.id, { [amounts(form)[0].name]: target.value });
+  else if (target.id === "confirm" && clicks < 2) submit();
+});
+showForm();

@@ -1,0 +1,109 @@
+"""Use the trader's page in Chromium, with the real command on a devnet of two keepers.
+
+It counts the clicks to an open position, lends, and withdraws to another chain. It then lowers the
+price in steps of 0.5 % from 1.25 % above the chart's line until keepers liquidate. `--pictures`
+opens the position on the arena instead, and renews docs/images/trade.png.
+"""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from keeper.devnet import control
+from keeper.devnet.chains import free_port
+from scripts.benches._figure import at_most
+from tests.support.browser import chromium
+from tests.support.trader_page import PageUser
+
+PICTURE = Path(__file__).resolve().parents[2] / "docs" / "images" / "trade.png"
+STEP_S = 20
+"""The time that each price lasts: enough for an auction and its execution."""
+
+
+@contextmanager
+def running(folder: Path, command: str, ready: str) -> Iterator[str]:
+    """Run a `keeper` command, and yield the first text of its output that matches `ready`."""
+    log, environment = folder / f"{command.split()[0]}.log", {"XDG_STATE_HOME": str(folder)}
+    with log.open("w") as output:
+        process = subprocess.Popen(
+            [sys.executable, "-m", "keeper", *command.split()],
+            cwd=folder, env=os.environ | environment, stdout=output, stderr=output,
+        )  # fmt: skip
+    try:
+        while not (found := re.search(ready, log.read_text())):
+            assert process.poll() is None, f"keeper {command} has ended"
+            time.sleep(0.5)
+        yield found[0]
+    finally:
+        process.send_signal(signal.SIGINT)
+        process.wait()
+        sys.stderr.write(log.read_text())
+
+
+def open_position(user: PageUser) -> None:
+    """Deposit on one chain, and open a long on the other."""
+    user.sees("#deposit .hint", "Wallet 100,000")
+    user.click("#deposit [value='10%']")
+    user.complete("Deposit 10,000 USDC on chain 31501")
+    user.click("#trade [value='3×']")
+    user.complete("Open a long")
+    user.sees("#map", "Collateral on chain 31501 secures positions on chain 31502")
+
+
+def lend_and_withdraw(user: PageUser) -> None:
+    """Take collateral out in both ways, and wait until nothing is in flight."""
+    user.fill("lend", amount=1_000)
+    user.confirm("Ask to lend $1,000.00")
+    user.fill("withdraw", chain=31502, amount=500, within="5m")
+    user.sees("#preview", "Best route")
+    user.complete("Withdraw 500 USDC")
+    user.sees("#map", "lent to the pool")
+    user.sees("#settled", "Nothing is in flight")
+
+
+def liquidation_error_percent(user: PageUser, devnet: Path) -> float:
+    """Return how far from the chart's line the first price is at which keepers liquidate."""
+    tag = user.browser.run("return document.querySelector('.liquidation .value').textContent")
+    line_e8 = float(re.sub("[$,]", "", tag)) * 10**8
+    for percent in (1.25, 0.75, 0.25, -0.25, -0.75, -1.25):
+        control.request_price(devnet, "ETH-USD", int(line_e8 * (1 + percent / 100)))
+        time.sleep(STEP_S)
+        if "Liquidation" in user.browser.text("#history"):
+            break
+    return abs(percent)
+
+
+def main(folder: Path, pictures: bool) -> None:
+    """Print the figures."""
+    devnet = f"devnet up --scenario {'arena' if pictures else 'idle'} --keep -n 2 --dir net"
+    page = f"trade page --devnet net --no-open --port {free_port()}"
+    with (
+        running(folder, devnet, "running in"),
+        running(folder, page, r"http://\S+#\S+") as url,
+        chromium(folder) as browser,
+    ):
+        (user := PageUser(browser)).open(url)
+        open_position(user)
+        at_most("trader_page.clicks", user.clicks, "clicks", 5)
+        if pictures:
+            time.sleep(STEP_S)
+            user.fill("trade", size="0.5")
+            browser.look(1_280, 1_000, dark=True)
+            user.sees("#confirm", "Open a long")
+            browser.picture(PICTURE)
+            return
+        lend_and_withdraw(user)
+        error = liquidation_error_percent(user, folder / "net")
+        at_most("trader_page.liquidation_error", error, "%", 1)
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as directory:
+        main(Path(directory), "--pictures" in sys.argv)

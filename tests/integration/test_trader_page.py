@@ -1,0 +1,276 @@
+"""The trader's page on real contracts, in Chromium and through its requests."""
+
+import csv
+import json
+from functools import partial
+from urllib.error import HTTPError
+
+import pytest
+from eth_account import Account
+from typer.testing import CliRunner
+
+from keeper.cli.main import app
+from keeper.cli.trade.page import jobs
+from keeper.common.amounts import dollars
+from keeper.contracts import topic
+from keeper.devnet.chains import free_port
+from keeper.flows.client import Client, IntentStep, TraderIntent
+from keeper.flows.client.account_plans import AccountPlanner
+from keeper.flows.client.connection import ContractCall
+from keeper.flows.client.intent import IntentStore
+from keeper.web import wallet_queue
+from tests.support.anvil import anvil_binary
+from tests.support.browser_wallet import PROVIDER, BrowserWallet, page_request, signer
+from tests.support.trader_chains import (
+    HUB,
+    KEY,
+    USD,
+    VENUE,
+    ApprovingKeeper,
+    reverting,
+    running_chains,
+)
+from tests.support.trader_page import PageUser, entered, serving, until
+
+__all__ = ["anvil_binary"]
+pytestmark = pytest.mark.anvil
+OWNER = Account.from_key(KEY).address
+DEPOSIT = {"form": "deposit", "amount": "100", "token": "USDC", "chain": str(HUB)}
+ORDER = {"form": "trade", "market": "ETH-USD", "chain": str(VENUE), "side": "long"}
+MARKUP = "<img src=x onerror=alert(1)>"
+
+
+@pytest.fixture(scope="module")
+def folder(anvil_binary, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("net")
+    with running_chains(anvil_binary, directory, (HUB, VENUE)):
+        yield directory
+
+
+@pytest.fixture
+def client(folder, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setattr("keeper.cli.trade.page.sections.MAX_HEAD_AGE_S", 10**6)  # no empty blocks
+    client = Client(folder, KEY)
+    with reverting(client):
+        yield client
+
+
+@pytest.fixture
+def keeper(folder, client):
+    keeper = ApprovingKeeper(folder, client.connection.account)
+    keeper.fund_pools()
+    keeper.publish(VENUE, 3_000)
+    return keeper
+
+
+def deposited(client):
+    return sum(balance.deposited for balance in client.show().balances)
+
+
+def refusal(*request, **headers):
+    with pytest.raises(HTTPError) as refused:
+        page_request(*request, **headers)
+    with refused.value as response:
+        return response.code, response.read().decode()
+
+
+def previewed(url, form):
+    return {"id": page_request(url, "preview", form)["intent"]["id"]}
+
+
+def states(url):
+    return [intent["state"] for intent in page_request(url, "state")["intents"]]
+
+
+def test_a_key_deposits_trades_protects_and_withdraws_across_a_restart(
+    folder, client, keeper, browser
+):
+    user, port = PageUser(browser), free_port()
+    with serving(client, port) as url:
+        user.open(url)
+        user.sees("#deposit .hint", "Wallet 10,000")
+        user.fill("deposit", amount="5.000")
+        user.sees("#refusal", "5.000 can mean 5000 or 5")
+        user.click("#deposit [value='50%']")
+        user.complete("Deposit 5,000 USDC on chain 31501")
+        user.fill("trade", size="$6000")
+        user.confirm("Open a long of 2 ETH-USD on chain 31502")
+        user.sees("#unfinished", "Waiting for")
+    user.sees("#warnings", "The command does not answer")
+    browser.run("const now = Date.now; Date.now = () => now() + 15_000")
+    user.sees("#state", "Stale")
+    assert browser.run("return document.querySelector('#figures').dataset.stale") == "true"
+
+    with serving(Client(folder, KEY), port) as url:
+        user.open(url)
+        user.click("#unfinished [value=resume]")
+        user.meanwhile = keeper.work
+        user.sees("#map", "Collateral on chain 31501 secures positions on chain 31502")
+        command = ["trade", "account", "show", OWNER, "--network", str(folder), "--json"]
+        shown = json.loads(CliRunner().invoke(app, command).stdout)
+        (position,) = shown["positions"]
+        assert position["size"] == 2 * 10**8
+        user.sees("#equity", dollars(shown["equity_uusd"]))
+        user.sees("#chart .entry", dollars(position["entry_price_e8"] // 100))
+        user.sees("#chart .liquidation", dollars(position["liquidation_price_e8"] // 100))
+        tab = f"http://127.0.0.1:{port}/#{browser.run('return Object.values(localStorage)[0]')}"
+        assert page_request(tab, "state")["sections"]["account"]["value"].items() <= shown.items()
+
+        user.fill("protect", stop="2500")
+        user.confirm("2,500")
+        user.sees("#chart .stop", "$2,500.00")
+        user.click("#unfinished [value=stop]")
+        user.sees("#warnings", "This protection is not running")
+        user.click("#unfinished [value=discard]")
+
+        user.click("#positions .chip:last-child")
+        user.click("#trade [value='25%']")
+        user.complete("Close 0.5 ETH-USD")
+        rows = csv.DictReader(page_request(tab, "export", {}).splitlines())
+        assert {float(row["size"]): float(row["fee_usd"]) for row in rows} == {-0.5: 0.85, 2: 3.1}
+        user.fill("withdraw", amount="100,5")
+        user.complete("Withdraw 100.5 USDC")
+        browser.look(360)
+        browser.wait("return document.documentElement.scrollWidth === 360")
+    assert deposited(client) == 4_899_500_000
+
+
+def test_a_wallet_sends_once_despite_a_rejection_a_reload_and_a_restart(
+    folder, client, keeper, browser, monkeypatch
+):
+    def send(chain, transaction):
+        call = ContractCall(*(bytes.fromhex(transaction[key][2:]) for key in ("to", "data")))
+        return client.connection.send(chain, [call], "").transaction
+
+    def unanswered_send():
+        return until(lambda: wallet.answer(browser, holds="eth_sendTransaction"))
+
+    monkeypatch.setattr(wallet_queue, "OPEN_POLL_S", 1)
+    wallet = BrowserWallet(OWNER, [VENUE, HUB], signer(KEY), send, rejects=1)
+    owner = partial(Client, folder, address=OWNER, wallet=pytest.fail)
+    user = PageUser(browser, partial(wallet.answer, browser))
+    browser.cdp("Page.addScriptToEvaluateOnNewDocument", source=PROVIDER)
+    with serving(owner()) as url:
+        user.open(url)
+        user.sees("#deposit .hint", "Wallet 10,000")
+        user.fill("deposit", amount=2_000)
+        user.confirm("Deposit 2,000 USDC")
+        user.sees("#unfinished", "You rejected the request")
+        user.click("#unfinished [value=resume]")
+        approval = unanswered_send()
+        user.open(url)
+        wallet.request("eth_sendTransaction", approval)
+        deposit = unanswered_send()
+    wallet.request("eth_sendTransaction", deposit)
+    with serving(owner()) as url:
+        user.open(url)
+        user.click("#unfinished [value=resume]")
+        user.sees("#ended [data-progress=completed]", "Deposit 2,000 USDC")
+        assert (len(wallet.confirmed), deposited(client)) == (2, 2_000 * USD)
+        user.meanwhile = lambda: (wallet.answer(browser), keeper.work())
+        user.fill("trade", side="short", size="0.5")
+        user.complete("Open a short of 0.5 ETH-USD")
+        user.fill("withdraw", amount=100)
+        user.complete("Withdraw 100 USDC")
+    assert deposited(client) == 1_900 * USD
+
+
+def test_a_reader_sees_foreign_text_as_text_and_cannot_confirm(
+    folder, client, browser, monkeypatch
+):
+    monkeypatch.setattr("keeper.flows.client.account.symbol_text", lambda _: MARKUP)
+    monkeypatch.setattr("keeper.cli.trade.page.sections.MAX_HEAD_AGE_S", -(10**6))
+    client.deposit(5, chain=HUB)
+    step = IntentStep("lend", VENUE, MARKUP, {"amount": "1"})
+    IntentStore(client.state_dir / "intents").save(intent := TraderIntent("lend", MARKUP, [step]))
+    (client.state_dir / "intents" / "0123456789ab.json").write_text("{")
+    with serving(Client(folder, address=OWNER)) as url:
+        (user := PageUser(browser)).open(url)
+        for selector, text in (
+            ("#map", f"5 {MARKUP}"),
+            ("#unfinished", MARKUP),
+            ("#ended", "file is damaged"),
+            ("#confirm", "Read only"),
+            ("#warnings", "The newest known block of chain 31501"),
+            ("#state", "Stale"),
+        ):
+            user.sees(selector, text)
+        assert browser.run("return document.images.length") == 0
+        assert refusal(url, "resume", {"id": intent.id})[0] == 404
+
+
+def test_only_the_pages_own_request_confirms_and_only_once(client, monkeypatch):
+    with serving(client) as address:
+        url = entered(address)
+        first_tab, second_tab = previewed(url, DEPOSIT), previewed(url, DEPOSIT)
+        assert refusal(address, "enter", {})[0] == refusal(address, "state")[0] == 403
+        for path in ("preview", "export", "confirm", "resume", "stop", "discard", "take", "answer"):
+            assert refusal(address, path, first_tab)[0] == 403
+            assert refusal(url, path, first_tab, origin="http://site.example")[0] == 403
+            for host in ("site.example", "127.0.0.1:1"):
+                assert refusal(url, path, first_tab, host=host, origin=f"http://{host}")[0] == 421
+        with monkeypatch.context() as patch:
+            patch.setattr(jobs, "PREVIEW_S", -1)
+            assert "out of date" in refusal(url, "confirm", first_tab)[1]
+        assert states(url) == []
+        for _ in range(2):
+            page_request(url, "confirm", first_tab)
+        assert "out of date" in refusal(url, "confirm", second_tab)[1]
+        until(lambda: states(url) == ["completed"])
+        for path in ("confirm", "resume"):
+            page_request(url, path, first_tab)
+        assert (states(url), deposited(client)) == (["completed"], 100 * USD)
+
+
+def test_one_tab_takes_a_wallets_request_and_no_equal_action_starts(folder, client):
+    with serving(Client(folder, address=OWNER, wallet=pytest.fail)) as address:
+        url = entered(address)
+        page_request(url, "confirm", intent := previewed(url, DEPOSIT))
+        (request,) = until(lambda: page_request(url, "state")["requests"])
+        assert [page_request(url, "take", {"id": request["id"]}) for _ in "ab"] == [True, False]
+        assert "has not ended" in page_request(url, "preview", DEPOSIT)["error"]
+        assert "is running" in page_request(url, "discard", intent)["error"]
+
+
+def test_a_form_is_refused_with_its_cause(client, keeper):
+    pool = {"form": "lend", "chain": str(VENUE)}
+    with serving(client) as address:
+        url = entered(address)
+        for form, cause in (
+            (DEPOSIT | {"amount": "20000"}, "holds 10,000 USDC"),
+            (DEPOSIT | {"amount": "101%"}, "above 100%"),
+            (DEPOSIT | {"data": "0x"}, "unknown field `data`"),
+            (DEPOSIT | {"form": "withdraw", "to": OWNER}, "unknown field `to`"),
+            (ORDER | {"size": "1"}, "more collateral"),
+            (ORDER | {"size": "2x"}, "deposit first"),
+            (ORDER | {"size": "50%", "side": "close"}, "no position"),
+            (pool | {"amount": "5000"}, "$0.00 of free collateral"),
+            (pool | {"amount": "50", "side": "leave"}, "such as 50%"),
+            ({"form": "protect", "health": "1.5"}, "Allow deposits"),
+        ):
+            assert cause in page_request(url, "preview", form)["error"]
+
+
+@pytest.mark.parametrize("action", ["deposit", "lend", "leave"])
+def test_a_step_that_is_interrupted_at_any_write_is_sent_once(client, monkeypatch, action):
+    connection, save = client.connection, IntentStore.save
+    chain = connection.chain(VENUE)
+    contract, event = ("Vault", "Balance") if action == "deposit" else ("House", "Wished")
+    topics = topic(contract, event), connection.account
+    events = connection.watch(VENUE, connection.address(chain, contract), topics, 0)
+    terms = {"deposit": (chain.tokens[0], USD), "lend": (1_000 * USD,), "leave": (500_000,)}[action]
+
+    def failing_save(store, intent):
+        if next(writes) == lost:
+            raise KeyboardInterrupt
+        save(store, intent)
+
+    monkeypatch.setattr(IntentStore, "save", failing_save)
+    monkeypatch.setattr(type(connection), "final_head", type(connection).head)
+    for lost in range(5):
+        writes = iter(range(20))
+        intent = getattr(AccountPlanner(connection, check=False), action)(chain, *terms)
+        with pytest.raises(KeyboardInterrupt):
+            client.execute(intent)
+        assert (client.execute(intent).state, len(events())) == ("completed", lost + 1)

@@ -1,0 +1,111 @@
+"""Serve the trader's page in a thread, and use it as a trader does."""
+
+import json
+import queue
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+import trio
+
+from keeper.cli.trade.page.server import TraderPage
+from keeper.common.background import background_tasks
+from keeper.devnet.chains import free_port
+from keeper.devnet.cluster import scaled_timeout
+from keeper.flows.client import Client
+from tests.support.browser import Browser
+from tests.support.browser_wallet import page_request
+
+_TEXT = "return [...document.querySelectorAll(arguments[0])].map((node) => node.textContent).join()"
+
+
+@contextmanager
+def serving(client: Client, port: int = 0) -> Iterator[str]:
+    """Yield the address that the command prints."""
+    lines, done = queue.Queue[str](), threading.Event()
+
+    async def serve() -> None:
+        async with background_tasks() as nursery:
+            nursery.start_soon(TraderPage(client, port or free_port(), lines.put).run, False)
+            await trio.to_thread.run_sync(done.wait)
+
+    thread = threading.Thread(target=trio.run, args=(serve,))
+    thread.start()
+    try:
+        yield lines.get(timeout=scaled_timeout(30)).split()[-1]
+    finally:
+        done.set()
+        thread.join()
+
+
+def entered(url: str) -> str:
+    """Use up an address, and return one with the tabs' token for `page_request`."""
+    return f"{url.partition('#')[0]}#{page_request(url, 'enter', {})}"
+
+
+def until(condition: Callable[[], Any], describe: Callable[[], object] = str) -> Any:
+    """Return the first truthy result of a condition."""
+    end = time.monotonic() + scaled_timeout(30)
+    while not (result := condition()):
+        assert time.monotonic() < end, describe()
+        time.sleep(0.3)
+    return result
+
+
+@dataclass
+class PageUser:
+    """Counts its clicks. `meanwhile` does the keepers' or the wallet's work while it waits."""
+
+    browser: Browser
+    meanwhile: Callable[[], object] = lambda: None
+    clicks: int = 0
+
+    def open(self, url: str) -> None:
+        """Load the page anew, without animations, which take CPU time."""
+        still = {"name": "prefers-reduced-motion", "value": "reduce"}
+        self.browser.cdp("Emulation.setEmulatedMedia", features=[still])
+        self.browser.open("about:blank")
+        self.browser.open(url)
+
+    def sees(self, selector: str, text: str) -> None:
+        """Wait until an element shows a text."""
+
+        def is_shown() -> bool:
+            self.meanwhile()
+            return text in self.browser.run(_TEXT, selector)
+
+        until(is_shown, lambda: f"{selector} lacks {text!r}: {self.browser.text('body')!r}")
+
+    def click(self, selector: str) -> None:
+        """Click an element once it is visible and enabled."""
+        self.clicks += 1
+        self.browser.wait(
+            f"const node = document.querySelector({json.dumps(selector)});"
+            "return node?.checkVisibility() && !node.disabled && (node.click(), true)"
+        )
+
+    def fill(self, form: str, **fields: object) -> None:
+        """Open a form if it is not open, and click and fill some of its fields."""
+        if self.browser.run("return document.forms[arguments[0]].hidden", form):
+            self.click(f"#ticket nav [value={form}]")
+        for name, value in fields.items():
+            self.clicks += 1
+            self.browser.run(
+                "const form = document.forms[arguments[0]];"
+                "form.elements[arguments[1]].value = arguments[2];"
+                "form.dispatchEvent(new Event('input', { bubbles: true }))",
+                *(form, name, str(value)),
+            )
+
+    def confirm(self, goal: str) -> None:
+        """Press the button once it names a goal."""
+        self.sees("#confirm", goal)
+        self.click("#confirm")
+
+    def complete(self, goal: str) -> None:
+        """Confirm a goal, and wait until it is reached."""
+        self.confirm(goal)
+        self.sees("#ended [data-progress=completed]", goal)
