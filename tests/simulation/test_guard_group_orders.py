@@ -599,7 +599,7 @@ async def test_bybits_whole_price_band_is_used(autojump_clock, env):
     assert bybit.size("ETH") < 50
 
 
-@pytest.mark.parametrize("seed", [0, 4, 1006, 1022, 1031, 2134, 3015, 3020])
+@pytest.mark.parametrize("seed", [0, 4, 1006, 1022, 1031, 2134, 3015, 3020, 4096, 4125, 4138, 4150])
 async def test_no_order_is_uncalled_for_in_an_owners_life(autojump_clock, env, seed):
     verdict = await Life(seed, env.home).live()
     assert (verdict.uncalled, verdict.silent, verdict.advice_failed) == ([], [], [])

@@ -111,7 +111,7 @@ class Causes:
         self._outside, self._inexact = size.outside, size.inexact
         added = ZERO if group.outside is None else size.outside - group.outside
         self.added = added if abs(added) > size.inexact * DRIFT else ZERO
-        self._withdrawn = self._measure_withdrawn(size.coins)
+        self._coins, self._withdrawn = size.coins, self._measure_withdrawn(size.coins)
         self._hold()
         if self.group.withdrawn_ppm and not self._closing:
             self.reason, self.is_offset = WITHDRAWN, False
@@ -171,10 +171,22 @@ class Causes:
         if not is_changed or self._closing:
             return
         if net > gaps[0].moved and self._caused(short) and self._has_withdrawal(long):
-            self._store(withdrawn_ppm=max(self.group.withdrawn_ppm, micro(net) * self._fresh))
-        elif net * self.group.excess_ppm > 0:  # the owner may yet close as much of the other side
+            self._note_withdrawn(net)
+        elif net * self.group.excess_ppm > 0 and not all(losses):  # the first of two steps
             age_s = self._inputs.now_s - self.group.changed_s
             self.keeps_record = age_s <= (self.group.grace_s or 0)
+
+    def _note_withdrawn(self, scale: Decimal) -> None:
+        """Keep an alert until these coins return, although a fill has closed their short."""
+        known = self.group.coins
+        if (
+            self._fresh
+            and self._coins is not None
+            and (known is None or not self.group.withdrawn_ppm)
+        ):
+            whole = self._coins + scale * self.sides[0].declared
+            self._store(coins=whole if known is None else min(whole, known))
+        self._store(withdrawn_ppm=max(self.group.withdrawn_ppm, micro(scale) * self._fresh))
 
     def _offsets(self, side: GroupSide) -> tuple[Decimal, Decimal, Decimal]:
         """Return the scale that all outside holdings offset, that new ones do, and that both do."""

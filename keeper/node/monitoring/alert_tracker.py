@@ -14,7 +14,7 @@ does not flicker. The module has no I/O or clock.
 import math
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from keeper.common.condition import Condition, Remedy, State
 from keeper.common.formatting import count, sentence
@@ -119,13 +119,13 @@ class AlertTracker:
         for key, alert in seen.items():
             tracked = self._tracked.get(key)
             if tracked is None:
-                tracked = self._tracked[key] = _TrackedAlert(alert, now, now)
+                tracked = self._tracked[key] = _TrackedAlert(alert, self._start(alert, now), now)
             elif tracked.absent:
                 tracked.resolve_after_s = min(
                     tracked.resolve_after_s * 2, alert.definition.max_resolve_delay_s
                 )
                 if tracked.needs_message:
-                    tracked.first_seen = now
+                    tracked.first_seen = self._start(alert, now)
             tracked.alert, tracked.last_seen, tracked.absent = alert, now, False
             if tracked.needs_message and now - tracked.first_seen >= alert.definition.raise_after_s:
                 tracked.announced, tracked.needs_message, tracked.messages = True, False, 1
@@ -155,6 +155,11 @@ class AlertTracker:
             elif absent_s >= alert.definition.max_resolve_delay_s:
                 del self._tracked[key]  # a later occurrence counts as a new alert
         return tuple(changes)
+
+    def _start(self, alert: Alert, now: float) -> float:
+        """Return when a problem began. A change of its kind does not postpone its first message."""
+        other = self._tracked.get(replace(alert, kind=alert.definition.alternates_with).key)
+        return other.first_seen if other and other.needs_message and not other.absent else now
 
     def active(self, now: float) -> list[Alert]:
         """Return the active and just-ended alerts, most urgent first."""

@@ -53,6 +53,7 @@ class AlertKind:
         raise_after_s: how long it must last before it is announced, to ignore brief faults. It is
             shorter for conditions that have already lasted when they are first detected.
         starting_code: its code in /readyz before the first result, if that is not `code`.
+        alternates_with: another kind of the same problem, whose time counts for `raise_after_s`.
     """
 
     urgency: Urgency
@@ -65,3 +66,4 @@ class AlertKind:
     max_resolve_delay_s: float = 600.0
     raise_after_s: float = 6.0
     starting_code: str = ""
+    alternates_with: str = ""

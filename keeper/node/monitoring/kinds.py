@@ -106,13 +106,13 @@ _GUARD = {
         ACT, MAY_FAIL, "guard", "A pair has an open delta.", "The pair needs no order",
         "The legs of a hedge no longer match, and the guard has not restored them.",
         "Restore the sizes yourself or declare the pair again, and check `keeper guard pairs`.",
-        raise_after_s=10.0,
+        raise_after_s=10.0, alternates_with="uneven",
     ),
     "uneven": AlertKind(
         SOON, MAY_FAIL, "guard", "A pair is uneven.", "The pair is even again",
         "One side has grown or moved, or your other holdings have changed. No order follows.",
         "Restore the sizes, or declare the pair again, with a moved position as a further leg.",
-        raise_after_s=10.0,
+        raise_after_s=10.0, alternates_with="delta",
     ),
     "carry": AlertKind(
         SOON, NOTE, "carry", "The carry is negative.", "The carry is positive again",
