@@ -45,10 +45,10 @@ def unhealthy_at_all_feeds(book: Book, prices: Prices, unhealthy: Bools) -> Bool
     if not any(others) or not unhealthy.any():
         return unhealthy
     known = book.cached("unhealthy at all feeds", (), dict[tuple[int, ...], Bools])
-    if others not in known:
+    if (mask := known.get(others)) is None:  # read once, because another thread may clear it
         known.clear()
-        known[others] = _unhealthy_at_others(book, prices)
-    confirmed: Bools = unhealthy & known[others]
+        mask = known[others] = _unhealthy_at_others(book, prices)
+    confirmed: Bools = unhealthy & mask
     return confirmed
 
 
