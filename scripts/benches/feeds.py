@@ -116,7 +116,7 @@ class Replay(FeedEconomy):
         """Return a trader's equity at the true price, from the venue's own records."""
         size, quote, *_ = self.read(at, "position", self.id(who), ETH_USD)
         realised = self.read(at, "realised", self.id(who))
-        return COLLATERAL + size * self.price / E8 + (quote + realised) / USD
+        return float(COLLATERAL + size * self.price / E8 + (quote + realised) / USD)
 
 
 @played_once

@@ -20,7 +20,7 @@ from copy import deepcopy
 from dataclasses import replace
 from fractions import Fraction
 from functools import cache
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 from keeper.chain.index.accounts import IndexedBlock
 from keeper.chain.index.observation import SeenPrice
@@ -369,7 +369,10 @@ class Economy(ModelledNetwork):
         return self.snapshot.margins[self.id(who)]
 
 
-def played_once(play: Callable[..., Economy]) -> Callable[..., Economy]:
+AnyEconomy = TypeVar("AnyEconomy", bound=Economy)
+
+
+def played_once(play: Callable[..., AnyEconomy]) -> Callable[..., AnyEconomy]:
     """Decorate a common beginning of tests, so that each gets a copy of one network.
 
     A test that patches the rules must not use it.

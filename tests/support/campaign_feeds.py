@@ -7,11 +7,12 @@ then jumps, drifts or freezes while the true price moves.
 from dataclasses import replace
 from random import Random
 
+from keeper.chain.index.observation import SeenPrice
 from keeper.common.hashing import keccak
 from keeper.margin.engine import Engine
 from keeper.settings.network import ChainSpec, Feed
-from tests.support.campaign_chains import HOUR, USDC
-from tests.support.campaign_economy import CHAINS, HUB, LARGE, SMALL, Economy, played_once
+from tests.support.campaign_chains import HOUR, USDC, Terms
+from tests.support.campaign_economy import CHAINS, DEPLOYED, HUB, LARGE, SMALL, Economy, played_once
 from tests.support.contracts import BTC_USD, ETH_USD
 
 FEED_TERMS = {HUB: (HOUR, 5_000), SMALL: (1_200, 1_500), LARGE: (24 * HOUR, 500)}
@@ -22,16 +23,16 @@ VENUES = (SMALL, LARGE)
 class FeedEconomy(Economy):
     """A network whose feeds are on both venues' chains and, if there are three, on the hub."""
 
-    def __init__(self, rule_set: int, feeds: int, **options) -> None:
+    def __init__(self, rule_set: int, feeds: int, terms: Terms = DEPLOYED) -> None:
         self.fed = CHAINS[-feeds:]
-        super().__init__(rule_set, **options)
+        super().__init__(rule_set, terms=terms)
 
     def _described(self, at: int, spec: ChainSpec) -> ChainSpec:
         own = {feed.market: feed.address for feed in spec.feeds} | {USDC: keccak(USDC)[:20]}
         markets = (BTC_USD, ETH_USD, USDC) if at in self.fed else ()
         return replace(spec, feeds=tuple(Feed(m, own[m], *FEED_TERMS[at]) for m in markets))
 
-    def _readings(self, at: int):
+    def _readings(self, at: int) -> list[SeenPrice]:
         """Let a wrong feed have the newest round."""
         return [
             replace(seen, published_at=self.now - ((at, seen.market) not in self.feed_prices))
