@@ -11,6 +11,7 @@ import trio
 from keeper.cli.common.hub_key import NoActiveKeyError, key_on_hub
 from keeper.common.errors import ConfigError
 from keeper.contracts.records.committee import FIRST_EPOCH
+from keeper.contracts.records.perps import POSITION_TOPIC
 from keeper.devnet.chains import Anvil
 from keeper.flows.client import Client, RefusedError, perps
 from keeper.network.deploy.contract_calls import view
@@ -50,6 +51,26 @@ async def test_the_venue_has_the_functions_that_the_client_calls(descriptor, cha
                 connection.call(market.chain.id, call.to, call.data)
             # A call of an unknown function would revert without a contract's reason.
             assert refused.value.reason.startswith(("perps: ", "breaker: "))
+
+    await trio.to_thread.run_sync(check)
+
+
+async def test_a_traders_history_adds_up_to_its_position(descriptor, chains, tmp_path, monkeypatch):
+    urls = {chain: anvil.url for chain, anvil in chains.items()}
+    client = Client(descriptor, address="0x" + "11" * 20, rpc=urls, state_dir=tmp_path)
+    connection, venue = client.connection, client.connection.venues[0]
+
+    def check() -> None:
+        changes = connection.watch(venue.id, venue.contract("Perps"), (POSITION_TOPIC,), 0)()
+        monkeypatch.setattr(type(connection), "account", changes[-1].topics[1])
+        state, history = client.show(), client.history()
+        assert (history.notes, history.entries[-1].kind, state.in_flight_unknown) == (
+            (),
+            "open",
+            "",
+        )
+        held = sum(position.size for position in state.positions)
+        assert sum(entry.size for entry in history.entries) == held
 
     await trio.to_thread.run_sync(check)
 

@@ -46,12 +46,13 @@ class ChainLogs:
     """An account's events on a chain up to `head`, oldest first.
 
     `runs` has those of each unbroken range of blocks. `unread` is the newest block that was wanted
-    and not read, or None.
+    and not read, or None. `is_from_start` means that one range reaches back to the deployment.
     """
 
     head: Head
     runs: Sequence[Sequence[Log]]
     unread: int | None
+    is_from_start: bool
 
     def since(self, block: int) -> list[Log]:
         """Return the events from a block on."""
@@ -101,7 +102,8 @@ class AccountLogs:
             logs.sort(key=lambda log: (log.block.number, log.position))
             self._keep(chain.id, _ChainCache(cache.span, ranges, logs), head.number)
         runs = [[log for log in logs if low <= log.block.number <= high] for low, high in ranges]
-        return ChainLogs(head, runs, gap[1] if (gap := newest_gap()) else None)
+        is_from_start = len(ranges) == 1 and ranges[0][0] <= chain.start_block
+        return ChainLogs(head, runs, gap[1] if (gap := newest_gap()) else None, is_from_start)
 
     def _load(self, chain: ChainId) -> _ChainCache:
         cache = self._caches.get(chain)

@@ -104,7 +104,7 @@ class _VenueChange:
     """One entry's events. `before` and `after` are `Position` events, and `last` ends the entry.
 
     `paid` is what the account paid just before, and `result` what the trade then added to its
-    realised total.
+    realised total. `is_from_start` means that all earlier events were read.
     """
 
     last: Log
@@ -112,13 +112,14 @@ class _VenueChange:
     after: Log | None
     paid: int | None
     result: int | None
+    is_from_start: bool = False
 
 
-def _changes(run: Sequence[Log]) -> Iterator[_VenueChange]:
+def _changes(run: Sequence[Log], *, is_from_start: bool) -> Iterator[_VenueChange]:
     """Group the events of an unbroken range of blocks."""
     logs = [log for log in run if log.topics[0] in (POSITION_TOPIC, REALISED_TOPIC, FILLED_TOPIC)]
     positions, index = dict[bytes, Log](), 0
-    total: int | None = None
+    total = 0 if is_from_start else None
     earlier: int | None = None  # the realised total before the present entry
     while index < len(logs):
         log = logs[index]
@@ -143,7 +144,7 @@ def _changes(run: Sequence[Log]) -> Iterator[_VenueChange]:
                 del rest[1:]
             result = None if total is None else signed(rest[0].data, 0) - total
             total, index = signed(rest[0].data, 0), index + len(rest)
-            yield _VenueChange(rest[-1], before, log, paid, result)
+            yield _VenueChange(rest[-1], before, log, paid, result, is_from_start)
         earlier = total
 
 
@@ -185,7 +186,8 @@ class HistoryReader:
         self, chain: ChainSpec, logs: ChainLogs, first: int = 0, limit: int = MAX_ENTRIES
     ) -> list[HistoryEntry]:
         """Return a chain's last entries from block `first` on, oldest first."""
-        changes = [change for run in logs.runs for change in _changes(run)][-limit:]
+        runs = (_changes(run, is_from_start=logs.is_from_start) for run in logs.runs)
+        changes = [change for run in runs for change in run][-limit:]
         return [
             self._entry(chain, change) for change in changes if change.last.block.number >= first
         ]
@@ -241,5 +243,7 @@ class HistoryReader:
             return replace(entry, price_e8=price, fee_uusd=bonus, realised_uusd=profit)
         if self._connection.spec.contracts.takes_orders:
             return replace(entry, note="by the public, or after its feed ended; net of any bonus")
+        if size is None and change.is_from_start:
+            entry = replace(entry, size=held)
         kind = "open" if held * (size or held) > 0 else "close"
         return replace(entry, kind=kind, note="the result is net of fees")
