@@ -18,7 +18,7 @@ RESCAN_S = 300
 """Time between two scans of the events while the positions stay the same."""
 
 
-class LiquidationWatch:
+class AccountLiquidations:
     """Records in a step's result where it `began` on each chain, and the `liquidations` since."""
 
     def __init__(self, connection: Connection, result: dict[str, Any]) -> None:

@@ -26,7 +26,7 @@ from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.intent import IntentStep
 from keeper.flows.client.keepers_view import KeepersMargin
-from keeper.flows.client.liquidation_watch import LiquidationWatch
+from keeper.flows.client.liquidation_watch import AccountLiquidations
 from keeper.flows.client.price_exits import PriceExits
 from keeper.flows.deleverage import Reducer
 from keeper.flows.migration import collateral_shortfall
@@ -60,7 +60,7 @@ def monitor(
     for counter in ("deposited_uusd", "reductions", "unprotected_checks"):
         result.setdefault(counter, 0)
     step.state = "sent"
-    keepers, watch = KeepersMargin(connection), LiquidationWatch(connection, result)
+    keepers, watch = KeepersMargin(connection), AccountLiquidations(connection, result)
     notices = _Notices(notify or (lambda *_: None), result)
     while True:
         doubt, is_last = "", CLOCK.unix() >= result["until"]

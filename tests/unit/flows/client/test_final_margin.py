@@ -44,7 +44,7 @@ def test_the_status_follows_the_final_blocks(monkeypatch, finals, status):
     monkeypatch.setattr(protection, "read_account", lambda _: INPUTS)
     monkeypatch.setattr(keepers_view, "lagging_legs", Mock(side_effect=[finals]))
     watch = Mock(liquidations={}, **{"check.return_value": ""})
-    monkeypatch.setattr(protection, "LiquidationWatch", Mock(return_value=watch))
+    monkeypatch.setattr(protection, "AccountLiquidations", Mock(return_value=watch))
     step, lines = IntentStep("monitor", 0, "", {"duration_s": 0, "floor_ppm": 2 * USD}), []
     with suppress(RefusedError):
         protection.monitor(None, step, lines.append)
