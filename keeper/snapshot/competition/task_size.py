@@ -1,6 +1,6 @@
 """List the liquidation tasks of a view, sized for the keepers' bonds and the rate limit."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from keeper.common.legs import LegKind
@@ -23,7 +23,7 @@ from keeper.snapshot.competition.task import (
 )
 from keeper.snapshot.competition.turns import HeldAwards
 from keeper.snapshot.decisions import Context
-from keeper.snapshot.reports.answers import with_answers
+from keeper.snapshot.reports.answers import reported_size, with_answers
 
 HALVING_VIEWS, MAX_HALVINGS = 8, 7
 """A task's limit halves after the views of a slow round. It starts again after the last halving, so
@@ -34,12 +34,31 @@ MAX_RATES = 1024
 """Four times the open tasks. Small accounts can stay unhealthy for ever, so the largest stay."""
 
 
+def _liquidated(context: Context, awards: Sequence[OpenAward]) -> Iterator[bytes]:
+    """Yield the accounts whose only position has an award that is executed, but stays open.
+
+    They can get neither a task nor a void, and in a crash they are most of the reported accounts.
+    """
+    clocks = context.clocks
+    for award in awards if context.unfinalized.facts else ():
+        target = award.task.target
+        size = reported_size(context, target.position)
+        stays_open = clocks[target.chain] < award.start and not award.void_until
+        if size is not None and stays_open and not award.task.left_to_close(size):
+            legs = context.legs.get(target.account, ())
+            held = [
+                (leg.chain, leg.market) for leg in legs if leg.kind is LegKind.PERP and leg.size
+            ]
+            if held == [(target.chain, target.market)]:
+                yield target.account
+
+
 class TaskSizer:
     """Sizes the tasks of one view. `window_usage` counts awards against the rate limit."""
 
     def __init__(self, context: Context, before: AwardState) -> None:
         self.context, self.before = context, before
-        self.judged = with_answers(context)
+        self.judged = with_answers(context, _liquidated(context, before.awards))
         """The inputs with the reported deposits and reductions, which size liquidations."""
         self.rules = context.parameters.competition
         self._queues = Queues(context, "Award", 1)

@@ -86,10 +86,10 @@ def _improved(book: Book, answered: Legs) -> Book:
     return Book(book.marks, {**after.legs, **worse}, after, worse.keys()) if worse else after
 
 
-def with_answers(context: Context) -> Context:
+def with_answers(context: Context, skipped: Iterable[bytes] = ()) -> Context:
     """Return the inputs by which liquidations are judged and sized. No payment may read them."""
     facts, book = context.unfinalized.facts, context.book
-    unhealthy = set(book.select(book.columns.unhealthy) if facts else ())
+    unhealthy = set(book.select(book.columns.unhealthy) if facts else ()).difference(skipped)
     keys = defaultdict[bytes, list[FactKey]](list)
     for key in facts:
         if key[2] in unhealthy:
