@@ -33,7 +33,7 @@ def _runs(seeds: range, rule_set: int) -> Runs:
     for seed in seeds:
         yield f"seed {seed}", SolvencyRun(seed, rule_set)
         yield f"seed {seed}", WaitingRun(seed, rule_set)
-    for seed in seeds if rule_set > CONTROL else ():
+    for seed in seeds[: SEEDS // 4] if rule_set > CONTROL else ():  # each reorg replays its chain
         yield f"seed {seed} with reorgs", RaceRun(seed)
     for seed in seeds[: 2 * len(CRASH_DAYS)] if rule_set > CONTROL else ():
         day = CRASH_DAYS[seed // 2 % len(CRASH_DAYS)]  # with slow and with fast finality

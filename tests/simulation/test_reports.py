@@ -283,7 +283,9 @@ def test_a_vanished_deposit_loses_its_credit_and_keeps_its_share_until_the_gover
         assert granted(net, 1_400)
     pass_doubt(net)
     assert not net.limit(LARGE, ANN)
-    net.wait(2)
+    net.wait()
+    net.put(ANN, 15_000)  # Ann could withdraw it again, and repeat a loss
+    net.wait()
     net.put(BOB, 10_000)
     net.let_pass(CONFIRMATIONS)
     assert not granted(net, 1_400, BOB)

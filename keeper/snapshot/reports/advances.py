@@ -4,8 +4,8 @@
                                                     └▶ vanished ─▶ the credit is revoked
 
 A chain's advances stay within its `allowance`, and all of them within half of the insurance fund,
-which bears the loss if a reorg removes a deposit. A vanished deposit keeps its share until it is
-made again or the governor changes the allowance, so that reorgs cannot repeat the loss.
+which bears the loss if a reorg removes a deposit. A vanished deposit keeps its share until the
+governor changes the allowance, so that reorgs cannot repeat the loss.
 """
 
 from collections import Counter
@@ -71,13 +71,18 @@ def _continued(context: Context, agreed: AgreedReports) -> dict[FactKey, Deposit
     """Return the advances that are neither final nor released by the governor."""
     advances = {}
     for key, advance in agreed.advances.items():
-        if final_deposits(context, key) >= advance.level:
-            continue
-        allowance = _allowance(context, key[1])
-        if agreed.facts.get(key, NO_FACT).level >= advance.level:
+        _, chain, account, _, _ = key
+        allowance = _allowance(context, chain)
+        if advance.lost:
+            if allowance == advance.allowance:
+                advances[key] = advance
+        elif final_deposits(context, key) < advance.level:
             advances[key] = replace(advance, allowance=allowance)
-        elif allowance == advance.allowance or context.cut[key[1]].timestamp <= advance.granted_s:
-            advances[key] = advance
+            # A deposit often returns in a later block, but by then insurance may have paid.
+            is_late = context.cut[chain].timestamp > advance.granted_s
+            is_gone = agreed.facts.get(key, NO_FACT).level < advance.level
+            if is_gone and (is_late or (context.book.equity(account) or 0) < 0):
+                advances[key] = replace(advances[key], lost=_value(context, key, advance))
     return advances
 
 
@@ -90,7 +95,7 @@ def _largest_advance(
         return None
     price = max(context.prices[leg.market].price_e8, old.price_e8 if old else 0)
     level -= max(0, leg.size - max_uusd * _unit(context, leg) // price)
-    if old and level <= old.level:
+    if old and (old.lost or level <= old.level):
         return None
     return DepositAdvance(level, price, context.now_ms // 1000, _allowance(context, key[1]))
 
@@ -107,13 +112,15 @@ def _unit(context: Context, leg: Leg) -> int:
 def _value(context: Context, key: FactKey, advance: DepositAdvance) -> int:
     """Return the µUSD of the allowance that an advance uses."""
     leg = deposit_leg(context, key, advance.level)
-    return ceil_div(leg.size * advance.price_e8, _unit(context, leg))
+    return advance.lost or ceil_div(leg.size * advance.price_e8, _unit(context, leg))
 
 
 def with_advances(context: Context, unfinalized: Unfinalized, advances: Advances) -> Unfinalized:
     """Return the rules' inputs with the advanced collateral and the vanished deposits."""
     advanced, vanished = dict[bytes, list[Leg]](), set[bytes]()
     for key, advance in sorted(advances.items()):
+        if final_deposits(context, key) >= advance.level:
+            continue
         if unfinalized.facts.get(key, NO_FACT).level >= advance.level:
             advanced.setdefault(key[2], []).append(deposit_leg(context, key, advance.level))
         else:

@@ -75,13 +75,15 @@ class DepositAdvance:
         level: the sum of the deposits up to which they count.
         price_e8: the token's price, at which the advance uses the allowance.
         granted_s: the unix second at which it last rose.
-        allowance: its chain's allowance in the last view in which the deposit was seen.
+        allowance: its chain's allowance until it was lost.
+        lost: the µUSD of the allowance that it keeps until the governor acts, or 0.
     """
 
     level: BigInt
     price_e8: int
     granted_s: int
     allowance: int
+    lost: int = 0
 
 
 @dataclass(frozen=True, slots=True)
