@@ -88,11 +88,11 @@ class ReportingEconomy(Economy):
     def reverted(self, at: int) -> Iterator[None]:
         """At the end, replace a chain's blocks since now by empty ones."""
         chain, ordered, paid_in = self.chains[at], set(self.ordered), self.paid_in.copy()
-        checkpoint, first = chain.env.checkpoint(), chain.env.block
+        fork_point, first = chain.env.fork_point(), chain.env.block
         before = chain.table, list(chain.recent), set(chain.voted)
         yield
         assert chain.final(self.now).number < first, "a final block cannot be reverted"
-        chain.env.revert_to(checkpoint)
+        chain.env.revert_to(fork_point)
         chain.table, chain.recent, chain.voted = before
         chain.blocks = [entry for entry in chain.blocks if entry[0].number < first]
         chain.blocks.append(chain._block(first, chain.env.now - chain.env.block + first, before[0]))

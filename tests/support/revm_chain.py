@@ -91,14 +91,14 @@ class Swift(ContractEnv):
             self._functions.clear()
             self._replay()
 
-    def checkpoint(self) -> int:
+    def fork_point(self) -> int:
         """Return the argument with which `revert_to` restores this state."""
         return len(self._history)
 
-    def revert_to(self, checkpoint: int) -> None:
-        """Replace the blocks since a checkpoint by empty ones, as a reorg does."""
-        later = self._history[checkpoint:]
-        self._history[checkpoint:] = [step for step in later if step[0] != "message_call"]
+    def revert_to(self, point: int) -> None:
+        """Replace the blocks since a fork point by empty ones, as a reorg does."""
+        later = self._history[point:]
+        self._history[point:] = [step for step in later if step[0] != "message_call"]
         self._replay()
 
     @property
