@@ -19,7 +19,7 @@ class Command(NamedTuple):
 
 
 _TRADE = {
-    "page": Command("trade.page.app", "Trade in the browser."),
+    "page": Command("trade.page", "Trade in the browser."),
     "account": Command("trade.account.app", "Deposit, trade and withdraw with a margin account."),
     "intent": Command("trade.intent.app", "Request an outcome across chains, and track it."),
     "flow": Command("trade.flow.app", "Run atomic operations across several chains."),

@@ -13,6 +13,19 @@ def without_dollar_sign(text: str, asset: str = "USDC") -> str:
     return text.strip().removeprefix("$") if asset in DOLLAR_TOKENS else text
 
 
+def may_have_decimal_comma(text: str) -> bool:
+    """Return whether a number such as `1,500` may mean 1.5.
+
+    Callers refuse it where three decimals are usual, as for ether, bitcoin or a ratio.
+    """
+    return text.count(",") == 1 and "." not in text
+
+
+def may_have_thousands_point(text: str) -> bool:
+    """Return whether a number such as `5.000` or `$5.000` may mean 5000."""
+    return bool(re.fullmatch(r"\$?[1-9]\d{0,2}\.\d{3}", text.strip()))
+
+
 def parse_units(text: str, decimals: int, where: str) -> int:
     """Return a positive decimal amount in a token's smallest unit, without rounding.
 

@@ -1,4 +1,4 @@
-"""A trader's cross-chain operations: the client, the certified state, and plans for atomic flows.
+"""A trader's cross-chain operations: the client, its page, the certified state, and atomic flows.
 
 A flow is a set of payments or trades (its legs) on several chains, which all happen or none does.
 

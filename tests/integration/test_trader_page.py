@@ -10,7 +10,6 @@ from eth_account import Account
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from keeper.cli.trade.page import jobs
 from keeper.common.amounts import dollars
 from keeper.contracts import topic
 from keeper.devnet.chains import free_port
@@ -18,6 +17,7 @@ from keeper.flows.client import Client, IntentStep, TraderIntent
 from keeper.flows.client.account_plans import AccountPlanner
 from keeper.flows.client.connection import ContractCall
 from keeper.flows.client.intent import IntentStore
+from keeper.flows.page import jobs
 from keeper.web import wallet_queue
 from tests.support.anvil import anvil_binary
 from tests.support.browser_wallet import PROVIDER, BrowserWallet, page_request, signer
@@ -50,7 +50,7 @@ def folder(anvil_binary, tmp_path_factory):
 @pytest.fixture
 def client(folder, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    monkeypatch.setattr("keeper.cli.trade.page.sections.MAX_HEAD_AGE_S", 10**6)  # no empty blocks
+    monkeypatch.setattr("keeper.flows.page.sections.MAX_HEAD_AGE_S", 10**6)  # no empty blocks
     client = Client(folder, KEY)
     with reverting(client):
         yield client
@@ -127,7 +127,7 @@ def test_a_key_deposits_trades_protects_and_withdraws_across_a_restart(
         user.click("#positions .chip:last-child")
         user.click("#trade [value='25%']")
         user.complete("Close 0.5 ETH-USD")
-        rows = csv.DictReader(page_request(tab, "export", {}).splitlines())
+        rows = csv.DictReader(page_request(tab, "export", {})["csv"].splitlines())
         assert {float(row["size"]): float(row["fee_usd"]) for row in rows} == {-0.5: 0.85, 2: 3.1}
         user.fill("withdraw", amount="100,5")
         user.complete("Withdraw 100.5 USDC")
@@ -180,7 +180,7 @@ def test_a_reader_sees_foreign_text_as_text_and_cannot_confirm(
     folder, client, browser, monkeypatch
 ):
     monkeypatch.setattr("keeper.flows.client.account.symbol_text", lambda _: MARKUP)
-    monkeypatch.setattr("keeper.cli.trade.page.sections.MAX_HEAD_AGE_S", -(10**6))
+    monkeypatch.setattr("keeper.flows.page.sections.MAX_HEAD_AGE_S", -(10**6))
     client.deposit(5, chain=HUB)
     step = IntentStep("lend", VENUE, MARKUP, {"amount": "1"})
     IntentStore(client.state_dir / "intents").save(intent := TraderIntent("lend", MARKUP, [step]))

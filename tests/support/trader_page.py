@@ -11,11 +11,11 @@ from typing import Any
 
 import trio
 
-from keeper.cli.trade.page.server import TraderPage
 from keeper.common.background import background_tasks
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import scaled_timeout
 from keeper.flows.client import Client
+from keeper.flows.page.server import TraderPage
 from tests.support.browser import Browser
 from tests.support.browser_wallet import page_request
 

@@ -25,19 +25,6 @@ def parse_number(text: str) -> Decimal | None:
         return None
 
 
-def may_have_decimal_comma(text: str) -> bool:
-    """Return whether a number such as `1,500` may mean 1.5.
-
-    Callers refuse it where three decimals are usual, as for ether, bitcoin or a ratio.
-    """
-    return text.count(",") == 1 and "." not in text
-
-
-def may_have_thousands_point(text: str) -> bool:
-    """Return whether a number such as `5.000` or `$5.000` may mean 5000."""
-    return bool(re.fullmatch(r"\$?[1-9]\d{0,2}\.\d{3}", text.strip()))
-
-
 def percent_number(text: str) -> Decimal | None:
     """Return the number in `-20%`, `-20 %` or `-20`, or None."""
     return parse_number(text.strip().removesuffix("%"))

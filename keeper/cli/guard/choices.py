@@ -12,8 +12,9 @@ from pathlib import Path
 import msgspec
 from msgspec import structs
 
-from keeper.cli.common.amounts import may_have_thousands_point, parse_number
+from keeper.cli.common.amounts import parse_number
 from keeper.cli.guard.owner_wallet import OwnerWallet
+from keeper.common.amounts import may_have_thousands_point
 from keeper.common.errors import ConfigError
 from keeper.guard.formatting import USD
 from keeper.guard.setup.context import GuardContext

@@ -12,12 +12,13 @@ from typing import Annotated, Any
 import typer
 from msgspec import structs
 
-from keeper.cli.common.amounts import may_have_decimal_comma, parse_number, parse_percent
+from keeper.cli.common.amounts import parse_number, parse_percent
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import session_of
 from keeper.cli.common.options import AMOUNT, PERCENT, duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
 from keeper.cli.guard.options import parse_millionths
+from keeper.common.amounts import may_have_decimal_comma
 from keeper.common.clock import CLOCK
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError

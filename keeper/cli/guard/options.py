@@ -9,8 +9,9 @@ from typing import Annotated
 
 import typer
 
-from keeper.cli.common.amounts import may_have_thousands_point, parse_number
+from keeper.cli.common.amounts import parse_number
 from keeper.cli.common.options import AMOUNT, HEALTH
+from keeper.common.amounts import may_have_thousands_point
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
 from keeper.guard.formatting import ratio

@@ -17,10 +17,11 @@ import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
-from keeper.cli.common.amounts import exact_units, may_have_decimal_comma
+from keeper.cli.common.amounts import exact_units
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import call_view, read_secret, send, session_of
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows
+from keeper.common.amounts import may_have_decimal_comma
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.formatting import utc_time

@@ -31,12 +31,13 @@ from keeper.chain.bitcoin.transactions import Outpoint
 from keeper.chain.bitcoin.vault import is_key
 from keeper.chain.http import HttpRpc
 from keeper.chain.rpc import RpcError
-from keeper.cli.common.amounts import exact_units, may_have_decimal_comma
+from keeper.cli.common.amounts import exact_units
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.options import chain_option
 from keeper.cli.common.output import Home, Index, JsonFlag, print_json, print_rows, print_value
 from keeper.cli.common.trader import NetworkFile, Rpc, connect
+from keeper.common.amounts import may_have_decimal_comma
 from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.contracts import encode_call
 from keeper.contracts.records.vault import balance, withdraw_requests

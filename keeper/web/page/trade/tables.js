@@ -70,7 +70,9 @@ function chooseTable(name) {
 }
 
 async function download() {
-  const href = URL.createObjectURL(new Blob([await command("export", {})], { type: "text/csv" }));
+  const { csv, notes } = await command("export", {});
+  write($("#say"), notes.length ? `The file is incomplete: ${notes.join("; ")}` : "");
+  const href = URL.createObjectURL(new Blob([csv], { type: "text/csv" }));
   html("a", { href, download: "flowkeeper-history.csv" }).click();
 }
 

@@ -11,13 +11,13 @@ from typing import Annotated, Any
 import msgspec
 import trio
 
-from keeper.cli.trade.page import forms
-from keeper.cli.trade.page.jobs import IntentJobs
-from keeper.cli.trade.page.sections import PageSections
 from keeper.common.background import background_tasks
 from keeper.common.formatting import chain_name
 from keeper.common.hex_input import read_bytes
 from keeper.flows.client import Client
+from keeper.flows.page import forms
+from keeper.flows.page.jobs import IntentJobs
+from keeper.flows.page.sections import PageSections
 from keeper.web.access import LoopbackServer, PageToken, open_browser
 from keeper.web.assets import static_file_route
 from keeper.web.server import Action, Route

@@ -8,12 +8,12 @@ from typing import Any
 import structlog
 import trio
 
-from keeper.cli.trade.page.prices import VenuePrices
 from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import chain_name
 from keeper.flows.client import Client
 from keeper.flows.client.history import MAX_ENTRIES
+from keeper.flows.page.prices import VenuePrices
 
 log = structlog.get_logger(__name__)
 
@@ -87,9 +87,10 @@ class PageSections:
         self._asked_at = trio.current_time()
         return {name: section.json() for name, section in self._sections.items()}
 
-    async def export(self) -> str:
-        """Return the history as CSV."""
-        return (await trio.to_thread.run_sync(self._client.history, MAX_ENTRIES)).csv()
+    async def export(self) -> dict[str, object]:
+        """Return the history as CSV, and the notes on what it lacks."""
+        history = await trio.to_thread.run_sync(self._client.history, MAX_ENTRIES)
+        return {"csv": history.csv(), "notes": history.notes}
 
     def _is_idle(self) -> bool:
         return trio.current_time() - self._asked_at > IDLE_S

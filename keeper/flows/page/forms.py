@@ -5,8 +5,14 @@ from typing import Literal
 
 import msgspec
 
-from keeper.cli.common.amounts import may_have_decimal_comma, may_have_thousands_point
-from keeper.common.amounts import dollars, format_units, parse_units, without_dollar_sign
+from keeper.common.amounts import (
+    dollars,
+    format_units,
+    may_have_decimal_comma,
+    may_have_thousands_point,
+    parse_units,
+    without_dollar_sign,
+)
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, symbol
 from keeper.flows.client import Client, RefusedError, TraderIntent, perps

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from keeper.cli.trade.page.forms import read_number
 from keeper.common.errors import ConfigError
+from keeper.flows.page.forms import read_number
 
 
 @pytest.mark.parametrize(

@@ -11,11 +11,11 @@ from typing import Any
 import msgspec
 import trio
 
-from keeper.cli.trade.page.job import IntentJob
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
 from keeper.flows.client import Client, TraderIntent
 from keeper.flows.client.intent import FINAL_STATES, IntentStore
+from keeper.flows.page.job import IntentJob
 from keeper.web.wallet_queue import WalletQueue
 
 PREVIEW_S = 60

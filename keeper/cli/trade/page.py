@@ -18,9 +18,9 @@ from keeper.cli.common.trader import (
     open_client,
 )
 from keeper.cli.devnet.control import create_test_key, fund
-from keeper.cli.trade.page.server import TraderPage
 from keeper.common.errors import ConfigError
 from keeper.devnet import control
+from keeper.flows.page.server import TraderPage
 
 app = typer.Typer()
 
