@@ -17,7 +17,7 @@ from keeper.flows.client import Client, IntentStep, TraderIntent
 from keeper.flows.client.account_plans import AccountPlanner
 from keeper.flows.client.connection import ContractCall
 from keeper.flows.client.intent import IntentStore
-from keeper.flows.page import jobs
+from keeper.flows.page import jobs, prices
 from keeper.web import wallet_queue
 from tests.support.anvil import anvil_binary
 from tests.support.browser_wallet import PROVIDER, BrowserWallet, page_request, signer
@@ -123,6 +123,7 @@ def test_a_key_deposits_trades_protects_and_withdraws_across_a_restart(
         user.click("#unfinished [value=stop]")
         user.sees("#warnings", "This protection is not running")
         user.click("#unfinished [value=discard]")
+        user.sees("#ended", "Discarded")
 
         user.click("#positions .chip:last-child")
         user.click("#trade [value='25%']")
@@ -250,6 +251,16 @@ def test_a_form_is_refused_with_its_cause(client, keeper):
             ({"form": "protect", "health": "1.5"}, "Allow deposits"),
         ):
             assert cause in page_request(url, "preview", form)["error"]
+
+
+def test_the_chart_gets_the_newest_valid_rounds_within_a_budget(client, keeper, monkeypatch):
+    monkeypatch.setattr(prices, "MAX_ROUNDS", 4)
+    monkeypatch.setattr(prices, "MAX_ROUND_CALLS", 2)
+    for price in (3_001, 3_002, 0, 3_004):
+        keeper.publish(VENUE, price)
+    venue = prices.VenuePrices(client.connection, client.connection.chain(VENUE))
+    polls = [[price // 10**8 for _, price in venue.read()[0]["rounds"]] for _ in range(3)]
+    assert polls == [[3_002, 3_004], [3_001, 3_002, 3_004], [3_001, 3_002, 3_004]]
 
 
 @pytest.mark.parametrize("action", ["deposit", "lend", "leave"])

@@ -74,6 +74,6 @@ def page(
     served = TraderPage(client, port, typer.echo)
     try:
         run_async(served.run, opens)
-    except KeyboardInterrupt:
+    except* KeyboardInterrupt:
         for goal in served.unfinished():
             typer.echo(f"interrupted: {goal}; repeat the command, and resume it there", err=True)

@@ -54,7 +54,9 @@ class AccountPlanner(Planner):
         goal = f"lend {dollars(amount_uusd)} to the pool on {chain_name(chain.id)}"
         self._add_request("lend", chain, goal, amount_uusd)
         self.notes.append("you share the pool's profits and losses, and it secures no position")
-        self.notes.append("keepers drop the request if the account lacks the amount by then")
+        self.notes.append(
+            "keepers drop the request if the amount is not free, or a withdrawal is open"
+        )
         return self._finish("lend", f"ask to {goal}")
 
     def leave(self, chain: ChainSpec, part_ppm: int) -> TraderIntent:

@@ -171,6 +171,7 @@ class _TransferForm(_Form, tag="withdraw"):
         intent = plan(
             amount, self.token, chain=self.chain, within=self.within, via="best", trust=self.trust
         )
+        intent.goal = intent.goal.replace(client.address, "your wallet")
         return intent, None
 
 

@@ -36,8 +36,9 @@ def _claims(intent: TraderIntent) -> set[object]:
     """
     claims: set[object] = {intent.goal}
     for step in intent.steps:
-        is_open = step.state == "planned" or (step.action, step.state) == ("withdraw", "sent")
-        if is_open and step.chain and not step.terms.get("close"):
+        if step.action in ("withdraw", "lend") and step.state != "done":
+            claims.add("collateral")  # keepers also drop a request to lend during a withdrawal
+        elif step.state == "planned" and step.chain and not step.terms.get("close"):
             claims.add((step.action, step.chain))
     return claims
 
