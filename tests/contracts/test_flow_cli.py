@@ -81,7 +81,7 @@ class Home:
 
     def __init__(self, folder: Path, net: Net) -> None:
         self.folder = self.home = folder
-        self.net = net
+        self.net, self.bridges = net, {}
         self.endpoints, self.http = {}, SimpleNamespace(host="127.0.0.1", port=1)
         self.store_file, self.network_file = folder / "keeper.db", folder / "network.json"
         self.sent: list[tuple[int, bytes, list[BatchCall]]] = []

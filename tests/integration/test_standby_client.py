@@ -176,7 +176,10 @@ def check_commands(world, client):
     large = json.loads(keeper(f"quote 100000 --venue {world.venue} --json")[1])
     assert large["penalty_uusd"] == 5 * quote["penalty_uusd"] == 1_000 * USD
     assert large["terms"]["penalty"] == quote["terms"]["penalty"]
-    with patch.object(Connection, "feed_price", lambda *_: 2_500 * 10**8):  # as for WETH
+    as_for_weth = {
+        token.asset: 2_500 * 10**8 for chain in client.connection.chains for token in chain.tokens
+    }
+    with patch("keeper.flows.client.standby_quote.prices", lambda _: as_for_weth):
         world.snapshots.capacity = 5_000 * USD
         dear = json.loads(keeper(f"quote 4 --venue {world.venue} --json")[1])
         world.snapshots.capacity = 10**12
