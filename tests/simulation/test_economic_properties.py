@@ -60,3 +60,9 @@ def test_an_owner_spends_an_open_gain_twice_under_rule_set_4_only():
 def test_small_lenders_set_the_rate_under_rule_set_4_only():
     assert set(SmallLendersRun(0, 4).play()) == {"small lenders"}
     assert not SmallLendersRun(0, NEWEST).play()
+
+
+def test_an_owner_spends_an_open_gain_once_with_early_credit():
+    run = OpenGainRun(0, NEWEST)
+    assert not run.play()
+    assert run.round_trips
