@@ -36,7 +36,7 @@ from keeper.margin.cover import (
 from keeper.snapshot import clock
 from keeper.snapshot.clearing.pool_value import holdings_at
 from keeper.snapshot.competition.close_plan import after_close, least_bonus, notional_of
-from keeper.snapshot.competition.deleveraging_shares import Candidate, Excess, share_excesses
+from keeper.snapshot.competition.deleveraging_shares import Excess, RankedPosition, share_excesses
 from keeper.snapshot.competition.state import AwardState, BrokenHedge, BrokenHedges, OpenAward
 from keeper.snapshot.competition.task import (
     AwardedTasks,
@@ -182,7 +182,7 @@ class Deleveraging:
                 move = move_ppm(context.parameters.margin, context.network.chain(chain), market)
                 yield (chain, venue, market), Excess(excess, net, move)
 
-    def _queue(self, market: Market, excess: Excess) -> Iterator[Candidate]:
+    def _queue(self, market: Market, excess: Excess) -> Iterator[RankedPosition]:
         """Yield the positions on a market's larger side that can get a task, in their order."""
         context, book, (chain, venue, symbol) = self._context, self._context.book, market
         key, values = (LegKind.PERP, *market), book.columns.legs[LEG_NOTIONAL]
@@ -192,7 +192,7 @@ class Deleveraging:
             account = book.accounts[book.positions.owner[index]]
             position = chain, account, venue, symbol
             if position not in self._closing and (leg := _leg(context, *position)):
-                yield Candidate(int(gain_bps), market, account, leg, int(values[index]))
+                yield RankedPosition(int(gain_bps), market, account, leg, int(values[index]))
 
     def _reduce(self, market: Market, excess: Excess) -> Iterator[RequiredClose]:
         """Yield closes in the order of the market's queue until they add up to the excess."""
@@ -204,7 +204,7 @@ class Deleveraging:
             if (left := left - close.value) < self._min_value(market[0]):
                 return
 
-    def _close_value(self, candidate: Candidate, value: int) -> RequiredClose | None:
+    def _close_value(self, candidate: RankedPosition, value: int) -> RequiredClose | None:
         account, leg = candidate.account, candidate.leg
         # A position has one award at a time, so a partial close would delay its liquidation.
         is_unhealthy = self._context.book.is_unhealthy(account)

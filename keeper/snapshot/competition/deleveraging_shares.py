@@ -27,7 +27,7 @@ class Excess(NamedTuple):
     move_ppm: int
 
 
-class Candidate(NamedTuple):
+class RankedPosition(NamedTuple):
     """A position that deleveraging may close, with its gain per dollar."""
 
     gain_bps: int
@@ -39,8 +39,8 @@ class Candidate(NamedTuple):
 
 def share_excesses(
     excesses: Mapping[Market, Excess],
-    queues: Mapping[Market, Iterable[Candidate]],
-    close_of: Callable[[Candidate, int], RequiredClose | None],
+    queues: Mapping[Market, Iterable[RankedPosition]],
+    close_of: Callable[[RankedPosition, int], RequiredClose | None],
     min_value: int,
     max_tasks: int,
 ) -> Iterator[RequiredClose]:
@@ -57,7 +57,7 @@ def share_excesses(
     rooms = {market: abs(excess.net) for market, excess in excesses.items()}
     risk = sum(excess.value * moves[market] for market, excess in excesses.items())
 
-    def is_needed(candidate: Candidate) -> bool:
+    def is_needed(candidate: RankedPosition) -> bool:
         value = min(rooms[candidate.market], risk // moves[candidate.market])
         return max_tasks > 0 and value >= max(1, min_value)
 
