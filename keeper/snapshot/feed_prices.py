@@ -7,7 +7,7 @@ than f of them read it, so Byzantine members can neither invent a feed nor hide 
 lacks a feed votes with another of the asset, so they never are the majority of a median.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -41,13 +41,12 @@ def _keys_of(network: NetworkSpec) -> list[FeedKey]:
     return sorted((chain, feed.market) for chain, feed in network.all_feeds())
 
 
+def _assets_of(network: NetworkSpec) -> Callable[[Parameters], AssetFeeds]:
+    return memoize_by_identity(partial(feeds_by_asset, network.all_feeds()), maxsize=2)
+
+
 _keys = memoize_by_identity(_keys_of, maxsize=8)
-_assets = memoize_by_identity(
-    lambda network: memoize_by_identity(
-        partial(feeds_by_asset, NetworkSpec.all_feeds(network)), maxsize=2
-    ),
-    maxsize=8,
-)
+_assets = memoize_by_identity(_assets_of, maxsize=8)
 
 
 def newest_prices(by_chain: Mapping[ChainId, Sequence[SeenPrice]]) -> tuple[SeenPrice, ...]:
@@ -96,7 +95,7 @@ def agree_feed_prices(
 ) -> dict[bytes, AgreedPrice]:
     """Return one price per market and token. `parent` has those of the previous snapshot."""
     readings = [_rounds_of(network, observation.body) for observation in observed]
-    assets: AssetFeeds = _assets(network)(parameters)
+    assets = _assets(network)(parameters)
     age_s, agreed = parameters.breakers.oracle_age_s, {}
     for market, feeds in assets.items():
         usable = [(chain, f) for chain, f in feeds.items() if (chain, f.market) not in excluded]
