@@ -21,7 +21,7 @@ from keeper.devnet.control import take_price_requests
 from keeper.devnet.litecoind import FIRST_PRICE
 from keeper.network.deploy.contract_calls import transaction, view
 from keeper.settings.network import ChainSpec
-from policies.data.series import ReadOptions, read
+from policies.data.series import Candle, ReadOptions, read
 
 REPUBLISH_S = 15.0
 """How often an unchanged price is republished. Keepers reject prices older than two minutes."""
@@ -109,7 +109,12 @@ async def published_prices(chains: Sequence[ChainSpec], rpcs: Mapping[int, Rpc])
 
 
 def read_series(path: Path) -> list[int]:
-    """Return the prices of a series file in 10**-8 USD, oldest first; rows need no time.
+    """Return the closing prices of `read_candles`, in 10**-8 USD."""
+    return [candle.close for candle in read_candles(path)]
+
+
+def read_candles(path: Path) -> list[Candle]:
+    """Return the candles of a series file, oldest first; rows need no time.
 
     Raises:
         ConfigError: the file cannot be read, or holds no series.
@@ -130,7 +135,7 @@ def read_series(path: Path) -> list[int]:
     if len(all_series) > 1:
         names = ", ".join(series.market for series in all_series)
         raise ConfigError(f"prices of several markets: {names}", where=str(path))
-    return [bar.close for bar in all_series[0]]
+    return list(all_series[0])
 
 
 def first_prices(cluster: FeedChains) -> dict[str, int]:

@@ -57,9 +57,11 @@ from keeper.devnet.scenarios import (
     protect,
     quorum,
     standby,
+    trader,
     upgrade,
 )
 from keeper.devnet.scenarios.report_text import report_rows
+from keeper.devnet.scenarios.trader_prices import crash_steps
 from keeper.devnet.sizing import MAX_FINALITY_S, MAX_TRADERS, ORDINARY_TRADERS, SPARE_ACCOUNTS
 from keeper.network.deploy.contracts import HOURLY_LIMIT_UUSD
 
@@ -89,6 +91,8 @@ SCENARIOS = {
     "founding": "operators deploy a network as the guides describe; another keeper joins, wins an"
     " auction, and enters the committee",
     "basis": "a long on Aave v3 and a short on a stand-in Hyperliquid survive a rise and a crash",
+    "trader": "longs at full leverage go through the worst minutes of --prices, and some answer"
+    " their margin calls before --finality",
     "idle": "start, and do nothing (with --keep)",
 }
 MIN_CHAINS = {"flows": 3, "neutral": 3}
@@ -104,8 +108,9 @@ STANDALONE = {
 }
 """Scenarios that start and stop their own two chains, with the options that they do not support."""
 AT_SIZE = ("cross-chain-liquidation", "calm", "idle")
-"""The scenarios that support --finality, and more than `ORDINARY_TRADERS` traders."""
-NOT_IN_ARENA = (_RPC_PROFILE, "--light-client", "--coins", "--shock")
+"""The scenarios that support more than `ORDINARY_TRADERS` traders."""
+WITH_FINALITY = (*AT_SIZE, "trader")
+NOT_IN_REPLAYS = (_RPC_PROFILE, "--light-client", "--coins", "--shock")
 
 
 SCENARIO_HELP = "\n\n".join(
@@ -182,7 +187,7 @@ def up(
         float,
         duration_option(
             "The time between two views; a longer one lets a busy machine bid in time. The"
-            " scenario arena takes 1s.",
+            " scenarios arena and trader take 1s.",
             minimum=0.1,
             maximum=4,
             whole=False,
@@ -248,7 +253,7 @@ def up(
     if scenario != "upgrade" and (old_keeper or was_given(context, "from_release")):
         raise ConfigError("--from-release and --old-keeper need --scenario upgrade")
     previous = _release(from_release, old_keeper) if scenario == "upgrade" else None
-    if scenario == "arena" and not was_given(context, "tick"):
+    if scenario in ("arena", "trader") and not was_given(context, "tick"):
         tick = arena.TICK_S
     fixed = {name: context.params[name] for name in FIXED_OPTIONS} | {"tick": tick}
     if directory is not None and (setup := saved.read(directory)) is not None:
@@ -273,27 +278,33 @@ def up(
         "--coins": coins,
         "--shock": was_given(context, "shock"),
     }
-    refused = NOT_IN_ARENA if scenario == "arena" else STANDALONE.get(scenario, ())
+    refused = NOT_IN_REPLAYS if scenario in ("arena", "trader") else STANDALONE.get(scenario, ())
     if unsupported := [option for option in refused if given[option]]:
         raise ConfigError(
             f"the scenario {scenario} does not support {' or '.join(unsupported)}",
             remedy="leave the option out, or choose another --scenario",
         )
     is_slow = finality and not (scenario == "arena" and keep)
-    if scenario not in AT_SIZE and (is_slow or traders > ORDINARY_TRADERS):
-        option = "--finality" if is_slow else f"more than {ORDINARY_TRADERS:,} traders"
-        raise ConfigError(
-            f"the scenario {scenario} does not support {option}",
-            remedy=f"choose one of {', '.join(AT_SIZE)}",
-        )
+    for option, is_given, supported in (
+        ("--finality", is_slow, WITH_FINALITY),
+        (f"more than {ORDINARY_TRADERS:,} traders", traders > ORDINARY_TRADERS, AT_SIZE),
+    ):
+        if is_given and scenario not in supported:
+            raise ConfigError(
+                f"the scenario {scenario} does not support {option}",
+                remedy=f"choose one of {', '.join(supported)}",
+            )
+    if scenario == "trader" and traders not in trader.TRADERS:
+        fewest, *_, most = trader.TRADERS
+        raise ConfigError(f"the scenario trader needs {fewest} to {most}", where="--traders")
     if finality and (rpc_profile or light_client or coins or aave):
         raise ConfigError(
             "it cannot be combined with --rpc-profile, --light-client, --coins or --aave",
             where="--finality",
         )
-    if scenario == "crash-night" and prices is None:
+    if scenario in ("crash-night", "trader") and prices is None:
         raise ConfigError(
-            "the scenario crash-night replays a real day", remedy="add --prices FILE, with a crash"
+            f"the scenario {scenario} replays a real day", remedy="add --prices FILE, with a crash"
         )
     chains = 2 if scenario in STANDALONE else max(chains, MIN_CHAINS.get(scenario, 2))
     profiles = load_profiles(rpc_profile, chains, faster) if rpc_profile else []
@@ -301,7 +312,7 @@ def up(
         seed=seed,
         traders=traders,
         shock_ppm=0 if scenario == "calm" else parse_price_change_ppm(shock, "--shock"),
-        prices=tuple(_downsample(read_series(prices))) if prices else (),
+        prices=_replayed(scenario, prices) if prices else (),
         # The slowest chain's time to finality: blocks until final × seconds per block.
         final_s=max(
             (profile.final_blocks * profile.mined_s for profile in profiles), default=finality
@@ -342,7 +353,7 @@ def up(
                     run_cluster, folder, CACHE, keepers=keepers, announce=progress.announce,
                     chains=chains, providers=profiles, tick_ms=round(tick * 1000),
                     policies=POLICIES.get(scenario), accounts=traders + SPARE_ACCOUNTS,
-                    finality_s=finality,
+                    finality_s=finality, adjust=trader.parameters if scenario == "trader" else None,
                     light_client=light_client, coins=has_coins, coin_history=coin_history,
                     sections=hedging_policy.SECTIONS if scenario == "neutral" else "",
                     hourly=upgrade.HOURLY_LIMIT if scenario == "upgrade" else HOURLY_LIMIT_UUSD,
@@ -430,6 +441,10 @@ MAX_SERIES = 40
 """Prices replayed from a file: about one a block, so a replay ends within a minute."""
 
 
+def _replayed(scenario: str, path: Path) -> tuple[int, ...]:
+    return crash_steps(path) if scenario == "trader" else tuple(_downsample(read_series(path)))
+
+
 def _downsample(series: list[int]) -> list[int]:
     """Return at most `MAX_SERIES` prices of a series, including its lowest and its last."""
     if len(series) <= MAX_SERIES:
@@ -511,6 +526,8 @@ async def _play(
             return await standby.run(cluster, progress.announce)
         case "neutral":
             return await hedging_policy.run(cluster, progress.announce)
+        case "trader":
+            return await trader.run(cluster, options, progress.announce)
         case "idle":
             await cluster.wait("a sealed view", liquidation.all_sealed, 60)
             return {"ok": True, "keepers": len(cluster.keepers)}

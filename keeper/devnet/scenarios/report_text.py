@@ -266,6 +266,16 @@ _ARENA: Lines = {
         lambda ratios: ", ".join(f"{kind} {ratio:.3f}" for kind, ratio in ratios.items()),
     ),
 }
+_TRADER: Lines = {
+    "traders": ("Traders", _number),
+    "credit_s": ("Slowest credit on final collateral", lambda seconds: f"{seconds:,} s"),
+    "answered": ("Traders that answered a margin call", _number),
+    "answered_too_late": ("Of these, liquidated in a faster fall", _number),
+    "liquidated_while_healthy": ("Healthy accounts that got an award", _number),
+    "passive_liquidated": ("Passive traders liquidated", _number),
+    "lowest_equity_usd": ("Lowest equity left", _dollars),
+    "bad_debt_usd": ("Bad debt", _dollars),
+}
 ALIAS_KEYS = ("late_auctions",)
 """Released names of figures that a report also has under a clearer one."""
 LINES: Mapping[str, Lines] = {
@@ -284,6 +294,7 @@ LINES: Mapping[str, Lines] = {
     "standby": {**_SHARED, **_STANDBY},
     "founding": _FOUNDING,
     "basis": _BASIS,
+    "trader": {**_SHARED, **_TRADER},
     "idle": _SHARED,
 }
 """The lines of each scenario's report."""

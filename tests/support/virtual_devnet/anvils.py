@@ -13,6 +13,7 @@ import trio
 from tests.support.faults import clock
 from tests.support.faults.anvil_client import AnvilClient
 from tests.support.faults.transport import Connection, HttpReply, HttpRequest, json_reply
+from tests.support.finality_steps import FinalitySteps
 
 LATENCY_S = 0.001
 """A loop that asks without a pause would otherwise stop the clock."""
@@ -21,7 +22,15 @@ LATENCY_S = 0.001
 class _VirtualAnvil:
     """An anvil that mines only on request, and the mining mode that its clients have set."""
 
-    def __init__(self, client: AnvilClient, interval_s: float, *, automines: bool) -> None:
+    def __init__(
+        self,
+        client: AnvilClient,
+        interval_s: float,
+        steps: FinalitySteps | None,
+        *,
+        automines: bool,
+    ) -> None:
+        self._steps = steps
         self._client, self._automines, self._timestamp = client, automines, 0
         self._set_interval(interval_s)
         client.call("anvil_setBlockTimestampInterval", 0)
@@ -34,10 +43,18 @@ class _VirtualAnvil:
         self._set_time(clock.now())
         if b'"evm_set' in request.body and self._sets_mode(call := json.loads(request.body)):
             return json_reply({"jsonrpc": "2.0", "id": call["id"], "result": None})
-        reply = HttpReply(self._client.post(request.body))
+        reply = HttpReply(self._client.post(self._with_final_block(request.body)))
         if self._automines and b'"eth_send' in request.body:
             self._client.call("evm_mine")
         return reply
+
+    def _with_final_block(self, body: bytes) -> bytes:
+        if self._steps is None or b'"finalized"' not in body:
+            return body
+        head_s = self._next_block_at - self._interval_s
+        depth = math.ceil(self._steps.age_s(head_s) / self._interval_s)
+        number = max(0, int(self._client.call("eth_blockNumber"), 16) - depth)
+        return body.replace(b'"finalized"', b'"0x%x"' % number)
 
     def _sets_mode(self, call: Any) -> bool:
         match call:
@@ -69,8 +86,13 @@ def _connect(process: trio.Process, port: int) -> AnvilClient:
 
 
 @contextmanager
-def virtual_anvils() -> Iterator[None]:
-    """Take over the mining and the connections of every anvil that starts inside the context."""
+def virtual_anvils(
+    steps: FinalitySteps | None = None, latency_s: float = LATENCY_S
+) -> Iterator[None]:
+    """Take over the mining and the connections of every anvil that starts inside the context.
+
+    `steps` replaces the finality of chains that mine at intervals.
+    """
     anvils = dict[int, _VirtualAnvil]()
     open_process, open_stream = trio.lowlevel.open_process, trio.open_tcp_stream
 
@@ -84,13 +106,15 @@ def virtual_anvils() -> Iterator[None]:
         words += "--no-mining", "--timestamp", str(int(clock.now()))
         process, port = await open_process(words, **options), int(words[words.index("--port") + 1])
         automines = not interval_s and "--no-mining" not in command
-        anvils[port] = _VirtualAnvil(_connect(process, port), interval_s, automines=automines)
+        anvils[port] = _VirtualAnvil(
+            _connect(process, port), interval_s, steps, automines=automines
+        )
         return process
 
     async def connect(host: str, port: int, **options: Any) -> trio.abc.Stream:
         if port not in anvils:
             return await open_stream(host, port, **options)
-        return Connection(lambda request: lambda: anvils[port].answer(request), LATENCY_S)
+        return Connection(lambda request: lambda: anvils[port].answer(request), latency_s)
 
     with patch("trio.lowlevel.open_process", start), patch("trio.open_tcp_stream", connect):
         yield

@@ -163,6 +163,8 @@ def test_a_guard_devnet_names_the_command_that_it_does_not_support(guard_devnet,
     [
         (("--scenario=arena", "--traders=2001"), "more than 2,000 traders"),
         (("--scenario=flows", "--finality=2m"), "does not support --finality"),
+        (("--scenario=trader", "--finality=2m"), "replays a real day"),
+        (("--scenario=trader", "--traders=2"), "needs 3 to 100"),
         (("--finality=2m", "--rpc-profile=base"), "cannot be combined"),
     ],
 )

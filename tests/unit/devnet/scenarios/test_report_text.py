@@ -26,6 +26,7 @@ MODULES = {
     "orders": "orders",
     "standby": "standby",
     "founding": "founding",
+    "trader": "trader",
     "basis": "guarded_basis_trade",
 }
 TIMES = {"p50": 83.0, "p99": 7822.0}
