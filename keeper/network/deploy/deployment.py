@@ -69,17 +69,26 @@ def forget_notes(path: Path) -> None:
     path.with_suffix(_NOTES).unlink(missing_ok=True)
 
 
-def _can_resume(progress: Path, report: Callable[[str], None]) -> bool:
+def _can_resume(progress: Path, planned: Parameters, report: Callable[[str], None]) -> bool:
     """Return whether there is an interrupted deployment that this release can finish.
 
-    Earlier releases saved nonces. They sent other contracts, and `verify` would reject their id.
+    Earlier releases saved nonces, or parameters without the venues' ratios. They sent other
+    contracts, and `verify` would reject their id or their parameters.
     """
     if not progress.exists():
         return False
-    if any("nonce" in at for at in json.loads(progress.read_text())["chains"].values()):
+    started = json.loads(progress.read_text())
+    if any("nonce" in at for at in started["chains"].values()) or (
+        _has_ratios(planned)
+        and not _has_ratios(Parameters.decode(bytes.fromhex(started["parameters"])))
+    ):
         report("An earlier release began this deployment, so it starts anew.")
         return False
     return True
+
+
+def _has_ratios(parameters: Parameters) -> bool:
+    return any(market.venue_initial_ppm for market in parameters.margin.markets)
 
 
 def record_file(path: Path) -> Path:
@@ -122,7 +131,7 @@ async def deploy(
     progress, report = progress_file(path), session.report
     deployer = address_of(secret)
     fingerprint = {"plan": plan_digest(plan), "key": deployer.hex()}
-    if not _can_resume(progress, report):
+    if not _can_resume(progress, parameters, report):
         start = await _start_state(session, plan, deployer) | {
             "parameters": parameters.encode().hex()
         }
