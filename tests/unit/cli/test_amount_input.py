@@ -11,7 +11,7 @@ from keeper.cli.network.bond import parse_wei
 from keeper.cli.trade.bitcoin import parse_coins
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
-from keeper.flows.client import Client, vault
+from keeper.flows.client import Client, cash_out, vault
 from keeper.flows.client.errors import RefusedError
 from keeper.settings.network import Token
 
@@ -26,6 +26,7 @@ def withdrawn(monkeypatch, amount, asset="USDC", balances=()):
         read=lambda _chain, index, *_: (balances[index],),
     )
     monkeypatch.setattr(vault, "vaults", lambda *_: range(len(balances)))
+    monkeypatch.setattr(cash_out, "read_account", lambda _: SimpleNamespace(legs=(), traded=()))
     monkeypatch.setattr(vault, "request_withdrawal", lambda *arguments, check: arguments[3])
     return client.withdraw(amount, asset, chain=1, to="0x" + "11" * 20, wait=False)
 
