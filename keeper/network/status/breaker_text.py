@@ -70,7 +70,7 @@ def trip_condition(trip: Trip, prices: Mapping[bytes, AgreedPrice]) -> Condition
     cause = f"{feed} says {_dollars(answers.pop(chain))}, but "
     if price.in_doubt:
         others = (f"{_dollars(answer)} on {chain_name(other)}" for other, answer in answers.items())
-        cause += f"the price is {' and '.join(others)}; liquidations and withdrawals may be waiting"
+        cause += f"keepers also read {' and '.join(others)}; liquidations and withdrawals may wait"
     else:
         cause += f"the agreed price is {_dollars(price.price_e8)}"
     advice = "Compare it with an exchange. If this feed stays wrong, the governor excludes it:"
