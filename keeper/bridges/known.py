@@ -6,7 +6,7 @@ after. `keeper bridge add` writes these deployments into keeper.toml.
 
 import json
 import tomllib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
 from importlib.resources import files
 from typing import Any
@@ -14,6 +14,7 @@ from typing import Any
 from keeper.common.units import ChainId
 
 CCTP_SERVICE = "https://iris-api.circle.com"
+CCTP_TESTNET_SERVICE = "https://iris-api-sandbox.circle.com"
 ACROSS_SERVICE = "https://app.across.to/api"
 ACROSS_CURRENT_SERVICE = "https://api.across.to/v1"
 BRIDGED_USDC = ("USDC.e", "USDbC")
@@ -32,8 +33,13 @@ def table() -> dict[str, Any]:
     return tomllib.loads((files("keeper.bridges") / "known.toml").read_text(encoding="utf-8"))
 
 
+def _is_testnet(chain: ChainId) -> bool:
+    return str(chain) in table()["testnets"]
+
+
 def _chain(chain: ChainId) -> Mapping[str, Any]:
-    entry: Mapping[str, Any] = table()["chains"].get(str(chain), {})
+    chains = table()["testnets" if _is_testnet(chain) else "chains"]
+    entry: Mapping[str, Any] = chains.get(str(chain), {})
     return entry
 
 
@@ -43,7 +49,7 @@ def chain_name(chain: ChainId) -> str:
 
 
 def chain_ids() -> dict[str, ChainId]:
-    """Return the IDs of the built-in chains by name."""
+    """Return the IDs of the built-in main networks by name."""
     return {row["name"]: ChainId(int(chain)) for chain, row in table()["chains"].items()}
 
 
@@ -92,33 +98,39 @@ def is_across_pool(chain: ChainId, pool: bytes) -> bool:
 
 
 def supported(kind: str, asset: str, chains: Iterable[ChainId]) -> list[ChainId]:
-    """Return those of the chains on which a bridge for an asset is built in."""
+    """Return those of the chains on which a bridge for an asset is built in.
+
+    Testnets count only without two main networks, because a burn there mints on no main network.
+    """
     if asset not in ASSETS.get(kind, ()):
         return []
-    return sorted(chain for chain in chains if kind in _chain(chain) and asset in tokens(chain))
+    found = sorted(chain for chain in chains if kind in _chain(chain) and asset in tokens(chain))
+    main = [chain for chain in found if not _is_testnet(chain)]
+    return main if len(main) > 1 or main == found else list(filter(_is_testnet, found))
 
 
-def section(kind: str, asset: str, chains: Iterable[ChainId]) -> dict[str, Any]:
+def section(kind: str, asset: str, chains: Sequence[ChainId]) -> dict[str, Any]:
     """Return the `[bridges.NAME]` section for chains that `supported` returned."""
     row: dict[str, Any] = {"kind": kind, "asset": asset}
+    is_test = any(map(_is_testnet, chains))
+    contracts = table()["testnet_cctp" if is_test else "cctp"]
     if kind == "cctp":
-        row |= {"fee_ppm": _CCTP_FEE_PPM, "service": CCTP_SERVICE}
+        service = CCTP_TESTNET_SERVICE if is_test else CCTP_SERVICE
+        row |= {"fee_ppm": _CCTP_FEE_PPM, "service": service}
     else:
         row |= {"fee_ppm": _ACROSS_FEE_PPM, "fee_fixed": _ACROSS_FEE_FIXED[asset]}
         row |= {"service": ACROSS_SERVICE}
     deployments = {}
     for chain in chains:
         known = _chain(chain)
-        deployment = (
-            {"domain": cctp_domain(chain), **table()["cctp"]} if kind == "cctp" else known[kind]
-        )
+        deployment = {"domain": cctp_domain(chain), **contracts} if kind == "cctp" else known[kind]
         deployments[str(chain)] = {**deployment, "token": known["tokens"][asset]}
     return row | {"p95_s": 30, "chains": deployments}
 
 
-def section_name(kind: str, asset: str) -> str:
-    """Return the name under which a built-in section is written."""
-    return f"{asset.lower()}_{kind}"
+def section_name(kind: str, asset: str, chains: Iterable[ChainId] = ()) -> str:
+    """Return the name under which a built-in section is written. Testnets get their own."""
+    return f"{asset.lower()}_{kind}" + ("_testnet" if any(map(_is_testnet, chains)) else "")
 
 
 def section_text(name: str, row: Mapping[str, Any]) -> str:

@@ -165,7 +165,7 @@ def init(
     bridge = ""
     if len(bridged) > 1:
         row = known.section("cctp", "USDC", bridged)
-        bridge = known.section_text(known.section_name("cctp", "USDC"), row)
+        bridge = known.section_text(known.section_name("cctp", "USDC", bridged), row)
     new_keys = home_folder.create(
         home,
         network_file,

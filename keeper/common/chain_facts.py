@@ -68,6 +68,8 @@ FACTS: dict[int, ChainTraits] = {
     59144: ChainTraits(2_000, 7, 50 * _MWEI, 5 * GWEI, on_demand=True),  # Linea
 }
 """By chain id."""
+MAIN_NETWORK_OF = {11_155_111: 1, 560_048: 1, 11_155_420: 10, 84_532: 8453, 421_614: 42_161}
+"""The testnets that make blocks as fast as a listed chain."""
 BEACON_CHAINS = frozenset({1, 560_048, 11_155_111})
 """The public chains whose finality the light client can verify: Ethereum, Hoodi and Sepolia."""
 

@@ -21,7 +21,7 @@ from itertools import islice
 
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead
 from keeper.chain.index.table import IndexedLog, Table, initial_table
-from keeper.common.chain_facts import FACTS
+from keeper.common.chain_facts import FACTS, MAIN_NETWORK_OF
 from keeper.common.units import ChainId
 
 RETAINED_S, RETAINED_BLOCKS = 900, 1024
@@ -53,7 +53,7 @@ class AccountIndex:
 
     def __init__(self, chain: ChainId, *, folds: bool = False) -> None:
         self.chain = chain
-        facts = FACTS.get(chain)
+        facts = FACTS.get(MAIN_NETWORK_OF.get(chain, chain))
         self.retained_blocks = max(RETAINED_BLOCKS, facts.blocks_in(RETAINED_S) if facts else 0)
         self.pinned_blocks = max(PINNED_BLOCKS, facts.blocks_in(PINNED_S) if facts else 0)
         self.distrusted = False

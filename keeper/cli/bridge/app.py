@@ -56,10 +56,8 @@ async def add(
     settings = config.load(home.expanduser().resolve())
     path, kind, asset = settings.home / "keeper.toml", kind.strip().lower(), asset.strip().upper()
     chosen = [chain_of(text, settings.endpoints, "--chain") for text in chain or ()]
-    name = known.section_name(kind, asset)
-    section = known.section(
-        kind, asset, _supported_chains(kind, asset, chosen, list(settings.endpoints))
-    )
+    joined = _supported_chains(kind, asset, chosen, list(settings.endpoints))
+    name, section = known.section_name(kind, asset, joined), known.section(kind, asset, joined)
     existing = settings.bridges.get(name, {})
     overrides = {"fee_ppm": fee_ppm, "service": service, "api_key": api_key}
     overrides["integrator_id"] = integrator_id

@@ -33,6 +33,7 @@ from keeper.network.deploy import (
     plan_capacity,
     plan_parameters,
 )
+from keeper.network.deploy.known_feeds import KNOWN_FEEDS
 from keeper.network.deploy.network_plan import NetworkPlan
 from keeper.network.verify.deployed import (
     SEATS,
@@ -45,6 +46,7 @@ from keeper.network.verify.founder import ASK_FOR_RECORD, unadmitted_members
 from keeper.network.verify.plan import (
     check_pins,
     check_plan,
+    feed_rows,
     plan_rows,
     untimed_rows,
 )
@@ -75,8 +77,14 @@ def new(
         str | None,
         typer.Option(help="The operator addresses that may have seats, with commas. Recommended."),
     ] = None,
+    empty: Annotated[
+        bool, typer.Option("--empty", help="Leave out the known tokens and feeds.")
+    ] = False,
 ) -> None:
-    """Write a commented plan file for these chains."""
+    """Write a commented plan file for these chains.
+
+    It has USDC and ether's feeds for Ethereum, Base, Arbitrum and their Sepolia testnets.
+    """
     try:
         chains = [
             (int(name), url)
@@ -92,7 +100,7 @@ def new(
         )
     except ValueError as error:
         raise ConfigError(str(error), where="--members") from error
-    text = network_plan.template(path.stem, hub or chains[0][0], chains, listed)
+    text = network_plan.template(path.stem, hub or chains[0][0], chains, listed, empty=empty)
     try:
         with open(path, "x", opener=partial(os.open, mode=0o600)) as file:
             file.write(text)  # endpoint URLs may contain API keys
@@ -100,7 +108,8 @@ def new(
         raise ConfigError(
             "the file exists", where=str(path), remedy="choose another name"
         ) from error
-    typer.echo(f"{path}: add tokens, feeds and markets, then run keeper network verify {path}")
+    verb = "add" if empty or dict(chains).keys() - KNOWN_FEEDS.keys() else "review its"
+    typer.echo(f"{path}: {verb} tokens, feeds and markets, then run keeper network verify {path}")
 
 
 def _session(path: Path, plan: NetworkPlan) -> Session:
@@ -139,7 +148,7 @@ async def verify(
     timings, parameters, tokens = await check_plan(session, plan, deployed)
     rows = plan_rows(plan, timings, parameters, tokens, pins)
     rows |= terms_rows(plan, timings, parameters, deployed)
-    rows |= await untimed_rows(session, plan, timings)
+    rows |= await untimed_rows(session, plan, timings) | await feed_rows(session, plan)
     rows |= plan_capacity.describe(plan, timings, parameters, deployed)
     rows |= {"deployment": "not deployed yet", "unsafe_contracts": None}
     if deployment.progress_file(path).exists():

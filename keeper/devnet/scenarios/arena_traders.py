@@ -116,7 +116,7 @@ class ArenaTraders:
         """Run an action. If it fails, say so, and let the arena go on."""
         # A turn waits for the finality of a close and of a deposit.
         chain = self._cluster.hub.spec
-        timeout_s = TURN_TIMEOUT_S + 4 * chain.slots_in_an_epoch * chain.block_time_s
+        timeout_s = TURN_TIMEOUT_S + 4 * chain.slots_in_an_epoch * (chain.block_time_s or 0)
         try:
             with trio.fail_after(timeout_s):
                 await action()

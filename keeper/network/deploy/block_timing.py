@@ -13,6 +13,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, feed_price_e8
 from keeper.transactions.session import Session
+from keeper.venues.close_contract import CREATE2_DEPLOYER
 
 ROUND_TYPES = ("uint80", "int256", "uint256", "uint256", "uint80")
 _MAX_DESCRIPTION_BYTES = 64
@@ -46,6 +47,8 @@ class BlockTiming:
     """The name that each feed gives itself, if it has one."""
     untimed_feeds: frozenset[bytes] = frozenset()
     """The feeds whose last round gives no time of observation before that of its publication."""
+    decimals: Mapping[bytes, int] = field(default_factory=dict)
+    has_deployment_proxy: bool = True
 
 
 async def measure(session: Session, place: ChainId, feeds: Sequence[bytes] = ()) -> BlockTiming:
@@ -57,7 +60,8 @@ async def measure(session: Session, place: ChainId, feeds: Sequence[bytes] = ())
     await session.read(place, _check_every_endpoint)
     chain, step = session.chain(place), partial(session.step, chain=place)
     # The feeds are read first, so that no age is negative.
-    updated, prices, names, untimed = await _read_feeds(session.rpc(place), feeds)
+    updated, prices, names, untimed, decimals = await _read_feeds(session.rpc(place), feeds)
+    proxy = await session.rpc(place).call("eth_getCode", ["0x" + CREATE2_DEPLOYER.hex(), "latest"])
     final, head = await session.read(place, _final_and_head)
     span = min(_SPAN, int(head.ref.number))
     (old,) = await step(partial(chain.by_number, [head.ref.number - span]))
@@ -68,7 +72,17 @@ async def measure(session: Session, place: ChainId, feeds: Sequence[bytes] = ())
     )
     ages_s = {feed: head.timestamp - updated[feed] if feed in updated else None for feed in feeds}
     final_s = head.timestamp - final.timestamp
-    return BlockTiming(max(1, block_ms), final_s, has_history, ages_s, prices, names, untimed)
+    return BlockTiming(
+        max(1, block_ms),
+        final_s,
+        has_history,
+        ages_s,
+        prices,
+        names,
+        untimed,
+        decimals,
+        proxy != "0x",
+    )
 
 
 async def _final_and_head(chain: EvmChain) -> tuple[Header, Header]:
@@ -91,12 +105,14 @@ async def _check_every_endpoint(chain: EvmChain) -> None:
 
 async def _read_feeds(
     rpc: Rpc, feeds: Sequence[bytes]
-) -> tuple[dict[bytes, int], dict[bytes, int], dict[bytes, str], frozenset[bytes]]:
-    """Return the feeds' update times, positive prices and descriptions, and the untimed feeds."""
+) -> tuple[
+    dict[bytes, int], dict[bytes, int], dict[bytes, str], frozenset[bytes], dict[bytes, int]
+]:
+    """Return the feeds' update times, positive prices, descriptions, untimed ones and decimals."""
     from keeper.chain.trio_web3 import call_getter, plain_web3  # web3 is slow to import
 
     w3 = plain_web3(rpc)
-    updated, prices, names, untimed = {}, {}, {}, set()
+    updated, prices, names, untimed, scales = {}, {}, {}, set(), {}
     for feed in dict.fromkeys(feeds):
         latest = await call_getter(w3, feed, "latestRoundData", *ROUND_TYPES)
         if latest is None:
@@ -105,12 +121,14 @@ async def _read_feeds(
         if started >= updated[feed]:
             untimed.add(feed)
         decimals = await call_getter(w3, feed, "decimals", "uint8")
-        if decimals is not None and (price := feed_price_e8(answer, decimals)) > 0:
-            prices[feed] = price
+        if decimals is not None:
+            scales[feed] = decimals
+            if (price := feed_price_e8(answer, decimals)) > 0:
+                prices[feed] = price
         name = await call_getter(w3, feed, "description", "bytes")  # it may not be valid UTF-8
         if name is not None:
             names[feed] = name[:_MAX_DESCRIPTION_BYTES].decode(errors="replace")
-    return updated, prices, names, frozenset(untimed)
+    return updated, prices, names, frozenset(untimed), scales
 
 
 async def _reports_block_hashes(

@@ -30,6 +30,7 @@ from keeper.network.deploy.creation import (
     Delays,
     NewMarket,
 )
+from keeper.network.deploy.known_feeds import known_rows
 from keeper.network.deploy.ledger_plan import LedgerPlan, read_ledger
 from keeper.settings.network import Feed
 from keeper.settings.parameters.checks import MAX_ROWS
@@ -81,7 +82,7 @@ _CHAIN = """
 [chains.{chain}]
 rpc = ["{url}"]
 # The sequencer uptime feed, if this chain is a rollup with markets.
-# sequencer = "0x…"
+{sequencer}
 # The fee that a trader pays to the keeper that executes an order, in millionths of a dollar. It
 # should cover about 250,000 gas.
 # fill_fee = 100_000
@@ -106,7 +107,7 @@ rpc = ["{url}"]
 # heartbeat_s is the time after which the feed republishes an unchanged price, as stated by its
 # operator. Keepers cannot detect a failed feed sooner, so prefer a feed with a short heartbeat.
 [chains.{chain}.tokens]
-# USDC = {{ address = "0x…", feed = "0x…", heartbeat_s = 86_400 }}
+{tokens}
 # The markets that are traded on this chain, each with its price feed. The hub must have none.
 # threshold_ppm is the feed's deviation threshold. If the feed does not update soon after an order,
 # the order's price is worsened by this share, so prefer a feed with a small threshold.
@@ -115,8 +116,13 @@ rpc = ["{url}"]
 # skew_scale_usd is the difference between longs and shorts at which funding reaches 1 % a day. It
 # cannot change later. The default is 10 * pool_usd / gap, or that for a pool of $5 million.
 [chains.{chain}.markets]
-# ETH-USD = {{ feed = "0x…", heartbeat_s = 3_600, threshold_ppm = 500, gap_ppm = 500_000 }}
+{markets}
 """
+_EXAMPLES = {
+    "sequencer": '# sequencer = "0x…"',
+    "tokens": '# USDC = { address = "0x…", feed = "0x…", heartbeat_s = 86_400 }',
+    "markets": '# ETH-USD = { feed = "0x…", heartbeat_s = 3_600, threshold_ppm = 5_000 }',
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -403,10 +409,18 @@ def read(path: Path) -> NetworkPlan:
 
 
 def template(
-    name: str, hub: int, chains: Sequence[tuple[int, str]], members: Sequence[bytes] = ()
+    name: str,
+    hub: int,
+    chains: Sequence[tuple[int, str]],
+    members: Sequence[bytes] = (),
+    *,
+    empty: bool = False,
 ) -> str:
-    """Return a commented plan file to start from."""
-    rows = "".join(_CHAIN.format(chain=chain, url=url) for chain, url in chains)
+    """Return a commented plan file to start from. Unless `empty`, it has the known contracts."""
+    rows = ""
+    for chain, url in chains:
+        known = {} if empty else known_rows(chain, is_hub=chain == hub)
+        rows += _CHAIN.format(chain=chain, url=url, **(_EXAMPLES | known))
     listed = "".join(f'  "0x{member.hex()}",\n' for member in members)
     line = f"members = [\n{listed}]" if members else '# members = ["ADDRESS", "ADDRESS", …]'
     return TEMPLATE.format(name=name, hub=hub, chains=rows, members=line)

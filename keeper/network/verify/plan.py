@@ -10,9 +10,16 @@ from keeper.common.units import ChainId, symbol_text
 from keeper.margin.feeds import feeds_by_asset
 from keeper.network.deploy import block_timing, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
+from keeper.network.deploy.known_feeds import KNOWN_FEEDS
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
+from keeper.network.verify.constructors import constructor_faults
 from keeper.network.verify.deployed import MEMBERS, QUORUM, SEATS, UNTIMED_ROW, members_text
-from keeper.network.verify.feed_times import CHECKED_ROUNDS, is_untimed
+from keeper.network.verify.feed_times import (
+    CHECKED_ROUNDS,
+    contradiction,
+    is_untimed,
+    recent_rounds,
+)
 from keeper.network.verify.pins import checked_pin_text
 from keeper.network.verify.tokens import checked_tokens, planned_feeds
 from keeper.settings.network import NetworkSpec
@@ -60,6 +67,12 @@ async def check_plan(
     }
     faults = list(plan_parameters.faults(plan, judged, parameters))
     faults += () if deployed else plan_parameters.equal_venues(plan)
+    if not (faults or deployed):
+        faults = [
+            f"chain {chain.id}: {fault}"
+            for chain in plan.chains
+            for fault in constructor_faults(chain, timings[chain.id], parameters)
+        ]
     if faults:
         remedy = "correct the plan's feeds or parameters, or remove the chain"
         raise ConfigError("; ".join(faults), remedy=remedy)
@@ -83,6 +96,22 @@ async def untimed_rows(
     ]
     cause = f"the last {CHECKED_ROUNDS} rounds have no time of observation; choose another feed"
     return {UNTIMED_ROW: f"{', '.join(markets)}: {cause}"} if markets else {}
+
+
+async def feed_rows(session: Session, plan: NetworkPlan) -> dict[str, str]:
+    """Return a row for each venue's feed that is missing or behaves otherwise than planned."""
+    rows = {}
+    for chain in plan.chains:
+        known = KNOWN_FEEDS.get(chain.id)
+        if known and known.sequencer and chain.markets and not any(chain.sequencer):
+            rows[f"sequencer warning on chain {chain.id}"] = (
+                f'orders can get old prices after an outage; set sequencer = "{known.sequencer}"'
+            )
+        for market in chain.markets:
+            rounds = await recent_rounds(session.rpc(chain.id), market.feed)
+            if text := contradiction(market, rounds):
+                rows[f"feed warning for {symbol_text(market.symbol)} on chain {chain.id}"] = text
+    return rows
 
 
 def _feed_prices(chain: ChainPlan, timing: BlockTiming) -> str:

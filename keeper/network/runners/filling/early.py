@@ -149,9 +149,10 @@ class EarlyFills:
         if paid > self.room:
             return False
         order, block = self._seen[deliverable.open.id]
+        final_block = BlockNumber(snapshot.cut[order.origin].number)
         fill = _Fill(
             order.id, order.data_hash, order.origin, order.destination, order.fill_deadline,
-            block.number, block.hash, snapshot.cut[order.origin].number, received, paid,
+            block.number, block.hash, final_block, received, paid,
         )  # fmt: skip
         try:
             with self._store.durable() as rows:

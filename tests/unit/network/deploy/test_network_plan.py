@@ -198,7 +198,7 @@ def test_parameters_that_the_founder_chose_are_told_from_measured_ones(tmp_path)
 
 
 def test_a_chains_cap_on_standby_penalties_is_stated_in_dollars(tmp_path):
-    text = network_plan.template("mine", 1, [(1, "http://127.0.0.1:1")])
+    text = network_plan.template("mine", 1, [(1, "http://127.0.0.1:1")], empty=True)
     text = text.replace("# USDC", "USDC").replace("0x…", f"0x{FEED.hex()}")
     (tmp_path / "plan").write_text(text.replace('# max_penalty = "200"', 'max_penalty = "250.5"'))
     assert network_plan.read(tmp_path / "plan").chains[0].max_penalty == 250_500_000

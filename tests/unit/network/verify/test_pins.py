@@ -21,7 +21,7 @@ def write_plan(tmp_path, monkeypatch):
     monkeypatch.setattr(daemons, "HttpRpc", lambda url: daemon)
 
     def write(pinned, rpc, ledger="bitcoin-regtest"):
-        text = network_plan.template("mine", 1, [(1, "http://127.0.0.1:1")])
+        text = network_plan.template("mine", 1, [(1, "http://127.0.0.1:1")], empty=True)
         tokens = "[chains.1.tokens]\n"
         row = f'USDC = {{ address = "{ADDRESS}", feed = "{ADDRESS}" }}\n'
         pin = daemon.blocks[pinned][0].id[::-1].hex()

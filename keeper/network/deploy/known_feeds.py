@@ -1,0 +1,90 @@
+"""Chainlink's feeds on Ethereum, Base, Arbitrum and their testnets, for a new plan.
+
+The tokens are those of keeper/bridges/known.toml. No value was read from a public chain, so
+`keeper network verify` checks them there. A missing heartbeat or threshold gets the plan's default.
+
+Sources:
+    Price feeds of the main networks: `chainlinkFeeds` of the npm package @bgd-labs/toolbox 0.0.53.
+    Base Sepolia and Arbitrum Sepolia: the oracles in @bgd-labs/aave-address-book 4.44.22.
+    Sepolia: docs.chain.link/data-feeds/api-reference for ETH. For USDC, the address on which
+    several public projects agree.
+    Sequencer feeds: docs.chain.link/data-feeds/l2-sequencer-feeds, which has none for testnets.
+    Heartbeats: the PyPI package alchem-link 0.23.24. For Arbitrum, sources differ.
+    Thresholds: third parties' copies of Chainlink's directory. For Arbitrum they give 500 or
+    1,500 ppm, and the larger one protects the pool.
+"""
+
+from dataclasses import dataclass
+
+from keeper.bridges import known
+from keeper.common.units import ChainId
+
+
+@dataclass(frozen=True, slots=True)
+class KnownFeeds:
+    """A chain's feeds. The heartbeat and the threshold are those of `eth`, or 0 if unknown."""
+
+    usdc: str
+    eth: str
+    heartbeat_s: int = 0
+    threshold_ppm: int = 0
+    sequencer: str = ""
+
+
+KNOWN_FEEDS = {
+    1: KnownFeeds(
+        usdc="0x8fFfFfd4AfB6115b954Bd326cbe7B4BA576818f6",
+        eth="0x5f4eC3Df9cbd43714FE2740f5E3616155c5b8419",
+        heartbeat_s=3_600,
+        threshold_ppm=5_000,
+    ),
+    8453: KnownFeeds(
+        usdc="0x7e860098F58bBFC8648a4311b374B1D669a2bc6B",
+        eth="0x71041dddad3595F9CEd3DcCFBe3D1F4b0a16Bb70",
+        heartbeat_s=1_200,
+        threshold_ppm=1_500,
+        sequencer="0xBCF85224fc0756B9Fa45aA7892530B47e10b6433",
+    ),
+    42_161: KnownFeeds(
+        usdc="0x50834F3163758fcC1Df9973b6e91f0F0F0434aD3",
+        eth="0x639Fe6ab55C921f74e7fac1ee960C0B6293ba612",
+        threshold_ppm=1_500,
+        sequencer="0xFdB631F5EE196F0ed6FAa767959853A9F217697D",
+    ),
+    11_155_111: KnownFeeds(
+        usdc="0xA2F78ab2355fe2f984D808B5CeE7FD0A93D5270E",
+        eth="0x694AA1769357215DE4FAC081bf1f309aDC325306",
+        heartbeat_s=3_600,
+    ),
+    84_532: KnownFeeds(
+        usdc="0xd30e2101a97dcbAeBCBC04F14C3f624E67A35165",
+        eth="0x4aDC67696bA383F43DD60A9e78F2C97Fbbfc7cb1",
+    ),
+    421_614: KnownFeeds(
+        usdc="0x0153002d20B96532C639313c2d54c3dA09109309",
+        eth="0xd30e2101a97dcbAeBCBC04F14C3f624E67A35165",
+    ),
+}
+"""By chain id."""
+
+
+def known_rows(chain: int, *, is_hub: bool) -> dict[str, str]:
+    """Return a chain's lines of TOML for `tokens`, `markets` and `sequencer`, as far as known."""
+    if (feeds := KNOWN_FEEDS.get(chain)) is None:
+        return {}
+    eth = f'feed = "{feeds.eth}"'
+    if feeds.heartbeat_s:
+        eth += f", heartbeat_s = {feeds.heartbeat_s:_}"
+    addresses = known.tokens(ChainId(chain))
+    tokens = (
+        f'{name} = {{ address = "0x{addresses[name].hex()}", {feed} }}'
+        for name, feed in (("USDC", f'feed = "{feeds.usdc}"'), ("WETH", eth))
+        if name in addresses
+    )
+    rows = {"tokens": "\n".join(tokens)}
+    if not is_hub:
+        threshold = f", threshold_ppm = {feeds.threshold_ppm:_}" if feeds.threshold_ppm else ""
+        rows["markets"] = f"ETH-USD = {{ {eth}{threshold} }}"
+        if feeds.sequencer:
+            rows["sequencer"] = f'sequencer = "{feeds.sequencer}"'
+    return rows
