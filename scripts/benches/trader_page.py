@@ -5,46 +5,21 @@ price in steps of 0.5 % from 1.25 % above the chart's line until keepers liquida
 opens the position on the arena instead, and renews docs/images/trade.png.
 """
 
-import os
 import re
-import signal
-import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 from keeper.devnet import control
 from keeper.devnet.chains import free_port
 from scripts.benches._figure import at_most
 from tests.support.browser import chromium
-from tests.support.trader_page import PageUser
+from tests.support.trader_page import PageUser, running
 
 PICTURE = Path(__file__).resolve().parents[2] / "docs" / "images" / "trade.png"
 STEP_S = 20
 """The time that each price lasts: enough for an auction and its execution."""
-
-
-@contextmanager
-def running(folder: Path, command: str, ready: str) -> Iterator[str]:
-    """Run a `keeper` command, and yield the first text of its output that matches `ready`."""
-    log, environment = folder / f"{command.split()[0]}.log", {"XDG_STATE_HOME": str(folder)}
-    with log.open("w") as output:
-        process = subprocess.Popen(
-            [sys.executable, "-m", "keeper", *command.split()],
-            cwd=folder, env=os.environ | environment, stdout=output, stderr=output,
-        )  # fmt: skip
-    try:
-        while not (found := re.search(ready, log.read_text())):
-            assert process.poll() is None, f"keeper {command} has ended"
-            time.sleep(0.5)
-        yield found[0]
-    finally:
-        process.send_signal(signal.SIGINT)
-        process.wait()
-        sys.stderr.write(log.read_text())
 
 
 def open_position(user: PageUser) -> None:

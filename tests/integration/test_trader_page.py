@@ -12,6 +12,7 @@ from typer.testing import CliRunner
 from keeper.cli.main import app
 from keeper.common.amounts import dollars
 from keeper.contracts import topic
+from keeper.devnet import control
 from keeper.devnet.chains import free_port
 from keeper.flows.client import Client, IntentStep, TraderIntent
 from keeper.flows.client.account_plans import AccountPlanner
@@ -30,7 +31,7 @@ from tests.support.trader_chains import (
     reverting,
     running_chains,
 )
-from tests.support.trader_page import PageUser, entered, serving, until
+from tests.support.trader_page import PageUser, entered, running, serving, until
 
 __all__ = ["anvil_binary"]
 pytestmark = pytest.mark.anvil
@@ -251,6 +252,24 @@ def test_a_form_is_refused_with_its_cause(client, keeper):
             ({"form": "protect", "health": "1.5"}, "Allow deposits"),
         ):
             assert cause in page_request(url, "preview", form)["error"]
+
+
+@pytest.mark.long
+def test_a_devnet_gets_its_own_funded_key_and_ctrl_c_names_what_it_ends(
+    folder, client, tmp_path, monkeypatch
+):
+    urls = json.loads((folder / "network.json").read_text())["rpc"]
+    monkeypatch.setenv("KEEPER_TRADER_KEY", str(folder / "key"))
+    command = f"trade page --devnet {folder} --no-open --port {free_port()}"
+    with control.running(folder):
+        (folder / control.CONTROL).write_text(json.dumps({"pid": 0, "chains": urls, "keepers": []}))
+        with running(tmp_path, command, r"http://\S+#\S+") as address:
+            url, trader = entered(address), Client(folder, folder / "trader.key")
+            assert page_request(url, "state")["owner"] == trader.address != OWNER
+            assert [balance.wallet for balance in trader.show().balances] == [100_000 * USD] * 2
+            protection = {"form": "protect", "health": "1,5", "budget": "$500"}
+            page_request(url, "confirm", previewed(url, protection))
+    assert "interrupted: keep the health above 1.5" in (tmp_path / "trade.log").read_text()
 
 
 def test_the_chart_gets_the_newest_valid_rounds_within_a_budget(client, keeper, monkeypatch):

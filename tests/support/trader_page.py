@@ -1,12 +1,18 @@
 """Serve the trader's page in a thread, and use it as a trader does."""
 
 import json
+import os
 import queue
+import re
+import signal
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import trio
@@ -39,6 +45,26 @@ def serving(client: Client, port: int = 0) -> Iterator[str]:
     finally:
         done.set()
         thread.join()
+
+
+@contextmanager
+def running(folder: Path, command: str, ready: str) -> Iterator[str]:
+    """Run a `keeper` command, and yield the first text of its output that matches `ready`."""
+    log, environment = folder / f"{command.split()[0]}.log", {"XDG_STATE_HOME": str(folder)}
+    with log.open("w") as output:
+        process = subprocess.Popen(
+            [sys.executable, "-m", "keeper", *command.split()],
+            cwd=folder, env=os.environ | environment, stdout=output, stderr=output,
+        )  # fmt: skip
+    try:
+        while not (found := re.search(ready, log.read_text())):
+            assert process.poll() is None, f"keeper {command} has ended"
+            time.sleep(0.5)
+        yield found[0]
+    finally:
+        process.send_signal(signal.SIGINT)
+        process.wait()
+        sys.stderr.write(log.read_text())
 
 
 def entered(url: str) -> str:
