@@ -35,7 +35,7 @@ async def test_a_market_feed_without_observation_times_is_named(monkeypatch, sta
 
     monkeypatch.setattr(trio_web3, "plain_web3", Mock())
     monkeypatch.setattr(trio_web3, "call_getter", call_getter)
-    *_, untimed = await _read_feeds(Mock(), [FEED])
+    *_, untimed, _ = await _read_feeds(Mock(), [FEED])
     plan = Mock(chains=[Mock(id=1, markets=[Mock(symbol=symbol("ETH-USD"), feed=FEED)])])
     warning = feed_warning(plan, {1: BlockTiming(2_000, 60, untimed_feeds=untimed)})
     assert ("ETH-USD on chain 1" in warning) == warns
