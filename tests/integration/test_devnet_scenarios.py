@@ -19,6 +19,7 @@ from keeper.common.errors import FlowkeeperError
 from keeper.devnet.chains import ensure_anvil
 from keeper.web.client import request
 from tests.support import preloaded
+from tests.support.released_contracts import keeper_of
 from tests.support.shared_data import ROOT, shared_path
 from tests.support.shell import Shell
 
@@ -57,20 +58,6 @@ def up(folder: Path, *arguments: str, program: str = REAL) -> tuple[int, dict[st
     last = json.loads(lines[-1])
     assert "report" in last, done.stderr + "\n".join(lines[-5:])
     return done.returncode, last["report"]
-
-
-def keeper_of(commit: str, folder: Path) -> Path:
-    """Return a `keeper` program that runs the code of a commit."""
-    code = subprocess.check_output(
-        ["git", "archive", commit, "keeper", "p2p", "policies"], cwd=ROOT
-    )
-    subprocess.run(["tar", "x"], input=code, cwd=folder, check=True)
-    program = folder / "old-keeper"
-    program.write_text(
-        f'#!/bin/sh\ncd "{folder}" && PYTHONPATH=$PWD exec "{sys.executable}" -m keeper "$@"\n'
-    )
-    program.chmod(0o755)
-    return program
 
 
 def left_behind(folder: Path) -> list[str]:

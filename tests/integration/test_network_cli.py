@@ -45,7 +45,7 @@ from p2p.identity import peer_id_text
 from p2p.types import Member
 from tests.support.anvil import chain_of
 from tests.support.frost_ceremony import Ceremonies
-from tests.support.released_contracts import released_code
+from tests.support.released_contracts import COMMITS, keeper_of, released_code
 
 pytestmark = pytest.mark.anvil
 
@@ -356,7 +356,8 @@ async def test_a_network_is_deployed_from_one_file(
         ]
         verified = await invoke("verify", str(file))
         assert "as released" in verified
-        assert "contract version 4" in verified
+        assert "contract version 5" in verified
+        assert await view(venue.rpc, "Perps", perps, "order_delay") == 10
         assert "follow from the released creation code" in verified
         assert "not registered yet" in verified
         assert "bitcoin-signet from block 0, a coin at $90,000" in verified
@@ -413,3 +414,27 @@ async def test_a_network_is_deployed_from_one_file(
         output = await invoke("verify", str(file), code=1)
         assert f"serves chain {VENUE}, not 1" in output
         assert "KEY" not in output
+
+
+@pytest.mark.long
+async def test_a_network_of_release_0_4_0_is_verified_with_what_it_lacks(anvil_binary, tmp_path):
+    file, key, old = tmp_path / "mine.toml", tmp_path / "key", keeper_of(COMMITS[4], tmp_path)
+    async with chain_of(anvil_binary, HUB) as hub, chain_of(anvil_binary, VENUE) as venue:
+        key.write_text(hub.key(0).hex())
+        chains = [f"--chain={anvil.chain}={anvil.url}" for anvil in (hub, venue)]
+        await trio.run_process([old, "network", "new", file, *chains])
+        text = file.read_text()
+        for anvil in (hub, venue):
+            token, feed = await others(anvil)
+            await anvil.rpc.call("anvil_setBlockTimestampInterval", [1])
+            await anvil.mine(80)
+            section = f"[chains.{anvil.chain}.tokens]\n"
+            row = f'USDC = {{ address = "{token}", feed = "{feed}" }}\n'
+            text = text.replace(section, section + row)
+        _, feed = await others(venue, "ETH / USD", 4_000)
+        file.write_text(f'{text}ETH-USD = "{feed}"\n')
+        await trio.run_process([old, "network", "deploy", file, "--key", key])
+        rows = json.loads(await invoke("verify", str(file), "--json"))
+    assert (rows["deployment"], rows["unsafe_contracts"]) == ("complete", False)
+    assert rows["release"].startswith("contract version 4 (the current one is 5)")
+    assert "early credit is unsafe and stays off" in rows[f"defects on chain {VENUE}"]

@@ -1,7 +1,8 @@
-"""Creation code of past releases, read from the repository's history."""
+"""Creation code and programs of past releases, read from the repository's history."""
 
 import json
 import subprocess
+import sys
 from functools import cache
 from pathlib import Path
 
@@ -32,3 +33,17 @@ def released_creation(name: str, version: int) -> bytes:
 def released_code(name: str, version: int) -> bytes:
     """Return the code that a released contract has on chain, with all immutables zero."""
     return sample_code(released_creation(name, version))
+
+
+def keeper_of(commit: str, folder: Path) -> Path:
+    """Return a `keeper` program that runs the code of a commit."""
+    code = subprocess.check_output(
+        ["git", "archive", commit, "keeper", "p2p", "policies"], cwd=ROOT
+    )
+    subprocess.run(["tar", "x"], input=code, cwd=folder, check=True)
+    program = folder / "old-keeper"
+    program.write_text(
+        f'#!/bin/sh\ncd "{folder}" && PYTHONPATH=$PWD exec "{sys.executable}" -m keeper "$@"\n'
+    )
+    program.chmod(0o755)
+    return program
