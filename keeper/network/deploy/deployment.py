@@ -112,7 +112,11 @@ def _hashed_fields(chain: ChainPlan) -> tuple[object, ...]:
     """Omit the newer keys that are unset, so that an earlier release's plan has the same hash."""
     markets = tuple(astuple(one)[: None if one.skew_scale_usd else -1] for one in chain.markets)
     row = dict(zip((field.name for field in fields(chain)), astuple(chain), strict=True))
-    return tuple((row | {"markets": markets}).values())[: None if chain.pool_usd else -1]
+    later = fields(chain)[list(row).index("pool_usd") + 1 :]
+    chosen = [(key.name, value) for key in later if (value := row.pop(key.name)) != key.default]
+    if not chain.pool_usd:
+        del row["pool_usd"]
+    return (*(row | {"markets": markets}).values(), *chosen)
 
 
 async def deploy(

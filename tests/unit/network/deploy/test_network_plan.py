@@ -10,6 +10,7 @@ from keeper.common.units import symbol
 from keeper.network.deploy import ledger_plan, network_plan, plan_capacity, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.creation import Arguments, Delays
+from keeper.network.deploy.deployment import plan_digest
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULES
@@ -347,6 +348,14 @@ def test_the_rules_read_the_gap_that_a_deployment_publishes(tmp_path):
     plan = venue_plan(tmp_path, market=f'ETH-USD = {{ feed = "0x{FEED.hex()}", gap_ppm = 7 }}')
     arguments = Arguments(FEED, Delays(), True, plan.chains[1].new_markets([1]), {})
     assert gap_ppm(ChainSpec(POLYGON, (), arguments=arguments.publish()), symbol("ETH-USD")) == 7
+
+
+@pytest.mark.parametrize(
+    ("extra", "released"), [("", "e2e15fec61ddc09a"), ("pool_usd = 1_000", "de2ecf365fbd225c")]
+)
+def test_a_plan_of_release_0_4_0_keeps_the_digest_by_which_it_resumes(tmp_path, extra, released):
+    assert plan_digest(venue_plan(tmp_path, extra)).startswith(released)
+    assert not plan_digest(venue_plan(tmp_path, f"{extra}\norder_delay_s = 5")).startswith(released)
 
 
 def test_the_order_delay_is_ten_seconds_or_what_the_plan_says(tmp_path):
