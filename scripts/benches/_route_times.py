@@ -32,8 +32,8 @@ from tests.support.virtual_devnet.anvils import virtual_anvils
 from tests.support.virtual_devnet.keepers import keepers_as_tasks
 from tests.support.virtual_devnet.socket_clock import SocketClock
 
-FINALITY_S, TICK_MS = 960, 2_000
-GOAL_MINUTES = {"delivery": 1, "withdrawal": 17}
+FINALITY_S, BLOCK_S, TICK_MS = 960, 2, 2_000
+GOAL_MINUTES = {"withdrawal": 17, "delivery": 1}
 
 
 async def _transfer(cluster: Cluster, kind: str, via: str, within: str) -> None:
@@ -58,9 +58,10 @@ async def _transfer(cluster: Cluster, kind: str, via: str, within: str) -> None:
 
 async def _transfers(cluster: Cluster) -> None:
     async with trio.open_nursery() as nursery:
-        for kind in GOAL_MINUTES:
-            for via, within in (("best", "1m"), ("best", "1h"), ("keepers", "1h")):
+        for via, within in (("best", "1m"), ("keepers", "1h"), ("best", "1h")):
+            for kind in GOAL_MINUTES:
                 nursery.start_soon(_transfer, cluster, kind, via, within)
+                await trio.sleep(30)  # the stand-in attests one batch of burns at a time
 
 
 async def _measure(folder: Path) -> None:
@@ -86,6 +87,7 @@ if __name__ == "__main__":
         virtual_anvils(),
         keepers_as_tasks(),
         instant_policies(),
+        patch("keeper.devnet.sizing.DevnetSize.block_s", BLOCK_S),
         patch.multiple(cctp_attester, ATTESTATION_DELAY_S=20, POLL_S=1),
     ):
         trio.run(_measure, Path(directory), clock=virtual)

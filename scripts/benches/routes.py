@@ -1,8 +1,9 @@
 """Measure `--via best`: the route and cost of 18 transfers, and times at 16 minutes to finality.
 
 `--part costs` sends each transfer over every route on local chains with published fees
-(tests/support/bridged_chains.py), and reads the costs from the wallet. `--part times` runs a devnet
-on virtual time.
+(tests/support/bridged_chains.py), and reads the costs from balances and receipts. The CCTP
+stand-in uses far less gas than Circle's contracts, so its calls count with Circle's figures.
+`--part times` runs a devnet on virtual time.
 """
 
 import argparse
@@ -13,11 +14,14 @@ from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
+from keeper.chain.gas_estimates import CallKind
 from keeper.common.units import ChainId
 from keeper.flows.client import Client, RefusedError, TraderIntent
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.bridged_chains import (
+    ETHER_UUSD,
     ETHEREUM,
+    GAS_WEI,
     OTHER_ROLLUP,
     ROLLUP,
     BridgedChains,
@@ -50,20 +54,40 @@ class _Case(NamedTuple):
         )  # fmt: skip
 
 
+def _gas_uusd(
+    chains: BridgedChains, sender: str, chain: ChainId, first: int, cctp: CallKind
+) -> int:
+    """Return the cost of a sender's gas from a block on, at the chain's usual price."""
+    stand_in = chains.sections["cctp"]["chains"][str(chain)]["messenger"].lower()
+    gas = sum(
+        cctp.measured(amsterdam=False) if receipt["to"] == stand_in else int(receipt["gasUsed"], 16)
+        for number in range(first, chains.link.head(chain).number + 1)
+        for receipt in chains.link.response(chain, "eth_getBlockReceipts", [hex(number)])["result"]
+        if receipt["from"] == sender.lower()
+    )
+    return gas * GAS_WEI[chain] * ETHER_UUSD // 10**18
+
+
 def _send(chains: BridgedChains, case: _Case, via: str) -> tuple[int, int] | None:
     """Return the real and the confirmed cost in µUSD. The keepers' order is only opened."""
     with chains.scenario(chains.folder / "state") as client:
         try:
-            intent, before = case.plan(client, via), chains.wealth(client)
+            intent = case.plan(client, via)
         except RefusedError:
             return None
+        owner = client.connection.owner
+        calls = {case.origin: CallKind.BRIDGE_SEND, case.destination: CallKind.BRIDGE_DELIVERY}
+        first = {chain: chains.link.head(chain).number + 1 for chain in calls}
+        before = chains.tokens(case.origin, owner)
         client.execute(intent, wait=via != "keepers")
         has_arrived = chains.tokens(case.destination, PAYEE) == case.dollars * USD
         if not (intent.state == "waiting" if via == "keepers" else has_arrived):
             raise SystemExit(f"the transfer failed: {intent}")
-        return before - chains.wealth(
-            client
-        ) - case.dollars * USD, intent.fees_uusd + intent.gas_uusd
+        fee = before - chains.tokens(case.origin, owner) - case.dollars * USD
+        gas = sum(
+            _gas_uusd(chains, client.address, chain, first[chain], calls[chain]) for chain in calls
+        )
+        return fee + gas, intent.fees_uusd + intent.gas_uusd
 
 
 def _costs(chains: BridgedChains) -> None:
@@ -72,7 +96,7 @@ def _costs(chains: BridgedChains) -> None:
     for direction, dollars in product(DIRECTIONS, (100, 10_000, 1_000_000)):
         case = _Case(*DIRECTIONS[direction], dollars)
         sent = {via: costs for via in IN_TIME["30m"] if (costs := _send(chains, case, via))}
-        shares += [real / confirmed for real, confirmed in sent.values()]
+        shares += [real / confirmed for via, (real, confirmed) in sent.items() if via != "keepers"]
         for via, (real, _) in sent.items():
             figure(f"${dollars:,} {direction} via {via}", real / USD, "USD")
         for within, routes in IN_TIME.items():
@@ -88,7 +112,9 @@ def _costs(chains: BridgedChains) -> None:
             best, baseline = best + (chosen.name in cheapest), baseline + ("keepers" in cheapest)
     figure("cheapest route in time, --via keepers", baseline, "of 18")
     at_least("cheapest route in time, --via best", best, "of 18", 18)
-    at_most("highest real cost, as a share of the confirmed one", max(shares), "ratio", 1)
+    at_most(
+        "highest real cost of a bridge, as a share of the confirmed one", max(shares), "ratio", 1
+    )
 
 
 def main() -> None:
