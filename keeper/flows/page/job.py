@@ -107,7 +107,9 @@ class IntentJob:
     async def run(self) -> str:
         """Return why the intent was interrupted, or no text if it has ended."""
         try:
-            await trio.to_thread.run_sync(self._client.execute, self._id, abandon_on_cancel=True)
+            await trio.to_thread.run_sync(  # type: ignore[call-arg]
+                self._client.execute, self._id, abandon_on_cancel=True
+            )
         except _JobStopped:
             return self._cause
         except FlowkeeperError as error:
@@ -144,7 +146,9 @@ class IntentJob:
 
         async def check(answer: bytes | None) -> bool:
             nonlocal sent
-            sent = answer or await trio.to_thread.run_sync(search.poll, abandon_on_cancel=True)
+            sent = answer or await trio.to_thread.run_sync(  # type: ignore[call-arg]
+                search.poll, abandon_on_cancel=True
+            )
             return sent is not None
 
         chain, value = transaction["chainId"], hex(transaction.get("value", 0))

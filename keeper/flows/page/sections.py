@@ -41,7 +41,9 @@ class _PolledSection:
     async def update(self) -> None:
         began, self.due = CLOCK.unix(), trio.Event()  # this clock also runs while a laptop sleeps
         try:
-            self.value = await trio.to_thread.run_sync(self.read, abandon_on_cancel=True)
+            self.value = await trio.to_thread.run_sync(  # type: ignore[call-arg]
+                self.read, abandon_on_cancel=True
+            )
             self.read_at, self.error = began, ""
         except FlowkeeperError as error:
             self.error = str(error)

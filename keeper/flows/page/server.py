@@ -73,7 +73,7 @@ class TraderPage:
         return [intent.goal for intent in self._jobs.unfinished()]
 
     def _routes(self) -> dict[str, Route]:
-        routes = {
+        routes: dict[str, Route] = {
             "/": static_file_route("trade/page.html", "text/html"),
             "/state": partial(self._token.respond, self._state),
         }
@@ -93,7 +93,7 @@ class TraderPage:
             "/preview": partial(self._token.respond_later, self._preview),
             "/export": partial(self._token.respond_later, lambda _: self._sections.export()),
         }
-        spending = {
+        spending: dict[str, Action] = {
             "/confirm": action(lambda intent: jobs.confirm(intent.id)),
             "/resume": action(lambda intent: jobs.resume(intent.id)),
             "/stop": action(lambda intent: jobs.stop(intent.id, intent.text)),
