@@ -19,7 +19,6 @@ import structlog.testing
 import trio
 import trio.testing
 
-from keeper.bridges.known import cctp_domain
 from keeper.cli.guard.options import settings_of
 from keeper.common.store import Store
 from keeper.devnet.chains import ensure_anvil, free_port
@@ -42,7 +41,7 @@ from keeper.guard.store import GuardStore
 from keeper.transactions.request import Mode
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._resource_usage import resident_mb
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE, MESSENGER, Stage, staged
+from tests.support.base_arbitrum_chains import ARBITRUM, BASE, BASE_DOMAIN, MESSENGER, Stage, staged
 from tests.support.guard_memory_chains import SETTINGS, GuardEnv
 from tests.support.order_terms import USD, raw, repayment, terms_of
 from tests.support.orders import deploy_protect, sign
@@ -76,9 +75,7 @@ async def give_orders(stage: Stage, home: Path, borrower: str, executor: str) ->
         order: Order = (
             repayment(terms, Loan(stage.aave.pool.raw, raw(borrower)), terms.funds.asset)
             if chain == BASE
-            else BridgeOrder(
-                terms, BridgeKind.CCTP, raw(MESSENGER), BASE, 0, cctp_domain(BASE) or 0
-            )
+            else BridgeOrder(terms, BridgeKind.CCTP, raw(MESSENGER), BASE, 0, BASE_DOMAIN)
         )
         orders.append(sign(order, base.anvil.key(SAVER)))
         protect = await deploy_protect(harness)
