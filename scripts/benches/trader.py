@@ -19,6 +19,9 @@ from tests.support.shared_data import ROOT
 PARTS = ("waits", "crashes", "baseline", "rpc")
 DAYS = "*_ETH_USD_????-??-??.jsonl.xz"
 BASELINE_RULE_SET = 4
+AFTER_FINAL_S = 72 + 15 + 12
+"""Members read the final block every 72 s, a decision takes 15 s, and the client polls every 12 s.
+A second finality period would take at least 768 s."""
 
 
 def waits(members: int) -> None:
@@ -29,7 +32,9 @@ def waits(members: int) -> None:
     at_most("order to fill on a quiet feed, with the credit", seen["fill_s"], "s", 75)
     at_most("first deposit to fill, with an allowance", seen["first_fill_s"], "s", 120)
     figure("close to cash", seen["cash_s"], "s")
-    at_most("close to cash, beyond one finality period", seen["cash_after_final_s"], "s", 60)
+    at_most(
+        "close to cash, beyond one finality period", seen["cash_after_final_s"], "s", AFTER_FINAL_S
+    )
     figure("left in the account", seen["remainder_usd"], "USD")
     at_least("leverage opened throughout a step of finality", seen["leverage"], "x", 4.5)
     at_most("a report takes less than a credit, as modelled", seen["credit_s"], "s", REPORT_S)

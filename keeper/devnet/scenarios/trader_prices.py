@@ -50,7 +50,7 @@ def crash_steps(path: Path) -> tuple[int, ...]:
     Raises:
         ConfigError: the file cannot be read, or has no crash.
     """
-    candles = read_minutes(path)
+    candles, fall_ppm, start = read_minutes(path), 0, 0
     for minutes in MINUTES:
         fall_ppm, start = worst_fall(candles, minutes)
         if fall_ppm >= MIN_FALL_PPM:
