@@ -18,6 +18,9 @@ BATCH_SIZE = 64
 """Calls simulated in one poll: this member's own and the least recently simulated first."""
 MAX_PAUSE_S = 900
 """A call that is not urgent waits half of its age for its next simulation, up to this long."""
+QUIET_FILL_AGES_S = range(38, 56)
+"""The seconds after its listing in which a fill becomes due on a quiet feed, with the default order
+delay. Its first member then simulates it at each poll, because heads can be sampled 8 s apart."""
 
 
 @dataclass(slots=True)
@@ -60,7 +63,9 @@ class CallSchedule:
         waiting = (
             entry
             for call, entry in self._entries.items()
-            if now >= entry.simulate_at and entry.block != head and call not in self._sending
+            if now >= entry.simulate_at
+            and (entry.block != head or self._is_imminent(entry, now))
+            and call not in self._sending
         )
         return [entry.call for entry in nsmallest(BATCH_SIZE, waiting, rank)]
 
@@ -93,6 +98,13 @@ class CallSchedule:
     def finish(self, call: DueCall) -> None:
         """Record that an attempt has ended, with any result."""
         self._sending.discard(call)
+
+    def _is_imminent(self, entry: _ScheduledCall, now: float) -> bool:
+        return (
+            entry.call.function == "fill"
+            and not (entry.is_due or entry.failed_check or self._turn(entry.call))
+            and int(now - entry.listed_at) in QUIET_FILL_AGES_S
+        )
 
     def _turn(self, call: DueCall) -> int:
         return turn_of(self._me, self._size, call.first)
