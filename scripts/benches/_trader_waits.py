@@ -113,7 +113,7 @@ class Journey:
 
     async def deploy(self, members: int) -> None:
         """Deploy a new plan, to which only tokens, feeds and the allowance are added."""
-        await keeper(f"network new net.toml {self.endpoints.replace('--rpc', '--chain')}")
+        await keeper(f"network new net.toml --empty {self.endpoints.replace('--rpc', '--chain')}")
         plan = Path("net.toml").read_text()
         for chain, wallet in self.wallets.items():  # the addresses are the same on both chains
             await install_multicall(wallet.rpc)
