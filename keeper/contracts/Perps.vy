@@ -30,10 +30,11 @@
 
     An order's time t is ORDER_DELAY after it was placed, because a round's price can be older than
     the time of observation that its feed reports. The order's price is
-        1   that of the first round observed after t, if it arrives by t + WAIT;
-        2   otherwise that of the round current at t + WAIT, worsened by the feed's deviation
+        1   that of the first round observed after t, if it arrives by t + DELIVERY;
+        2   otherwise that of the round current at t + DELIVERY, worsened by the feed's deviation
             threshold, provided that the feed was fresh and the sequencer up since t - GRACE;
         3   otherwise that of the first round observed after t, whenever it arrives.
+    Case 2 waits for a later round or until t + WAIT, because a feed can hide its newest rounds.
     The trader neither knows nor chooses the price. A fill that the trader could make fail
     would be a free option. So orders cannot be cancelled and are filled in sequence, the owner
     cannot change the credit while one is pending, the credit check ignores later prices, and an
@@ -191,7 +192,8 @@ MASK_40: constant(uint256) = 2**40 - 1
 MASK_64: constant(uint256) = 2**64 - 1
 MASK_96: constant(uint256) = 2**96 - 1
 MASK_128: constant(uint256) = 2**128 - 1
-WAIT: constant(uint256) = 40  # seconds; feeds deliver a price within 30 s of observing it
+DELIVERY: constant(uint256) = 30  # seconds within which feeds deliver a price that they observed
+WAIT: constant(uint256) = DELIVERY + 10  # seconds; Chainlink's SVR feeds on Base hide a round for up to 10 s
 MIN_CREDIT_LEFT: constant(uint256) = 120  # seconds; a credit that expired before the fill would cancel it for free
 GRACE: constant(uint256) = 1_800  # seconds that a sequencer must be up before a missing update is meaningful
 MAX_ROUNDS: constant(uint256) = 32  # bound on the rounds that are searched for an order's price
@@ -1070,7 +1072,7 @@ def _order_price(account: bytes32, pending: Order, market: Market) -> uint256:
     newest: Round = self._latest_round(market)
     if newest.id >> 64 != pending.round >> 64:
         return 0  # the feed switched to another aggregator, whose round ids are unrelated
-    until: uint256 = pending.at + WAIT
+    until: uint256 = pending.at + DELIVERY
     last: uint256 = pending.round
     late: bool = False
     for k: uint256 in range(MAX_ROUNDS):
@@ -1087,7 +1089,7 @@ def _order_price(account: bytes32, pending: Order, market: Market) -> uint256:
         last = after.id
     if last != newest.id:
         return 0
-    self._require_wait_over(until)
+    self._require_wait_over(pending.at + WAIT)
     if not late:
         price: uint256 = self._unchanged_price(pending, market, last)
         if price != 0:

@@ -27,6 +27,7 @@ from tests.support.contracts import (
 )
 
 WAIT, GRACE, MAX_AGE, THRESHOLD = 40, 1_800, 3_600, 5_000
+DELIVERY = 30
 FEE = 100_000
 PPM = 10**6
 
@@ -89,6 +90,19 @@ def test_without_a_new_round_a_trade_pays_the_deviation_threshold(
     with env.reverts("perps: price not yet available"):
         fill(env, "trader")
     env.mine()
+    assert price_of(env, "trader") == price * E8
+
+
+@pytest.mark.parametrize(("arrival_s", "price"), [(30, 1_900), (31, 2_010), (40, 2_010)])
+def test_a_round_that_its_feed_hides_for_10_s_gives_no_second_price(
+    env: ContractEnv, arrival_s: int, price: int
+) -> None:
+    """A round that is still hidden when the order is due must not change its price later."""
+    give_credit(env, "trader", 10_500 * USD)
+    order(env, "trader", E8)
+    arrived_at = env.now + arrival_s
+    env.mine(1, arrival_s + 11)
+    env.call("ETH feed", "set_answer_at", 1_900 * E8, arrived_at, sender="deployer")
     assert price_of(env, "trader") == price * E8
 
 
@@ -201,7 +215,7 @@ class Market:
 
     def price(self, size: int, at: int) -> int | None:
         """Return an order's expected price from all rounds so far, or None if there is none yet."""
-        until, now = at + WAIT, self.env.now
+        until, now = at + DELIVERY, self.env.now
         after = next(
             (
                 (price, arrived_at)
@@ -212,10 +226,10 @@ class Market:
         )
         if after is not None and after[1] <= until:
             return after[0]
-        if now <= until:
+        if now <= at + WAIT and self.rounds[-1][2] <= until:
             return None
         last_price, _, arrived_at = [entry for entry in self.rounds if entry[2] <= until][-1]
-        if arrived_at + MAX_AGE >= until and self.up + GRACE <= at:
+        if arrived_at + MAX_AGE >= at + WAIT and self.up + GRACE <= at:
             worse = -(-last_price * THRESHOLD // PPM)
             return last_price + worse if size > 0 else last_price - worse
         return None if after is None else after[0]
