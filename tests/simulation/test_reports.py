@@ -13,7 +13,7 @@ from tests.support.campaign_committee import FOUNDERS
 from tests.support.campaign_economy import HUB, LARGE, SMALL, played_once
 from tests.support.campaign_invariants import Violation
 from tests.support.campaign_reports import CONFIRMATIONS, INSURANCE, RaceRun, funded
-from tests.support.contracts import USD
+from tests.support.contracts import BTC_USD, E8, ETH_USD, USD
 
 ANN, BOB = "ann", "bob"
 
@@ -22,6 +22,17 @@ ANN, BOB = "ann", "bob"
 def with_collateral():
     net = funded()
     net.put(ANN, 10_000)
+    net.wait()
+    return net
+
+
+@played_once
+def with_largest_long():
+    net = funded(is_planned=True)
+    net.put(ANN, 10_000)
+    net.wait()
+    assert granted(net, 9_700)
+    net.open(LARGE, ANN, 46_000)
     net.wait()
     return net
 
@@ -160,6 +171,38 @@ def test_a_partial_answer_gives_the_task_that_it_gives_once_it_is_final(answer):
     net.let_pass(net.final_s + 5)
     assert not net.agreed.facts
     assert before > early == pytest.approx(sizes(net)[LARGE], rel=0.01)
+
+
+@pytest.mark.parametrize(
+    ("closed", "market", "opened"),
+    [(0.5, BTC_USD, E8 // 100), (1, ETH_USD, -10 * E8)],
+    ids=["another market", "the other side"],
+)
+def test_a_reduction_counts_beside_an_unfinalized_opening(closed, market, opened):
+    """An award for the old side would also keep the new side from being liquidated."""
+    net = with_largest_long()
+    reduce(net, LARGE, closed)
+    net.must(LARGE, "Perps", "order", 0, market, opened, False, 0, sender=ANN)
+    net.ordered.add((LARGE, ANN))
+    net.let_pass(2)
+    assert net.read(LARGE, "position", net.id(ANN), market)[0] == opened
+    for _ in range(2):
+        net.price *= 0.97
+        net.let_pass(300)
+    assert not net.margin(ANN).healthy
+    assert not sizes(net)
+
+
+@pytest.mark.parametrize(("share", "penalties"), [(1, 0), (0.5, 1)])
+def test_an_expired_award_costs_its_winner_only_if_it_had_something_to_close(share, penalties):
+    net = margin_call()
+    award = awarded(net)
+    net.price *= 0.97
+    assert net.order(LARGE, ANN, int(award.task.size * share), closes=True)
+    for seconds in (2, 400, 400, 400, 400):
+        net.price *= 0.98
+        net.let_pass(seconds)
+    assert (net.auctions.awards, net.counts["Penalty"]) == ((), penalties)
 
 
 def test_an_award_after_a_reduction_closes_its_whole_size():

@@ -192,7 +192,8 @@ class OpenAwards:
         target, rules = award.task.target, self.context.parameters
         price, market = self.context.prices[target.market], rules.margin.market_of[target.market]
         unit: int = 10 ** (market.decimals + 2)
-        value = min(self._position_size(award), award.task.size) * price.price_e8 // unit
+        position = self._position_size(award)
+        value = min(abs(position), award.task.left_to_close(position)) * price.price_e8 // unit
         return value * max_bonus_ppm(self.context, award.task) // PPM
 
     def _charge_no_show(self, award: OpenAward, substitute: bytes) -> None:
@@ -234,9 +235,10 @@ class OpenAwards:
         return now <= award.start + award.exclusive or not self._position_size(award)
 
     def _position_size(self, award: OpenAward) -> int:
+        """Return the signed size of an award's position at the cut."""
         target = award.task.target
         return sum(
-            abs(leg.size)
+            leg.size
             for leg in self.context.legs.get(target.account, ())
             if (leg.chain, leg.venue, leg.market) == (target.chain, target.venue, target.market)
         )

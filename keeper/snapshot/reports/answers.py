@@ -3,8 +3,8 @@
 An answer can only lessen a liquidation:
 
 - Only accounts that are unhealthy at the cut are judged again.
-- A venue's trades are ignored if a position there has grown or changed sides. An owner could
-  otherwise void an award with a brief hedge.
+- What an owner has opened above the cut counts with its result, but not with its size. The owner
+  could otherwise void an award with a brief hedge.
 - All answers are ignored if the account lacks more margin with them than without. That happens
   when the owner closes one side of a hedge.
 """
@@ -48,16 +48,20 @@ def judged_legs(
 def answered_legs(
     marks: Marks, final: Sequence[Leg], deposits: Iterable[Leg], trades: Iterable[VenueChange] = ()
 ) -> tuple[Leg, ...]:
-    """Return legs with the priced deposits, and with the trades of venues that only reduce."""
+    """Return legs with the priced deposits, and with the reductions and results of trades."""
     legs = {leg.key: leg for leg in final}
     for deposit in deposits:
         if deposit.size > 0 and is_priced(marks, deposit):
             held = legs.get(deposit.key)
             legs[deposit.key] = replace(held, size=held.size + deposit.size) if held else deposit
     for change in trades:
-        known = [leg for leg in change.positions if leg.key in legs]
-        if known and all(_is_within(leg, legs.get(leg.key)) for leg in change.positions):
-            known[0] = replace(known[0], quote=known[0].quote + change.realised)
+        try:
+            reduced = [_without_opening(marks, leg, legs.get(leg.key)) for leg in change.positions]
+        except Unpriced:
+            continue
+        if known := [leg for leg in reduced if leg.key in legs]:
+            result = change.realised + sum(leg.quote for leg in reduced if leg.key not in legs)
+            known[0] = replace(known[0], quote=known[0].quote + result)
             legs |= {leg.key: leg for leg in known}
     return tuple(legs[key] for key in sorted(legs))
 
@@ -71,9 +75,13 @@ def is_priced(marks: Marks, leg: Leg) -> bool:
     return True
 
 
-def _is_within(new: Leg, old: Leg | None) -> bool:
-    size = old.size if old else 0
-    return min(0, size) <= new.size <= max(0, size)
+def _without_opening(marks: Marks, new: Leg, final: Leg | None) -> Leg:
+    """Return a position as if the part that the final one lacks were closed at the agreed price."""
+    _, size, _ = sorted((0, new.size, final.size if final else 0))
+    if size == new.size:
+        return new
+    rate = marks.rate(new)
+    return replace(new, size=size, quote=new.quote + (new.size - size) * rate.price // rate.divisor)
 
 
 def _improved(book: Book, answered: Legs) -> Book:

@@ -78,7 +78,7 @@ def test_spare_credit_never_lengthens_the_wait(
         ([cash(50_000), position(30)], True),
         ([cash(10_000), position(12)], True),
         ([cash(10_000)], True),
-        ([cash(10_000), position(-6)], False),
+        ([cash(10_000), position(-6)], True),
         ([cash(10_000), position(12), replace(position(0), venue=b"", quote=-6_000 * USD)], False),
     ],
     ids=["deposit", "reduction", "close", "other side", "reduction at a loss"],

@@ -1,5 +1,7 @@
 """Exact cases of the legs by which an account is judged, and of what an award has left to close."""
 
+from dataclasses import replace
+
 import pytest
 
 from keeper.common.legs import Leg, LegKind
@@ -29,9 +31,16 @@ CASES = {
     "an unpriced deposit": (LONG, [cash(70, asset=WETH)], [], LONG),
     "a reduction": (LONG, [], [([perp(6)], -9)], [cash(500), perp(6, -9)]),
     "a close": (LONG, [], [([perp(0)], 30)], [cash(500), perp(0, 30)]),
-    "a larger position": (LONG, [cash(70)], [([perp(11)], 900)], [cash(570), perp(10)]),
-    "the other side": (LONG, [], [([perp(-1)], 0)], LONG),
-    "a swap of markets": (LONG, [], [([perp(0), perp(1, market=BTC)], 0)], LONG),
+    "a larger position": (LONG, [cash(70)], [([perp(11, -5)], 9)], [cash(570), perp(10, 4)]),
+    "the other side": (LONG, [], [([perp(-1, -7)], 0)], [cash(500), perp(0, -7)]),
+    "a swap of markets": (
+        LONG,
+        [],
+        [([perp(0), perp(1, -20, market=BTC)], -3)],
+        [cash(500), perp(0, -23)],
+    ),
+    "a new hedge at the same venue": (LONG, [], [([perp(10), perp(-1, market=BTC)], 0)], LONG),
+    "an unpriced opening": (LONG, [], [([perp(0), replace(perp(1), market=WETH)], 0)], LONG),
     "a new hedge": (LONG, [], [([perp(-10, chain=A)], 0)], LONG),
     "a reduction at a large loss": (LONG, [], [([perp(9)], -400)], LONG),
     "a hedge's smaller side": (HEDGED, [cash(70)], [([perp(0, chain=A)], 0)], HEDGED),
