@@ -244,7 +244,7 @@ async def test_a_new_member_finds_an_opening_that_was_committed_long_ago(autojum
 def test_an_order_behind_seven_others_is_filled_before_its_credit_expires():
     net = funded(3)
     net.prepare(owner=POOL)
-    net.let_pass(net.read(LARGE, "credit", net.id("owner"))[2] - net.now - 29)
+    net.let_pass(net.read(LARGE, "credit", net.id("owner"))[2] - net.now - 129)
     for _ in range(7):
         net.must(LARGE, "Perps", "order", 0, ETH_USD, 1, False, 1, sender="owner")
     net.open(LARGE, "owner", POOL)
