@@ -59,8 +59,8 @@ COSTLY = {
     "each key locks a minimum bond for two weeks": ("Bond", "Peer", "Admin", "Claimable"),
 }
 """Why an outsider cannot create many records of an event, by name or as Contract.Name."""
-KEPT = ("Ordered", "Perps.Filled", "Realised")
-"""These hold an account's running counts and total, so they never finish."""
+KEPT = ("Ordered", "Perps.Filled", "Realised", "Lost", "Deposited")
+"""These hold an account's running counts and totals, so they never finish."""
 _NEED_COLLATERAL = ("Position", "Promised", "CreditSet")
 """Only finished records of these events are cheap, as `abandoned_violation` checks."""
 CHEAP_UUSD = 50 * USD
