@@ -28,17 +28,17 @@ def _git(*arguments: str) -> subprocess.CompletedProcess[bytes]:
     return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, check=False)
 
 
-def checkout() -> Path:
+def checkout(revision: str = REVISION) -> Path:
     """Return the folder of the baseline. A shallow clone fetches the revision first."""
-    folder = ROOT / ".cache" / "bench" / REVISION
+    folder = ROOT / ".cache" / "bench" / revision
     if folder.exists():
         return folder
-    if _git("cat-file", "-e", REVISION).returncode:
-        _git("fetch", "origin", REVISION)
-    archive = _git("archive", REVISION, *PACKAGES)
+    if _git("cat-file", "-e", revision).returncode:
+        _git("fetch", "origin", revision)
+    archive = _git("archive", revision, *PACKAGES)
     if archive.returncode:
         cause = archive.stderr.decode(errors="replace").strip()
-        sys.exit(f"this benchmark needs a git clone that has revision {REVISION}: {cause}")
+        sys.exit(f"this benchmark needs a git clone that has revision {revision}: {cause}")
     folder.parent.mkdir(parents=True, exist_ok=True)
     partial = tempfile.mkdtemp(dir=folder.parent)
     subprocess.run(["tar", "-x", "-C", partial], input=archive.stdout, check=True)
@@ -67,9 +67,11 @@ class Worker:
 
 
 @contextmanager
-def started(subject: type, *arguments: object, baseline: bool = False) -> Iterator[Worker]:
+def started(
+    subject: type, *arguments: object, baseline: bool = False, revision: str = REVISION
+) -> Iterator[Worker]:
     """Make `subject(*arguments)` in a new process, which ends with the block."""
-    code = checkout() if baseline else ROOT
+    code = checkout(revision) if baseline else ROOT
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (code, ROOT)))}
     command = [sys.executable, "-m", "scripts.benches._baseline"]
     with subprocess.Popen(
