@@ -556,6 +556,30 @@
      }
     },
     {
+     "alert": "KeeperAdvanceLost",
+     "expr": "keeper_trouble{kind=\"advance_lost\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "An advance is lost.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Ask the governor to review the chain's `confirmations`, and to change its `allowance`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperHeadLogs",
+     "expr": "keeper_trouble{kind=\"head_logs\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "New logs cannot be read.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Run `keeper doctor`, and add a second provider. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperBacklog",
      "expr": "keeper_trouble{kind=\"backlog\"} > 0",
      "for": "0s",

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keeper.contracts.calls import execute
+from keeper.network.status.report_checks import advance_conditions
 from keeper.snapshot import derive
 from keeper.snapshot.competition.bids import Bid
 from keeper.snapshot.reports.agreement import DOUBT_S, with_reports
@@ -332,12 +333,15 @@ def test_a_vanished_deposit_loses_its_credit_and_keeps_its_share_until_the_gover
     net.put(BOB, 10_000)
     net.let_pass(CONFIRMATIONS)
     assert not granted(net, 1_400, BOB)
+    no_alert, alert = advance_conditions(net.snapshot.state.rules)
+    assert "$15,000" in alert.cause
     margin = net.parameters.margin
     chains = (replace(margin.chains[0], allowance=14_999 * USD), *margin.chains[1:])
     governed = replace(net.parameters, margin=replace(margin, chains=chains))
     net.setting = replace(net.setting, parameters=governed)
     net.let_pass(1)
     assert net.limit(LARGE, BOB) == 1_400
+    assert list(advance_conditions(net.snapshot.state.rules)) == [no_alert]
 
 
 def test_a_loss_that_is_final_before_its_advanced_deposit_is_paid_by_its_owner():

@@ -125,7 +125,7 @@ class DashboardFixture:
             )
             for m in members[1:]
         ]
-        self.work = Mock(spec=MemberWork)
+        self.work = Mock(spec=MemberWork, due_calls=Mock(head_logs={}))
         self.work.risk, self.work.hedger = (
             SimpleNamespace(tick=None, report=None, imbalances=()),
             None,

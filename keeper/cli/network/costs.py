@@ -103,6 +103,8 @@ def costs(
     print_rows("One member, one month", rows)
     typer.echo(
         f"Assumed: the gas schedule of {schedule}, {hub_gwei:g} gwei on the hub, {venue_gwei:g} on"
-        f" the venue, ${token_price:,g} per native token, and trades of ${trade:,g}.",
+        f" the venue, ${token_price:,g} per native token, trades of ${trade:,g}, and"
+        f" {calls:,} RPC calls a day (--calls). An idle member that reports unfinalized events"
+        " makes about 80,000 on two chains.",
         err=True,
     )

@@ -12,6 +12,7 @@ from keeper.chain.index.table import IndexedLog
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockRef, Log
 from keeper.chain.rate_limit import Priority, priority
+from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Schedule
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.perps import (
@@ -58,6 +59,8 @@ class HeadLogs:
         self.queues: Queues = {}
         self.fee: int | None = None
         """The fee of a fill; None if no venue takes orders."""
+        self.problem = ""
+        """Why reading fails, once the logs are older than `MAX_AGE_S`."""
         self._events: RecentEvents | None = None
         self._read: BlockRef | None = None
         """The block that `queues` describes."""
@@ -76,6 +79,14 @@ class HeadLogs:
         Raises:
             RemoteFault: the chain cannot be read. The queues and events are then unchanged.
         """
+        try:
+            await self._read_head(now)
+        except RemoteFault as fault:
+            self.problem = "" if self.events(now) else str(fault)
+            raise
+        self.problem = ""
+
+    async def _read_head(self, now: float) -> None:
         venue, head = self._spec.contract("Perps"), self._watcher.head
         final = self._watcher.index.newest
         self._active_at = now if self.queues else self._active_at

@@ -20,6 +20,7 @@ from keeper.network.epoch.rule_versions import unsupported_rules_text, unsupport
 from keeper.network.status.breaker_text import trip_condition
 from keeper.network.status.network_status import NetworkStatus
 from keeper.network.status.reachability import Reach
+from keeper.network.status.report_checks import advance_conditions, head_logs_condition
 from keeper.node.monitoring.node_checks import chain_condition, unmined_condition
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.rotation import rotation_of
@@ -65,6 +66,7 @@ class NetworkConditions:
         snapshots = self._epochs.snapshots
         if snapshots is None or snapshots.newest is None:
             yield from map(unknown, ("stolen", "rule", "breaker", "behind", "margin_engine"))
+            yield unknown("advance_lost")
         else:
             yield from self._agreed_state(snapshots.newest)
             step = Remedy("Reinstall numpy, test the machine's memory, and restart the keeper.")
@@ -89,11 +91,19 @@ class NetworkConditions:
                 else:
                     yield (ok if read.state is State.OK else unknown)(kind, subject)
             yield read
+            yield self._head_logs(chain, read)
             yield unmined_condition(chain, stalls, read)
             if watcher.waiting:
                 yield bad("chain_waits", subject, f"{name}: {watcher.waiting}")
             for text in watcher.chain.log_warnings() if isinstance(watcher.chain, EvmChain) else ():
                 yield bad("logs_unconfirmed", subject, f"{name}: {text}")
+
+    def _head_logs(self, chain: ChainId, read: Condition) -> Condition:
+        work = self._epochs.work
+        if work is None or read.state is not State.OK:
+            return unknown("head_logs", str(chain))
+        logs = work.due_calls.head_logs.get(chain) if isinstance(work, MemberWork) else None
+        return head_logs_condition(chain, logs) if logs else ok("head_logs", str(chain))
 
     def _latency_problem(self, chain: EvmChain) -> str:
         latency_s = chain.endpoints.quorum_latency_s
@@ -176,6 +186,7 @@ class NetworkConditions:
         cooldown = self._status.cooldown()
         step = Remedy("See the reason:", "keeper network bond status")
         yield check("behind", "", cooldown.text if cooldown else "", step)
+        yield from advance_conditions(newest.state.rules)
         yield ok("breaker")
         for trip in self._status.tripped_breakers():
             yield trip_condition(trip, newest.state.prices)

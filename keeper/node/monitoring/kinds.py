@@ -345,6 +345,18 @@ _NETWORK = {
         "Find lenders for it. The alert gives the amount and the command.",
         raise_after_s=10.0,
     ),
+    "advance_lost": AlertKind(
+        SOON, NOTE, "advance_lost", "An advance is lost.", "The allowance is free again",
+        "A deposit that backed credit has vanished before it was final. It keeps its share of the"
+        " chain's allowance, so other deposits may wait for finality.",
+        "Ask the governor to review the chain's `confirmations`, and to change its `allowance`.",
+    ),
+    "head_logs": AlertKind(
+        SOON, NOTE, "head_logs", "New logs cannot be read.", "New logs are read again",
+        "This member cannot read a chain's unfinalized logs. It fills no new orders there, and"
+        " reports no requests for credit or answers to margin calls.",
+        "Run `keeper doctor`, and add a second provider.",
+    ),
     "backlog": AlertKind(
         SOON, NOTE, "backlog", "The network has a backlog.", "The backlog has cleared",
         "An unhealthy account has not been liquidated for a minute, or a queue of decisions is"

@@ -41,7 +41,7 @@ class Disk:
 def chain_condition(chain: ChainId, error: str) -> Condition:
     """Return whether a chain can be read."""
     step = Remedy("Check its endpoints:", "keeper doctor")
-    return check("chain", str(chain), _chain_cause(chain, error), step)
+    return check("chain", str(chain), chain_error_text(chain, error), step)
 
 
 def unmined_condition(chain: ChainId, stalls: Mapping[ChainId, str], read: Condition) -> Condition:
@@ -49,10 +49,10 @@ def unmined_condition(chain: ChainId, stalls: Mapping[ChainId, str], read: Condi
     if chain not in stalls and read.state is not State.OK:
         return unknown("unmined", str(chain))
     step = Remedy("Check the gas, and add another provider's endpoint:", "keeper doctor")
-    return check("unmined", str(chain), _chain_cause(chain, stalls.get(chain, "")), step)
+    return check("unmined", str(chain), chain_error_text(chain, stalls.get(chain, "")), step)
 
 
-def _chain_cause(chain: ChainId, error: str) -> str:
+def chain_error_text(chain: ChainId, error: str) -> str:
     """Return an error with its chain's name, and without the API keys in its URLs."""
     return error and f"{chain_name(chain)}: " + re.sub(r"\w+://\S+", _redacted, error)
 

@@ -1,9 +1,16 @@
 """A member reads the unfinalized deposits of a chain without a venue."""
 
+from unittest.mock import patch
+
+import pytest
+
 from keeper.chain.port import Log
 from keeper.common.abi import word
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
 from keeper.contracts.records.vault import DEPOSITED_TOPIC
 from keeper.network.duties.head_logs import MAX_AGE_S, HeadLogs
+from keeper.network.status.report_checks import head_logs_condition
 from keeper.settings.network import ChainSpec, Token
 from tests.support.due_calls import StubChain, StubWatcher
 
@@ -34,3 +41,20 @@ async def test_deposits_follow_a_reorg_and_are_not_reported_from_a_stuck_endpoin
         deposit(chain, total, token=b"unlisted".ljust(20))
     assert await sums(2) == [5]
     assert await sums(3 + MAX_AGE_S) is None
+
+
+async def test_a_member_that_cannot_report_says_why_until_it_reads_again():
+    chain, causes = StubChain(), []
+    logs = HeadLogs(SPEC, StubWatcher(chain=chain, index=chain), 0, is_reported=True)
+    deposit(chain, 5)
+    await logs.read(0)
+    deposit(chain, 9)
+    for now in (1, MAX_AGE_S + 1):
+        refusal = RemoteFault("node", Reason.RPC_ERROR, "range too large")
+        with patch.object(chain, "span", side_effect=refusal), pytest.raises(RemoteFault):
+            await logs.read(now)
+        causes.append(head_logs_condition(SPEC.id, logs).cause)
+    assert not causes[0]
+    assert "range too large" in causes[1]
+    await logs.read(MAX_AGE_S + 2)
+    assert not head_logs_condition(SPEC.id, logs).cause
