@@ -21,6 +21,8 @@ MAX_DELAY_S = 30
 still waits at least 40 s, so a stop can arrive before its fill."""
 NOISE_PPM = 5_000
 """Added to two feeds' thresholds, because they sample different exchanges at different times."""
+HALTED_AFTER_S = 60
+"""A chain without a readable block for this long is *halted*. Ethereum may miss four slots."""
 EXCLUSION_PREFIX = b"feed"
 
 AssetFeeds = Mapping[bytes, Mapping[ChainId, Feed]]
@@ -86,6 +88,15 @@ def feeds_by_asset(listed: Iterable[tuple[ChainId, Feed]], parameters: Parameter
 def exclusion_scope(chain: ChainId, feed: Feed) -> bytes:
     """Return the scope that the governor pauses in the hub's Breaker to exclude a feed."""
     return EXCLUSION_PREFIX + chain.to_bytes(8, "big") + feed.address
+
+
+def halted_chains(block_times: Mapping[ChainId, int], now_s: int) -> set[ChainId]:
+    """Return the chains whose feeds count only for an asset that has no others.
+
+    Their last answers would otherwise be fresh for a whole heartbeat, and dispute every move.
+    """
+    newest = min(now_s, max(block_times.values(), default=0))
+    return {chain for chain, time in block_times.items() if time + HALTED_AFTER_S < newest}
 
 
 def compare(answers: Sequence[FeedAnswer], previous_e8: int = 0) -> FeedComparison:

@@ -35,6 +35,7 @@ class _BlockPrices:
     block: BlockRef | None = None
     prices: tuple[SeenPrice, ...] = ()
     unusable: str = ""
+    time: int = 0
 
 
 class PriceFeeds:
@@ -54,6 +55,11 @@ class PriceFeeds:
     def prices(self) -> tuple[SeenPrice, ...]:
         """The prices of the last successful read."""
         return self._last.prices
+
+    @property
+    def block_time(self) -> int:
+        """The unix time of the block of `prices`, or 0."""
+        return self._last.time
 
     @property
     def error(self) -> str:
@@ -91,7 +97,10 @@ class PriceFeeds:
     async def _read_prices(self) -> _BlockPrices:
         """Read every feed at the chain's head, once per block. An unusable feed is left out."""
         # `Level.UNSAFE` is JSON-RPC's `latest` block.
-        head = self._health.head or (await self._chain.head(Level.UNSAFE)).ref
+        head, time = self._health.head, self._health.time
+        if head is None:
+            header = await self._chain.head(Level.UNSAFE)
+            head, time = header.ref, header.timestamp
         if self._is_read(head):
             return self._last
         await self._read_decimals(head)
@@ -107,7 +116,7 @@ class PriceFeeds:
         feed_error = "; ".join(errors)
         if feed_error and feed_error != self.error:
             log.warning("feed_unusable", chain=self._spec.id, error=feed_error)
-        return _BlockPrices(head, tuple(prices), feed_error)
+        return _BlockPrices(head, tuple(prices), feed_error, time)
 
     async def _read_decimals(self, ref: BlockRef) -> None:
         """Read the decimals of the feeds that have not returned valid ones yet."""

@@ -484,6 +484,11 @@ class Watcher:
         return self._feeds.prices
 
     @property
+    def priced_at(self) -> int:
+        """The unix time of the block of `prices`, or 0."""
+        return self._feeds.block_time
+
+    @property
     def is_priced(self) -> bool:
         """Return whether `prices` were read at the newest known block."""
         return self._feeds.is_current

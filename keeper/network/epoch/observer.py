@@ -27,6 +27,7 @@ from keeper.chain.index.observation import (
 from keeper.chain.index.watcher import Watcher
 from keeper.common.clock import CLOCK
 from keeper.common.units import ChainId
+from keeper.margin.feeds import halted_chains
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.feed_prices import differing_feeds, newest_prices
 from p2p.consensus.signing import VoteSigner, sign_observation
@@ -80,14 +81,21 @@ class ChainObserver:
             self._emit(self.observe(tick, newest_prices(prices), feeds))
 
     async def _prices(self, timeout_s: float) -> dict[ChainId, tuple[SeenPrice, ...]]:
-        """Return each chain's prices. A slow chain contributes its previous prices."""
+        """Return each chain's prices. A slow chain contributes its previous ones until it halts."""
         late = [watcher for watcher in self._watchers.values() if not watcher.is_priced]
         if late:
             with trio.move_on_after(timeout_s):
                 async with trio.open_nursery() as nursery:
                     for watcher in late:
                         nursery.start_soon(watcher.refresh)
-        return {chain: watcher.prices for chain, watcher in self._watchers.items()}
+        read = {chain: watcher.prices for chain, watcher in self._watchers.items()}
+        if self._reports_feeds:
+            times = {chain: self._watchers[chain].priced_at for chain in read if read[chain]}
+            halted = halted_chains(times, int(self._clock()))
+            live = {price.market for chain in read.keys() - halted for price in read[chain]}
+            for chain in halted:
+                read[chain] = tuple(price for price in read[chain] if price.market not in live)
+        return read
 
     def observe(
         self, tick: int, prices: tuple[SeenPrice, ...], feeds: tuple[SeenFeed, ...] = ()

@@ -39,12 +39,12 @@ SPEC = ChainSpec(CHAIN, (("Vault", VAULT),), feeds=(FEED,))
 class Chain(SimulatedChain):
     """A chain whose calls wait while `held` is set, and whose blocks a test may replace."""
 
-    def __init__(self) -> None:
+    def __init__(self, chain_id: ChainId = CHAIN) -> None:
         self.answer, self.decimals = (3_000 * 10**8, 1_700_000_000), 8
         self.held: trio.Event | None = None
         self.loud = False
         self.forged: dict[bytes, Header] = {}
-        super().__init__(CHAIN, DepthFinality(2), contracts={FEED.address: self.feed})
+        super().__init__(chain_id, DepthFinality(2), contracts={FEED.address: self.feed})
         self.mine(4)
 
     def _matching(self, block: Any, *_: object) -> list[Log]:  # type: ignore[override]
@@ -72,7 +72,7 @@ class Chain(SimulatedChain):
 
 @asynccontextmanager
 async def watched(chain: Chain) -> Any:
-    watcher = Watcher(SPEC, chain)
+    watcher = Watcher(replace(SPEC, id=chain.id), chain)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watcher.run)
         with trio.fail_after(20):
@@ -346,6 +346,30 @@ async def test_every_tick_has_a_price_however_slow_the_feeds_are(
         assert len(seen) > 12
         assert {body.prices for body in seen} == {(price(3_000, 1_700_000_000),)}
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("fault", ["", "halted", "unreadable"])
+async def test_the_feed_of_a_halted_chain_does_not_dispute_a_crash(autojump_clock, fault) -> None:
+    specs = SPEC, replace(SPEC, id=ChainId(8))
+    network = NetworkSpec(bytes(32), 2 * 10**12, 1_000, CHAIN, specs)
+    live, frozen, seen = Chain(), Chain(specs[1].id), list[SignedObservation]()
+    async with watched(live) as first, watched(frozen) as second, trio.open_nursery() as nursery:
+        observer = ChainObserver(
+            network, committee_of(3), EcdsaSigner(seed_of(1)), {CHAIN: first, specs[1].id: second},
+            lambda most: ((), ()), lambda: None, seen.append,
+            clock=lambda: 2 * 10**9 + trio.current_time(), reports_feeds=True,
+        )  # fmt: skip
+        nursery.start_soon(observer.run)
+        await trio.sleep(2)
+        live.answer = 2_400 * 10**8, 1_700_000_060
+        frozen.held = trio.Event() if fault == "unreadable" else None
+        for chain in (live,) if fault == "halted" else (live, frozen):
+            chain.mine(70)
+        await trio.sleep(3)
+        nursery.cancel_scope.cancel()
+    body = decode(seen[-1].body)
+    assert body.prices == (price(2_400, 1_700_000_060),)
+    assert [feed.price_e8 for feed in body.feeds] == [0 if fault else 3_000 * 10**8]
 
 
 async def test_a_sampled_chain_gives_the_same_index_with_few_headers(
