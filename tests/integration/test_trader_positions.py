@@ -2,6 +2,7 @@
 
 import json
 import time
+from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -254,6 +255,34 @@ def test_a_stop_loss_outlasts_a_false_price_a_missing_position_and_an_unfilled_o
     assert sizes(client) == {}
 
 
+@pytest.mark.parametrize("terms", [{"stop": 2_800}, {"health": 1.5, "reduce": True}], ids=str)
+def test_a_wrong_feed_on_another_chain_makes_protection_close_nothing(net, terms):
+    client, keeper = net
+    client.order("ETH-USD", 2, chain=VENUE)
+    intent = client.plan_protection(**terms, duration="1s")
+    keeper.publish(VENUE, 3_000)
+    keeper.publish(OTHER_VENUE, 2_100)
+    with suppress(RefusedError):
+        client.execute(intent)
+    assert sizes(client) == {VENUE: 2 * ETH}
+    for text in (intent.detail, str(client.show().warnings)):
+        assert "the feeds of ETH-USD disagree: $2,100" in text
+
+
+def test_a_close_at_a_far_worse_feed_needs_a_price_limit(net):
+    client, keeper = net
+    client.order("ETH-USD", 2, chain=VENUE)
+    keeper.publish(OTHER_VENUE, 3_000)
+    keeper.publish(VENUE, 2_730)
+    with pytest.raises(RefusedError, match=r"would close ETH-USD at \$2,730"):
+        client.order("ETH-USD", 1, chain=VENUE, close=True)
+    assert "FEEDS DISAGREE" in str(client.plan_position("ETH-USD", 0).notes)
+    client.order("ETH-USD", 1, chain=VENUE, close=True, worst=2_700)
+    keeper.publish(OTHER_VENUE, 2_000)
+    client.order("ETH-USD", 1, chain=VENUE, close=True)
+    assert sizes(client) == {}
+
+
 def test_a_flow_locks_no_leg_if_a_later_one_would_fail(net, folder, tmp_path, monkeypatch):
     client, _ = net
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
@@ -454,6 +483,9 @@ async def test_a_trader_sees_the_rate_after_its_order_and_opens_where_it_is_lowe
         plan = informed.plan_position("ETH-USD", 2)
         assert [step.chain for step in plan.steps] == [OTHER_VENUE]
         assert "a borrowing fee of 1.50 % a year" in plan.notes[-1]
+        pools[0]["target_rate_ppm"] = 400_000
+        assert informed.quote("ETH-USD", 2, chain=VENUE).borrowing_rate_ppm == 400_000
+        assert f"chain {VENUE} is rising to 40.00 %" in run("pool rates")
         for part, key, value, cause in (
             (pools[0], "kink_ppm", 0, "impossible rates"),
             (answer, "time", 0, "s old"),

@@ -11,6 +11,7 @@ preview.py, waits.py   an order's effect, and the expected duration of each step
 vault.py, credit.py, perps.py, settler.py   the operations of each contract
 rates.py        borrowing rates, and the cost of holding a position
 intent.py, planning.py, execution.py   intents: their records, plans and steps
+feed_prices.py, feed_checks.py   prices, and closes while feeds disagree
 protection.py, price_exits.py, liquidation_watch.py   the step that protects an account
 cash_out.py, flow_legs.py   the withdrawal of a whole balance, and a payer's legs of a flow
 transfers/      the choice of a route, and transfers over bridges

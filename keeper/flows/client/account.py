@@ -18,6 +18,7 @@ from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.feed_prices import read_prices
 from keeper.flows.client.rule_set import rule_set_in_force
 from keeper.margin.engine import AccountMargin, Engine
+from keeper.margin.feeds import FeedComparison
 from keeper.margin.marks import Marks, Unpriced
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
@@ -149,6 +150,8 @@ class MarginInputs:
     """The chains on which it has a position or has ever realised a result."""
     heads: Mapping[ChainId, int] = field(default_factory=dict)
     """Each chain's newest block before the account was read."""
+    doubted: Mapping[bytes, FeedComparison] = field(default_factory=dict)
+    """The feeds of each asset of the account whose price is in doubt."""
 
     def margin(self) -> AccountMargin | None:
         """Return the margin, or None where a price is missing."""
@@ -203,6 +206,11 @@ def vaults(connection: Connection, chain: ChainSpec) -> list[bytes]:
 
 def prices(connection: Connection) -> dict[bytes, int]:
     """Return the median of the latest answers of each market's feeds, in 10**-8 USD."""
+    return {market: feeds.median.price_e8 for market, feeds in compared_feeds(connection).items()}
+
+
+def compared_feeds(connection: Connection) -> dict[bytes, FeedComparison]:
+    """Return the comparison of each market's and token's feeds."""
     limits = parameters(connection) if connection.spec.parameters else Parameters.devnet(())
     return read_prices(connection, limits)
 
@@ -230,7 +238,8 @@ def _realised_since_final(connection: Connection, chain: ChainSpec, total: int) 
 
 def read_account(connection: Connection) -> MarginInputs:
     """Read the account on every chain."""
-    account, price_of = connection.account, prices(connection)
+    account, compared = connection.account, compared_feeds(connection)
+    price_of = {market: feeds.median.price_e8 for market, feeds in compared.items()}
     legs, traded, unread = list[Leg](), set[ChainId](), list[ChainId]()
     vaults_of = {
         chain.id: vaults(connection, chain) if chain.vault else [] for chain in connection.chains
@@ -307,8 +316,10 @@ def read_account(connection: Connection) -> MarginInputs:
         tuple(unread),
     )
     legs.sort(key=lambda leg: leg.key)
+    held = {leg.market for leg in legs if leg.size}
+    doubted = {name: feeds for name, feeds in compared.items() if feeds.in_doubt and name in held}
     inputs = MarginInputs(
-        state, tuple(legs), limits, engine, rules, vaults_of, frozenset(traded), heads
+        state, tuple(legs), limits, engine, rules, vaults_of, frozenset(traded), heads, doubted
     )
     return inputs.estimated()
 

@@ -3,19 +3,27 @@
 from contextlib import suppress
 from functools import cache
 
+from keeper.common.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError
-from keeper.margin.feeds import FeedAnswer, compare, exclusion_scope, feeds_by_asset
+from keeper.margin.feeds import (
+    FeedAnswer,
+    FeedComparison,
+    compare,
+    exclusion_scope,
+    feeds_by_asset,
+    halted_chains,
+)
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.prices import is_recent
 
 
-def read_prices(connection: Connection, parameters: Parameters) -> dict[bytes, int]:
-    """Return the price of each market and token that has a readable feed, in 10**-8 USD.
+def read_prices(connection: Connection, parameters: Parameters) -> dict[bytes, FeedComparison]:
+    """Compare the feeds of each market and token that has a readable one.
 
-    Stale and excluded feeds count only if an asset has no others. The client has no previous price,
-    so of two feeds that disagree it takes the lower.
+    Stale and excluded feeds, and those of halted chains, count only if an asset has no others. The
+    client has no previous price, so of two feeds that disagree the lower is the `median`.
     """
     hub, age_s = connection.spec.chain(connection.spec.hub), parameters.breakers.oracle_age_s
     listed = [(chain.id, feed) for chain in connection.chains for feed in chain.feeds]
@@ -25,8 +33,8 @@ def read_prices(connection: Connection, parameters: Parameters) -> dict[bytes, i
             rounds[key] = connection.feed_round(*key)
 
     @cache
-    def now_ms() -> int:
-        return 1000 * max(connection.head(chain.id).timestamp for chain in connection.chains)
+    def block_times() -> dict[ChainId, int]:
+        return {chain.id: connection.head(chain.id).timestamp for chain in connection.chains}
 
     @cache
     def is_excluded(scope: bytes) -> bool:
@@ -42,12 +50,15 @@ def read_prices(connection: Connection, parameters: Parameters) -> dict[bytes, i
         }
         counted = []
         if len({answer.price_e8 for answer in answers}) > 1:  # equal answers need no further call
+            now_ms = 1000 * max(block_times().values())
+            halted = halted_chains(block_times(), CLOCK.unix_s())
             counted = [
                 answer
                 for answer, feed in answers.items()
-                if is_recent(answer.published_at, 1000 * (age_s + feed.heartbeat_s), now_ms())
+                if is_recent(answer.published_at, 1000 * (age_s + feed.heartbeat_s), now_ms)
+                and answer.chain not in halted
                 and not is_excluded(exclusion_scope(answer.chain, feed))
             ]
         if answers:
-            prices[market] = compare(counted or list(answers)).median.price_e8
+            prices[market] = compare(counted or list(answers))
     return prices

@@ -17,6 +17,7 @@ from keeper.flows.client import credit
 from keeper.flows.client.account import MarginInputs, read_account, read_venue
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction
 from keeper.flows.client.errors import RefusedError, refusal
+from keeper.flows.client.feed_checks import close_warning
 from keeper.flows.client.waits import fill_s
 from keeper.settings.network import ChainSpec
 
@@ -194,10 +195,13 @@ def place_order(
         size: the signed size to open, or the positive size to close.
         close: whether the order reduces a position.
         worst_e8: the worst acceptable price; 0 for any.
-        check: estimate first whether the collateral covers the credit.
+        check: estimate first whether the collateral covers the credit, and compare a close's feed.
         renew: also replace a credit that suffices now but might not at the fill.
     """
-    chain = market.chain
+    chain, is_unlimited = market.chain, close and check and not worst_e8
+    if is_unlimited and (warning := close_warning(connection, chain, market.name, market.price_e8)):
+        remedy = "wait, or accept that price with `keeper trade account order --close --worst`"
+        raise RefusedError(warning, remedy=remedy)
     call = order_call(connection, market, size, close=close, worst_e8=worst_e8)
     for attempt in range(MAX_CREDIT_REQUESTS):
         try:

@@ -26,6 +26,7 @@ from keeper.contracts.records.positions import pool_account
 from keeper.flows.client import account, closing, perps, rates, settler, vault
 from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.feed_checks import close_warning
 from keeper.flows.client.intent import IntentStep, TraderIntent
 from keeper.flows.client.preview import step_duration_s
 from keeper.flows.client.price_exits import PriceExits
@@ -367,6 +368,9 @@ class Planner:
             f"{market.describe(size, close)} on chain {market.chain.id} at about"
             f" {dollars(market.price_e8 // 100)}, and no worse than {dollars(worst // 100)}"
         )
+        venue = market.chain, market.name, market.price_e8
+        if close and (warning := close_warning(self.connection, *venue)):
+            self.notes.append(f"FEEDS DISAGREE: {warning}")
         terms = {"market": market.name, "size": str(size), "close": close, "worst_e8": worst}
         self.steps.append(IntentStep("trade", market.chain.id, text, terms))
         self.fees_uusd += market.fees(size)

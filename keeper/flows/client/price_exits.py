@@ -9,7 +9,8 @@ from dataclasses import dataclass
 
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError
-from keeper.flows.client.account import MarginAccountState, PerpPosition
+from keeper.common.units import symbol
+from keeper.flows.client.account import MarginAccountState, MarginInputs, PerpPosition
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +37,16 @@ class PriceExits:
 
     def reached(self, state: MarginAccountState) -> str:
         """Return the limit that the price has reached, or an empty text."""
-        price = next((position.price_e8 for position in self.positions(state)), 0)
+        return self._reached_by(next((position.price_e8 for position in self.positions(state)), 0))
+
+    def _reached_by(self, price: int) -> str:
         limits = self._limits(lambda limit, direction: (price - limit) * direction >= 0)
         return limits[0] if price and limits else ""
+
+    def confirmed(self, inputs: MarginInputs) -> str:
+        """Return the limit that is `reached`: by both feeds, if two disagree."""
+        limit, feeds = self.reached(inputs.state), inputs.doubted.get(symbol(self.market))
+        return limit if feeds is None or limit == self._reached_by(feeds.other.price_e8) else ""
 
     def warnings(self, state: MarginAccountState) -> list[str]:
         """Return a warning if keepers would liquidate the position before its stop loss."""

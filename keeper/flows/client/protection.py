@@ -24,6 +24,7 @@ from keeper.flows.client.account import MarginInputs, pending_orders, read_accou
 from keeper.flows.client.closing import changes_are_final, liquidation_warning
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError, StillPendingError
+from keeper.flows.client.feed_checks import at_best_feeds, doubt_text
 from keeper.flows.client.intent import IntentStep
 from keeper.flows.client.keepers_view import KeepersMargin
 from keeper.flows.client.liquidation_watch import AccountLiquidations
@@ -71,7 +72,7 @@ def monitor(
             error, inputs = _round(connection, step, inputs, report)
             if is_last:
                 keepers.forget()
-            if not (error := exit_error or error) and inputs.state.positions:
+            if not (error := exit_error or error or doubt_text(inputs)) and inputs.state.positions:
                 error, doubt = _judge_final(keepers.read(inputs), step.terms["floor_ppm"])
             if unexplained := watch.check(inputs.state, is_last=is_last):
                 doubt = unexplained
@@ -144,11 +145,11 @@ def _exit(
     if "exits" not in step.terms or "exit" in result:
         return "", inputs
     exits = PriceExits(**step.terms["exits"])
-    if exits.positions(inputs.state) and not (result.get("reached") or exits.reached(inputs.state)):
+    if exits.positions(inputs.state) and not (result.get("reached") or exits.confirmed(inputs)):
         return "", inputs
     is_unmined, problems = _has_unmined_order(connection, inputs), []
     inputs = read_account(connection)  # one answer of an endpoint must not close a position
-    result["reached"] = limit = result.get("reached") or exits.reached(inputs.state)
+    result["reached"] = limit = result.get("reached") or exits.confirmed(inputs)
     if limit and (positions := exits.positions(inputs.state)):
         orders = [
             (
@@ -202,7 +203,7 @@ def _round(
     problems = _deposit(connection, step, inputs, report)
     # Asked before the account is read, so that an order that is mined meanwhile is seen.
     is_unmined = step.terms["reduce"] and _has_unmined_order(connection, inputs)
-    inputs = read_account(connection)
+    inputs = at_best_feeds(read_account(connection))
     health = inputs.state.health_ppm
     if health is not None and health < floor and step.terms["reduce"]:
         if is_unmined or any(venue.pending_orders for venue in inputs.state.venues):

@@ -19,6 +19,7 @@ from keeper.contracts.records.perps import (
 from keeper.contracts.records.vault import BALANCE_TOPIC, WITHDRAW_REQUESTED_TOPIC
 from keeper.flows.client.account import MarginAccountState, MarginInputs, PerpPosition, UnfinalEvent
 from keeper.flows.client.connection import Connection, hex_of
+from keeper.flows.client.feed_checks import doubt_text
 from keeper.flows.client.history import DEFAULT_ENTRIES, HistoryReader
 from keeper.flows.client.keepers_view import KeepersView, lagging_legs, view_of
 from keeper.flows.client.reader import find_token
@@ -33,6 +34,8 @@ from keeper.settings.network import ChainSpec
 def standing(history: HistoryReader, inputs: MarginInputs) -> MarginAccountState:
     """Return the state that `Client.show` gives. A part that cannot be read gets its cause."""
     connection, state = history.logs.connection, inputs.state
+    if doubt := doubt_text(inputs):
+        state = replace(state, warnings=(f"{doubt}; these figures may be wrong", *state.warnings))
     try:
         view = view_of(
             connection, inputs, lagging_legs(connection, inputs) if inputs.traded else {}

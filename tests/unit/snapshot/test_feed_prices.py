@@ -126,7 +126,7 @@ def test_the_client_computes_the_members_price(second, is_excluded, expected):
         read=lambda *call: (call[-1] in scopes,),
     )
     price = agreed(*[rounds.values()] * 3, excluded=[(B, ETH)] * is_excluded)
-    assert read_prices(connection, PARAMETERS)[ETH] == price.price_e8 == expected
+    assert read_prices(connection, PARAMETERS)[ETH].median.price_e8 == price.price_e8 == expected
 
 
 @pytest.mark.parametrize("savers", [0, 40])

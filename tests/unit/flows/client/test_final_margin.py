@@ -22,7 +22,7 @@ CASH = Leg(A, bytes(20), USDC, LegKind.COLLATERAL, 1_000 * USD)
 LONG = Leg(B, bytes(20), ETH, LegKind.PERP, UNIT, -2_000 * USD)
 MARKS = Marks({USDC: E8, ETH: 2_000 * E8}, {}, Parameters.devnet([A, B]).margin, {A: 0, B: 0})
 STATE = SimpleNamespace(equity_uusd=CASH.size, health_ppm=8 * USD, positions=[1], unread_chains=[B])
-INPUTS = SimpleNamespace(state=STATE, legs=(CASH, LONG), engine=Engine(MARKS))
+INPUTS = SimpleNamespace(state=STATE, legs=(CASH, LONG), engine=Engine(MARKS), doubted={})
 
 
 @pytest.fixture(autouse=True)
