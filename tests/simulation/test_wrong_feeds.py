@@ -6,6 +6,7 @@ from keeper.common.condition import State
 from keeper.common.units import PPM
 from keeper.margin.feeds import MAX_DELAY_S, exclusion_scope
 from keeper.network.status.breaker_text import trip_condition
+from keeper.node.monitoring.conditions import readiness
 from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.clearing.valuation import covers_in
@@ -50,6 +51,7 @@ def test_entry_stops_where_the_price_is_in_doubt_until_the_feeds_agree(feeds, st
     net = with_wrong_feed(feeds, 2_000, price=2_160)
     assert stopped_venues(net) == stopped
     assert len(alerts(net)) == len(stopped)
+    assert readiness(alerts(net)).ready == (feeds == 3)
     assert "the ETH-USD feed on chain 2 says $2,000" in str(alerts(net)[0])
     assert "governor exclude-feed ETH-USD --chain 2" in str(alerts(net)[0])
     net.feed_prices.clear()

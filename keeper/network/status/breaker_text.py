@@ -58,7 +58,7 @@ def trip_condition(trip: Trip, prices: Mapping[bytes, AgreedPrice]) -> Condition
     explain = f"keeper audit breaker explain {trip.rule}"
     step = Remedy("See what it restricts, and for how long:", explain)
     if trip.rule is not TripRule.FEED:
-        return bad("breaker", subject, cause_text(trip), step)
+        return bad("breaker", subject, cause_text(trip), step, tolerated=True)
     if trip.why == FEED_EXCLUDED:
         return ok("breaker", subject)
     chain, market = feed_of(trip.scope)
@@ -66,7 +66,9 @@ def trip_condition(trip: Trip, prices: Mapping[bytes, AgreedPrice]) -> Condition
     feed = f"the {name} feed on {chain_name(chain)}"
     answers = {gap.chain: gap.price_e8 for gap in price.gaps} if price else {}
     if price is None or chain not in answers:
-        return bad("breaker", subject, f"{feed} has only just stopped disagreeing", step)
+        return bad(
+            "breaker", subject, f"{feed} has only just stopped disagreeing", step, tolerated=True
+        )
     cause = f"{feed} says {_dollars(answers.pop(chain))}, but "
     if price.in_doubt:
         others = (f"{_dollars(answer)} on {chain_name(other)}" for other, answer in answers.items())
@@ -75,7 +77,7 @@ def trip_condition(trip: Trip, prices: Mapping[bytes, AgreedPrice]) -> Condition
         cause += f"the agreed price is {_dollars(price.price_e8)}"
     advice = "Compare it with an exchange. If this feed stays wrong, the governor excludes it:"
     command = f"keeper network governor exclude-feed {quote(name)} --chain {chain} --key FILE"
-    return bad("breaker", subject, cause, Remedy(advice, command))
+    return bad("breaker", subject, cause, Remedy(advice, command), tolerated=not price.in_doubt)
 
 
 def _dollars(price_e8: int) -> str:

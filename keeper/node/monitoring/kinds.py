@@ -427,8 +427,9 @@ _NETWORK = {
         "Never run one home on two machines. `keeper network bond status` shows what remains.",
     ),
     "breaker": AlertKind(
-        SOON, NOTE, "breaker", "A breaker has tripped.", "The breaker has been reset",
-        "A circuit breaker restricts some actions.",
+        SOON, MAY_FAIL, "breaker", "A breaker has tripped.", "The breaker has been reset",
+        "A circuit breaker restricts some actions. The keeper is not ready while feeds leave a"
+        " price in doubt, because liquidations then wait.",
         "The command in the alert says which, and for how long.",
         raise_after_s=3.0,
     ),
