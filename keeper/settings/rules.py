@@ -88,8 +88,8 @@ class Rules:
     """Deleveraging closes the highest gain per dollar first, across a pool's markets, and equal
     ones pro rata. Otherwise an owner improves its place by splitting its account."""
     spends_gains_once: bool = since(5, guards_funds=True)
-    """An open gain is not free collateral while its venue has a credit. Otherwise its owner can
-    withdraw against it, and then pay it to a pool of its own as fees."""
+    """An open gain is not free collateral while its venue has a credit. Otherwise a trader can
+    withdraw against an open gain, and then pay the same gain to a pool of its own as fees."""
     deducts_releases: bool = since(4)
     """A withdrawal lowers its account's health as soon as it is granted. Otherwise withdrawn tokens
     count until their payment is final, and a liquidation comes late."""
@@ -154,7 +154,7 @@ class Rules:
     the lenders from withdrawing for years, at almost no cost."""
     rate_follows_amounts: bool = since(5, guards_funds=True)
     """A waiting lender raises the borrowing rate only as its leaving would. Otherwise a tiny
-    request that waits for an hour makes all positions pay the highest rate."""
+    withdrawal from a pool that waits an hour makes all positions pay the highest borrowing rate."""
     rate_rises_slowly: bool = since(5)
     """The borrowing rate takes 12 hours from the kink's rate to the highest, so traders can act."""
     prices_shares_at_cut: bool = since(5)
@@ -170,7 +170,7 @@ class Rules:
 
     compares_feeds: bool = since(5, guards_funds=True)
     """A price is the median of its asset's feeds, and entry stops where a feed disagrees. Otherwise
-    the newest answer counts, so one wrong feed liquidates accounts on all chains."""
+    the newest answer of any feed is the price, so one wrong feed liquidates on all chains."""
     ignores_small_deficits: bool = since(2)
     """Small deficits do not count for the insurance breaker."""
     ignores_cascade_multiplier: bool = since(5)

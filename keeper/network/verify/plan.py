@@ -121,14 +121,21 @@ def _feed_prices(chain: ChainPlan, timing: BlockTiming) -> str:
     return ", ".join(prices) or "none"
 
 
-def _with_one_feed(plan: NetworkPlan, parameters: Parameters) -> list[str]:
+def _too_few_feeds(plan: NetworkPlan, parameters: Parameters) -> dict[str, str]:
     listed = [
         (chain.id, feed)
         for chain in plan.chains
         for feed in (*planned_feeds(chain), *plan.ledger_feeds(chain.id))
     ]
     assets = feeds_by_asset(listed, parameters)
-    return [symbol_text(market) for market, feeds in assets.items() if len(feeds) == 1]
+    return {
+        row: f"{', '.join(names)}: {risk}"
+        for count, row, risk in (
+            (1, "only one feed", "keepers cannot notice a wrong or frozen price"),
+            (2, "only two feeds", "if one freezes in a crash, liquidations wait for the governor"),
+        )
+        if (names := [symbol_text(name) for name, feeds in assets.items() if len(feeds) == count])
+    }
 
 
 def plan_rows(
@@ -148,8 +155,7 @@ def plan_rows(
         f"feeds on chain {chain_plan.id}": _feed_prices(chain_plan, timings[chain_plan.id])
         for chain_plan in plan.chains
     }
-    if names := ", ".join(_with_one_feed(plan, parameters)):
-        rows["only one feed"] = f"{names}: keepers cannot notice a wrong or frozen price"
+    rows |= _too_few_feeds(plan, parameters)
     if feed_warning := plan_parameters.feed_warning(plan, timings):
         rows["feed warning"] = feed_warning  # one round is no proof, so `--strict` ignores it
     for ledger in plan.ledgers:

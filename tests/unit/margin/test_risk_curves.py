@@ -210,7 +210,15 @@ def test_keeper_breaker_lists_and_explains(file: Path, tmp_path: Path) -> None:
     explained = runner.invoke(breaker_cli.app, ["explain", "curse"])
     assert "governance lifts it" in explained.output
     every = json.loads(runner.invoke(breaker_cli.app, ["explain", "--json"]).output)
-    assert len(every) == 8
+    assert len(every) == 9
+
+
+@pytest.mark.parametrize("is_ignored", [False, True])
+def test_the_multiplier_trips_a_breaker_only_under_rules_that_read_it(file, is_ignored) -> None:
+    state = replace(dump.read(file), ignores_cascade_multiplier=is_ignored)
+    file.write_bytes(dump.dump(state))
+    board = breaker_cli.evaluate_breakers(dump.read(file), depth=1, insurance=10**18)
+    assert any(trip.rule == "cascade" for trip in board) != is_ignored
 
 
 @pytest.mark.parametrize(("usual_s", "is_stale"), [(13_200, False), (1, True)])

@@ -18,3 +18,4 @@ def test_only_an_asset_with_one_feed_is_named():
     timings = {chain.id: BlockTiming(2_000, 960) for chain in chains}
     rows = plan_rows(plan, timings, Parameters.devnet(list(timings)), {}, {})
     assert rows["only one feed"].startswith("WETH: ")
+    assert rows["only two feeds"].startswith("USDC: ")
