@@ -14,7 +14,7 @@ class CompetitionParameters:
     """Parameters of the task auctions and the bonds that they lock (docs/explanation/auctions.md).
 
     Args:
-        reserve_ppm: minimum price of a task, as a share of the bonus it pays.
+        reserve_ppm: minimum price of a task, as a share of its bonus up to `bonus_ppm`.
         start_blocks: the delay from an award to the start of its winner's window.
         exclusive_blocks, step_blocks: the time in which only the winner may execute, and the delay
             between the starts of the later ranks' windows.

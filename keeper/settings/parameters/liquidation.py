@@ -14,7 +14,7 @@ class LiquidationParameters:
         target_health_ppm: the health factor that a partial liquidation restores.
         close_factor_ppm: the largest share closed at once while health is above `full_health_ppm`.
         full_health_ppm: at or below this health factor, the whole position may be closed.
-        full_value: µUSD; a smaller position is closed whole.
+        full_value: µUSD; a smaller position may be closed whole at once.
         dust_value: µUSD; a smaller remainder is closed too.
         bonus_ppm, bonus_slope_ppm, bonus_max_ppm: the bonus is
             min(bonus_max_ppm, bonus_ppm + bonus_slope_ppm · (1 − health factor)).
