@@ -60,7 +60,7 @@ def _load_and_quote(
         raise ConfigError(f"--from and --to are both {origin}")
     exposure = tuple(map(rebalance.parse_limit, limits or ()))
     request = RouteRequest(start, end, amount, deadline * 1000, exposure)
-    return graph, quote(graph, request, gas_costs(gas, end))
+    return graph, quote(graph, request, gas_costs(gas, graph, request))
 
 
 @app.command("quote")

@@ -53,8 +53,8 @@ def check(
         )
     certificate, request = recomputed.certificate, plan_to_json(claimed)["request"]
     fault = check_quote(own_graph, recomputed.request, recomputed, max_gap_ppb)
-    wanted, costs = recomputed.request, gas_costs(gas, recomputed.request.destination)
     if fault and max_gap_ppb >= DEFAULT_GAP_PPB and recomputed.delivered:
+        wanted, costs = recomputed.request, gas_costs(gas, own_graph, recomputed.request)
         own = quote(own_graph, wanted, costs)
         is_loose = own.certificate.gap_ppb > max_gap_ppb
         if is_loose and net_output(recomputed, costs) >= net_output(own, costs):

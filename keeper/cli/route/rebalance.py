@@ -71,12 +71,14 @@ def plan(
         replace(move, amount=move.amount - part) for move, part in zip(intents, netted, strict=True)
     ]
     problem = RebalancingProblem(
-        _add_amounts(_amounts(surplus or ()), [(move.origin, move.amount) for move in remainders]),
         _add_amounts(
-            _amounts(need or ()), [(move.destination, move.amount) for move in remainders]
+            parse_amounts(surplus or ()), [(move.origin, move.amount) for move in remainders]
+        ),
+        _add_amounts(
+            parse_amounts(need or ()), [(move.destination, move.amount) for move in remainders]
         ),
         deadline * 1000,
-        _amounts(gas or ()),
+        parse_amounts(gas or ()),
         exposure,
         scenarios(hazards_of(lanes)),  # the combinations of failed verifiers, with probabilities
         alpha_ppm,
@@ -102,7 +104,8 @@ def plan(
     print_rows("", facts)
 
 
-def _amounts(texts: Sequence[str]) -> Amounts:
+def parse_amounts(texts: Sequence[str]) -> Amounts:
+    """Parse options of the form CHAIN=AMOUNT."""
     by_chain = {}
     for text in texts:
         chain, _, amount = with_chain_ids(text).partition("=")

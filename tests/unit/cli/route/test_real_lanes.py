@@ -26,17 +26,17 @@ def everywhere(**terms):
     return [replace(DIRECT, origin=origin, destination=to, **terms) for origin, to in ends]
 
 
-def run(folder, lanes, *words):
+def run(folder, lanes, *words, swaps=()):
     graph = folder / "graph.json"
-    graph.write_text(json.dumps({"lanes": list(map(lane_to_json, lanes))}))
+    graph.write_text(json.dumps({"lanes": list(map(lane_to_json, lanes)), "swaps": swaps}))
     return CliRunner().invoke(app, [*words, "--graph", str(graph), "--json"])
 
 
-def checked_plan(folder, lanes, amount, *options):
-    ends = "--from", f"{ARBITRUM}:USDC", "--to", f"{BASE}:USDC"
-    quoted = run(folder, lanes, "quote", *ends, "--amount", str(amount), *options).stdout
+def checked_plan(folder, lanes, amount, *options, asset="USDC", swaps=()):
+    ends = "--from", f"{ARBITRUM}:USDC", "--to", f"{BASE}:{asset}", "--amount", str(amount)
+    quoted = run(folder, lanes, "quote", *ends, *options, swaps=swaps).stdout
     (folder / "plan.json").write_text(quoted)
-    checked = run(folder, lanes, "check", str(folder / "plan.json"), *options)
+    checked = run(folder, lanes, "check", str(folder / "plan.json"), *options, swaps=swaps)
     assert checked.exit_code == 0, checked.output
     return json.loads(quoted)
 
@@ -56,11 +56,23 @@ def test_a_fixed_fee_decides_between_two_lanes(tmp_path, dollars, fee):
 
 
 @pytest.mark.parametrize(
-    ("dollars", "options", "hops"), [(3_000, (), 1), (4_000, (), 2), (3_000, ("--gas", "1=0"), 2)]
+    ("dollars", "options", "hops"),
+    [(3_000, (), 1), (4_000, (), 2), (3_000, ("--gas", "ethereum=0"), 2)],
 )
 def test_a_free_detour_is_taken_only_if_it_saves_its_gas(tmp_path, dollars, options, hops):
     free = [lane for lane in everywhere(fee_ppm=0) if ETHEREUM in (lane.origin, lane.destination)]
     quoted = checked_plan(tmp_path, [DIRECT, *free], dollars * USD, *options)
+    assert len(quoted["plan"]["hops"]) == hops
+
+
+@pytest.mark.parametrize(("dollars", "hops"), [(100, 2), (50_000, 3)])
+def test_a_purchase_uses_a_second_pool_only_if_that_saves_its_gas(tmp_path, dollars, hops):
+    pool = {"chain": BASE, "assets": ["USDC", "WETH"], "fee_ppm": 500}
+    swaps = [
+        pool | {"venue": f"0x{ether:040x}", "reserves": [ether * 3_000 * USD, ether * 10**18]}
+        for ether in (2_000, 20)
+    ]
+    quoted = checked_plan(tmp_path, everywhere(), dollars * USD, asset="WETH", swaps=swaps)
     assert len(quoted["plan"]["hops"]) == hops
 
 
