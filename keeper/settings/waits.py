@@ -47,6 +47,11 @@ class Waits:
         return self.final_s + DECISION_S
 
     @property
+    def early_deadline_s(self) -> int:
+        """The longest deadline of an order that may be filled early. No block is final sooner."""
+        return self.final_s * 3 // 4
+
+    @property
     def credit_s(self) -> int:
         """Until a credit on final collateral is in force."""
         return DECISION_S if self.counts_reports else self.decision_s

@@ -73,6 +73,7 @@ def test_each_bridge_delivers_the_exact_amount_within_the_confirmed_cost(
     assert chains.tokens(OTHER_ROLLUP, PAYEE) == 10_000 * USD
     assert 0 < before - chains.wealth(client) - 10_000 * USD <= intent.fees_uusd + intent.gas_uusd
     assert intent.routes[0].refundable == (via == "across")
+    assert "cost: up to" in str(intent)
 
 
 def test_the_deadline_and_the_accepted_trust_change_the_choice(client):
@@ -83,7 +84,9 @@ def test_the_deadline_and_the_accepted_trust_change_the_choice(client):
         "keepers": "it costs $20.10 more",
     }
     urgent = reasons(plan(client, within="1m"))
-    assert (urgent["across"], urgent["keepers"]) == ("", "it takes longer than 60 s")
+    assert (urgent["across"], urgent["cctp:standard"]) == ("", "it takes longer than 60 s")
+    assert urgent["keepers"].startswith("only a keeper that fills early")
+    assert plan(client, within="1m", via="keepers").expected_s == 15
     wary = reasons(plan(client, trust="optimistic"))
     assert (wary["across"], wary["keepers"]) == ("", "its trust model is weaker than optimistic")
 

@@ -81,9 +81,11 @@ class TraderIntent(msgspec.Struct):
     def __str__(self) -> str:
         lines = [f"{self.goal}: {self.state}" + (f" ({self.detail})" if self.detail else "")]
         lines += [f"  {at}. {step.text} [{step.state}]" for at, step in enumerate(self.steps, 1)]
-        lines.append(
-            f"  cost: {dollars(self.fees_uusd)} in fees, about {dollars(self.gas_uusd)} in gas"
-        )
+        fees, gas = dollars(self.fees_uusd), dollars(self.gas_uusd)
+        if any(step.action == "bridge" for step in self.steps):  # its figures are limits
+            lines.append(f"  cost: up to {fees} in fees and {gas} in gas")
+        else:
+            lines.append(f"  cost: {fees} in fees, about {gas} in gas")
         lines += [f"  duration: {wait_text(self.expected_s)}"] if self.expected_s else []
         lines += [f"  route: {route}" for route in self.routes]
         return "\n".join([*lines, *(f"  note: {note}" for note in self.notes)])

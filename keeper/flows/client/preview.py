@@ -14,7 +14,7 @@ from keeper.flows.client.intent import IntentStep
 from keeper.flows.client.keepers_view import view_of
 from keeper.flows.client.rates import TradeQuote, quote_order, read_pools
 from keeper.flows.client.standing import first_liquidation_price
-from keeper.flows.client.waits import delivery_s, fill_s, waits_on
+from keeper.flows.client.waits import fill_s, order_s, waits_on
 from keeper.settings.waits import DECISION_S, wait_text
 
 
@@ -104,5 +104,6 @@ def step_duration_s(connection: Connection, step: IntentStep, *, check: bool) ->
             connection, read_account(connection), market, int(step.terms["size"])
         )
         return fill_s(connection, chain) + (credit.wait_s if credit else 0)
-    durations = {"withdraw": waits.decision_s, "order": delivery_s(waits)}
-    return durations.get(step.action, DECISION_S)
+    if step.action == "order":
+        return order_s(waits, step.terms["within_s"])
+    return waits.decision_s if step.action == "withdraw" else DECISION_S

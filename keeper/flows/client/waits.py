@@ -47,16 +47,24 @@ def delivery_s(origin: Waits) -> int:
     return origin.decision_s + DECISION_S
 
 
+def order_s(origin: Waits, within_s: int) -> int:
+    """Return the time of a delivery, if it meets its deadline."""
+    return min(within_s, DECISION_S if within_s <= origin.early_deadline_s else delivery_s(origin))
+
+
 def deadline_warning(origin: Waits, within_s: int) -> str:
     """Return a warning if an order's deadline does not allow for finality, or an empty text."""
     safe_s = delivery_s(origin) + origin.longest_final_s - origin.final_s
     if within_s >= safe_s:
         return ""
+    verdict, early = "MAY BE", "only a keeper that fills early delivers before that"
+    if within_s > origin.early_deadline_s:
+        verdict = "IS" if within_s <= origin.final_s else verdict
+        early = f"no keeper fills early with a deadline above {origin.early_deadline_s} s"
     return (
-        f"THE DEADLINE {'IS' if within_s <= origin.final_s else 'MAY BE'} TOO SHORT: the order is"
-        f" final after {wait_text(origin.final_s)}, and only a keeper that fills early delivers"
-        " before that. Otherwise the tokens stay locked until the deadline is final, and are then"
-        f" refunded. Allow --within {ceil_div(safe_s, 60)}m"
+        f"THE DEADLINE {verdict} TOO SHORT: the order is final after {wait_text(origin.final_s)},"
+        f" and {early}. Without a fill, the tokens stay locked until the deadline is final, and"
+        f" are then refunded. Allow --within {ceil_div(safe_s, 60)}m"
     )
 
 

@@ -200,7 +200,7 @@ class TransferRouter:
     ) -> tuple[RouteOption, PricedRoute]:
         pricer, connection, token = self.pricer, self.pricer.connection, self.token_on(origin)
         locked, reason = self.order_input(amount, token)
-        value = pricer.value(amount, self.token)
+        value, origin_waits = pricer.value(amount, self.token), waits.waits_on(connection, origin)
         if not (
             connection.chain(origin).contract("Intents") and self.destination.contract("Intents")
         ):
@@ -209,10 +209,12 @@ class TransferRouter:
             reason = f"by default, keepers fill at most {dollars(MAX_FILL_UUSD)}"
         elif not connection.gas_balance(origin):
             reason = "the wallet has no native token to pay for gas"
+        elif not reason and self.within_s <= origin_waits.early_deadline_s:
+            reason = "only a keeper that fills early is in time, which --via keepers tries"
         gas = pricer.gas(origin, CallKind.APPROVAL, CallKind.OPEN_ORDER)
         option = RouteOption(
             KEEPERS, origin, "bonded", pricer.value(locked, token) - value + gas,
-            waits.delivery_s(waits.waits_on(connection, origin)), refundable=True,
+            waits.delivery_s(origin_waits), refundable=True,
             reason=reason or self._shortage(origin, locked, balance),
         )  # fmt: skip
         return option, PricedRoute(origin, locked)
