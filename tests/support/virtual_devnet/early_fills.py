@@ -10,10 +10,13 @@ clock.install()
 
 import sys
 from pathlib import Path
+from unittest.mock import patch
 
 import trio
 
 from keeper.common.abi import word
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.contracts.order import OnchainOrder, OrderTerms
 from keeper.devnet import playground
@@ -22,6 +25,7 @@ from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.traders import USD
 from keeper.network.deploy.contract_calls import transaction, view
+from keeper.network.runners.filling import runner
 from keeper.node.income.ledger import IncomeLedger
 from policies.records.income import IncomeKind
 from tests.support.faults.anvil_client import AnvilClient
@@ -33,6 +37,7 @@ from tests.support.virtual_devnet.socket_clock import SocketClock
 
 SETTINGS = "\n[filling]\nearly_exposure_usd = 2500\n[policy.filling]\nearly_risk_ppm = 50\n"
 USER, FEE, LIFE_S, WAIT_S = b"\x71" * 20, 10 * USD, 30, 8
+FAULT = RemoteFault("the endpoint", Reason.ENDPOINT_DOWN)
 
 
 async def balance(cluster: Cluster, index: int, owner: bytes) -> int:
@@ -76,7 +81,8 @@ async def play(cluster: Cluster, finality_s: int) -> None:
     filler = bytes.fromhex((await keeper.status() or {})["filling"]["account"][2:])
     funds, node = await balance(cluster, 1, filler), AnvilClient(cluster.chains[origin.id].port)
     assert not await is_delivered(cluster, 300, fee=1), "the fee is below the policy's price"
-    assert await is_delivered(cluster, 1_000)
+    with patch.object(runner, "is_filled", side_effect=[FAULT, False]):
+        assert await is_delivered(cluster, 1_000), "a failed request is repeated"
     mark, fork = node.call("evm_snapshot"), int(node.call("eth_blockNumber"), 16)
     assert not await is_delivered(cluster, 200, life_s=2 * finality_s), "it will be auctioned"
     assert await is_delivered(cluster, 1_200)

@@ -29,7 +29,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.waits import expected_waits
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.deliverable import Deliverable, deliverable_orders
-from keeper.snapshot.settlement.order_book import value_uusd
+from keeper.snapshot.settlement.order_book import DUST_UUSD, value_uusd
 from policies.records.income import IncomeKind
 
 log = structlog.get_logger(__name__)
@@ -107,7 +107,7 @@ class EarlyFills:
             else:
                 self._errors.pop(chain, None)
         largest = nlargest(MAX_ORDERS, self._unexpired(snapshot))
-        self._seen = {order: self._seen[order] for _, order in largest}
+        self._seen = {order: self._seen[order] for value, order in largest if value >= DUST_UUSD}
         finals = {chain: self._watchers[chain].index.newest for chain in self._settlers}
         tables = {chain: final.table for chain, final in finals.items() if final}
         orders = deliverable_orders(self._network, tables, (row[0] for row in self._seen.values()))
@@ -123,8 +123,7 @@ class EarlyFills:
         head, now_s = watcher.head, watcher.time
         if head is None:
             return
-        # A block is final after at least three quarters of the usual time.
-        longest_life_s = self._waits[chain].final_s * 3 // 4
+        longest_life_s = self._waits[chain].early_deadline_s
         number, read_s = self._last_read.get(chain, (0, 0))
         if number < head.number and now_s < read_s + longest_life_s:
             first, settlers = BlockNumber(number + 1), [self._settlers[chain]]
@@ -178,9 +177,10 @@ class EarlyFills:
         locked = await chain.call(self._settlers[order.origin], query, (await chain.head()).ref)
         return (unsigned(locked, 2), locked[96:128]) != (order.input_amount, order.data_hash)
 
-    def release(self, order: bytes) -> None:
-        """Take an order out of the exposure, and do not offer it again."""
-        self._seen.pop(order, None)
+    def release(self, order: bytes, *, offer_again: bool = False) -> None:
+        """Take an order out of the exposure."""
+        if not offer_again:
+            self._seen.pop(order, None)
         if self._fills.pop(order, None):
             try:
                 with self._store.cached() as rows:

@@ -461,19 +461,22 @@ class Filler(PolicyLoop):
         approve, fill = deliverable.calls(self._account)
         prices = {} if self._newest is None else self._newest.state.prices
         income = delivery_income(deliverable, self._auctions, prices)
+        early = None if order in self._open_orders else self._early
         try:
             async with self._in_sequence(deliverable):
                 if await is_filled(self._watchers[chain].chain, self._account, deliverable):
                     outcome = TaskOutcome(order, Status.REFUSED, detail="it is filled already")
                 else:
                     outcome = await self._approve(deliverable, approve, deadline)
-                if self._early and await self._early.has_vanished(deliverable.open):
+                if early and await early.has_vanished(deliverable.open):
                     outcome = TaskOutcome(order, Status.REFUSED, detail="a reorg removed it")
                 if outcome.succeeded:
                     outcome = await self._submit(deliverable, fill, deadline)
         except RemoteFault as fault:
             log.warning("order_not_delivered", order=order.hex(), error=str(fault))
             self._attempts.labels("fault").inc()
+            if early:  # the executor raises only before it has stored the fill
+                early.release(order, offer_again=True)
             return  # the next view may try again
         finally:
             del self._delivering[order]
@@ -485,8 +488,8 @@ class Filler(PolicyLoop):
             self.on_income(income)
         else:
             self._failures[order] += 1
-            if self._early and outcome.status in _UNSENT and order not in self._open_orders:
-                self._early.release(order)
+            if early and outcome.status in _UNSENT:
+                early.release(order)
         self._attempts.labels(outcome.status.value).inc()
         log.info(
             "order_delivery", order=order.hex(), status=outcome.status.value, detail=outcome.detail
