@@ -2,9 +2,11 @@
 
 import csv
 import json
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from urllib.error import HTTPError
 
+import msgspec
 import pytest
 from eth_account import Account
 from typer.testing import CliRunner
@@ -14,17 +16,18 @@ from keeper.common.amounts import dollars
 from keeper.contracts import topic
 from keeper.devnet import control
 from keeper.devnet.chains import free_port
-from keeper.flows.client import Client, IntentStep, TraderIntent
+from keeper.flows.client import Client, IntentStep, RefusedError, TraderIntent
 from keeper.flows.client.account_plans import AccountPlanner
 from keeper.flows.client.connection import ContractCall
 from keeper.flows.client.intent import IntentStore
-from keeper.flows.page import jobs, prices
+from keeper.flows.page import forms, jobs, prices
 from keeper.web import wallet_queue
 from tests.support.anvil import anvil_binary
 from tests.support.browser_wallet import PROVIDER, BrowserWallet, page_request, signer
 from tests.support.trader_chains import (
     HUB,
     KEY,
+    OTHER_VENUE,
     USD,
     VENUE,
     ApprovingKeeper,
@@ -44,7 +47,7 @@ MARKUP = "<img src=x onerror=alert(1)>"
 @pytest.fixture(scope="module")
 def folder(anvil_binary, tmp_path_factory):
     directory = tmp_path_factory.mktemp("net")
-    with running_chains(anvil_binary, directory, (HUB, VENUE)):
+    with running_chains(anvil_binary, directory, (HUB, VENUE, OTHER_VENUE)):
         yield directory
 
 
@@ -84,6 +87,21 @@ def states(url):
     return [intent["state"] for intent in page_request(url, "state")["intents"]]
 
 
+def planned(client, form):
+    return msgspec.convert(form, forms.AnyForm).plan(client)[0]
+
+
+def served(keeper, action):
+    with ThreadPoolExecutor() as threads:
+        future = threads.submit(action)
+        until(lambda: keeper.work() or future.done())
+        return future.result()
+
+
+def trade(client, keeper, size, chain=VENUE, **side):
+    served(keeper, partial(client.order, "ETH-USD", size, chain=chain, **side))
+
+
 def test_a_key_deposits_trades_protects_and_withdraws_across_a_restart(
     folder, client, keeper, browser
 ):
@@ -121,6 +139,8 @@ def test_a_key_deposits_trades_protects_and_withdraws_across_a_restart(
         user.fill("protect", stop="2500")
         user.confirm("2,500")
         user.sees("#chart .stop", "$2,500.00")
+        user.fill("protect", stop="2400")
+        user.sees("#refusal", "stop and discard it")
         user.click("#unfinished [value=stop]")
         user.sees("#warnings", "This protection is not running")
         user.click("#unfinished [value=discard]")
@@ -161,6 +181,7 @@ def test_a_wallet_sends_once_despite_a_rejection_a_reload_and_a_restart(
         user.sees("#unfinished", "You rejected the request")
         user.click("#unfinished [value=resume]")
         approval = unanswered_send()
+        user.sees("#warnings", "Confirm in your wallet")
         user.open(url)
         wallet.request("eth_sendTransaction", approval)
         deposit = unanswered_send()
@@ -200,6 +221,54 @@ def test_a_reader_sees_foreign_text_as_text_and_cannot_confirm(
             user.sees(selector, text)
         assert browser.run("return document.images.length") == 0
         assert refusal(url, "resume", {"id": intent.id})[0] == 404
+
+
+def test_an_expired_stop_a_failed_order_and_a_liquidation_warn_until_dismissed(
+    client, keeper, browser
+):
+    client.deposit(5_000, chain=HUB)
+    trade(client, keeper, 2)
+    client.execute(client.plan_protection(stop=2_500, duration=0))
+    close = planned(client, ORDER | {"side": "close", "size": "100%"})
+    keeper.liquidate(VENUE, 2 * 10**8)
+    client.execute(close)
+    with serving(client) as url:
+        (user := PageUser(browser)).open(url)
+        for text in ("Keepers liquidated ETH-USD", "Expired: close the", "Failed: close 2"):
+            user.sees("#warnings", text)
+        user.click("#warnings button")
+        user.open(url)
+        user.sees("#history", "Liquidation")
+        assert "liquidated" not in browser.text("#warnings")
+
+
+def test_a_close_survives_another_chains_outage_and_never_ruins_a_hedge(folder, client, keeper):
+    close = ORDER | {"side": "close", "size": "100%"}
+    client.deposit(5_000, chain=HUB)
+    trade(client, keeper, 4)
+    without_hub = Client(folder, KEY, rpc={HUB: f"http://127.0.0.1:{free_port()}"})
+    intent = planned(without_hub, close | {"size": "1"})
+    assert "UNKNOWN" in intent.notes[0]
+    assert served(keeper, partial(without_hub.execute, intent)).state == "completed"
+    trade(client, keeper, 3, OTHER_VENUE, short=True)
+    for venue in (VENUE, OTHER_VENUE):
+        keeper.publish(venue, 30_000)
+    with pytest.raises(RefusedError, match="liquidate the other side"):
+        planned(client, close)
+
+
+def test_a_withdrawal_names_the_liquidation_price_and_leaves_unsettled_fees(client, keeper):
+    withdrawal = DEPOSIT | {"form": "withdraw", "amount": "2000"}
+    client.deposit(5_000, chain=HUB)
+    trade(client, keeper, 2)
+    intent = planned(client, withdrawal)
+    served(keeper, partial(client.execute, intent))
+    announced = float(intent.notes[-1].partition("$")[2].replace(",", ""))
+    (position,) = client.show().positions
+    assert announced == pytest.approx(position.liquidation_price_e8 / 10**8, rel=0.01)
+    trade(client, keeper, 2, close=True)
+    (step,) = planned(client, withdrawal | {"amount": "100%"}).steps
+    assert 2_950 * USD < int(step.terms["amount"]) < 2_997 * USD
 
 
 def test_only_the_pages_own_request_confirms_and_only_once(client, monkeypatch):
@@ -266,7 +335,7 @@ def test_a_devnet_gets_its_own_funded_key_and_ctrl_c_names_what_it_ends(
         with running(tmp_path, command, r"http://\S+#\S+") as address:
             url, trader = entered(address), Client(folder, folder / "trader.key")
             assert page_request(url, "state")["owner"] == trader.address != OWNER
-            assert [balance.wallet for balance in trader.show().balances] == [100_000 * USD] * 2
+            assert [balance.wallet for balance in trader.show().balances] == [100_000 * USD] * 3
             protection = {"form": "protect", "health": "1,5", "budget": "$500"}
             page_request(url, "confirm", previewed(url, protection))
     assert "interrupted: keep the health above 1.5" in (tmp_path / "trade.log").read_text()

@@ -38,7 +38,7 @@ def withdraw_all(
 
     def request() -> vault.Withdrawal:
         balance = vault.whole_balance(connection, chain, token)
-        kept = min(balance, _kept(connection, chain, token, balance))
+        kept = min(balance, kept_for_losses(connection, chain, token, balance))
         if kept:
             note = (
                 f"{vault.amount_text(kept, token)} stays for losses and fees that are not settled"
@@ -57,7 +57,8 @@ def withdraw_all(
     return vault.wait_for_payment(connection, request()) if wait else request()
 
 
-def _kept(connection: Connection, chain: ChainSpec, token: Token, balance: int) -> int:
+def kept_for_losses(connection: Connection, chain: ChainSpec, token: Token, balance: int) -> int:
+    """Return the amount of a balance that must stay for unsettled losses and fees."""
     inputs = read_account(connection)
     results = {leg.chain: leg.quote for leg in inputs.legs if not leg.size}
     recent = sum(

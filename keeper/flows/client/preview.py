@@ -14,6 +14,7 @@ from keeper.flows.client.intent import IntentStep
 from keeper.flows.client.keepers_view import view_of
 from keeper.flows.client.rates import TradeQuote, quote_order, read_pools
 from keeper.flows.client.standing import first_liquidation_price
+from keeper.flows.client.vault import largest_balance
 from keeper.flows.client.waits import fill_s, order_s, waits_on
 from keeper.settings.waits import DECISION_S, wait_text
 
@@ -88,6 +89,22 @@ def preview_order(
         missing_collateral_uusd=credit.missing if credit else 0,
         wait_s=fill_s(connection, chain) + (credit.wait_s if credit else 0),
     )  # fmt: skip
+
+
+def withdrawal_effect(connection: Connection, steps: Sequence[IntentStep]) -> list[str]:
+    """Return notes on the liquidation prices after the withdrawals among some steps."""
+    after = read_account(connection)
+    for step in steps:
+        if step.action == "withdraw":
+            token = connection.token(chain := connection.chain(step.chain), step.terms["token"])
+            address = largest_balance(connection, chain, token)[1]
+            after = after.without(chain.id, address, token.asset, int(step.terms["amount"]))
+    view = view_of(connection, after, {})
+    return [
+        f"afterwards, the liquidation of {market} begins at {dollars(price // 100)}"
+        for market in dict.fromkeys(position.market for position in after.state.positions)
+        if (price := first_liquidation_price(view, after.legs, symbol(market)))
+    ]
 
 
 def step_duration_s(connection: Connection, step: IntentStep, *, check: bool) -> int:

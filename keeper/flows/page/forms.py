@@ -1,6 +1,7 @@
 """Turn the text of the page's forms into planned intents. Every payment goes to the owner."""
 
 import re
+from dataclasses import replace
 from typing import Literal
 
 import msgspec
@@ -15,10 +16,12 @@ from keeper.common.amounts import (
 )
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, symbol
-from keeper.flows.client import Client, RefusedError, TraderIntent, perps
-from keeper.flows.client.account import read_venue
+from keeper.flows.client import Client, RefusedError, TraderIntent, perps, vault
+from keeper.flows.client.account import read_account, read_venue
 from keeper.flows.client.account_plans import AccountPlanner
-from keeper.flows.client.preview import OrderPreview
+from keeper.flows.client.cash_out import kept_for_losses
+from keeper.flows.client.closing import liquidation_warning
+from keeper.flows.client.preview import OrderPreview, preview_order, withdrawal_effect
 
 Planned = tuple[TraderIntent, OrderPreview | None]
 
@@ -46,11 +49,13 @@ def read_number(text: str, decimals: int, field: str) -> int:
         raise ConfigError(f"cannot read {text!r:.40}", where=field, remedy=error.remedy) from None
 
 
+def _plain(amount: int, decimals: int) -> str:
+    return format_units(amount, decimals).replace(",", "")
+
+
 def _exact(text: str, decimals: int, field: str) -> str | None:
     """Return an optional field as the client reads it."""
-    if not text.strip():
-        return None
-    return format_units(read_number(text, decimals, field), decimals).replace(",", "")
+    return _plain(read_number(text, decimals, field), decimals) if text.strip() else None
 
 
 def _percent_ppm(text: str, field: str) -> int:
@@ -99,44 +104,48 @@ class _OrderForm(_Form, tag="trade"):
     slippage: str = "2"
 
     def plan(self, client: Client) -> Planned:
-        connection, close = client.connection, self.side == "close"
+        connection = client.connection
         market = perps.read_market(connection, connection.chain(self.chain), self.market)
         slippage_ppm = min(PPM - 1, _percent_ppm(self.slippage, "Slippage"))
-        change = self._change(client, market)
-        intent = _planner(client).trade(market, change, slippage_ppm, close=close)
-        size = format_units(abs(change), market.decimals).replace(",", "")
-        try:
-            order = client.preview(
-                market.name, size, chain=self.chain, short=self.side == "short", close=close
-            )
-        except UnreachableError as error:
-            if not close:  # another chain's outage must not prevent a close
-                raise
-            intent.notes.append(f"the health after this close is unknown: {error}")
-            return intent, None
-        if order.missing_collateral_uusd and not connection.spec.has_bitcoin_chain:
+        position = connection.account, symbol(market.name)
+        ((held, *_),) = read_venue(connection, market.chain, "position", *position)
+        plan = self._close if self.side == "close" else self._open
+        return plan(client, market, held, slippage_ppm)
+
+    def _open(self, client: Client, market: perps.Market, held: int, slippage_ppm: int) -> Planned:
+        sign, planner = 1 if self.side == "long" else -1, _planner(client)
+        if held * sign < 0:
+            raise RefusedError("the account has the opposite position", remedy="close it first")
+        size = self._opening_size(client, market)
+        intent = planner.trade(market, sign * size, slippage_ppm, close=False)
+        text = _plain(size, market.decimals)
+        order = client.preview(market.name, text, chain=self.chain, short=sign < 0)
+        if order.missing_collateral_uusd and planner.check:
             raise RefusedError(
                 f"this order needs about {dollars(order.missing_collateral_uusd)} more collateral",
                 remedy="deposit on any chain, or order less",
             )
         return intent, order
 
-    def _change(self, client: Client, market: perps.Market) -> int:
-        """Return the signed change of the position."""
-        position = client.connection.account, symbol(market.name)
-        ((held, *_),) = read_venue(client.connection, market.chain, "position", *position)
-        if self.side == "close":
-            if not held:
-                raise RefusedError(f"the account has no position in {market.name} at this venue")
-            size = _amount(self.size, market.decimals, abs(held), "Size")
-            if size > abs(held):
-                whole = format_units(abs(held), market.decimals)
-                raise RefusedError(f"the position's size is only {whole}")
-            return -size if held > 0 else size
-        sign = 1 if self.side == "long" else -1
-        if held * sign < 0:
-            raise RefusedError("the account has the opposite position", remedy="close it first")
-        return sign * self._opening_size(client, market)
+    def _close(self, client: Client, market: perps.Market, held: int, slippage_ppm: int) -> Planned:
+        if not held:
+            raise RefusedError(f"the account has no position in {market.name} at this venue")
+        connection, size = client.connection, _amount(self.size, market.decimals, abs(held), "Size")
+        if size > abs(held):
+            whole = format_units(abs(held), market.decimals)
+            raise RefusedError(f"the position's size is only {whole}")
+        try:
+            planner = _planner(client)
+            warning = liquidation_warning(connection, read_account(connection), [(market, size)])
+            order = preview_order(connection, market, size, close=True, api=())
+        except UnreachableError as error:  # another chain's outage must not prevent a close
+            others = frozenset(chain.id for chain in connection.chains) - {market.chain.id}
+            planner, order = AccountPlanner(replace(connection, skipped=others), check=False), None
+            warning = f"THE HEALTH AFTERWARDS IS UNKNOWN, and falls if this is a hedge: {error}"
+        if warning and planner.check:
+            raise RefusedError(warning, remedy="deposit, or close each side in turn in small parts")
+        planner.notes += filter(None, [warning])
+        return planner.trade(market, -size if held > 0 else size, slippage_ppm, close=True), order
 
     def _opening_size(self, client: Client, market: perps.Market) -> int:
         """Return the size of `0.5`, of `$1500`, or of `2x`, which is twice the equity."""
@@ -165,13 +174,22 @@ class _TransferForm(_Form, tag="withdraw"):
     source: Literal["account", "wallet"] = "account"
 
     def plan(self, client: Client) -> Planned:
-        decimals = client.connection.token(client.connection.chain(self.chain), self.token).decimals
-        amount = _exact(without_dollar_sign(self.amount, self.token), decimals, "Amount") or ""
+        connection, whole = client.connection, 0
+        token = connection.token(chain := connection.chain(self.chain), self.token)
+        if "%" in self.amount:
+            balance = vault.largest_balance(connection, chain, token)[0]
+            if self.source == "wallet" or not balance:
+                raise ConfigError("a transfer between chains needs an amount, not a percentage")
+            whole = balance - kept_for_losses(connection, chain, token, balance)
+        text = without_dollar_sign(self.amount, self.token)
+        amount = _plain(_amount(text, token.decimals, whole, "Amount"), token.decimals)
         plan = client.plan_withdrawal if self.source == "account" else client.plan_delivery
         intent = plan(
             amount, self.token, chain=self.chain, within=self.within, via="best", trust=self.trust
         )
         intent.goal = intent.goal.replace(client.address, "your wallet")
+        if self.source == "account":
+            intent.notes += withdrawal_effect(connection, intent.steps)
         return intent, None
 
 
@@ -203,7 +221,9 @@ class _ProtectionForm(_Form, tag="protect"):
             market=self.market if stop or take else "",
         )
         if client.connection.wallet:
-            intent.notes.append("each action waits until you confirm it in your wallet")
+            intent.notes.append(
+                "NOT AUTOMATIC: you must confirm each action in your wallet, with this page open"
+            )
         return intent, None
 
 

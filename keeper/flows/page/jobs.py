@@ -13,6 +13,7 @@ import trio
 
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
+from keeper.common.units import PPM
 from keeper.flows.client import Client, TraderIntent
 from keeper.flows.client.intent import FINAL_STATES, IntentStore
 from keeper.flows.page.job import IntentJob
@@ -32,11 +33,16 @@ def _claims(intent: TraderIntent) -> set[object]:
     """Return what no two unfinished intents may share.
 
     A second withdrawal, credit request or approval on a chain would replace the first one. A close
-    needs none of them, so only an equal close delays it.
+    needs none of them, so only an equal close delays it. A protection with a moved limit would
+    leave the earlier limit active.
     """
     claims: set[object] = {intent.goal}
     for step in intent.steps:
-        if step.action in ("withdraw", "lend") and step.state != "done":
+        if step.action == "monitor":
+            exits = {} if "exit" in step.result else step.terms.get("exits", {})
+            claims |= {(key, exits["market"]) for key in ("stop_e8", "take_e8") if exits.get(key)}
+            claims |= {"health"} if step.terms["floor_ppm"] > PPM else set()
+        elif step.action in ("withdraw", "lend") and step.state != "done":
             claims.add("collateral")  # keepers also drop a request to lend during a withdrawal
         elif step.state == "planned" and step.chain and not step.terms.get("close"):
             claims.add((step.action, step.chain))
@@ -133,7 +139,13 @@ class IntentJobs:
                 self._loaded[name] = known[name] if has_ended else self._store.load(name)
             except ConfigError as error:
                 self._loaded[name] = TraderIntent(
-                    "", f"intent {name}", [], state="failed", detail=str(error), index=index
+                    "",
+                    f"intent {name}",
+                    [],
+                    state="failed",
+                    detail=str(error),
+                    index=index,
+                    id=name,
                 )
         own = (intent for intent in self._loaded.values() if intent.index == index)
         return sorted(own, key=lambda intent: -intent.created)
@@ -143,7 +155,9 @@ class IntentJobs:
             if _claims(other) & _claims(intent):
                 raise ConfigError(
                     f"an earlier action has not ended: {other.goal}",
-                    remedy="wait for it, or resume or discard it under In flight",
+                    remedy="to replace it, stop and discard it under In flight"
+                    if other.kind == "protect"
+                    else "wait for it, or resume or discard it under In flight",
                 )
 
     async def _follow(self, name: str) -> None:

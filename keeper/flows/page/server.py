@@ -25,7 +25,7 @@ from keeper.web.wallet_queue import WalletQueue
 
 _SCRIPTS = (
     *("main", "session", "signing", "format", "ticket", "preview"),
-    *("chart", "map", "tables", "activity"),
+    *("chart", "map", "tables", "activity", "warnings"),
 )
 FILES = (
     *("theme.css", "trade/page.css", "network/draw.js", "wallet/command.js", "wallet/provider.js"),

@@ -1,11 +1,17 @@
 // Lists the intents with their progress, and the account's events that are not final yet.
 import { $, html, icon, keep, redraw, write } from "../network/draw.js";
-import { chainName, clock, span, title } from "./format.js";
+import { chainName, clock, date, span, title } from "./format.js";
 import { command } from "./session.js";
 
-const ICONS = { completed: "done", failed: "failed", refunded: "none", interrupted: "none" };
+const ICONS = { completed: "done", failed: "failed", refunded: "none", interrupted: "none", expired: "none", discarded: "none" };
 const isUnfinished = ({ state }) => ["running", "interrupted"].includes(state);
 const item = () => html("li", {}, html("span", "badge"), html("b"), html("small"), html("div", "chips"));
+
+/** Return an intent's state, or "discarded", or "expired" for a protection whose time is over. */
+export function outcome({ kind, state, detail, steps: [step] }) {
+  if (state === "failed" && detail.startsWith("discarded")) return "discarded";
+  return kind === "protect" && state === "completed" && (!step.result.exit || step.terms.floor_ppm > 1e6) ? "expired" : state;
+}
 
 function button(action, id) {
   const node = html("button", { class: "chip", value: action }, title(action));
@@ -13,17 +19,18 @@ function button(action, id) {
   return node;
 }
 
-function progress({ state, steps, detail, created }) {
+function progress({ steps, detail, created }, state) {
+  const until = state === "running" && steps[0]?.result.until;
   const step = steps.length > 1 && state !== "completed" && `Step ${steps.findIndex((next) => next.state !== "done") + 1} of ${steps.length}`;
-  return [state === "completed" ? clock(created) : state !== "running" && state, step, detail].filter(Boolean).map(title).join(" · ");
+  return [state === "completed" ? clock(created) : !["running", "discarded"].includes(state) && state, until && `until ${date(until)}`, step, detail].filter(Boolean).map(title).join(" · ");
 }
 
 function showIntent(node, intent, canSign) {
-  const buttons = (canSign && intent.buttons) || [];
-  node.dataset.progress = intent.state;
-  redraw($(".badge", node), intent.state, () => [ICONS[intent.state] && icon(ICONS[intent.state])]);
+  const buttons = (canSign && intent.buttons) || [], state = outcome(intent);
+  node.dataset.progress = state;
+  redraw($(".badge", node), state, () => [ICONS[state] && icon(ICONS[state])]);
   write($("b", node), title(intent.goal));
-  write($("small", node), progress(intent));
+  write($("small", node), progress(intent, state));
   $("small", node).className = /^(NOT |LIQUIDATED)/.test(intent.detail) ? "act" : "";
   redraw($(".chips", node), buttons, () => buttons.map((action) => button(action, intent.id)));
 }

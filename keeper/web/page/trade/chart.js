@@ -9,7 +9,7 @@ let hover = () => [];
 /** Return the horizontal lines, each as its class, name and price. */
 function linesOf({ sections, intents }, { chain, market }) {
   const position = sections.account.value?.positions.find((held) => held.chain === chain && held.market === market);
-  const triggers = intents.filter((intent) => intent.kind === "protect" && intent.state === "running")
+  const triggers = intents.filter((intent) => intent.kind === "protect" && intent.state === "running" && !intent.steps[0].result.exit)
     .map((intent) => intent.steps[0].terms.exits).filter((terms) => terms?.market === market);
   return [
     ["entry", "Entry", position?.entry_price_e8],

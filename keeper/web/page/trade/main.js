@@ -1,13 +1,14 @@
 // Polls the command's state, passes it to each part of the page, and marks what is out of date.
-import { $, html, redraw, write } from "../network/draw.js";
+import { $, write } from "../network/draw.js";
 import { showActivity } from "./activity.js";
 import { showChart } from "./chart.js";
-import { chainName, health, level, nameChains, span, title, usd } from "./format.js";
+import { health, level, nameChains, span, usd } from "./format.js";
 import { showMap } from "./map.js";
 import { command, enter } from "./session.js";
 import { signNext } from "./signing.js";
 import { showTables } from "./tables.js";
 import { chosenMarket, showTicket } from "./ticket.js";
+import { showWarnings } from "./warnings.js";
 
 const POLL_MS = 1000;
 const STALE_S = 15, SLOW_STALE_S = 45; // the history and the pools are read less often
@@ -23,24 +24,9 @@ function showFigures(account) {
   write($("#free"), usd(account.free_collateral_uusd));
   write($("#required"), usd(account.requirement_uusd));
   for (const [id, ppm] of [["#health", account.health_ppm], ["#keepers-health", account.keepers_health_ppm]]) {
-    write($(id), health(ppm));
+    write($(id), ppm === null && account.health_ppm !== null && !account.keepers_health_unknown ? "Not final" : health(ppm));
     $(id).className = level(ppm);
   }
-}
-
-function warnings() {
-  const { account: { value: account, error }, lags } = state.sections;
-  const unprotected = state.intents.filter((intent) => intent.kind === "protect" && intent.state === "interrupted");
-  return [
-    error && `the account cannot be read: ${error}`,
-    ...lags.value ?? [],
-    ...unprotected.map((intent) => `this protection is not running: ${intent.goal}`),
-    ...state.intents.filter((intent) => intent.state === "running" && intent.detail.includes("NOT PROTECTED")).map((intent) => intent.detail),
-    account?.equity_uusd === null && "the margin is unknown, because a price is missing",
-    account?.keepers_health_unknown && `the health that keepers see is unknown: ${account.keepers_health_unknown}`,
-    ...account?.unread_chains.map((chain) => `recent results on ${chainName(chain)} are not counted, because its final state cannot be read`) ?? [],
-    ...account?.warnings ?? [],
-  ];
 }
 
 function showFreshness() {
@@ -56,8 +42,7 @@ function showFreshness() {
   const market = chosenMarket(), prices = state?.sections[`prices ${market?.chain ?? state.chains.find((chain) => chain.venue)?.id}`];
   const priceError = prices?.error || market?.error;
   $("#chart").dataset.stale = Boolean(market?.error) || age(prices) > STALE_S;
-  const texts = [failure, priceError && `the price cannot be read: ${priceError}`, ...(state ? warnings() : [])].filter(Boolean);
-  redraw($("#warnings"), texts, () => texts.map((text) => html("li", {}, title(text))));
+  showWarnings(state, [failure, priceError && `the price cannot be read: ${priceError}`]);
 }
 
 function show() {

@@ -35,7 +35,7 @@ function venue({ chain, pending_orders: orders }, account, pools) {
     pool?.joining_uusd && `${usd(pool.joining_uusd)} joins the pool`, pool?.leaving_uusd && `${usd(pool.leaving_uusd)} leaves the pool`,
   ];
   const node = card(chain, "Positions", rows, "No position", pending.filter(Boolean));
-  if (pool?.yours_uusd) node.append(html("small", {}, `${usd(pool.yours_uusd)} lent to the pool`));
+  if (pool?.yours_uusd) node.append(html("small", "lent", `${usd(pool.yours_uusd)} lent to the pool`));
   return node;
 }
 
@@ -62,8 +62,8 @@ function curve(from, to) {
 
 function showLinks() {
   const links = [
-    ...[...$(".vaults").children].map((node) => ({ ...node.dataset, d: curve(node, $(".account")) })),
-    ...[...$(".venues").children].map((node) => ({ ...node.dataset, d: curve($(".account"), node) })),
+    ...[...$(".vaults").children].filter((node) => node.offsetWidth).map((node) => ({ ...node.dataset, d: curve(node, $(".account")) })),
+    ...[...$(".venues").children].filter((node) => node.offsetWidth).map((node) => ({ ...node.dataset, d: curve($(".account"), node) })),
   ];
   redraw($(".links"), links, () => links.map(({ chain, used, pending, d }) => svg("g",
     { "--c": colour(Number(chain)), "data-used": used, "data-pending": pending }, svg("path", { d, class: "band" }), svg("path", { d }))));

@@ -44,7 +44,7 @@ function showForm() {
   const fields = { form: form.id, ...Object.fromEntries(new FormData(form)) }, market = chosenMarket();
   if (["trade", "protect"].includes(form.id)) fields.market = market?.market ?? "";
   if (form.id === "trade") fields.chain = String(market?.chain ?? "");
-  const chips = ["long", "short"].includes(fields.side) ? LEVERAGES : PARTS;
+  const chips = ["long", "short"].includes(fields.side) ? LEVERAGES : fields.source === "wallet" ? [] : PARTS;
   if ($(".chips", form)) redraw($(".chips", form), chips, () => chips.map((value) => html("button", { class: "chip", type: "button", value }, value)));
   if ($(".hint", form)) write($(".hint", form), hint(fields));
   requestPreview({ fields, isFilled: amounts(form).some((input) => input.value.trim()), canSign: Boolean(state.signer) });

@@ -1,0 +1,51 @@
+// Shows what needs the trader's attention: conditions while they last, and events until they are dismissed.
+import { $, html, keep, write } from "../network/draw.js";
+import { outcome } from "./activity.js";
+import { chainName, date, price, title } from "./format.js";
+
+const TITLE = document.title;
+const storageKey = (id) => `flowkeeper-dismissed-${id}`;
+
+function intentCondition({ kind, state, goal, detail }) {
+  if (state === "interrupted") return `this ${kind === "protect" ? "protection" : "action"} is not running: ${goal}`;
+  return state === "running" && /NOT PROTECTED|confirm in your wallet/.test(detail) && detail;
+}
+
+function conditions({ intents, sections: { account: { value: account, error }, lags } }) {
+  return [
+    ...account?.warnings ?? [],
+    error && `the account cannot be read: ${error}`,
+    ...lags.value ?? [],
+    ...intents.map(intentCondition),
+    account?.equity_uusd === null && "the margin is unknown, because a price is missing",
+    account?.keepers_health_unknown && `the health that keepers see is unknown: ${account.keepers_health_unknown}`,
+    ...account?.unread_chains.map((chain) => `recent results on ${chainName(chain)} are not counted, because its final state cannot be read`) ?? [],
+  ];
+}
+
+/** Return the newest liquidation, and the intents that have ended without their goal. */
+function events({ intents, sections: { history } }) {
+  const liquidations = history.value?.entries.filter(({ kind }) => kind === "liquidation") ?? [];
+  return [
+    ...liquidations.slice(0, 1).map(({ transaction, market, price_e8: e8, time }) => (
+      { id: transaction, text: `keepers liquidated ${market}${e8 ? ` at ${price(e8)}` : ""} on ${date(time)}` })),
+    ...intents.filter((intent) => ["failed", "refunded", "expired"].includes(outcome(intent))).map((intent) => (
+      { id: intent.id, text: `${outcome(intent)}: ${intent.goal}. ${outcome(intent) === "expired" ? "It protects nothing now" : title(intent.detail)}` })),
+  ].filter(({ id }) => !localStorage.getItem(storageKey(id)));
+}
+
+function item({ id }) {
+  const node = html("li", {}, html("span"), id && html("button", "chip", "Dismiss"));
+  $("button", node)?.addEventListener("click", () => {
+    localStorage.setItem(storageKey(id), "true");
+    node.remove();
+  });
+  return node;
+}
+
+export function showWarnings(state, failures) {
+  const texts = new Set([...failures, ...(state ? conditions(state) : [])].filter(Boolean));
+  const rows = [...[...texts].map((text) => ({ text })), ...(state ? events(state) : [])];
+  keep($("#warnings"), rows, ({ id, text }) => id ?? text, item, (node, { text }) => write($("span", node), title(text)));
+  write($("title"), rows.length ? `(${rows.length}) ${TITLE}` : TITLE);
+}
