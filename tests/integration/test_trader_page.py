@@ -195,7 +195,19 @@ def test_a_wallet_sends_once_despite_a_rejection_a_reload_and_a_restart(
         user.fill("trade", side="short", size="0.5")
         user.complete("Open a short of 0.5 ETH-USD")
         user.fill("withdraw", amount=100)
-        user.complete("Withdraw 100 USDC")
+        user.confirm("Withdraw 100 USDC")
+        unanswered_send()
+        user.click("#unfinished [value=forget]")
+        user.click("#unfinished [value=resume]")
+        withdrawal = unanswered_send()
+        user.open(url)
+        user.click("#unfinished [value=stop]")
+        user.click("#unfinished [value=resume]")
+        user.meanwhile = keeper.work
+        user.sees("#unfinished", "Confirm in your wallet")
+        wallet.request("eth_sendTransaction", withdrawal)
+        user.sees("#ended [data-progress=completed]", "Withdraw 100 USDC")
+        assert browser.run("return walletRequests") == []
     assert deposited(client) == 1_900 * USD
 
 

@@ -20,6 +20,7 @@ from keeper.web.wallet_queue import WalletQueue
 
 log = structlog.get_logger(__name__)
 T = TypeVar("T")
+PROMPT = "confirm in your wallet"
 
 
 class _JobStopped(BaseException):
@@ -133,10 +134,7 @@ class IntentJob:
 
     def _send(self, transaction: dict[str, Any], description: str) -> bytes:
         search = _SentSearch(self._shared, transaction)
-        self.line = (
-            f"confirm in your wallet: {description}. If the wallet shows no request, stop this"
-            " action and resume it"
-        )
+        self.line = f"{PROMPT}: {description}"
         if sent := trio.from_thread.run(self._ask, transaction, search):
             return sent
         raise _JobStopped

@@ -16,7 +16,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
 from keeper.flows.client import Client, TraderIntent
 from keeper.flows.client.intent import FINAL_STATES, IntentStore
-from keeper.flows.page.job import IntentJob
+from keeper.flows.page.job import PROMPT, IntentJob
 from keeper.web.wallet_queue import WalletQueue
 
 PREVIEW_S = 60
@@ -120,7 +120,8 @@ class IntentJobs:
         if job := self._jobs.get(intent.id):
             lines = intent.detail if intent.kind == "protect" else "", job.line
             detail = "; ".join(dict.fromkeys(filter(None, lines)))
-            return {"state": "running", "detail": detail, "buttons": ["stop"]}
+            buttons = ["stop", "forget"] if job.line.startswith(PROMPT) else ["stop"]
+            return {"state": "running", "detail": detail, "buttons": buttons}
         with self._store.lock(intent.id) as locked:
             if not locked:
                 return {"state": "running", "detail": f"in another command: {intent.detail}"}

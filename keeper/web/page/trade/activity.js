@@ -2,6 +2,7 @@
 import { $, html, icon, keep, redraw, write } from "../network/draw.js";
 import { chainName, clock, date, span, title } from "./format.js";
 import { command } from "./session.js";
+import { forgetPrompt } from "./signing.js";
 
 const ICONS = { completed: "done", failed: "failed", refunded: "none", interrupted: "none", expired: "none", discarded: "none" };
 const isUnfinished = ({ state }) => ["running", "interrupted"].includes(state);
@@ -14,8 +15,9 @@ export function outcome({ kind, state, detail, steps: [step] }) {
 }
 
 function button(action, id) {
-  const node = html("button", { class: "chip", value: action }, title(action));
-  node.addEventListener("click", () => command(action, { id }).then(() => "", (error) => error.message).then((text) => write($("#say"), text)));
+  const node = html("button", { class: "chip", value: action }, action === "forget" ? "My wallet shows no request" : title(action));
+  const run = () => (action === "forget" ? forgetPrompt(id) : command(action, { id }));
+  node.addEventListener("click", () => run().then(() => "", (error) => error.message).then((text) => write($("#say"), text)));
   return node;
 }
 

@@ -19,12 +19,12 @@ function offer(select, options) {
 function hint({ chain, token, side, source }) {
   const account = state.sections.account.value, market = chosenMarket();
   if (form.id === "trade") return market ? `${market.market} on ${chainName(market.chain)}` : "";
-  if (form.id === "withdraw") return source === "account" ? `Free ${usd(account?.free_collateral_uusd)}` : "Paid on another chain";
   if (form.id === "lend") {
     const pool = state.sections.pools.value?.find((listed) => listed.chain === Number(chain));
     return side === "leave" ? `Yours ${usd(pool?.yours_uusd)}` : `Yield ${percent(pool?.yield_ppm)} a year`;
   }
   const balance = account?.balances.find((held) => held.chain === Number(chain) && held.token === token);
+  if (form.id === "withdraw") return source === "account" ? `Deposited there ${units(balance?.deposited, balance?.decimals)}` : "Paid on another chain";
   return `Wallet ${units(balance?.wallet, balance?.decimals)}`;
 }
 
