@@ -1,6 +1,6 @@
 // Shows the command's plan for a form. The button confirms only the plan on screen, by its id.
 import { $, html, redraw, write } from "../network/draw.js";
-import { health, percent, price, span, title, usd } from "./format.js";
+import { chainName, health, percent, price, span, title, usd } from "./format.js";
 import { command } from "./session.js";
 
 const TYPING_MS = 200, REFRESH_MS = 10_000, RETRY_MS = 3_000;
@@ -25,8 +25,8 @@ function figures({ intent, order } = {}) {
   ].filter(Boolean);
 }
 
-const route = ({ name, cost_uusd: cost, seconds, trust, refundable, reason }) => html("li", { "data-chosen": !reason },
-  html("b", {}, name), html("span", {}, cost && `${usd(cost)} · ${span(seconds)}`),
+const route = ({ name, origin, cost_uusd: cost, seconds, trust, refundable, reason }) => html("li", { "data-chosen": !reason },
+  html("b", {}, `${name} from ${chainName(origin)}`), html("span", {}, cost && `${usd(cost)} · ${span(seconds)}`),
   html("small", {}, title(reason || `best route · ${trust} · ${refundable ? "refunded if it is late" : "no refund"}`)));
 
 function details({ intent, order }) {
