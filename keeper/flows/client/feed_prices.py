@@ -38,7 +38,7 @@ def read_prices(connection: Connection, parameters: Parameters) -> dict[bytes, F
 
     @cache
     def is_excluded(scope: bytes) -> bool:
-        breaker = hub.contract("Breaker")
+        breaker = None if hub.id in connection.skipped else hub.contract("Breaker")
         return bool(breaker and connection.read(hub.id, breaker, "Breaker", "paused", scope)[0])
 
     prices = {}

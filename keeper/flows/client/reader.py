@@ -63,6 +63,7 @@ class NetworkReader(ABC):
         endpoints: RPC URLs by chain.
         owner: the owner's address.
         chain_names: names that may be used instead of chain ids.
+        skipped: chains that are left out, because they cannot be read now.
     """
 
     spec: NetworkSpec
@@ -70,13 +71,16 @@ class NetworkReader(ABC):
     owner: bytes
     _: KW_ONLY
     chain_names: Mapping[str, ChainId] = field(default_factory=dict)
+    skipped: frozenset[ChainId] = frozenset()
     _web3: dict[ChainId, "Web3"] = field(default_factory=dict)
     _feed_decimals: dict[tuple[ChainId, bytes], int] = field(default_factory=dict)
 
     @property
     def chains(self) -> list[ChainSpec]:
         """The EVM chains. Only a Bitcoin-family chain has a `ledger`."""
-        return [chain for chain in self.spec.chains if not chain.ledger]
+        return [
+            chain for chain in self.spec.chains if not (chain.ledger or chain.id in self.skipped)
+        ]
 
     @property
     def venues(self) -> list[ChainSpec]:
