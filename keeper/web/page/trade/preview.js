@@ -20,6 +20,7 @@ function figures({ intent, order } = {}) {
   return [
     ...(wanted.fields.form === "trade" ? trade : []),
     [intent?.routes.length ? "Fees, at most" : "Fees", usd(order?.fees_uusd ?? intent?.fees_uusd)],
+    order?.spread_uusd && ["Spread if the feed is quiet", usd(order.spread_uusd)],
     ["Gas, about", usd(intent?.gas_uusd)],
     ["Expected wait", wait ? span(wait) : "–"],
   ].filter(Boolean);
