@@ -132,7 +132,7 @@ class ChainFollower:
         self._poked.set()
 
     def expect_final(self, number: int) -> None:
-        """Read the final block at the next poll if ours is below `number`, which is final."""
+        """Read the final block at the next poll if ours is below `number`, which may be final."""
         final = self.tracker.final
         if final is not None and final.ref.number < number:
             self._final_read_due_at = 0.0

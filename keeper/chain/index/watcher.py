@@ -415,11 +415,16 @@ class Watcher:
             self.index.disputed = None if self.is_cursed else self.index.conflict_with(self._cut)
         self.mark_agreed(agreed.number)
 
+    def expect_final(self, number: int) -> None:
+        """Read the final block at the next poll, unless it has reached a number."""
+        if self._polled is not None:
+            self._polled.expect_final(number)
+
     def mark_agreed(self, number: int) -> None:
         """Record that an agreed state includes a block of this chain."""
         self.index.mark_agreed(number)
-        if self._polled is not None and number > self._lag.cut:
-            self._polled.expect_final(number)
+        if number > self._lag.cut:
+            self.expect_final(number)
         self._lag.on_cut(number, trio.current_time())
         self._logs.fold_soon(number)
 

@@ -21,7 +21,7 @@ from keeper.contracts.records.perps import (
     REALISED_TOPIC,
     order_queues,
 )
-from keeper.contracts.records.vault import vaults
+from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC, vaults
 from keeper.flows.fill_fee import fill_fee
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.reports.events import REPORTED_TOPICS, RecentEvents
@@ -33,6 +33,8 @@ REREAD_S = 600.0
 """The interval for starting again at the final block, since an endpoint may have withheld a log."""
 MAX_AGE_S = 60.0
 """A member reports nothing of a chain on which it has read no new block for this long."""
+FINAL_READ_S = 6.0
+"""While a withdrawal waits for finality, the final block is read this often, not once a minute."""
 _ORDER_TOPICS = ORDERED_TOPIC, FILLED_TOPIC
 
 
@@ -55,7 +57,9 @@ class HeadLogs:
 
     def __init__(self, spec: ChainSpec, watcher: Watcher, now: float, *, is_reported: bool) -> None:
         self._spec, self._watcher, self._is_reported = spec, watcher, is_reported
-        self._topics = (*_ORDER_TOPICS, *(REPORTED_TOPICS if is_reported else ()))
+        more = (*REPORTED_TOPICS, WITHDRAW_REQUESTED_TOPIC) if is_reported else ()
+        self._topics = (*_ORDER_TOPICS, *more)
+        self._withdrawal_block, self._final_reads = 0, Schedule()
         self.queues: Queues = {}
         self.fee: int | None = None
         """The fee of a fill; None if no venue takes orders."""
@@ -106,6 +110,8 @@ class HeadLogs:
             if not await self._is_still_idle(contracts, head, now):
                 await self._read_checked(contracts, final, head, now)
         self._searched, self._searched_at = head, now
+        if self._withdrawal_block > final.number and self._final_reads.start_if_due(FINAL_READ_S):
+            self._watcher.expect_final(self._withdrawal_block)
 
     async def _read_checked(
         self, contracts: Sequence[bytes], final: IndexedBlock, head: BlockRef, now: float
@@ -124,6 +130,9 @@ class HeadLogs:
             for log in logs:
                 if log.topics[0] in _ORDER_TOPICS:
                     _count_order(queues, log)
+                elif log.topics[0] == WITHDRAW_REQUESTED_TOPIC:
+                    if unsigned(log.data, 0):  # an amount of 0 ends a request
+                        self._withdrawal_block = log.block.number
                 else:
                     new.append(IndexedLog(log.address, log.topics, log.data, log.block.number))
         if any(log.topics[0] != REALISED_TOPIC for log in new):

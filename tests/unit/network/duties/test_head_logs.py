@@ -4,11 +4,12 @@ from unittest.mock import patch
 
 import pytest
 
+from keeper.chain.index.table import IndexedLog
 from keeper.chain.port import Log
 from keeper.common.abi import word
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.contracts.records.vault import DEPOSITED_TOPIC
+from keeper.contracts.records.vault import DEPOSITED_TOPIC, WITHDRAW_REQUESTED_TOPIC
 from keeper.network.duties.head_logs import MAX_AGE_S, HeadLogs
 from keeper.network.status.report_checks import head_logs_condition
 from keeper.settings.network import ChainSpec, Token
@@ -58,3 +59,14 @@ async def test_a_member_that_cannot_report_says_why_until_it_reads_again():
     assert "range too large" in causes[1]
     await logs.read(MAX_AGE_S + 2)
     assert not head_logs_condition(SPEC.id, logs).cause
+
+
+@pytest.mark.parametrize(("amount", "final", "expected"), [(5, 0, [1]), (0, 0, []), (5, 1, [])])
+async def test_only_a_waiting_withdrawal_hastens_the_reads_of_finality(amount, final, expected):
+    chain, numbers = StubChain([None], final), []
+    topics = WITHDRAW_REQUESTED_TOPIC, ACCOUNT, word(TOKEN)
+    log = Log(chain.ref, 0, b"", VAULT, topics, amount.to_bytes(32))
+    chain.logs = [IndexedLog(VAULT, topics, log.data, 1) if final else log]
+    watcher = StubWatcher(chain=chain, index=chain, expect_final=numbers.append)
+    await HeadLogs(SPEC, watcher, 0, is_reported=True).read(0)
+    assert numbers == expected
