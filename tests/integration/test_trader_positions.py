@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.devnet.chains import free_port
-from keeper.flows.client import Client, RefusedError, connection, protection
+from keeper.flows.client import Client, RefusedError, connection, final_state, protection
 from keeper.margin.cover import CoverLevel
 from keeper.node.api.status import StatusRoutes
 from keeper.snapshot.objects import AccountCover, AccountPool, PoolStatus, QueuePlace, SealedPools
@@ -393,10 +393,7 @@ def test_protection_is_not_confirmed_before_keepers_see_its_deposit(net, folder)
     assert protect(2_600).detail.startswith("deposited $0")
 
 
-@pytest.mark.long
-def test_an_unreadable_final_state_is_reported(net, monkeypatch):
-    client, _ = net
-    client.order("ETH-USD", 1, chain=VENUE)
+def prune(monkeypatch):
     call = connection.Connection.call
 
     def pruned(link, chain, to, data, block="latest"):
@@ -404,10 +401,46 @@ def test_an_unreadable_final_state_is_reported(net, monkeypatch):
             raise UnreachableError("missing trie node")
         return call(link, chain, to, data)
 
+    monkeypatch.setattr(connection.Connection, "call", pruned)
+
+
+def test_an_endpoint_without_the_final_state_gives_the_same_figures(net, monkeypatch):
+    client, keeper = net
+
+    def figures():
+        state, preview = client.show(), client.preview("ETH-USD", 5, chain=VENUE)
+        return state, preview.missing_collateral_uusd, preview.wait_s
+
+    def compare():
+        expected = figures()
+        with monkeypatch.context() as patch:
+            prune(patch)
+            assert figures() == expected
+
+    client.order("ETH-USD", 4, chain=VENUE)
+    compare()
+    publish(keeper, 2_800)
+    finalize(client, HUB, VENUE)
+    client.order("ETH-USD", 4, chain=VENUE, close=True)
+    client.deposit(100, chain=HUB)
+    compare()
+    finalize(client, HUB, VENUE)
+    prune(monkeypatch)
+    assert client.withdraw("all", chain=HUB, wait=False).amount == 2_100 * USD
+
+
+@pytest.mark.long
+def test_an_unreadable_final_state_is_reported(net, monkeypatch):
+    client, _ = net
+    client.order("ETH-USD", 2, chain=VENUE)
+    client.order("ETH-USD", 1, chain=VENUE, close=True)
+
     def protect():
         return client.execute(client.plan_protection("1.1", budget=1, duration=0)).detail
 
-    monkeypatch.setattr(connection.Connection, "call", pruned)
+    prune(monkeypatch)
+    monkeypatch.setattr(final_state, "MAX_QUERIES", 0)
+    monkeypatch.setattr(final_state, "_PREVIOUS", {})
     assert protect().startswith("NOT CONFIRMED: the health that keepers see is unknown")
     assert client.show().unread_chains == (VENUE,)
     finalize(client, HUB, VENUE)

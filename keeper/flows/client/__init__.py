@@ -5,6 +5,7 @@ reader.py       reads of chains and contracts
 connection.py   endpoints, transactions and waits
 chains.py       the keeper's endpoints, for blocking callers
 account.py      balances, positions and estimated margin
+final_state.py  the account's values at a final block
 keepers_view.py, standing.py   the health by which keepers decide, and liquidation prices
 account_logs.py, history.py   the account's events, fills and liquidations
 preview.py, waits.py   an order's effect, and the expected duration of each step

@@ -23,11 +23,10 @@ from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.perps import ORDERED_TOPIC
 from keeper.flows.client.account import vaults
 from keeper.flows.client.connection import Connection, hex_of
+from keeper.flows.client.final_state import MAX_QUERIES
 from keeper.flows.client.reader import LOG_SPAN, REORG_BLOCKS, Head
 from keeper.settings.network import ChainSpec
 
-MAX_QUERIES = 24
-"""Log queries for one chain in one call. A free plan serves these within a few seconds."""
 MAX_LOGS = 10_000
 """The newest events that are kept for one chain. Anyone can add some, with tiny deposits."""
 

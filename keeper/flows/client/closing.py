@@ -6,13 +6,16 @@ from itertools import combinations
 from keeper.common.errors import FlowkeeperError
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId, symbol
+from keeper.contracts.records.perps import POSITION_TOPIC
+from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.flows.client.account import MarginInputs
 from keeper.flows.client.connection import Connection
-from keeper.flows.client.keepers_view import as_seen, has_recent_changes, lagging_legs
+from keeper.flows.client.keepers_view import as_seen, lagging_legs
 from keeper.flows.client.perps import Market
 from keeper.flows.deleverage import Closes, Reducer
 from keeper.margin.engine import AccountMargin
 from keeper.margin.marks import Unpriced
+from keeper.settings.network import ChainSpec
 
 _WAIT = "wait until the account's latest deposits and trades are final"
 
@@ -47,9 +50,23 @@ def liquidation_warning(
 def changes_are_final(connection: Connection, inputs: MarginInputs) -> bool:
     """Return whether every change of the account's positions and balances is known to be final."""
     try:
-        return not any(has_recent_changes(connection, inputs, chain) for chain in connection.chains)
+        return not any(
+            _has_recent_changes(connection, inputs, chain) for chain in connection.chains
+        )
     except FlowkeeperError:
         return False
+
+
+def _has_recent_changes(connection: Connection, inputs: MarginInputs, chain: ChainSpec) -> bool:
+    """Return whether a chain has an event of the account's balances or positions above finality."""
+    first = connection.final_head(chain.id).number + 1
+    sources = dict.fromkeys(inputs.vaults[chain.id], BALANCE_TOPIC)
+    if venue := chain.contract("Perps"):
+        sources[venue] = POSITION_TOPIC
+    return any(
+        connection.watch(chain.id, contract, (topic, connection.account), first)()
+        for contract, topic in sources.items()
+    )
 
 
 def _warning(margins: Iterable[AccountMargin]) -> str:

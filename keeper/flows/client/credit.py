@@ -18,6 +18,7 @@ from keeper.contracts.records.events import unsigned
 from keeper.flows.client.account import MarginInputs, pending_orders, read_account, read_venue
 from keeper.flows.client.connection import Connection, ContractCall
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.final_state import FinalState
 from keeper.flows.client.keepers_view import lagging_legs, view_of
 from keeper.flows.client.waits import fill_s, waits_on
 from keeper.settings.network import ChainSpec
@@ -75,7 +76,7 @@ def unseen_loss(connection: Connection, chain: ChainSpec, *, is_granted: bool = 
     )
     if lost > seen and not is_granted:
         with suppress(UnreachableError, ConfigError):  # without the final state, `seen` is a bound
-            (seen,) = connection.read_at("finalized", chain.id, venue, "Perps", "lost", account)
+            (seen,) = FinalState(connection, chain, venue).read("lost")
     return int(max(0, lost - seen))
 
 
@@ -102,7 +103,7 @@ def plan_credit(
         missing = inputs.shortfall(limits | lowered)
         return CreditPlan(needed, lowered, missing, max(wait_s, waits.credit_s))
     views, wait_s = [inputs], waits.decision_s
-    with suppress(UnreachableError):  # the final state is pruned
+    with suppress(UnreachableError):  # the final state is unknown
         for counted, counted_s in _as_counted(connection, inputs, waits):
             if not counted.shortfall(limits):
                 views, wait_s = [inputs, counted], counted_s

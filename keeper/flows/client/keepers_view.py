@@ -8,13 +8,12 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
+from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
-from keeper.contracts.records.perps import POSITION_TOPIC
-from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.flows.client.account import MarginInputs, read_venue
 from keeper.flows.client.connection import Connection
+from keeper.flows.client.final_state import FinalState
 from keeper.flows.client.waits import waits_on
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
@@ -106,16 +105,12 @@ def lagging_legs(connection: Connection, inputs: MarginInputs) -> LegsByChain:
     """Return the final legs of each chain on which the account has changed since.
 
     Raises:
-        UnreachableError: the endpoints of such a chain have pruned its final state.
+        UnreachableError: the final state of such a chain is unknown.
     """
     finals = {}
     for chain in connection.chains:
         try:
             legs = _final_legs(connection, inputs, chain)
-        except UnreachableError:
-            if has_recent_changes(connection, inputs, chain):
-                raise
-            continue
         except ConfigError:  # the contracts are newer than the final block
             legs = []
         if set(legs) != {leg for leg in inputs.legs if leg.chain == chain.id}:
@@ -137,38 +132,23 @@ def as_seen(inputs: MarginInputs, finals: LegsByChain) -> tuple[Engine, list[Leg
     return Engine(marks), sorted(legs, key=lambda leg: leg.key)
 
 
-def has_recent_changes(connection: Connection, inputs: MarginInputs, chain: ChainSpec) -> bool:
-    """Return whether a chain has an event of the account's balances or positions above finality."""
-    first = connection.final_head(chain.id).number + 1
-    sources = dict.fromkeys(inputs.vaults[chain.id], BALANCE_TOPIC)
-    if venue := chain.contract("Perps"):
-        sources[venue] = POSITION_TOPIC
-    return any(
-        connection.watch(chain.id, contract, (topic, connection.account), first)()
-        for contract, topic in sources.items()
-    )
-
-
 def _final_legs(connection: Connection, inputs: MarginInputs, chain: ChainSpec) -> list[Leg]:
     """Return a chain's legs at its final block.
 
     A balance that has fallen since stays lower, because keepers have decided that payment.
     """
-    account, legs = connection.account, []
+    legs = []
     tokens = {token.asset: token.address for token in chain.tokens}
     for leg in inputs.legs:
         if leg.chain == chain.id and leg.kind is LegKind.COLLATERAL:
-            (balance,) = connection.read_at(
-                "finalized", chain.id, leg.venue, "Vault", "balance_of", account, tokens[leg.market]
+            (balance,) = FinalState(connection, chain, leg.venue).read(
+                "balance_of", tokens[leg.market]
             )
             legs.append(Leg(chain.id, leg.venue, leg.market, leg.kind, min(balance, leg.size)))
     if chain.id in inputs.traded:
         venue = connection.address(chain, "Perps")
-        source = "finalized", chain.id, venue, "Perps"
-        ((*_, held_markets),) = connection.read_at(*source, "credit", account)
-        markets = read_venue(connection, chain, "markets")[0] if held_markets else []
-        for bit, market in enumerate(markets):
-            if held_markets >> bit & 1:
-                (position,) = connection.read_at(*source, "position", account, market)
-                legs.append(Leg(chain.id, venue, market, LegKind.PERP, *position))
+        final = FinalState(connection, chain, venue)
+        for market in read_venue(connection, chain, "markets")[0]:
+            size, quote, funding = final.read("position", market)
+            legs.append(Leg(chain.id, venue, market, LegKind.PERP, size, quote, funding))
     return [leg for leg in legs if leg.size]

@@ -20,6 +20,7 @@ from keeper.contracts.records.vault import BALANCE_TOPIC, WITHDRAW_REQUESTED_TOP
 from keeper.flows.client.account import MarginAccountState, MarginInputs, PerpPosition, UnfinalEvent
 from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.feed_checks import doubt_text
+from keeper.flows.client.final_state import FinalState
 from keeper.flows.client.history import DEFAULT_ENTRIES, HistoryReader
 from keeper.flows.client.keepers_view import KeepersView, lagging_legs, view_of
 from keeper.flows.client.reader import find_token
@@ -151,11 +152,9 @@ def _vault_events(
         if token and log.topics[0] == BALANCE_TOPIC:
             place = log.address, token.address
             if place not in balances:
-                with suppress(UnreachableError, ConfigError):  # the final state is pruned
-                    arguments = "Vault", "balance_of", connection.account, token.address
-                    (balances[place],) = connection.read_at(
-                        "finalized", chain.id, log.address, *arguments
-                    )
+                with suppress(UnreachableError, ConfigError):
+                    final = FinalState(connection, chain, log.address)
+                    (balances[place],) = final.read("balance_of", token.address)
             before, balances[place] = balances.get(place), amount
             if before is None:
                 yield log, "deposit", f"a new balance of {amount_text(amount, token)}"
