@@ -214,6 +214,36 @@ def test_a_take_profit_closes_a_short_and_notifies(net, folder, monkeypatch):
     assert sizes(client) == {}
 
 
+def test_a_stop_loss_closes_while_another_chain_is_down(net, monkeypatch):
+    client, keeper = net
+    client.order("ETH-USD", 2, chain=VENUE)
+    endpoints = client.connection.endpoints
+    urls = endpoints[HUB]
+
+    def fall():
+        endpoints[HUB] = ()
+        keeper.publish(VENUE, 2_790)
+        keeper.publish(OTHER_VENUE, 2_791)
+
+    def recover():
+        endpoints[HUB] = urls
+        assert sizes(client) == {}
+
+    between_rounds(monkeypatch, fall, recover)
+    assert "after the stop loss" in client.execute(client.plan_protection(stop=2_800)).detail
+
+
+@pytest.mark.long
+def test_a_filled_stop_loss_spares_the_next_position_while_events_are_unread(net, monkeypatch):
+    client, keeper = net
+    client.order("ETH-USD", 2, chain=VENUE)
+    plan = client.plan_protection(stop=2_800)
+    publish(keeper, 2_790)
+    monkeypatch.setattr(protection.AccountLiquidations, "check", Mock(side_effect=["unread", ""]))
+    between_rounds(monkeypatch, lambda: client.order("ETH-USD", 1, chain=VENUE))
+    assert (client.execute(plan).state, sizes(client)) == ("completed", {VENUE: ETH})
+
+
 def test_a_liquidation_during_an_interruption_fails_the_protection(net, monkeypatch):
     (client, keeper), titles = net, []
     client.order("ETH-USD", 2, chain=VENUE)

@@ -17,6 +17,7 @@ from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.feed_prices import read_prices
 from keeper.flows.client.final_state import FinalState
+from keeper.flows.client.reader import Head
 from keeper.flows.client.rule_set import rule_set_in_force
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.feeds import FeedComparison
@@ -149,7 +150,7 @@ class MarginInputs:
     vaults: Mapping[ChainId, Sequence[bytes]] = field(default_factory=dict)
     traded: frozenset[ChainId] = frozenset()
     """The chains on which it has a position or has ever realised a result."""
-    heads: Mapping[ChainId, int] = field(default_factory=dict)
+    heads: Mapping[ChainId, Head] = field(default_factory=dict)
     """Each chain's newest block before the account was read."""
     doubted: Mapping[bytes, FeedComparison] = field(default_factory=dict)
     """The feeds of each asset of the account whose price is in doubt."""
@@ -251,7 +252,7 @@ def read_account(connection: Connection) -> MarginInputs:
     heads = {}
     for chain in connection.chains:
         head = connection.head(chain.id)
-        heads[chain.id] = head.number
+        heads[chain.id] = head
         final = connection.head(chain.id, max(0, head.number - chain.finality_depth))
         # The margin requirement grows with the age of the final state that the keepers see.
         ages[chain.id] = head.timestamp - final.timestamp + 2

@@ -62,7 +62,7 @@ class AccountLiquidations:
     def begin(self, inputs: MarginInputs) -> None:
         """Record the blocks and the positions of the first reading."""
         for chain in self._connection.venues:
-            first = inputs.heads[chain.id] + 1
+            first = inputs.heads[chain.id].number + 1
             self._began.setdefault(str(chain.id), (first, _sizes(inputs.state, chain)))
 
 

@@ -9,9 +9,11 @@ its `result` is its saved progress.
 """
 
 import math
+import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from keeper.common.amounts import dollars
@@ -20,7 +22,7 @@ from keeper.common.errors import FlowkeeperError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div, symbol_text
 from keeper.flows.client import perps, vault
-from keeper.flows.client.account import MarginInputs, pending_orders, read_account
+from keeper.flows.client.account import MarginInputs, pending_orders, read_account, vaults
 from keeper.flows.client.closing import changes_are_final, liquidation_warning
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError, StillPendingError
@@ -37,6 +39,10 @@ from keeper.margin.marks import Unpriced
 POLL_S = 3.0
 REPEAT_S = 600
 """The least time from a warning to its all-clear, so that a wavering health sends no flood."""
+MAX_WARNINGS = 8
+"""Warnings with different causes between two all-clears."""
+STALE_S = 120
+"""The time without a current block after which a chain's prices are not trusted."""
 Notification = Callable[[str, str], None]
 """Receives a title and a body. It must not block."""
 
@@ -63,6 +69,8 @@ def monitor(
     step.state = "sent"
     keepers, watch = KeepersMargin(connection), AccountLiquidations(connection, result)
     notices = _Notices(notify or (lambda *_: None), result)
+    began = CLOCK.unix_s()
+    inputs: MarginInputs | None = None
     while True:
         doubt, is_last = "", CLOCK.unix() >= result["until"]
         had_exit = "exit" in result
@@ -72,21 +80,26 @@ def monitor(
             error, inputs = _round(connection, step, inputs, report)
             if is_last:
                 keepers.forget()
-            if not (error := exit_error or error or doubt_text(inputs)) and inputs.state.positions:
+            error = exit_error or error or _lag(inputs, began) or doubt_text(inputs)
+            if not error and inputs.state.positions:
                 error, doubt = _judge_final(keepers.read(inputs), step.terms["floor_ppm"])
             if unexplained := watch.check(inputs.state, is_last=is_last):
                 doubt = unexplained
-                if not had_exit:  # an endpoint that lags must not end a stop loss
+                if not (had_exit or result.get("is_filled")):  # the endpoint may only lag
                     result.pop("exit", None)
             # Without a health level, nothing is left to do once the position is closed.
             is_last |= "exit" in result and step.terms["floor_ppm"] == PPM and not doubt
         except FlowkeeperError as failure:
             error = str(failure)
+            if inputs and "exits" in step.terms and "exit" not in result:
+                with suppress(FlowkeeperError):
+                    _exit_during_outage(connection, step, inputs, report)
         result["unprotected_checks"] += bool(error)
         lost = "".join(f"LIQUIDATED ({text}); " for text in watch.liquidations.values())
         summary = _summary(result, error, doubt)
         condition = summary if doubt else f"the health is above the level; {summary}"
         condition = lost + (f"NOT PROTECTED: {error}" if error else condition)
+        condition += f"; {result['exit']}" if error and "exit" in result else ""
         report(condition)
         notices.send(condition, error, doubt)
         if is_last:
@@ -94,6 +107,16 @@ def monitor(
                 raise RefusedError(lost + (f"{error}; {summary}" if error else summary))
             return summary
         time.sleep(min(POLL_S, max(0.0, result["until"] - CLOCK.unix())))
+
+
+def _lag(inputs: MarginInputs, began: int) -> str:
+    """Name the chains that have shown no current block for too long since the command began."""
+    now = CLOCK.unix_s()
+    return "; ".join(
+        f"chain {chain} has halted, or its endpoint lags: it is over {STALE_S} s behind"
+        for chain, head in inputs.heads.items()
+        if now - max(began, head.timestamp) > STALE_S
+    )
 
 
 def _summary(result: Mapping[str, Any], error: str, doubt: str) -> str:
@@ -112,7 +135,7 @@ class _Notices:
 
     def __init__(self, notify: Notification, result: Mapping[str, Any]) -> None:
         self._notify, self._result = notify, result
-        self._sent, self._is_warned, self._warned_at = self._events(), False, -math.inf
+        self._sent, self._causes, self._warned_at = self._events(), set[str](), -math.inf
 
     def _events(self) -> dict[str, object]:
         return {
@@ -127,20 +150,50 @@ class _Notices:
         before, self._sent = self._sent, self._events()
         titles = [title for title, value in self._sent.items() if value != before[title]]
         is_due = time.monotonic() >= self._warned_at + REPEAT_S
-        if error and not self._is_warned:
-            self._is_warned, self._warned_at = True, time.monotonic()
+        # A failed request must not hide a later danger. The first clause has a health's whole part.
+        cause = re.split(r"[.:;]", error)[0]
+        if error and cause not in self._causes and len(self._causes) < MAX_WARNINGS:
+            self._causes.add(cause)
+            self._warned_at = time.monotonic()
             titles.append("Account not protected")
-        elif self._is_warned and is_due and not (error or doubt):
-            self._is_warned = False
+        elif self._causes and is_due and not (error or doubt):
+            self._causes.clear()
             titles.append("Account protected again")
         for title in titles:
             self._notify(title, condition)
 
 
+def _exit_during_outage(
+    connection: Connection, step: IntentStep, whole: MarginInputs, report: Callable[[str], None]
+) -> None:
+    """Apply the limits on the chains that answer. `whole` is the last reading of all chains."""
+    skipped = set()
+    for chain in connection.chains:
+        try:
+            connection.head(chain.id)
+            vaults(connection, chain)
+        except FlowkeeperError:
+            skipped.add(chain.id)
+    venues = {held.chain for held in PriceExits(**step.terms["exits"]).positions(whole.state)}
+    # A feed that was in doubt must not decide alone.
+    if skipped and venues - skipped and not whole.doubted:
+        rest = replace(connection, skipped=frozenset(skipped))
+        _exit(rest, step, read_account(rest), report, whole)
+        if venues & skipped or not step.result.get("is_filled"):
+            step.result.pop("exit", None)
+
+
 def _exit(
-    connection: Connection, step: IntentStep, inputs: MarginInputs, report: Callable[[str], None]
+    connection: Connection,
+    step: IntentStep,
+    inputs: MarginInputs,
+    report: Callable[[str], None],
+    whole: MarginInputs | None = None,
 ) -> tuple[str, MarginInputs]:
-    """Close the position if its limit is reached. Return why it is still open, and a reading."""
+    """Close the position if its limit is reached. Return why it is still open, and a reading.
+
+    If the connection skips chains, the earlier reading `whole` shows whether it is a hedge.
+    """
     result = step.result
     if "exits" not in step.terms or "exit" in result:
         return "", inputs
@@ -164,11 +217,13 @@ def _exit(
             for chain in () if is_unmined else queued:  # keepers skip an order that pays too little
                 with suppress(RefusedError):
                     perps.fill_oldest(connection, chain)
-        elif warning := liquidation_warning(connection, inputs, orders):
+        elif warning := liquidation_warning(connection, whole or inputs, orders):
             problems = [warning]
         else:
             report(f"the price has reached {limit}; closing the position")
-            problems, inputs = _close(connection, orders), read_account(connection)
+            problems = _close(connection, orders)
+            result["is_filled"] = not problems
+            inputs = read_account(connection)
     if exits.positions(inputs.state):
         return limit and "; ".join([f"the position is still open at {limit}", *problems]), inputs
     result["exit"] = (

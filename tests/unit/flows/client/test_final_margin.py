@@ -22,7 +22,7 @@ CASH = Leg(A, bytes(20), USDC, LegKind.COLLATERAL, 1_000 * USD)
 LONG = Leg(B, bytes(20), ETH, LegKind.PERP, UNIT, -2_000 * USD)
 MARKS = Marks({USDC: E8, ETH: 2_000 * E8}, {}, Parameters.devnet([A, B]).margin, {A: 0, B: 0})
 STATE = SimpleNamespace(equity_uusd=CASH.size, health_ppm=8 * USD, positions=[1], unread_chains=[B])
-INPUTS = SimpleNamespace(state=STATE, legs=(CASH, LONG), engine=Engine(MARKS), doubted={})
+INPUTS = SimpleNamespace(state=STATE, legs=(CASH, LONG), engine=Engine(MARKS), heads={}, doubted={})
 
 
 @pytest.fixture(autouse=True)
@@ -49,6 +49,26 @@ def test_the_status_follows_the_final_blocks(monkeypatch, finals, status):
     with suppress(RefusedError):
         protection.monitor(None, step, lines.append)
     assert lines[0].startswith(status)
+
+
+def test_a_frozen_endpoint_is_notified_once_even_after_another_warning(monkeypatch):
+    times, bodies = [0], []
+    frozen = SimpleNamespace(**vars(INPUTS) | {"heads": {B: SimpleNamespace(timestamp=0)}})
+    clock = Mock(sleep=lambda _: times.append(times[-1] + 100))
+    clock.unix = clock.unix_s = clock.monotonic = lambda: times[-1]
+    watch = Mock(liquidations={}, **{"check.return_value": ""})
+    for name, value in {
+        "read_account": Mock(side_effect=[UnreachableError("HTTP 503"), *[frozen] * 3]),
+        "AccountLiquidations": Mock(return_value=watch),
+        "CLOCK": clock,
+        "time": clock,
+    }.items():
+        monkeypatch.setattr(protection, name, value)
+    monkeypatch.setattr(keepers_view, "lagging_legs", lambda *_: {})
+    step = IntentStep("monitor", 0, "", {"duration_s": 300, "floor_ppm": 2 * USD})
+    with pytest.raises(RefusedError, match="its endpoint lags"):
+        protection.monitor(None, step, Mock(), lambda _, body: bodies.append(body))
+    assert ["lags" in body for body in bodies] == [False, True]
 
 
 def test_final_blocks_are_read_again_only_until_the_changes_are_final(monkeypatch):
