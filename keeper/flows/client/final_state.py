@@ -13,7 +13,7 @@ from keeper.chain.log_ranges import LogSpan, query_logs
 from keeper.chain.port import Log
 from keeper.common.errors import UnreachableError
 from keeper.contracts.records.events import signed, unsigned
-from keeper.contracts.records.perps import LOST_TOPIC, ORDERED_TOPIC, POSITION_TOPIC, REALISED_TOPIC
+from keeper.contracts.records.perps import FILLED_TOPIC, LOST_TOPIC, POSITION_TOPIC, REALISED_TOPIC
 from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.reader import LOG_SPAN
@@ -65,7 +65,7 @@ class FinalState:
             return at_block("latest")
         data = self._previous(change)
         is_new = any(
-            log.topics[0] == ORDERED_TOPIC and unsigned(log.data, 0) == 1 for log in self._unfinal
+            log.topics[0] == FILLED_TOPIC and unsigned(log.data, 0) == 1 for log in self._unfinal
         )
         # An endpoint without old events must not make the total of a lifetime look recent.
         if not (data or is_new or (data == b"" and keys)):
