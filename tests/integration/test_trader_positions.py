@@ -151,6 +151,29 @@ def test_spare_credit_covers_a_fall_and_is_given_back_for_another_venue(net):
     assert state.venues[0].credit_uusd < 100 * USD
 
 
+def test_the_least_credit_and_the_preview_cover_the_spread_of_a_quiet_feed(net, folder, tmp_path):
+    client, keeper = net
+    preview = client.preview("ETH-USD", 2, chain=VENUE)
+    frugal = Client(folder, KEY, state_dir=tmp_path, check_margin=False)
+    frugal.order("ETH-USD", 2, chain=VENUE, wait=False)
+    keeper.skip_orders(VENUE)
+    client.connection.request(VENUE, "evm_increaseTime", 45)
+    finalize(client, VENUE)
+    client.fill(chain=VENUE)
+    assert [position.profit_uusd for position in client.show().positions] == [-30 * USD]
+    assert "$30.00 more" in str(preview)
+
+
+@pytest.mark.long
+def test_credit_is_requested_again_if_the_price_falls_meanwhile(net, monkeypatch):
+    client, keeper = net
+    client.order("ETH-USD", 2, chain=VENUE)
+    work = keeper.work
+    monkeypatch.setattr(keeper, "work", lambda: (publish(keeper, 2_850), work()))
+    assert client.order("ETH-USD", 1, chain=VENUE).state == "filled"
+    assert len(keeper.credits) == 3
+
+
 def test_a_position_is_held_at_the_cheapest_venue(net):
     client, keeper = net
     keeper.publish(VENUE, 3_010)

@@ -43,6 +43,7 @@ class Market:
         gap_ppm: the price jump that the venue's liquidity pool must be able to cover.
         fill_fee: µUSD paid to the caller that executes an order at the next oracle price. It is
             None at a venue of the first release, where orders trade at once.
+        threshold_ppm: how much worse than the last price a fill is if the feed stays quiet.
     """
 
     chain: ChainSpec
@@ -55,6 +56,7 @@ class Market:
     skew_scale: int
     gap_ppm: int
     fill_fee: int | None
+    threshold_ppm: int = 0
 
     def notional(self, size: int) -> int:
         """Return the value of a size in µUSD."""
@@ -112,12 +114,12 @@ def read_market(connection: Connection, chain: ChainSpec, name: str) -> Market:
 def market_terms(connection: Connection, chain: ChainSpec, name: bytes) -> tuple[Market, bytes]:
     """Return a listed market with a price of 0, and the address of its feed."""
     (row,) = read_venue(connection, chain, "market", name)
-    _, feed, _, decimals, initial, _, fee, _, max_funding, skew_scale, _, gap = row
+    _, feed, _, decimals, initial, _, fee, _, max_funding, skew_scale, threshold, gap = row
     try:
         (fill_fee,) = read_venue(connection, chain, "fill_fee")
     except RefusedError:
         fill_fee = None
-    terms = initial, fee, max_funding, skew_scale, gap, fill_fee
+    terms = initial, fee, max_funding, skew_scale, gap, fill_fee, threshold
     return Market(chain, symbol_text(name), decimals, 0, *terms), bytes.fromhex(feed[2:])
 
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 
 from keeper.common.amounts import dollars
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM, ChainId, symbol
+from keeper.common.units import PPM, ChainId, ppm_ceil, symbol
 from keeper.flows.client import perps
 from keeper.flows.client.account import read_account
 from keeper.flows.client.connection import Connection
@@ -29,6 +29,7 @@ class OrderPreview:
         health_ppm, liquidation_price_e8: those of `MarginAccountState` afterwards.
         missing_collateral_uusd: if this is positive, the client refuses the order.
         wait_s: the expected time until the fill, including any wait for credit.
+        spread_uusd: what a worse price costs in addition if the feed publishes no new one in time.
     """
 
     chain: ChainId
@@ -42,11 +43,14 @@ class OrderPreview:
     liquidation_price_e8: int | None
     missing_collateral_uusd: int
     wait_s: int
+    spread_uusd: int = 0
 
     def __str__(self) -> str:
         if self.missing_collateral_uusd:
             return f"the order needs about {dollars(self.missing_collateral_uusd)} more collateral"
         parts = [f"the order takes {wait_text(self.wait_s)} and costs {dollars(self.fees_uusd)}"]
+        if self.spread_uusd:
+            parts[0] += f", or {dollars(self.spread_uusd)} more if the feed publishes no new price"
         if self.health_ppm is not None:
             parts.append(f"the health is then {self.health_ppm / PPM:.2f}")
         if self.liquidation_price_e8:
@@ -88,6 +92,7 @@ def preview_order(
         liquidation_price_e8=price,
         missing_collateral_uusd=credit.missing if credit else 0,
         wait_s=fill_s(connection, chain) + (credit.wait_s if credit else 0),
+        spread_uusd=ppm_ceil(market.notional(size), market.threshold_ppm),
     )  # fmt: skip
 
 
