@@ -101,7 +101,9 @@ def plan_credit(
         lowered = without_unused(connection, others)
         wait_s = sum(waits_on(connection, other).close_to_cash_s for other, _ in lowered)
         missing = inputs.shortfall(limits | lowered)
-        return CreditPlan(needed, lowered, missing, max(wait_s, waits.credit_s))
+        # A gain that an earlier step realises counts only once it is final.
+        least_s = waits.decision_s if missing else waits.credit_s
+        return CreditPlan(needed, lowered, missing, max(wait_s, least_s))
     views, wait_s = [inputs], waits.decision_s
     with suppress(UnreachableError):  # the final state is unknown
         for counted, counted_s in _as_counted(connection, inputs, waits):

@@ -71,6 +71,11 @@ def test_spare_credit_never_lengthens_the_wait(
     assert plan.limit > NEEDED
 
 
+def test_a_credit_that_lacks_collateral_is_expected_after_finality():
+    connection, inputs = account([cash(400)])
+    assert credit.plan_credit(connection, inputs, connection.chain(B), NEEDED).wait_s == 975
+
+
 @pytest.mark.parametrize("version", [4, 5])
 @pytest.mark.parametrize(
     ("newest", "counts"),
