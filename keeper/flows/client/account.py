@@ -16,7 +16,7 @@ from keeper.common.units import ChainId, symbol_text
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.feed_prices import read_prices
-from keeper.flows.client.final_state import FinalState
+from keeper.flows.client.final_state import FinalValues
 from keeper.flows.client.reader import Head
 from keeper.flows.client.rule_set import rule_set_in_force
 from keeper.margin.engine import AccountMargin, Engine
@@ -231,7 +231,7 @@ def parameters(connection: Connection) -> Parameters:
 def _realised_since_final(connection: Connection, chain: ChainSpec, total: int) -> int | None:
     """Return the part of a realised total that is not final and so not settled; None if unknown."""
     try:
-        (final,) = FinalState(connection, chain, connection.address(chain, "Perps")).read(
+        (final,) = FinalValues(connection, chain, connection.address(chain, "Perps")).read(
             "realised"
         )
     except (UnreachableError, ConfigError):

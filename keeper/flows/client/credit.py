@@ -18,7 +18,7 @@ from keeper.contracts.records.events import unsigned
 from keeper.flows.client.account import MarginInputs, pending_orders, read_account, read_venue
 from keeper.flows.client.connection import Connection, ContractCall
 from keeper.flows.client.errors import RefusedError
-from keeper.flows.client.final_state import FinalState
+from keeper.flows.client.final_state import FinalValues
 from keeper.flows.client.keepers_view import lagging_legs, view_of
 from keeper.flows.client.waits import fill_s, waits_on
 from keeper.settings.network import ChainSpec
@@ -76,7 +76,7 @@ def unseen_loss(connection: Connection, chain: ChainSpec, *, is_granted: bool = 
     )
     if lost > seen and not is_granted:
         with suppress(UnreachableError, ConfigError):  # without the final state, `seen` is a bound
-            (seen,) = FinalState(connection, chain, venue).read("lost")
+            (seen,) = FinalValues(connection, chain, venue).read("lost")
     return int(max(0, lost - seen))
 
 

@@ -33,7 +33,7 @@ _GETTERS = {
 _PREVIOUS: dict[Log, bytes | None] = {}
 
 
-class FinalState:
+class FinalValues:
     """One reading of an account's final values in one contract."""
 
     def __init__(self, connection: Connection, chain: ChainSpec, address: bytes) -> None:

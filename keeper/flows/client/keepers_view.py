@@ -13,7 +13,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
 from keeper.flows.client.account import MarginInputs, read_venue
 from keeper.flows.client.connection import Connection
-from keeper.flows.client.final_state import FinalState
+from keeper.flows.client.final_state import FinalValues
 from keeper.flows.client.waits import waits_on
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
@@ -141,13 +141,13 @@ def _final_legs(connection: Connection, inputs: MarginInputs, chain: ChainSpec) 
     tokens = {token.asset: token.address for token in chain.tokens}
     for leg in inputs.legs:
         if leg.chain == chain.id and leg.kind is LegKind.COLLATERAL:
-            (balance,) = FinalState(connection, chain, leg.venue).read(
+            (balance,) = FinalValues(connection, chain, leg.venue).read(
                 "balance_of", tokens[leg.market]
             )
             legs.append(Leg(chain.id, leg.venue, leg.market, leg.kind, min(balance, leg.size)))
     if chain.id in inputs.traded:
         venue = connection.address(chain, "Perps")
-        final = FinalState(connection, chain, venue)
+        final = FinalValues(connection, chain, venue)
         for market in read_venue(connection, chain, "markets")[0]:
             size, quote, funding = final.read("position", market)
             legs.append(Leg(chain.id, venue, market, LegKind.PERP, size, quote, funding))

@@ -20,7 +20,7 @@ from keeper.contracts.records.vault import BALANCE_TOPIC, WITHDRAW_REQUESTED_TOP
 from keeper.flows.client.account import MarginAccountState, MarginInputs, PerpPosition, UnfinalEvent
 from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.feed_checks import doubt_text
-from keeper.flows.client.final_state import FinalState
+from keeper.flows.client.final_state import FinalValues
 from keeper.flows.client.history import DEFAULT_ENTRIES, HistoryReader
 from keeper.flows.client.keepers_view import KeepersView, lagging_legs, view_of
 from keeper.flows.client.reader import find_token
@@ -153,7 +153,7 @@ def _vault_events(
             place = log.address, token.address
             if place not in balances:
                 with suppress(UnreachableError, ConfigError):
-                    final = FinalState(connection, chain, log.address)
+                    final = FinalValues(connection, chain, log.address)
                     (balances[place],) = final.read("balance_of", token.address)
             before, balances[place] = balances.get(place), amount
             if before is None:
