@@ -19,9 +19,8 @@ from tests.support.shared_data import ROOT
 PARTS = ("waits", "crashes", "baseline", "rpc")
 DAYS = "*_ETH_USD_????-??-??.jsonl.xz"
 BASELINE_RULE_SET = 4
-AFTER_FINAL_S = 72 + 15 + 12
-"""Members read the final block every 72 s, a decision takes 15 s, and the client polls every 12 s.
-A second finality period would take at least 768 s."""
+AFTER_FINAL_S = 60
+"""For the members' decision and the polls. A second period takes 768 s or more."""
 
 
 def waits(members: int) -> None:
