@@ -6,7 +6,7 @@ after. `keeper bridge add` writes these deployments into keeper.toml.
 
 import json
 import tomllib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from functools import cache
 from importlib.resources import files
 from typing import Any
@@ -109,7 +109,7 @@ def supported(kind: str, asset: str, chains: Iterable[ChainId]) -> list[ChainId]
     return main if len(main) > 1 or main == found else list(filter(_is_testnet, found))
 
 
-def section(kind: str, asset: str, chains: Sequence[ChainId]) -> dict[str, Any]:
+def section(kind: str, asset: str, chains: Collection[ChainId]) -> dict[str, Any]:
     """Return the `[bridges.NAME]` section for chains that `supported` returned."""
     row: dict[str, Any] = {"kind": kind, "asset": asset}
     is_test = any(map(_is_testnet, chains))

@@ -99,7 +99,7 @@ async def _publish(node: _forked_nodes.Node) -> dict[str, Any]:
 
 
 def _publish_with_js() -> list[dict[str, Any]]:
-    ports, nodes = free_ports(NODES), []
+    ports, nodes, results = free_ports(NODES), [], []
     with ExitStack() as stack:
         for index, port in enumerate(ports):
             nodes.append(node := p2p_js.JsNode(seed_of(index), port, Topic.BIDS))
