@@ -69,6 +69,7 @@ class AccountCover(ApiObject):
     pools: list[Json[AccountPool]]  # by chain
     deleveraging: list[Json[QueuePlace]]  # one for each position
     warnings: list[str]  # of low cover, unpayable gains and closes under way
+    parameters: str | UnsetType = UNSET  # those in force, in hex, once governance has changed them
 
 
 class OwnedAccount(ApiObject):

@@ -17,6 +17,7 @@ from keeper.devnet.chains import free_port
 from keeper.flows.client import Client, RefusedError, connection, final_state, protection
 from keeper.margin.cover import CoverLevel
 from keeper.node.api.status import StatusRoutes
+from keeper.settings.parameters import Parameters
 from keeper.snapshot.objects import AccountCover, AccountPool, PoolStatus, QueuePlace, SealedPools
 from keeper.transactions import session_sender
 from keeper.transactions.notes import PendingTransactions
@@ -265,6 +266,42 @@ def test_a_filled_stop_loss_spares_the_next_position_while_events_are_unread(net
     monkeypatch.setattr(protection.AccountLiquidations, "check", Mock(side_effect=["unread", ""]))
     between_rounds(monkeypatch, lambda: client.order("ETH-USD", 1, chain=VENUE))
     assert (client.execute(plan).state, sizes(client)) == ("completed", {VENUE: ETH})
+
+
+@pytest.mark.parametrize("is_replaced", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_an_interrupted_stop_loss_closes_only_its_own_position(net, monkeypatch, is_replaced):
+    client, keeper = net
+    client.order("ETH-USD", 2, chain=VENUE)
+    plan = client.plan_protection(stop=2_800)
+    publish(keeper, 2_790)
+    with monkeypatch.context() as patch, suppress(KeyboardInterrupt):
+        patch.setattr(protection.perps, "place_order", Mock(side_effect=KeyboardInterrupt))
+        client.execute(plan)
+    client.order("ETH-USD", 2 if is_replaced else 1, chain=VENUE, close=True)
+    if is_replaced:
+        client.order("ETH-USD", 2, chain=VENUE)
+    assert ("later position" in client.execute(plan.id).detail) == is_replaced
+    assert sizes(client) == ({VENUE: 2 * ETH} if is_replaced else {})
+
+
+def test_a_protection_needs_gas_where_it_would_act(net):
+    client, _ = net
+    client.order("ETH-USD", 2, chain=VENUE)
+    client.connection.request(VENUE, "anvil_setBalance", client.address, "0x1", decode=str)
+    plan, cause = client.plan_protection(stop=2_800, duration=0), f"for gas on chain {VENUE}"
+    assert cause in str(plan)
+    ended = client.execute(plan)
+    assert (ended.state, cause in ended.detail) == ("failed", True)
+    assert cause not in str(client.plan_protection("1.5", budget=100))
+
+
+def test_an_order_warns_that_it_needs_the_collateral_of_an_open_withdrawal(net):
+    client, _ = net
+    client.withdraw(1_900, chain=HUB, wait=False)
+    assert "A WITHDRAWAL IS OPEN" in str(client.preview("ETH-USD", 2, chain=VENUE))
+    assert "A WITHDRAWAL IS OPEN" in str(client.plan_position("ETH-USD", 2))
+    client.withdraw(100, chain=HUB, wait=False)
+    assert not client.preview("ETH-USD", 2, chain=VENUE).warning
 
 
 def test_a_liquidation_during_an_interruption_fails_the_protection(net, monkeypatch):
@@ -611,6 +648,17 @@ async def test_a_trader_sees_its_deleveraging_place_and_only_its_payable_gain(ne
         text, raw = (CliRunner().invoke(app, show + more).stdout for more in ([], ["--json"]))
         assert ("3 of 7" in text, "it is short" in text) == (True, True)
         assert json.loads(raw)["deleveraging"] == [place.json()]
+        before, founding = informed.show(), Parameters.decode(client.connection.spec.parameters)
+        stricter = replace(founding, margin=replace(founding.margin, leg_cost=100 * USD))
+        answer["parameters"] = stricter.encode().hex()
+        after, level = informed.show(), f"{before.health_ppm / USD:.2f}"
+        assert after.keepers_health_ppm < before.keepers_health_ppm * 0.9
+        assert after.positions[0].liquidation_price_e8 > before.positions[0].liquidation_price_e8
+        owner = Client(folder, KEY, api=[url], state_dir=client.state_dir)
+        ended = owner.execute(owner.plan_protection(level, budget=1, duration=0))
+        assert (ended.state, "governance has changed" in ended.detail) == ("failed", True)
+        answer["parameters"] = "00"
+        assert "do not decode" in informed.show().cover_unknown
         for value, cause in ((0, "s old"), (None, "before rule set 4"), ("x", "Expected")):
             answer["time"] = value
             assert cause in informed.show().cover_unknown

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.json_format import parse, to_json
 from keeper.snapshot import governance
@@ -80,6 +81,17 @@ def test_a_change_applies_to_every_computation_after_its_delay() -> None:
     assert mmr - before == STEP.margin.leg_cost - MARGIN.leg_cost
     wait(net, 10**4)
     assert in_force(net) == STEP  # it stays in force, and the proposal is not evaluated again
+
+
+def test_an_account_names_the_parameters_once_they_have_changed() -> None:
+    net = env()
+    net.chains[B].set_position(trader(1), MARGIN.markets[0].symbol, 10**8, -2_000 * USD)
+    routes = SnapshotRoutes(net.setting, None, 0, None)
+    propose(net, STEP.encode())
+    for expected in (None, STEP.encode().hex()):
+        routes.sealed = net.snapshot
+        assert routes.account(trader(1)).get("parameters") == expected
+        wait(net, DELAY)
 
 
 def test_the_next_step_is_measured_from_the_current_parameters() -> None:

@@ -13,7 +13,9 @@ vault.py, credit.py, perps.py, settler.py   the operations of each contract
 rates.py        borrowing rates, and the cost of holding a position
 intent.py, planning.py, execution.py   intents: their records, plans and steps
 feed_prices.py, feed_checks.py   prices, and closes while feeds disagree
-protection.py, price_exits.py, liquidation_watch.py   the step that protects an account
+protection.py, price_exits.py   the step that protects an account
+liquidation_watch.py, position_watch.py, protection_gas.py   the checks of that step
+open_withdrawals.py   orders that need the collateral of a withdrawal
 cash_out.py, flow_legs.py   the withdrawal of a whole balance, and a payer's legs of a flow
 transfers/      the choice of a route, and transfers over bridges
 standby.py, standby_quote.py, standby_orders.py   a borrower's standby orders

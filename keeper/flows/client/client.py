@@ -110,8 +110,8 @@ class Client:
             self.connection.signer, self.connection.wallet = Signer(secret), None
             self.connection.pending = pending_transactions(folder, progress or warnings.warn)
         self.state_dir = folder
-        self._api = api or _listed_api(network)
-        self.standby = Standby(self.connection, self._api, folder)
+        self.api = api or _listed_api(network)
+        self.standby = Standby(self.connection, self.api, folder)
         chains = [chain.id for chain in spec.chains]
         self._bridges = partial(load_bridges, bridges, _network_file(network).parent, chains)
         self._store = IntentStore(folder / "intents")
@@ -141,7 +141,7 @@ class Client:
 
     def show(self) -> MarginAccountState:
         """Return balances, positions, credits, the estimated margin and deleveraging places."""
-        return standing(self._history, with_cover(read_account(self.connection), self._api))
+        return standing(self._history, with_cover(read_account(self.connection), self.api))
 
     def history(self, limit: int = DEFAULT_ENTRIES) -> TradeHistory:
         """Return the newest fills, cancelled orders and liquidations, with their fees."""
@@ -167,7 +167,7 @@ class Client:
         With `own`, the keeper adds this account's share of each pool.
         """
         lender = self.connection.account if own else b""
-        pools = rates.read_pools(self.connection.spec.id, self._api, lender)
+        pools = rates.read_pools(self.connection.spec.id, self.api, lender)
         if isinstance(pools, str):
             raise UnreachableError(pools, remedy="name a running keeper with --api URL")
         return pools
@@ -178,7 +178,7 @@ class Client:
         """Return the fees, borrowing rate and funding of an opening. Nothing is sent."""
         listed = perps.read_market(self.connection, self._venue(chain), market)
         units = arguments.units(size, listed.decimals, "SIZE")
-        pools = rates.read_pools(self.connection.spec.id, self._api)
+        pools = rates.read_pools(self.connection.spec.id, self.api)
         return rates.quote_order(self.connection, listed, -units if short else units, pools)
 
     def preview(
@@ -192,7 +192,7 @@ class Client:
     ) -> OrderPreview:
         """Return an order's costs, its wait and the liquidation price after it. Nothing is sent."""
         listed, units = self._order_terms(market, size, chain, short, close)
-        return preview_order(self.connection, listed, units, close=close, api=self._api)
+        return preview_order(self.connection, listed, units, close=close, api=self.api)
 
     def _order_terms(
         self, market: str, size: Amount, chain: Chain | None, short: bool, close: bool
@@ -280,7 +280,7 @@ class Client:
     def planner(self, via: str = KEEPERS, trust: str = "") -> Planner:
         """Return a planner for one intent, for callers that have raw amounts."""
         preference = RoutePreference(via.strip().lower(), trust_class(trust), self._bridges)
-        return Planner(self.connection, self._check, api=self._api, preference=preference)
+        return Planner(self.connection, self._check, api=self.api, preference=preference)
 
     def plan_delivery(
         self,
@@ -404,7 +404,7 @@ class Client:
                 raise ConfigError(f"another process is running intent {name}")
             if isinstance(intent, str) or self._store.ids(name):
                 intent = self._store.load(name)  # steps that were done are never repeated
-            replace(self._execution(intent), notify=notify).run(wait=wait)
+            replace(self._execution(intent), notify=notify, api=self.api).run(wait=wait)
         return intent
 
     def status(self, intent_id: str) -> TraderIntent:

@@ -200,7 +200,7 @@ class Connection(NetworkReader):
     ) -> list[MinedTransaction]:
         if self.wallet is None and self.signer is None:
             raise ConfigError("this needs a signature", remedy="give --key FILE or --browser")
-        if not self.gas_balance(chain) and not self._is_contract_wallet(chain):
+        if not self.gas_balance(chain) and not self.is_contract_wallet(chain):
             raise RefusedError(
                 f"{to_checksum_address(self.owner)} has no native token to pay for gas",
                 where=f"chain {chain}",
@@ -214,7 +214,7 @@ class Connection(NetworkReader):
             for receipt in self.run(chain, partial(self.key_sender.send, _batch(calls)))
         ]
 
-    def _is_contract_wallet(self, chain: ChainId) -> bool:
+    def is_contract_wallet(self, chain: ChainId) -> bool:
         """Return whether the owner is a contract such as a Safe, whose gas another account pays."""
         return self.wallet is not None and bool(
             self.request(chain, "eth_getCode", hex_of(self.owner), "latest", decode=codec.data)

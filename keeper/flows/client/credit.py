@@ -49,12 +49,14 @@ class CreditPlan:
         lowered: the new limits of other venues, whose unused credit must be given back first.
         missing: the collateral that the account lacks even then.
         wait_s: the expected time until the credit is in force.
+        warning: names a conflict with an open withdrawal.
     """
 
     limit: int
     lowered: Mapping[Place, int]
     missing: int
     wait_s: int
+    warning: str = ""
 
 
 def credit_in_use(connection: Connection, chain: ChainSpec) -> int:

@@ -39,6 +39,7 @@ class IntentExecution:
     check: bool
     notify: protection.Notification | None = None
     bridges: Callable[[], Sequence[NamedBridge]] = list
+    api: Sequence[str] = ()
 
     def _save(self, state: str, detail: str = "") -> None:
         self.intent.state, self.intent.detail = state, detail
@@ -129,7 +130,7 @@ class IntentExecution:
             case "monitor":
                 # This protects the account from liquidation until the step's end time.
                 step.result["outcome"] = protection.monitor(
-                    self.connection, step, self._report, self.notify
+                    self.connection, step, self._report, self.notify, self.api
                 )
         step.state = "done"
 

@@ -13,15 +13,19 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
 from keeper.flows.client.account import MarginInputs, read_venue
 from keeper.flows.client.connection import Connection
+from keeper.flows.client.cover import changed_margins, with_margins
 from keeper.flows.client.final_state import FinalValues
 from keeper.flows.client.waits import waits_on
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
 from keeper.settings.network import ChainSpec
+from keeper.settings.parameters import MarginParameters
 from keeper.snapshot.reports.answers import VenueChange, answered_legs, judged_legs
 
 REREAD_S = 30
 """Time between two readings of the final blocks while the account's changes are not final."""
+ASK_S = 300
+"""Time between two requests for the margins in force, which change rarely."""
 LegsByChain = Mapping[ChainId, Sequence[Leg]]
 
 
@@ -52,14 +56,19 @@ class KeepersView:
 class KeepersMargin:
     """Follows the margin that keepers see. It reads nothing while the final blocks are current."""
 
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
+    def __init__(self, connection: Connection, api: Sequence[str] = ()) -> None:
+        self._connection, self._api, self._ask_at = connection, api, 0.0
+        self.changed: MarginParameters | None = None
         self._legs: tuple[Leg, ...] | None = None
         self._finals: LegsByChain | None = None
         self._read_at = 0.0
 
     def read(self, inputs: MarginInputs) -> AccountMargin | None:
         """Return the margin at the prices of `inputs`, or None if it is unknown."""
+        if time.monotonic() >= self._ask_at:
+            self.changed = changed_margins(inputs, self._api, self.changed)
+            self._ask_at = time.monotonic() + ASK_S
+        inputs = with_margins(inputs, self.changed)
         is_due = self._finals != {} and time.monotonic() >= self._read_at + REREAD_S
         try:
             if is_due or inputs.legs != self._legs:

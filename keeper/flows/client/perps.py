@@ -18,6 +18,7 @@ from keeper.flows.client.account import MarginInputs, read_account, read_venue
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction
 from keeper.flows.client.errors import RefusedError, refusal
 from keeper.flows.client.feed_checks import close_warning
+from keeper.flows.client.open_withdrawals import withdrawal_warning
 from keeper.flows.client.waits import fill_s
 from keeper.settings.network import ChainSpec
 
@@ -156,7 +157,10 @@ def _plan_credit(
         _credit_after(connection, market, size, move) for move in (SLACK_PPM, SPARE_PPM)
     )
     lost = credit.unseen_loss(connection, market.chain)
-    return credit.plan_credit(connection, inputs, market.chain, needed + lost, wanted - needed)
+    plan = credit.plan_credit(connection, inputs, market.chain, needed + lost, wanted - needed)
+    place = market.chain.id, connection.address(market.chain, "Perps")
+    limits = {**inputs.credits, **plan.lowered, place: plan.limit}
+    return replace(plan, warning=withdrawal_warning(connection, inputs, limits))
 
 
 def check_collateral(connection: Connection, chain: ChainSpec, limit: int) -> None:
@@ -173,6 +177,8 @@ def _obtain_credit(connection: Connection, market: Market, size: int, *, check: 
         return
     plan = _plan_credit(connection, read_account(connection), market, size)
     credit.refuse_uncovered(chain, plan.limit, plan.missing)
+    if plan.warning:
+        connection.progress(f"warning: {plan.warning}")
     for (other, _), limit in plan.lowered.items():
         connection.progress(f"unused credit on chain {other} blocks the order; lowering it")
         credit.lower_credit(connection, connection.chain(other), limit)

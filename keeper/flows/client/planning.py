@@ -30,6 +30,7 @@ from keeper.flows.client.feed_checks import close_warning
 from keeper.flows.client.intent import IntentStep, TraderIntent
 from keeper.flows.client.preview import step_duration_s
 from keeper.flows.client.price_exits import PriceExits
+from keeper.flows.client.protection_gas import gas_warning
 from keeper.flows.client.reader import LOG_SPAN, find_token
 from keeper.flows.client.transfers.choice import BEST, KEEPERS, RouteOption
 from keeper.flows.client.transfers.lanes import TransferPricer
@@ -371,6 +372,10 @@ class Planner:
         venue = market.chain, market.name, market.price_e8
         if close and (warning := close_warning(self.connection, *venue)):
             self.notes.append(f"FEEDS DISAGREE: {warning}")
+        if self.check and not close:
+            inputs = account.read_account(self.connection)
+            credit = perps.credit_for(self.connection, inputs, market, size)
+            self.notes += [credit.warning] if credit and credit.warning else []
         terms = {"market": market.name, "size": str(size), "close": close, "worst_e8": worst}
         self.steps.append(IntentStep("trade", market.chain.id, text, terms))
         self.fees_uusd += market.fees(size)
@@ -468,6 +473,8 @@ class Planner:
                 )
                 note += f", so {dollars(missing)} is needed at once"
             self.notes.append(note)
+        if warning := gas_warning(self.connection, self.steps[-1], state):
+            self.notes.append(f"NOT PROTECTED: {warning}")
         self.notes.append("each deposit costs gas, and each reduction the venue's fees")
         self.notes.append("the account is protected only while this program runs")
         return self._finish("protect", ", and ".join(goals))

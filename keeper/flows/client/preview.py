@@ -9,6 +9,7 @@ from keeper.common.units import PPM, ChainId, ppm_ceil, symbol
 from keeper.flows.client import perps
 from keeper.flows.client.account import read_account
 from keeper.flows.client.connection import Connection
+from keeper.flows.client.cover import changed_margins, with_margins
 from keeper.flows.client.errors import refusal
 from keeper.flows.client.intent import IntentStep
 from keeper.flows.client.keepers_view import view_of
@@ -30,6 +31,7 @@ class OrderPreview:
         missing_collateral_uusd: if this is positive, the client refuses the order.
         wait_s: the expected time until the fill, including any wait for credit.
         spread_uusd: what a worse price costs in addition if the feed publishes no new one in time.
+        warning: names a conflict with an open withdrawal.
     """
 
     chain: ChainId
@@ -44,6 +46,7 @@ class OrderPreview:
     missing_collateral_uusd: int
     wait_s: int
     spread_uusd: int = 0
+    warning: str = ""
 
     def __str__(self) -> str:
         if self.missing_collateral_uusd:
@@ -55,7 +58,7 @@ class OrderPreview:
             parts.append(f"the health is then {self.health_ppm / PPM:.2f}")
         if self.liquidation_price_e8:
             parts.append(f"liquidation begins at {dollars(self.liquidation_price_e8 // 100)}")
-        return "; ".join(parts)
+        return "; ".join(filter(None, [*parts, self.warning]))
 
 
 def preview_order(
@@ -83,6 +86,7 @@ def preview_order(
     cost = market.notional(size) * (1 if size > 0 else -1) + market.fees(size)
     legs[held.key] = replace(held, size=held.size + size, quote=held.quote - cost)
     after = replace(inputs, legs=tuple(legs.values()))
+    after = with_margins(after, changed_margins(inputs, api))
     margin, view = after.margin(), view_of(connection, after, {})
     price = first_liquidation_price(view, after.legs, name) if held.size + size else None
     return OrderPreview(
@@ -93,12 +97,16 @@ def preview_order(
         missing_collateral_uusd=credit.missing if credit else 0,
         wait_s=fill_s(connection, chain) + (credit.wait_s if credit else 0),
         spread_uusd=ppm_ceil(market.notional(size), market.threshold_ppm),
+        warning=credit.warning if credit else "",
     )  # fmt: skip
 
 
-def withdrawal_effect(connection: Connection, steps: Sequence[IntentStep]) -> list[str]:
+def withdrawal_effect(
+    connection: Connection, steps: Sequence[IntentStep], api: Sequence[str]
+) -> list[str]:
     """Return notes on the liquidation prices after the withdrawals among some steps."""
     after = read_account(connection)
+    after = with_margins(after, changed_margins(after, api))
     for step in steps:
         if step.action == "withdraw":
             token = connection.token(chain := connection.chain(step.chain), step.terms["token"])

@@ -23,17 +23,20 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div, symbol_text
 from keeper.flows.client import perps, vault
 from keeper.flows.client.account import MarginInputs, pending_orders, read_account, vaults
+from keeper.flows.client.account_logs import AccountLogs
 from keeper.flows.client.closing import changes_are_final, liquidation_warning
 from keeper.flows.client.connection import Connection
+from keeper.flows.client.cover import CHANGED
 from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.feed_checks import at_best_feeds, doubt_text
 from keeper.flows.client.intent import IntentStep
 from keeper.flows.client.keepers_view import KeepersMargin
 from keeper.flows.client.liquidation_watch import AccountLiquidations
+from keeper.flows.client.position_watch import PositionWatch
 from keeper.flows.client.price_exits import PriceExits
+from keeper.flows.client.protection_gas import gas_warning
 from keeper.flows.deleverage import Reducer
 from keeper.flows.migration import collateral_shortfall
-from keeper.margin.engine import AccountMargin
 from keeper.margin.marks import Unpriced
 
 POLL_S = 3.0
@@ -52,6 +55,7 @@ def monitor(
     step: IntentStep,
     report: Callable[[str], None],
     notify: Notification | None = None,
+    api: Sequence[str] = (),
 ) -> str:
     """Protect the account until the step's end, and return a summary.
 
@@ -67,22 +71,27 @@ def monitor(
     for counter in ("deposited_uusd", "reductions", "unprotected_checks"):
         result.setdefault(counter, 0)
     step.state = "sent"
-    keepers, watch = KeepersMargin(connection), AccountLiquidations(connection, result)
+    keepers, watch = KeepersMargin(connection, api), AccountLiquidations(connection, result)
     notices = _Notices(notify or (lambda *_: None), result)
-    began = CLOCK.unix_s()
+    began, position = CLOCK.unix_s(), PositionWatch(AccountLogs(connection), step)
+    held_back = ""
     inputs: MarginInputs | None = None
     while True:
         doubt, is_last = "", CLOCK.unix() >= result["until"]
         had_exit = "exit" in result
         try:
             watch.begin(inputs := read_account(connection))
-            exit_error, inputs = _exit(connection, step, inputs, report)
+            exit_error = held_back = position.check(inputs)
+            if not held_back:
+                exit_error, inputs = _exit(connection, step, inputs, report)
             error, inputs = _round(connection, step, inputs, report)
             if is_last:
                 keepers.forget()
-            error = exit_error or error or _lag(inputs, began) or doubt_text(inputs)
+            error = exit_error or error or doubt_text(inputs)
             if not error and inputs.state.positions:
-                error, doubt = _judge_final(keepers.read(inputs), step.terms["floor_ppm"])
+                error, doubt = _judge_final(keepers, inputs, step.terms["floor_ppm"])
+            gas = gas_warning(connection, step, inputs.state)
+            error = "; ".join(filter(None, (error, _lag(inputs, began), gas)))
             if unexplained := watch.check(inputs.state, is_last=is_last):
                 doubt = unexplained
                 if not (had_exit or result.get("is_filled")):  # the endpoint may only lag
@@ -91,7 +100,7 @@ def monitor(
             is_last |= "exit" in result and step.terms["floor_ppm"] == PPM and not doubt
         except FlowkeeperError as failure:
             error = str(failure)
-            if inputs and "exits" in step.terms and "exit" not in result:
+            if inputs and "exits" in step.terms and "exit" not in result and not held_back:
                 with suppress(FlowkeeperError):
                     _exit_during_outage(connection, step, inputs, report)
         result["unprotected_checks"] += bool(error)
@@ -232,14 +241,14 @@ def _exit(
     return "", inputs
 
 
-def _judge_final(margin: AccountMargin | None, floor: int) -> tuple[str, str]:
+def _judge_final(keepers: KeepersMargin, inputs: MarginInputs, floor: int) -> tuple[str, str]:
     """Return an error and a doubt about the margin that keepers see. At least one is empty."""
-    if margin is None:
+    if (margin := keepers.read(inputs)) is None:
         return "", "the health that keepers see is unknown, because a final block cannot be read"
-    seen = (
-        f"keepers see a health of {margin.health_ppm / PPM:.2f} until the latest deposits and"
-        " trades are final"
-    )
+    seen = f"keepers see a health of {margin.health_ppm / PPM:.2f}"
+    if keepers.changed and margin.health_ppm < floor:
+        return f"{seen}; {CHANGED}, so choose a higher level", ""
+    seen += " until the latest deposits and trades are final"
     if not margin.healthy:
         return f"{seen}, and can liquidate the account", ""
     return "", seen if margin.health_ppm < floor else ""

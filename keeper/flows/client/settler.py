@@ -13,7 +13,7 @@ from keeper.chain.web3_contracts import call_data
 from keeper.common.abi import word
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.hashing import keccak
-from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ceil_div, ppm_ceil, symbol
+from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div, ppm_ceil, symbol
 from keeper.contracts import topic
 from keeper.contracts.order import OnchainOrder, OrderTerms, resolve
 from keeper.contracts.records.events import address
@@ -61,11 +61,20 @@ def gas_cost(
 
     Gas amounts depend on whether the chain has activated Ethereum's Amsterdam hard fork.
     """
-    amsterdam = connection.head(chain.id).amsterdam
-    gas = sum(kind.assumed(amsterdam) for kind in _CALLS[action])
     native_e8 = next((prices[name] for name in _NATIVE_MARKETS if name in prices), 0)
-    gas_price = connection.request(chain.id, "eth_gasPrice", decode=codec.quantity)
-    return ceil_div(gas * gas_price * native_e8, WEI_PRICE_PER_MICRO_USD)
+    return ceil_div(_gas_wei(connection, chain.id, action) * native_e8, WEI_PRICE_PER_MICRO_USD)
+
+
+def lacks_gas(connection: Connection, chain: ChainId, action: str) -> bool:
+    """Return whether the owner cannot pay for an action at the present gas price."""
+    is_short = connection.gas_balance(chain) <= _gas_wei(connection, chain, action)
+    return is_short and not connection.is_contract_wallet(chain)
+
+
+def _gas_wei(connection: Connection, chain: ChainId, action: str) -> int:
+    amsterdam = connection.head(chain).amsterdam
+    gas = sum(kind.assumed(amsterdam) for kind in _CALLS[action])
+    return gas * connection.request(chain, "eth_gasPrice", decode=codec.quantity)
 
 
 def default_fee(amount: int, token: Token, price_e8: int, gas_uusd: int) -> int:

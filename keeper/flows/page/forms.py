@@ -137,7 +137,7 @@ class _OrderForm(_Form, tag="trade"):
         try:
             planner = _planner(client)
             warning = liquidation_warning(connection, read_account(connection), [(market, size)])
-            order = preview_order(connection, market, size, close=True, api=())
+            order = preview_order(connection, market, size, close=True, api=client.api)
         except UnreachableError as error:  # another chain's outage must not prevent a close
             others = frozenset(chain.id for chain in connection.chains) - {market.chain.id}
             planner, order = AccountPlanner(replace(connection, skipped=others), check=False), None
@@ -189,7 +189,7 @@ class _TransferForm(_Form, tag="withdraw"):
         )
         intent.goal = intent.goal.replace(client.address, "your wallet")
         if self.source == "account":
-            intent.notes += withdrawal_effect(connection, intent.steps)
+            intent.notes += withdrawal_effect(connection, intent.steps, client.api)
         return intent, None
 
 

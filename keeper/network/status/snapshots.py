@@ -86,7 +86,10 @@ class SnapshotRoutes:
             return None
         time, rules = self._time_of(sealed), rules_of(sealed.state.rule_set)
         cover = account_cover(sealed.book, sealed.state.rules, account, time, rules=rules)
-        return value | (cover or {})
+        value |= cover or {}
+        if cover and (in_force := sealed.parameters(self.setting)) != self.setting.parameters:
+            value["parameters"] = in_force.encode().hex()
+        return value
 
     def accounts_of(self, owner: bytes) -> list[dict[str, Any]] | None:
         """Return an owner's first accounts with prices and decimals; None without a snapshot."""

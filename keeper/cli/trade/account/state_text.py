@@ -42,7 +42,9 @@ def print_state(state: MarginAccountState) -> None:
         ("not counted", f"recently realised results on chain {chain}: cannot read its final state")
         for chain in state.unread_chains
     ]
-    rows += [("pools' cover", f"unknown: {state.cover_unknown}")] if state.cover_unknown else []
+    if state.cover_unknown:
+        rows.append(("pools' cover", f"unknown: {state.cover_unknown}"))
+        rows.append(("margins", "the founding ones; no keeper has confirmed that they still apply"))
     rows += [("warning", text) for text in state.warnings]
     print_rows("Account, as this client estimates it", rows)
     balances = [

@@ -1,0 +1,58 @@
+"""End a stop loss with its position, even if another one was opened before the next reading."""
+
+from contextlib import suppress
+
+from keeper.common.errors import FlowkeeperError
+from keeper.common.units import symbol
+from keeper.contracts.records.events import signed
+from keeper.contracts.records.perps import POSITION_TOPIC
+from keeper.flows.client.account import MarginInputs
+from keeper.flows.client.account_logs import AccountLogs
+from keeper.flows.client.intent import IntentStep
+from keeper.flows.client.price_exits import PriceExits
+
+
+class PositionWatch:
+    """Records in a step's result the legs that were last `held`, and each chain's `held_block`."""
+
+    def __init__(self, logs: AccountLogs, step: IntentStep) -> None:
+        self._logs, self._step, self._is_checked = logs, step, False
+
+    def check(self, inputs: MarginInputs) -> str:
+        """Set the result's `exit` if the position is a later one. Return why a close must wait."""
+        result, terms = self._step.result, self._step.terms
+        if "exits" not in terms or "exit" in result:
+            return ""
+        exits, blocks = PriceExits(**terms["exits"]), result.get("held_block", {})
+        held = [
+            [leg.chain, leg.size, leg.quote, leg.funding]
+            for leg in inputs.legs
+            if leg.market == symbol(exits.market) and leg.size * exits.side > 0
+        ]
+        is_changed = any(leg not in result.get("held", ()) for leg in held)
+        if held and blocks and (is_changed or not self._is_checked):
+            closed = {self._was_closed(exits, int(chain), blocks[chain]) for chain in blocks}
+            if closed == {True}:
+                result["exit"] = f"{exits.market} was closed, and its later position has no limit"
+                return ""
+            if is_changed and False not in closed:
+                doubt = "the position may be a later one, and its events are not all read"
+                return doubt if result.get("reached") else ""
+        if held:
+            self._is_checked, result["held"] = True, held
+            result["held_block"] = {
+                str(chain): max(inputs.heads[chain].number, blocks.get(str(chain), 0))
+                for chain in (position.chain for position in exits.positions(inputs.state))
+            }
+        return ""
+
+    def _was_closed(self, exits: PriceExits, chain: int, block: int) -> bool | None:
+        """Return whether a chain's position has ended after a block; None if that is unknown."""
+        connection = self._logs.connection
+        topics = POSITION_TOPIC, connection.account, symbol(exits.market)
+        with suppress(FlowkeeperError):
+            logs = self._logs.read(connection.chain(chain), block + 1)
+            sizes = (signed(log.data, 0) for log in logs.since(block + 1) if log.topics == topics)
+            if (is_closed := any(size * exits.side <= 0 for size in sizes)) or logs.unread is None:
+                return is_closed
+        return None
