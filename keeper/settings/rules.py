@@ -90,6 +90,9 @@ class Rules:
     spends_gains_once: bool = since(5, guards_funds=True)
     """An open gain is not free collateral while its venue has a credit. Otherwise a trader can
     withdraw against an open gain, and then pay the same gain to a pool of its own as fees."""
+    discounts_credit_collateral: bool = since(5)
+    """While an account has a credit, collateral with a `haircut_ppm` loses its latency haircut
+    twice, because its price can fall both before and after the credit is used."""
     deducts_releases: bool = since(4)
     """A withdrawal lowers its account's health as soon as it is granted. Otherwise withdrawn tokens
     count until their payment is final, and a liquidation comes late."""
@@ -254,6 +257,9 @@ class Rules:
     cannot escape them by their number."""
     skips_blocked_hedges: bool = since(4)
     """A hedge whose larger side cannot be liquidated takes no place among the tasks."""
+    repeats_failed_awards: bool = since(5)
+    """With contract version 5, a position gets a further award if the last one is voided or has
+    left it too large. Otherwise it cannot be liquidated until that award's outcome is final."""
     scales_bids: bool = since(5)
     """A liquidation's bid keeps its share of the bonus while the task changes, and is lowered to
     what its bond covers. Otherwise it is a fixed amount, and is discarded if it exceeds either."""

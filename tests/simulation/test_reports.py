@@ -62,8 +62,7 @@ def sizes(net):
 def awarded(net):
     bids = [Bid(task.target.subject, task.bonus // 2) for task in net.auctions.tasks]
     assert net.bid(dict.fromkeys(FOUNDERS, bids))
-    (award,) = net.auctions.awards
-    return award
+    return net.auctions.awards[-1]
 
 
 def run_award(net, award, rank):
@@ -223,6 +222,63 @@ def test_a_deposit_during_the_winners_turn_voids_the_award_without_a_penalty():
     assert run_award(net, award, 0) == "awards: task is done"
     net.wait(2)
     assert not net.counts["Penalty"]
+
+
+def test_each_voided_award_is_followed_by_another_once_its_turns_are_over():
+    net = margin_call()
+    for _ in range(2):
+        award, margin = awarded(net), net.margin(ANN)
+        net.put(ANN, (margin.requirement - margin.equity) / USD + 10)
+        net.let_pass(4)
+        assert run_award(net, award, 0) == "awards: task is done"
+        net.price *= 0.96
+        net.let_pass(award.open_at - net.now)
+        assert not sizes(net)
+        net.let_pass(1)
+        assert sizes(net)
+    net.liquidate()
+    net.let_pass(300)
+    assert not sizes(net)
+    net.wait(2)
+    assert (len(net.awards), net.auctions.awards, net.counts["Penalty"]) == (1, (), 0)
+    assert net.margin(ANN).healthy
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_two_awards_of_a_position_close_only_as_much_as_the_larger(order):
+    net = margin_call()
+    reduce(net, LARGE, 0.01)
+    held, first = net.size(LARGE, ANN), awarded(net)
+    net.price *= 0.99
+    net.let_pass(first.open_at + 1 - net.now)
+    second = awarded(net)
+    net.let_pass(4)
+    assert [run_award(net, award, 0) for award in (first, second)[::order]] == ["", ""]
+    assert held - net.size(LARGE, ANN) == second.task.size > first.task.size
+
+
+def test_an_addition_is_liquidated_before_the_first_award_is_final():
+    net = with_largest_long()
+    net.open(LARGE, ANN, 1_500)
+    net.let_pass(2)
+    for _ in range(2):
+        net.price *= 0.97
+        net.let_pass(100)
+    net.liquidate()
+    net.price *= 0.97
+    net.let_pass(100)
+    net.liquidate()
+    assert len(net.awards) == 2
+    for _ in range(2):
+        net.let_pass(330)
+        assert not sizes(net)
+    net.price *= 0.96
+    net.let_pass(60)
+    net.liquidate()
+    assert len(net.auctions.awards) == 3
+    net.wait(2)
+    assert (len(net.awards), net.counts["Penalty"]) == (3, 0)
+    assert net.margin(ANN).health_ppm == pytest.approx(1_120_000, rel=0.01)
 
 
 @pytest.mark.parametrize("rank", [0, 1])

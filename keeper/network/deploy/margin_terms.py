@@ -17,8 +17,8 @@ from keeper.settings.parameters import MarginParameters, MarketParameters, Param
 BUCKETS_S = (1_200, 3_600, 5_400, 7_200, 14_400, 86_400)
 """Fast chains get no shorter bucket, because ether has fallen by 10 % within a minute."""
 TARGET_HEALTH_PPM = 1_120_000
-"""A position gets no second award until the first is final. It then needs the same margin as a new
-position, which keepers do not see for as long."""
+"""A liquidated position gets no further award until that is final. It needs the same margin as a
+new position, which keepers do not see for as long."""
 
 
 def with_known_finality(timings: Mapping[ChainId, BlockTiming]) -> dict[ChainId, BlockTiming]:

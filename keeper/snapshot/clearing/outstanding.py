@@ -291,6 +291,8 @@ def free_collateral(
             for leg in legs
         ]
     try:
+        if rules.discounts_credit_collateral and any(limits.values()):
+            legs = [_at_use_of_credit(engine, leg) for leg in legs]
         margin = engine.margin(engine.rows(legs))
         if rules.margins_unhedged:
             # `worst_requirement` leaves out the positions at a venue whose limit is 0.
@@ -303,6 +305,14 @@ def free_collateral(
         worst = max(worst, rules.min_capital_uusd)
     # `initial_equity` counts an unrealised profit only at its weight for initial margin.
     return margin.initial_equity - max(margin.initial_requirement, worst)
+
+
+def _at_use_of_credit(engine: Engine, leg: Leg) -> Leg:
+    """Return volatile collateral less the share that it may lose before a credit is used."""
+    asset = engine.parameters.asset_of.get(leg.market)
+    if leg.kind is not LegKind.COLLATERAL or leg.size <= 0 or not (asset and asset.haircut_ppm):
+        return leg
+    return replace(leg, size=leg.size * (PPM - engine.marks.rate(leg).latency) // PPM)
 
 
 def is_fresh(context: Context, legs: Iterable[Leg]) -> bool:

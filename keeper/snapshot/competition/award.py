@@ -107,8 +107,8 @@ class AwardRule(DecisionRule):
 class CompetitionStep:
     """One view of the competition.
 
-    Invariants: at most one open award per position; no lock beyond a bond; a keeper is charged at
-    most once for a task or a round.
+    Invariants: the turns of a position's awards never overlap; no lock beyond a bond; a keeper is
+    charged at most once for a task or a round.
     """
 
     def __init__(self, context: Context, before: AwardState) -> None:

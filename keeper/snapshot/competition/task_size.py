@@ -11,6 +11,7 @@ from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import slowed
 from keeper.snapshot.competition.bond import FreeBonds
 from keeper.snapshot.competition.deleveraging import Deleveraging, awaits_feed, lagging_markets
+from keeper.snapshot.competition.pending_awards import pending_tasks
 from keeper.snapshot.competition.state import AwardState, BrokenHedges, OpenAward
 from keeper.snapshot.competition.task import (
     MAX_TASKS,
@@ -40,16 +41,19 @@ def _liquidated(context: Context, awards: Sequence[OpenAward]) -> Iterator[bytes
     They can get neither a task nor a void, and in a crash they are most of the reported accounts.
     """
     clocks = context.clocks
-    for award in awards if context.unfinalized.facts else ():
+    newest = {award.task.target.account: award for award in awards if context.unfinalized.facts}
+    for award in newest.values():
         target = award.task.target
         size = reported_size(context, target.position)
         stays_open = clocks[target.chain] < award.start and not award.void_until
         if size is not None and stays_open and not award.task.left_to_close(size):
             legs = context.legs.get(target.account, ())
             held = [
-                (leg.chain, leg.market) for leg in legs if leg.kind is LegKind.PERP and leg.size
+                (leg.chain, leg.market, leg.size)
+                for leg in legs
+                if leg.kind is LegKind.PERP and leg.size
             ]
-            if held == [(target.chain, target.market)]:
+            if held == [(target.chain, target.market, award.task.seen_size)]:
                 yield target.account
 
 
@@ -102,11 +106,11 @@ class TaskSizer:
                 task = replace(task, reserve=min(task.reserve, old.reserve), age=age)
             return task
 
-        limits = windows, awarded, max_value, gas_doublings
-        deleveraging = Deleveraging(context, *limits, stale)
+        deleveraging = Deleveraging(context, windows, awarded, max_value, gas_doublings, stale)
         tasks = list(map(task_of, deleveraging.closes(hedges, awards)))
         # These cost an account nothing, so it is liquidated only as far as they are not enough.
-        awarded |= {task.target.position: task for task in tasks}
+        pending = pending_tasks(context, awards) | {task.target.position: task for task in tasks}
+        limits = windows, pending, max_value, gas_doublings
         closes = required_closes(self.judged, context.engine, *limits, self.before.rates, stale)
         return tasks + list(map(task_of, closes[: MAX_TASKS - len(tasks)]))
 

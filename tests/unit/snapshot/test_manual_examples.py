@@ -14,6 +14,7 @@ from tests.support.clearing_model import (
     INSURANCE,
     UNIT,
     USD,
+    WETH,
     A,
     B,
     ClearingEnv,
@@ -114,6 +115,16 @@ def test_the_largest_credit_and_withdrawals():
             env.request_withdraw(ALICE, A, (most + excess) * USD)
             assert is_granted(env, "Release") == (not excess)
     assert_says("clearing", "up to $9,951", "956 USDC", "1,842 USDC")
+
+
+def test_the_largest_credit_on_ether():
+    for excess in (0, 1):
+        env = example(2_000, size=0)
+        env.deposit(ALICE, A, -10_000 * USD)
+        env.deposit(ALICE, A, 5 * 10**18, WETH)
+        env.request_credit(ALICE, (6_751 + excess) * USD)
+        assert is_granted(env, "Credit") == (not excess)
+    assert_says("clearing", "$10,000 of WETH back $6,751")
 
 
 def test_who_pays_a_loss():
