@@ -244,6 +244,34 @@ def test_each_voided_award_is_followed_by_another_once_its_turns_are_over():
     assert net.margin(ANN).healthy
 
 
+def test_an_unreported_execution_still_counts_after_a_late_void():
+    net = margin_call()
+    net.members = dict.fromkeys(range(4), bytes)
+    net.liquidate()
+    price = net.price
+    for factor, is_healthy in ((1.03, True), (0.998, True), (0.98, False)):
+        net.price = price * factor
+        net.let_pass(100)
+        assert net.auctions.awards[0].void_until
+        final = net.copy()
+        final.let_pass(net.final_s + 5)
+        assert final.margin(ANN).healthy == is_healthy == (not sizes(net))
+
+
+def test_repeated_awards_count_once_against_each_periods_limit():
+    net = margin_call()
+    reduce(net, LARGE, 0.01)
+    period_s = net.snapshot.parameters(net.setting).liquidation.window_blocks
+    for _ in range(2):
+        net.let_pass(period_s - net.now % period_s)
+        for _ in range(3):
+            award = awarded(net)
+            net.price *= 0.999
+            net.let_pass(award.open_at + 1 - net.now)
+        ((*_, used),) = net.auctions.windows
+        assert used == pytest.approx(award.task.value, rel=0.01)
+
+
 @pytest.mark.parametrize("order", [1, -1])
 def test_two_awards_of_a_position_close_only_as_much_as_the_larger(order):
     net = margin_call()

@@ -107,6 +107,6 @@ def _leverage_text(
         margin.latency, margin.underlying_of[row.underlying], time_to_act(margin.chain_of[chain], 0)
     )
     return (
-        f"{symbol_text(market)} up to {10 * leverage_ppm // PPM / 10}, liquidated below a margin of"
-        f" {100 * maintenance_ppm / PPM:.1f} %"
+        f"{symbol_text(market)} up to {10 * leverage_ppm // PPM / 10} on dollars,"
+        f" liquidated below a margin of {100 * maintenance_ppm / PPM:.1f} %"
     )

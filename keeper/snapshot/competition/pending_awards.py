@@ -10,22 +10,51 @@ up its chain's queue of awards, which bounds the state.
 
 from collections.abc import Iterable
 
+from keeper.margin.book import Book
+from keeper.margin.engine import Engine
 from keeper.snapshot import clock
+from keeper.snapshot.competition.close_plan import after_close
 from keeper.snapshot.competition.state import OpenAward
-from keeper.snapshot.competition.task import LiquidationTask, Position
+from keeper.snapshot.competition.task import AwardedTasks, LiquidationTask, Position
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.reports.answers import reported_size
 
 
-def pending_tasks(context: Context, awards: Iterable[OpenAward]) -> dict[Position, LiquidationTask]:
-    """Return the task of each position's last award in `awards`, unless that has failed."""
+def pending_tasks(
+    context: Context, judged: Book, awards: Iterable[OpenAward]
+) -> dict[Position, LiquidationTask]:
+    """Return the task of each position's last award in `awards`, unless that has failed.
+
+    A void may have followed an execution that nobody reports. An account without any report
+    therefore waits while it would be healthy after its awards. `judged` includes the reports.
+    """
     newest = {award.task.target.position: award for award in awards}
-    repeats = context.rules.repeats_failed_awards
+    tasks = {position: award.task for position, award in newest.items()}
+    if not context.rules.repeats_failed_awards:
+        return tasks
+    reported = {account for _, _, account, _, _ in context.unfinalized.facts}
     return {
         position: award.task
         for position, award in newest.items()
-        if not (repeats and _has_failed(context, position, award))
+        if not _has_failed(context, position, award)
+        or (
+            award.task.target.account not in reported
+            and _is_healthy_after(context.engine, judged, award.task.target.account, tasks)
+        )
     }
+
+
+def _is_healthy_after(engine: Engine, book: Book, account: bytes, tasks: AwardedTasks) -> bool:
+    """Return whether an account is healthy now, or once its awards are executed."""
+    if not book.is_unhealthy(account):
+        return True
+    legs = [
+        after_close(engine, leg, min(abs(leg.size), task.left_to_close(leg.size)))
+        if (task := tasks.get((leg.chain, account, leg.venue, leg.market)))
+        else leg
+        for leg in book.legs[account]
+    ]
+    return engine.margin(engine.rows(legs)).healthy
 
 
 def _has_failed(context: Context, position: Position, award: OpenAward) -> bool:

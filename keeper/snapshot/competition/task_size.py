@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import cached_property
 
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId
@@ -17,6 +18,7 @@ from keeper.snapshot.competition.task import (
     MAX_TASKS,
     AwardedRates,
     LiquidationTask,
+    Position,
     RequiredClose,
     Target,
     make_task,
@@ -109,7 +111,8 @@ class TaskSizer:
         deleveraging = Deleveraging(context, windows, awarded, max_value, gas_doublings, stale)
         tasks = list(map(task_of, deleveraging.closes(hedges, awards)))
         # These cost an account nothing, so it is liquidated only as far as they are not enough.
-        pending = pending_tasks(context, awards) | {task.target.position: task for task in tasks}
+        pending = pending_tasks(context, self.judged.book, awards)
+        pending |= {task.target.position: task for task in tasks}
         limits = windows, pending, max_value, gas_doublings
         closes = required_closes(self.judged, context.engine, *limits, self.before.rates, stale)
         return tasks + list(map(task_of, closes[: MAX_TASKS - len(tasks)]))
@@ -218,4 +221,25 @@ class TaskSizer:
         chain = task.target.chain
         key, now = (chain, task.target.market), self._window_number(chain)
         window, amount = self.window_usage.get(key, (now, 0))
-        self.window_usage[key] = (now, task.value + (amount if window == now else 0))
+        value = task.value - self._counted_value(task, now)
+        self.window_usage[key] = (now, value + (amount if window == now else 0))
+
+    def _counted_value(self, task: LiquidationTask, window: int) -> int:
+        """Return the µUSD of a task that its position's last award has counted in this period.
+
+        An owner could otherwise use up the limit by having one award after another voided.
+        """
+        if not self.context.rules.repeats_failed_awards or not task.seen_size:
+            return 0
+        last = self._last_awards.get(task.target.position)
+        blocks = self.context.parameters.liquidation.window_blocks
+        if last is None or (last.start - self.rules.start_blocks) // blocks != window:
+            return 0
+        if abs(task.seen_size) > abs(last.task.seen_size):
+            return 0  # both can close their whole size
+        shared = min(task.size, last.task.left_to_close(task.seen_size))
+        return task.value * shared // max(1, task.size)
+
+    @cached_property
+    def _last_awards(self) -> dict[Position, OpenAward]:
+        return {award.task.target.position: award for award in self.before.awards}

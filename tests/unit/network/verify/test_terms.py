@@ -63,8 +63,8 @@ def test_a_known_chains_parameters_follow_a_sample_only_beyond_the_reserve(tmp_p
 @pytest.mark.parametrize(
     ("venue", "final_s", "text"),
     [
-        (BASE, 960, "4.8, liquidated below a margin of 18.3 %"),
-        (AVALANCHE, 2, "6.4, liquidated below a margin of 13.4 %"),
+        (BASE, 960, "4.8 on dollars, liquidated below a margin of 18.3 %"),
+        (AVALANCHE, 2, "6.4 on dollars, liquidated below a margin of 13.4 %"),
     ],
 )
 def test_verify_states_the_leverage(tmp_path, venue, final_s, text):
@@ -97,7 +97,7 @@ def test_an_older_network_keeps_its_terms_and_is_told_what_it_lacks(tmp_path):
     chains = tuple(ChainSpec(chain, (), (), (), version=4) for chain in timings)
     spec = NetworkSpec(bytes(32), 0, 1_000, 1, chains, old.encode(), 4, rule_set=4)
     rows = terms_rows(plan, timings, old, spec)
-    assert rows[f"leverage on chain {BASE}"].startswith("ETH-USD up to 3.0,")
+    assert rows[f"leverage on chain {BASE}"].startswith("ETH-USD up to 3.0 on")
     assert "becomes cash in about 32 minutes" in rows[f"trading on chain {BASE}"]
     assert "early credit" in rows[LACKS_ROW]
 
