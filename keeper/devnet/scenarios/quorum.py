@@ -48,6 +48,8 @@ async def _play(cluster: Cluster, feeds: Feeds, announce: Announce) -> dict[str,
             keeper.process = None
     await trio.sleep(3.0)
     before = await cluster.wait("the rest to answer", bool, 20, left)
+    # A slow keeper can still receive a seal that another one has.
+    last_seal = max(page["sealed_view"] for page in before.values())
     await feeds.move(MARKET, SHOCK_PPM)
     await trio.sleep(SILENCE_S)
     after = await cluster.wait("the rest to answer", bool, 20, left)
@@ -68,9 +70,7 @@ async def _play(cluster: Cluster, feeds: Feeds, announce: Announce) -> dict[str,
     report: dict[str, Any] = {
         "keepers": size,
         "stopped": len(down),
-        "sealed_without_quorum": sum(
-            after[at]["sealed_view"] > before[at]["sealed_view"] for at in after
-        ),
+        "sealed_without_quorum": sum(page["sealed_view"] > last_seal for page in after.values()),
         "ready_without_quorum": sum(bool(value and value["ready"]) for value in ready),
         "reasons": codes,
         "tasks_executed": _executed(during_outage),
