@@ -83,7 +83,7 @@ async def test_the_tutorial_shows_that_collateral_secures_positions_on_another_c
 ) -> None:
     page = (ROOT / "docs/how-to/inspect-a-devnet.md").read_text(encoding="utf-8")
     commands = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL)).splitlines()
-    start, activate, status, auctions, show, shock, committee, prove, verify, _crowd = commands
+    start, activate, status, auctions, show, shock, committee, prove, verify, *_others = commands
     assert activate == "source .venv/bin/activate"
     # The script installs the packages, which the tests have already, and then runs this command.
     start = start.replace("scripts/devnet", "keeper devnet up") + " --report report.json"

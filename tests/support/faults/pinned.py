@@ -27,7 +27,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "clock-behind@*@*@5+60",
         "no-gas-urgent@*@*@0+0",
         "slow@venue@*@15+60",
-        "no-answer@venue@eth_sendRawTransaction:0e27ad73@20+60",
+        "no-answer@venue@eth_sendRawTransaction:83943b6f@20+60",
     ),
     "full-block": ("empty-list@venue@eth_getBlockReceipts@20+60",),
     "network-verify": (

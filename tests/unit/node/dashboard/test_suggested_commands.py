@@ -24,6 +24,7 @@ FIELD_VALUES = {
     "chain": "42161",
     "group.id.hex()": "12" * 32,
     "trip.rule": "negative",
+    "quote(name)": "ETH-USD",
     "quote(control.version.source)": "'/my policies/mine.py:Mine'",
 }
 """A value for each expression that a command's f-string contains."""
