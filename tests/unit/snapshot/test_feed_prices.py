@@ -121,6 +121,7 @@ def test_the_client_computes_the_members_price(second, is_excluded, expected):
     connection = SimpleNamespace(
         spec=NETWORK,
         chains=NETWORK.chains,
+        skipped=frozenset(),
         feed_round=lambda chain, _: rounds[chain],
         head=lambda _: SimpleNamespace(timestamp=NOW),
         read=lambda *call: (call[-1] in scopes,),
