@@ -26,6 +26,7 @@ from dataclasses import dataclass
 from functools import cache
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import spec_from_file_location
+from multiprocessing.context import ForkProcess
 from pathlib import Path
 from types import CodeType
 from typing import Any
@@ -106,9 +107,9 @@ def statements(path: str) -> dict[int, Statement]:
     return by_line
 
 
-def test_files() -> list[str]:
+def test_files(folders: Iterable[str]) -> list[str]:
     """Return the fast test files that import one of the packages, directly or through support."""
-    names = "|".join(re.escape(module_of(folder)) for folder in PACKAGES.values())
+    names = "|".join(re.escape(module_of(folder)) for folder in folders)
     for path in Path("tests/support").glob("*.py"):
         if re.search(names, path.read_text()):
             names += rf"|tests\.support(\.| import .*\b){path.stem}\b"
@@ -284,20 +285,32 @@ def run(path: str, code: str, cpu_s: dict[str, float]) -> tuple[int, str]:
     return _forked(work)
 
 
+def _record(records: dict[str, Path]) -> None:
+    """Save what each test file executes. The process imports the packages, so it cannot mutate."""
+    importlib.import_module("keeper.network.node")
+    for file, saved in reversed(records.items()):
+        status, result = _forked(lambda to, file=file: _Recorder().record(file, to))
+        usable = status in (0, pytest.ExitCode.NO_TESTS_COLLECTED)
+        note = "" if usable else ": it FAILS without a mutation; using its passing tests"
+        print(f"recorded {file}{note}", file=sys.stderr, flush=True)
+        saved.write_text(result or "{}")
+
+
 class Index:
     """The tests that execute each statement. It is saved per test file, and renewed on a change."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, packages: Iterable[str]) -> None:
         self.cpu_s: dict[str, float] = {}
         self.by_statement: dict[str, list[str]] = defaultdict(list)
-        for file in test_files():
-            saved = folder / f"{digest(file + Path(file).read_text())}.json"
-            if not saved.exists():
-                status, result = _forked(lambda to, file=file: _Recorder().record(file, to))
-                usable = status in (0, pytest.ExitCode.NO_TESTS_COLLECTED)
-                note = "" if usable else ": it FAILS without a mutation; using its passing tests"
-                print(f"recorded {file}{note}", file=sys.stderr, flush=True)
-                saved.write_text(result or "{}")
+        records = {
+            file: folder / f"{digest(file + Path(file).read_text())}.json"
+            for file in test_files(packages)
+        }
+        if missing := {file: saved for file, saved in records.items() if not saved.exists()}:
+            recording = ForkProcess(target=_record, args=(missing,))
+            recording.start()
+            recording.join()
+        for saved in records.values():
             for test, (cpu_s, keys) in json.loads(saved.read_text()).items():
                 self.cpu_s[test] = cpu_s
                 for key in keys:

@@ -26,8 +26,8 @@ GOAL_PERCENT = 90
 class Judge:
     """Decides whether the tests catch a mutant, and saves its progress for the next run."""
 
-    def __init__(self, folder: Path, budget_s: float) -> None:
-        self.folder, self.budget_s, self.index = folder, budget_s, Index(folder)
+    def __init__(self, folder: Path, budget_s: float, packages: tuple[str, ...]) -> None:
+        self.folder, self.budget_s, self.index = folder, budget_s, Index(folder, packages)
         self.catchers: dict[str, set[str]] = defaultdict(set)
 
     def _versioned(self, test: str) -> str:
@@ -136,7 +136,7 @@ def main() -> int:
     if options.fresh:
         for file in options.state.glob("*.json"):
             file.unlink()
-    judge = Judge(options.state, options.budget)
+    judge = Judge(options.state, options.budget, folders)
     missed, survivors = judge.survivors(listed), judge.survivors(sample)
     judge.verify()
     ok = at_most("listed_survivors", len(missed), f"of {len(listed)}", 0)
