@@ -69,6 +69,7 @@ def _scope_of(test: str) -> str:
     return next((name for name, tests in SCOPES.items() if re.search(tests, test)), "")
 
 
+@pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config, log):
     """Extend `--dist loadfile`. The mark `xdist_group` has no effect with pytest 9.2."""
     return _ByScope(config, log) if config.getvalue("dist") == "loadfile" else None

@@ -291,6 +291,8 @@ def _record(records: dict[str, Path]) -> None:
     for file, saved in reversed(records.items()):
         status, result = _forked(lambda to, file=file: _Recorder().record(file, to))
         usable = status in (0, pytest.ExitCode.NO_TESTS_COLLECTED)
+        if status in (pytest.ExitCode.INTERNAL_ERROR, pytest.ExitCode.USAGE_ERROR):
+            sys.exit(f"error: pytest cannot run {file} without its other plug-ins")
         note = "" if usable else ": it FAILS without a mutation; using its passing tests"
         print(f"recorded {file}{note}", file=sys.stderr, flush=True)
         saved.write_text(result or "{}")
@@ -310,6 +312,8 @@ class Index:
             recording = ForkProcess(target=_record, args=(missing,))
             recording.start()
             recording.join()
+            if recording.exitcode:
+                sys.exit(1)
         for saved in records.values():
             for test, (cpu_s, keys) in json.loads(saved.read_text()).items():
                 self.cpu_s[test] = cpu_s
