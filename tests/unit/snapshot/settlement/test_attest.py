@@ -1,0 +1,90 @@
+"""Exact cases of which orders are claimed or refunded, and in which order."""
+
+import pytest
+
+from keeper.contracts.records.intents import CLOSED_TOPIC
+from keeper.snapshot.competition.order_state import AwardOutcome, OrderAuctions, OrderResult, Rebate
+from keeper.snapshot.competition.state import AwardState
+from keeper.snapshot.settlement import attest
+from keeper.snapshot.settlement.attest import AttestationRule
+from tests.support.clearing_model import USD, A, B, address
+from tests.support.logged_context import DAY, NOW, context, halted, log, order, padded
+from tests.support.order_model import OUTSIDER, USER
+
+CLAIM, REFUND = [("Filled", padded(1), OUTSIDER)], [("Unfilled", padded(1))]
+FILLED = {"filled_for": OUTSIDER}
+IN_WETH = FILLED | {"input_token": address(A, "WETH")}
+
+
+def derive(*logs, **view):
+    return AttestationRule().derive(context(*logs, **view), b"")[1]
+
+
+@pytest.mark.parametrize(
+    ("terms", "view", "expected"),
+    [
+        ({"deadline": NOW}, {}, []),
+        ({"deadline": NOW - 1}, {}, REFUND),
+        ({"deadline": NOW - 1}, {"times": {A: NOW, B: NOW - 1}}, []),
+        ({"deadline": NOW - 1}, {"times": {A: NOW}}, []),
+        ({"deadline": NOW - 1, "filled_for": b"\1" * 32}, {}, []),
+        (FILLED | {"deadline": NOW - 1}, {}, CLAIM),
+        (FILLED, halted(A), []),
+        (FILLED, halted(B), []),
+        (FILLED | {"input_token": USER}, {}, []),
+        (FILLED | {"destination_settler": bytes(32)}, {}, []),
+        (FILLED | {"destination_settler": b"\xff" * 32}, {}, []),
+        # Less than a quarter of a dollar is dust. A token without a price counts as a dollar.
+        (FILLED | {"gives": 250_000}, {"prices": {}}, CLAIM),
+        (FILLED | {"gives": 249_999}, {"prices": {}}, []),
+        (IN_WETH | {"gives": 10**18 // 8_000}, {}, CLAIM),
+        (IN_WETH | {"gives": 10**18 // 8_000 - 1}, {}, []),
+        (IN_WETH | {"gives": 1}, {"rule_set": 2}, CLAIM),
+    ],
+)
+def test_an_order_is_claimed_after_its_fill_or_refunded_after_its_deadline(terms, view, expected):
+    assert [(sent.kind, *sent.fields) for sent in derive(*order(1, **terms), **view)] == expected
+
+
+def test_a_fill_of_another_amount_does_not_prevent_the_refund():
+    _, fill = order(1, asks=1, deadline=NOW - 1, **FILLED)
+    assert [sent.kind for sent in derive(*order(1, deadline=NOW - 1), fill)] == ["Unfilled"]
+
+
+@pytest.mark.parametrize("rule_set", [2, 5])
+def test_an_attestation_is_not_repeated_in_flight_or_after_the_order_is_closed(rule_set):
+    logs = order(1, **FILLED)
+    (sent,) = derive(*logs, rule_set=rule_set)
+    assert (sent.chain, sent.key, sent.expiry) == (A, A.to_bytes(8) + padded(1), NOW + 600)
+    assert not derive(*logs, rule_set=rule_set, outstanding=(sent,))
+    assert not derive(*logs, log(A, "Intents", (CLOSED_TOPIC, 1), 0, 0), rule_set=rule_set)
+
+
+@pytest.mark.parametrize(
+    ("places", "age", "numbers"),
+    [(1, 3 * DAY, [3]), (1, 3 * DAY + 1, [1]), (2, 0, [2, 3]), (4, 0, [1, 2, 3, 5])],
+)
+def test_overdue_fills_precede_the_largest_fills_and_then_refunds(
+    monkeypatch, places, age, numbers
+):
+    monkeypatch.setattr(attest, "MAX_PER_VIEW", places)
+    logs = [
+        *order(1, USD, deadline=NOW - age, **FILLED),
+        *order(2, 10**18, **IN_WETH),
+        *order(3, 2_001 * USD, **FILLED),
+        *order(4, 8_000 * USD, deadline=NOW - 4 * DAY),
+        *order(5, 9_000 * USD, deadline=NOW - 1),
+    ]
+    derive(*logs, now=NOW - 1)  # only the time changes between the two views
+    assert [sent.fields[0] for sent in derive(*logs)] == list(map(padded, numbers))
+
+
+@pytest.mark.parametrize(
+    ("awarded", "rule_set", "rebate"), [(1, 5, (7,)), (0, 5, ()), (2, 5, ()), (1, 2, ())]
+)
+def test_a_claim_names_its_own_orders_rebate(awarded, rule_set, rebate):
+    result = OrderResult(padded(awarded), 0, 0, b"", AwardOutcome.DELIVERED)
+    orders = OrderAuctions(rebates=(Rebate(b"", result, USER, A, 0, 0, tokens=7),))
+    states = {"award": AwardState(orders=orders).encode()}
+    (sent,) = derive(*order(1, **FILLED), previous_states=states, rule_set=rule_set)
+    assert sent.fields == (padded(1), OUTSIDER, *rebate)
