@@ -1,0 +1,349 @@
+"""Exact cases of who pays a loss, and of how profits are paid."""
+
+from dataclasses import replace
+
+import pytest
+
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM
+from keeper.contracts.records.ledger import decode
+from keeper.margin.cover import PoolCover
+from keeper.snapshot.clearing.transfer import MAX_PER_VIEW, TransferRule
+from keeper.snapshot.clearing.write_off import (
+    collateral_value,
+    has_positions,
+    incoming,
+    still_payable,
+)
+from keeper.snapshot.decision_fields import (
+    TransferFields,
+    fields_of,
+)
+from keeper.snapshot.forgery import Forgery
+from keeper.snapshot.reports.facts import Unfinalized
+from tests.support.clearing_model import (
+    ETH,
+    INSURANCE,
+    UNIT,
+    USD,
+    USDC,
+    WETH,
+    trader,
+)
+from tests.support.clearing_scene import (
+    ALICE,
+    BOB,
+    CAROL,
+    ETHER,
+    NOW,
+    Scene,
+)
+
+
+def clear(scene, **changes):
+    """Return one netting's transfers as (payer, receiver, tokens), and its ledger."""
+    state, decisions = TransferRule().derive(scene.context(**changes), scene.ledger.encode())
+    transfers = [
+        fields_of(decision, TransferFields) for decision in decisions if decision.kind == "Transfer"
+    ]
+    assert [transfer.nonce for transfer in transfers] == list(range(len(transfers)))
+    return [(transfer.account, transfer.to, transfer.amount) for transfer in transfers], decode(
+        state
+    )
+
+
+def amounts(scene, **changes):
+    return [amount for _, _, amount in clear(scene, **changes)[0]]
+
+
+def written_off(scene, **changes):
+    return -scene.booked(clear(scene, **changes)[1]).get(ALICE, 0)
+
+
+@pytest.mark.parametrize(("window", "expected"), [(99, [USD]), (100, []), (101, [])])
+def test_results_are_netted_once_in_four_ticks(scene, window, expected):
+    scene.ledger = replace(scene.ledger, window=window)
+    scene.hold(ALICE, USD)
+    scene.realise(ALICE, -USD)
+    assert amounts(scene, tick=403) == expected
+
+
+def test_a_loss_takes_dollars_and_then_other_tokens_after_their_haircut(scene):
+    scene.hold(ALICE, 30 * USD)
+    scene.hold(ALICE, 70 * USD, chain=scene.other)
+    scene.hold(ALICE, ETHER, WETH)
+    scene.realise(ALICE, -290 * USD)
+    transfers, ledger = clear(scene)
+    assert transfers == [
+        (ALICE, scene.pool, amount) for amount in (30 * USD, 70 * USD, ETHER // 10)
+    ]
+    assert ledger.in_flight() == {scene.key(ALICE): -290 * USD, scene.key(scene.pool): 290 * USD}
+
+
+def test_the_same_tokens_do_not_pay_two_venues(scene):
+    scene.hold(ALICE, 100 * USD)
+    scene.realise(ALICE, -70 * USD)
+    scene.realise(ALICE, -70 * USD, scene.other)
+    assert amounts(scene) == [70 * USD, 30 * USD]
+
+
+@pytest.mark.parametrize("rule_set", [1, 2, 5])
+@pytest.mark.parametrize("sign", [1, -1])
+@pytest.mark.parametrize(
+    ("result", "sent", "expected"),
+    [(9_999, 0, []), (10_000, 0, [10_000]), (39_999, 30_000, []), (40_000, 30_000, [10_000])],
+)
+def test_a_result_is_settled_once_a_cent_of_it_is_not_in_flight(
+    scene, rule_set, sign, result, sent, expected
+):
+    scene.rule_set = rule_set
+    scene.hold(ALICE, USD)
+    scene.hold(scene.pool, USD)
+    scene.realise(ALICE, sign * result)
+    scene.send_result(ALICE, sign * sent)
+    assert amounts(scene) == expected
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "size", "equity", "loss", "is_collected"),
+    [
+        (4, 1, 1, 10 * USD, True),
+        (4, 1, 1, 10 * USD - 1, False),
+        (4, -1, 1, 5 * USD, False),
+        (4, 1, 0, 5 * USD, True),
+        (4, 1, -1, 5 * USD, True),
+        (4, 0, 1, 5 * USD, True),
+        (3, 1, 1, 5 * USD, True),
+        (3, 1, 1, USD - 1, False),
+        (3, 0, 1, USD - 1, True),
+        (4, 0, 1, 10_000, True),
+        (4, 0, 1, 9_999, False),
+        (2, 0, 1, USD - 1, False),
+    ],
+)
+def test_a_small_loss_waits_only_while_a_secured_position_can_add_to_it(
+    scene, rule_set, size, equity, loss, is_collected
+):
+    scene.rule_set = rule_set
+    scene.tune_chain(transfer_minimum=USD)
+    scene.hold(ALICE, loss + 1)
+    scene.position(ALICE, size, equity - 1)
+    scene.realise(ALICE, -loss)
+    assert amounts(scene) == ([loss] if is_collected else [])
+
+
+def test_a_position_at_another_venue_carries_no_loss(scene):
+    scene.tune_chain(transfer_minimum=USD)
+    scene.hold(ALICE, 500 * USD)
+    scene.position(ALICE, UNIT, chain=scene.other)
+    scene.realise(ALICE, -5 * USD)
+    assert amounts(scene) == [5 * USD]
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "fund", "doubtful", "paid", "lost"),
+    [
+        (5, 101, 0, [100 * USD], 0),
+        (5, 30, 0, [30 * USD], 70),
+        (5, 0, 0, [], 100),
+        (2, 30, 20, [30 * USD], 50),
+        (1, 0, 20, [], 0),
+        (1, 0, 0, [], 100),
+    ],
+)
+def test_lenders_bear_only_what_insurance_can_never_pay(
+    scene, rule_set, fund, doubtful, paid, lost
+):
+    scene.rule_set = rule_set
+    scene.hold(INSURANCE, fund * USD)
+    scene.hold(INSURANCE, doubtful * ETHER // 2_000, WETH)
+    scene.price(WETH, stale=True)
+    scene.realise(ALICE, -100 * USD)
+    assert clear(scene)[0] == [(INSURANCE, scene.pool, amount) for amount in paid]
+    if paid:  # the write-off is complete once that transfer has arrived
+        scene.hold(INSURANCE, 0)
+        scene.realise(ALICE, sum(paid))
+    assert written_off(scene) == lost * USD
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "limit", "promised", "lost"), [(3, 1, 0, 0), (3, 0, 1, USD), (2, 0, 1, 0)]
+)
+def test_a_credit_postpones_a_write_off(scene, rule_set, limit, promised, lost):
+    scene.rule_set = rule_set
+    scene.realise(ALICE, -USD)
+    scene.credit(ALICE, limit)
+    scene.log("Perps.Promised(bytes32,uint256)", [ALICE], promised)
+    assert written_off(scene) == lost
+
+
+@pytest.mark.parametrize(("left_s", "lost"), [(0, USD), (1, 0)])
+def test_a_recent_forgery_postpones_a_write_off(scene, left_s, lost):
+    scene.realise(ALICE, -USD)
+    assert written_off(scene, forgery=Forgery(recipients={ALICE: NOW + left_s})) == lost
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "gain", "sent", "payable", "assigned", "insured"),
+    [
+        (5, 30 * USD, 0, PPM, 30 * USD, 70 * USD),
+        (5, 1, 0, PPM, 1, 100 * USD - 1),
+        (5, -1, 0, PPM, 0, 100 * USD),
+        (5, 130 * USD, 0, PPM, 100 * USD, 0),
+        (5, 30 * USD, 0, 0, 0, 70 * USD),
+        (2, 30 * USD, 7 * USD, PPM, 23 * USD, 70 * USD),
+        (2, 130 * USD, 130 * USD, PPM, 0, 0),
+        (1, 30 * USD, 7 * USD, PPM, 23 * USD, 0),
+    ],
+)
+def test_a_gain_at_another_venue_pays_before_insurance(
+    scene, rule_set, gain, sent, payable, assigned, insured
+):
+    scene.rule_set = rule_set
+    scene.hold(INSURANCE, 1_000 * USD)
+    scene.realise(ALICE, -100 * USD)
+    scene.realise(ALICE, gain, scene.other)
+    scene.send_result(ALICE, sent, scene.other)
+    transfers, ledger = clear(scene, covers={scene.other: PoolCover(0, 0, payable)})
+    assert sum(amount for _, _, amount in transfers) == insured
+    assert scene.booked(ledger) == ({ALICE: -assigned, scene.pool: assigned} if assigned else {})
+    assert scene.booked(ledger, scene.other) == (
+        {ALICE: assigned, scene.pool: -assigned} if assigned else {}
+    )
+
+
+@pytest.mark.parametrize("rule_set", [2, 3])
+@pytest.mark.parametrize(
+    ("tokens", "charges"),
+    [
+        (301, (100 * USD, 0, 0)),
+        (290, (90 * USD, 6_666_667, 3_333_333)),
+        (150, (0, 66_666_667, 33_333_333)),
+    ],
+)
+def test_before_rule_set_4_profits_bear_the_loss_beyond_the_pools_value(
+    scene, rule_set, tokens, charges
+):
+    scene.rule_set = rule_set
+    scene.hold(scene.pool, tokens * USD)
+    scene.realise(ALICE, -100 * USD)
+    scene.position(BOB, UNIT, 200 * USD)
+    scene.position(CAROL, UNIT, 70 * USD)
+    scene.realise(CAROL, 30 * USD)
+    scene.position(CAROL, UNIT, 500 * USD, chain=scene.other)
+    booked = scene.booked(clear(scene)[1])
+    assert tuple(booked.get(account, 0) for account in (scene.pool, BOB, CAROL)) == charges
+    assert booked[ALICE] == -100 * USD
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "tokens", "sent", "paid"),
+    [
+        (3, 301, 0, {ALICE: 200 * USD, BOB: 100 * USD}),
+        (3, 100, 0, {ALICE: 66_666_667, BOB: 33_333_333}),
+        (3, 150, 30, {ALICE: 70 * USD, BOB: 50 * USD}),
+        (3, 150, 100, {BOB: 50 * USD}),
+        (3, 150, 120, {BOB: 30 * USD}),
+        (2, 150, 100, {ALICE: 25 * USD, BOB: 25 * USD}),
+    ],
+)
+def test_winners_share_a_pools_tokens_including_those_in_flight(
+    scene, rule_set, tokens, sent, paid
+):
+    scene.rule_set = rule_set
+    scene.hold(scene.pool, tokens * USD)
+    scene.realise(ALICE, 200 * USD)
+    scene.realise(BOB, 100 * USD)
+    scene.send_result(ALICE, sent * USD)
+    assert {to: amount for _, to, amount in clear(scene)[0]} == paid
+
+
+@pytest.mark.parametrize(
+    ("tokens", "gain", "paid"),
+    [
+        (ETHER, 2 * USD - 1, []),
+        (ETHER, 2 * USD, [ETHER // 1_000]),
+        (ETHER // 1_000, 2 * USD, [ETHER // 1_000]),
+    ],
+)
+def test_a_profit_is_paid_from_a_balance_that_reaches_the_chains_minimum(scene, tokens, gain, paid):
+    scene.tune_chain(transfer_minimum=2 * USD)
+    scene.hold(scene.pool, USD)
+    scene.hold(scene.pool, tokens, WETH)
+    scene.realise(ALICE, gain)
+    scene.realise(BOB, 2 * USD - 1)
+    assert amounts(scene) == paid
+
+
+@pytest.mark.parametrize(("rule_set", "paid"), [(1, [USD]), (2, [])])
+def test_the_account_0_is_not_paid(scene, rule_set, paid):
+    scene.rule_set = rule_set
+    scene.hold(scene.pool, USD)
+    scene.realise(bytes(32), USD)
+    assert amounts(scene) == paid
+
+
+@pytest.mark.parametrize("rule_set", [3, 5])
+def test_a_pools_credit_takes_one_of_the_views_places_for_transfers(rule_set):
+    scene = Scene()
+    scene.rule_set = rule_set
+    scene.hold(scene.pool, 1_000 * USD)
+    for number in range(MAX_PER_VIEW):
+        scene.realise(trader(number), USD)
+    assert amounts(scene) == [USD] * (MAX_PER_VIEW - 1)
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "size", "gain", "expected"),
+    [
+        (2, UNIT // 2, 1, True),
+        (2, -UNIT, 0, True),
+        (2, UNIT // 2 - 1, 0, False),
+        (2, UNIT // 4, -500 * USD, True),
+        (1, 1, 0, True),
+        (1, 0, 5, False),
+    ],
+)
+def test_positions_from_1_000_dollars_must_be_closed_before_a_write_off(
+    scene, rule_set, size, gain, expected
+):
+    scene.rule_set = rule_set
+    scene.position(ALICE, size, gain)
+    assert has_positions(scene.context(), ALICE) == expected
+    del scene.prices[ETH]
+    assert has_positions(scene.context(), ALICE) == bool(size)
+
+
+@pytest.mark.parametrize(
+    ("gain", "in_doubt", "payable"),
+    [(-5, False, 755), (5, False, 760), (300, False, 1_000), (0, True, 1_000)],
+)
+def test_collateral_advances_releases_and_gains_may_still_pay_a_debt(
+    scene, gain, in_doubt, payable
+):
+    scene.hold(ALICE, 71)
+    scene.hold(ALICE, 10**12 // 3, WETH, scene.other)  # 666 µUSD
+    scene.position(ALICE, 100, gain)
+    scene.price(WETH, in_doubt=in_doubt)
+    advance = Leg(scene.here, scene.vault, USDC, LegKind.COLLATERAL, 7)
+    release = scene.send_release(ALICE, 11, holds=((ALICE, 11),))
+    context = scene.context(
+        deducted={ALICE: [release]}, unfinalized=Unfinalized(advanced={ALICE: [advance]})
+    )
+    assert still_payable(context, ALICE, 1_000) == payable
+    assert collateral_value(context, ALICE, scene.other) == 666
+
+
+@pytest.mark.parametrize(
+    ("wei", "payable"), [(526_315_789, 0), (526_315_790, 77)]
+)  # 10**12 / 1,900
+def test_under_rule_set_1_a_micro_dollar_after_the_haircut_postpones_all(scene, wei, payable):
+    scene.rule_set = 1
+    scene.hold(ALICE, wei, WETH)
+    assert still_payable(scene.context(), ALICE, 77) == payable
+
+
+def test_outgoing_transfers_do_not_reduce_the_incoming_ones(scene):
+    for gain in (5, 7, -3):
+        scene.send_result(ALICE, gain)
+    assert incoming(scene.ledger) == {ALICE: 12, scene.pool: 3}
