@@ -214,3 +214,42 @@ def test_the_verify_command_checks_every_proof_of_an_http_response(tmp_path, mon
 def test_a_struct_type_needs_a_name_a_closing_bracket_and_field_names(text):
     with pytest.raises(ValueError, match="is not a struct type"):
         Struct(text, (1,)).fields()
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ({"view": 10}, "another view"),
+        ({"epoch": 2}, "another network or epoch"),
+        ({"header_leaf": None}, "is missing"),
+        ({"tree": "accounts"}, "no tree"),
+        ({"header_leaf": Struct("Header(uint64 view)", (9,))}, "Header has no field headerHash"),
+        ({"fact": Struct("State(uint64 seq)", (1, 2))}, "has 1 fields, not 2"),
+        ({"fact": Struct("State(uint64 a b)", (1,))}, "not a struct type"),
+    ],
+)
+def test_a_proof_with_one_wrong_part_names_it(change, reason):
+    assert reason in fault(replace(state_fact(), **change), signed)
+
+
+@pytest.mark.parametrize("name", ["Award", "Transfer"])
+def test_no_other_decision_can_stand_for_the_header(name):
+    fact = state_fact()
+    leaf = replace(fact.header_leaf, type=HEADER_LEAF.replace("Header", name))
+    assert "not the one" in fault(replace(fact, header_leaf=leaf), signed)
+
+
+def test_a_file_holds_arrays_and_paths_of_up_to_64_nodes():
+    ranks = Struct("Ranks(bytes32[] keepers)", ((NETWORK, NETWORK),))
+    fact = replace(state_fact(), fact=ranks, proof=(NETWORK,) * 64)
+    assert loads(dumps(fact)) == fact
+    with pytest.raises(ValueError, match="at most 64 nodes"):
+        loads(dumps(replace(fact, proof=(NETWORK,) * 65)))
+
+
+@pytest.mark.parametrize(
+    "change", [{"version": 0}, {"version": 2}, {"format": "a"}, {"fact": []}, {"root": 5}]
+)
+def test_a_file_with_one_wrong_field_is_refused(change):
+    with pytest.raises(ValueError, match="not a proof file"):
+        loads(json.dumps(json.loads(dumps(state_fact())) | change))

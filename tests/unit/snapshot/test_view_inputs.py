@@ -1,0 +1,238 @@
+"""What a view passes to its rules, and what it keeps of their decisions."""
+
+import struct
+from dataclasses import astuple, replace
+from hashlib import blake2b
+
+import pytest
+
+from keeper.chain.index.table import IndexedLog
+from keeper.common.hashing import keccak
+from keeper.contracts.leaves import REVOCATION_LEAF
+from keeper.contracts.records.committee import EPOCH_EXPIRES
+from keeper.contracts.records.events import LEAF_USED_TOPIC
+from keeper.margin.breaker import BreakerLevel, RestrictedAction
+from keeper.margin.cover import PoolCover
+from keeper.snapshot.decisions import (
+    AgreedPrice,
+    AttachedObservation,
+    CutBlock,
+    Decision,
+    DecisionRule,
+)
+from keeper.snapshot.derive import MAX_DECISIONS, NO_BOOK, MissingInputs, derive, genesis
+from keeper.snapshot.header import Totals, cut_bytes
+from keeper.snapshot.outstanding import REPEAT_VIEWS
+from keeper.snapshot.state import has_hash
+from tests.support.snapshots import (
+    CHAIN,
+    GENESIS_MS,
+    MEMBERS,
+    SPEC,
+    USDC,
+    VAULT,
+    MemoryTables,
+    balance_log,
+    body,
+    setting,
+)
+
+COMMITTEE = b"\7" * 20
+NETWORK = replace(
+    SPEC, chains=(replace(SPEC.chains[0], contracts=(("Committee", COMMITTEE), ("Vault", VAULT))),)
+)
+"""Its contracts count blocks."""
+
+
+class ScriptedViews(DecisionRule):
+    """Derives views with itself as the only rule, which decides or raises what it is given."""
+
+    name = "scripted"
+
+    def __init__(self, **changes):
+        self.setting, self.tables = (
+            replace(setting((self,)), network=NETWORK, **changes),
+            MemoryTables(),
+        )
+        self.snapshot = genesis(self.setting)
+
+    def derive(self, context, state):
+        self.context = context
+        if isinstance(self.result, Exception):
+            raise self.result
+        return state, tuple(self.result)
+
+    def view(self, result=(), logs=(), number=None):
+        self.result, number = result, number or self.snapshot.header.view + 1
+        seen = body(number, [self.tables.add(len(self.tables.blocks), logs)])
+        observed = [AttachedObservation(*member, seen) for member in enumerate(MEMBERS)]
+        self.snapshot, _ = derive(
+            self.setting, self.tables, self.snapshot, number, number, observed, {}
+        )
+        return self.snapshot
+
+
+def decision(number, expiry=0):
+    return Decision("Echo", CHAIN, VAULT, number.to_bytes(2), number.to_bytes(32), (), expiry)
+
+
+def test_a_network_starts_empty_and_can_agree_on_block_zero():
+    views = ScriptedViews()
+    header = views.snapshot.header
+    assert (header.view, header.tick, header.totals) == (0, 0, Totals(0, 0, 0, 0))
+    assert views.view(number=7).cut[CHAIN].number == 0
+    assert (views.context.now_ms, views.context.decided) == (GENESIS_MS + 3_500, 0)
+
+
+def test_only_a_used_decision_counts_as_executed_and_only_once():
+    views, (used, expired, waiting) = ScriptedViews(), (decision(1), decision(2, 1), decision(3, 9))
+    views.view([used, expired, waiting])
+    views.view()
+    views.view(logs=[IndexedLog(VAULT, (LEAF_USED_TOPIC, used.leaf), bytes(32))])
+    assert (views.context.executed, views.context.outstanding) == ((used,), (waiting,))
+    views.view()
+    assert views.context.executed == ()
+
+
+@pytest.mark.parametrize(
+    ("epoch", "key_end", "expiries"),
+    [(1, 50, [0, 48, 50]), (2, 50, [49, 48, 49]), (2, None, [0, 48, 50])],
+)
+def test_decisions_of_an_earlier_epoch_expire_with_its_key(epoch, key_end, expiries):
+    views = ScriptedViews()
+    views.view([decision(1), decision(2, 48), decision(3, 50)])
+    views.setting = replace(views.setting, epoch=epoch)
+    logs = (
+        [IndexedLog(COMMITTEE, (EPOCH_EXPIRES, (1).to_bytes(32)), key_end.to_bytes(32))]
+        if key_end
+        else []
+    )
+    assert [kept.expiry for kept in views.view(logs=logs).state.outstanding] == expiries
+
+
+@pytest.mark.parametrize(("epoch", "decided"), [(1, 0), (2, 1)])
+def test_only_the_next_epoch_decides_after_an_epochs_last_snapshot(epoch, decided):
+    views = ScriptedViews()
+    last = views.view()
+    views.setting = replace(views.setting, epoch=epoch, is_last=lambda state: True)
+    following = views.view([decision(1)])
+    assert (len(following.decisions), following.header.previous) == (decided, last.header.hash())
+
+
+@pytest.mark.parametrize("free", [0, 1, 2])
+def test_repeated_decisions_take_only_the_places_that_new_ones_leave(free):
+    views = ScriptedViews()
+    views.view()
+    views.view(
+        [
+            views.context.decide(REVOCATION_LEAF, CHAIN, COMMITTEE, bytes([epoch]), (epoch,), 0)
+            for epoch in range(3)
+        ]
+    )
+    full = views.view(map(decision, range(MAX_DECISIONS - free)), number=REPEAT_VIEWS)
+    assert sum(made.kind == "Revocation" for made in full.decisions) == free
+
+
+def test_too_many_decisions_in_one_view_are_never_proposed():
+    with pytest.raises(AssertionError, match="more decisions"):
+        ScriptedViews().view(map(decision, range(MAX_DECISIONS + 1)))
+
+
+def test_rule_set_2_keeps_at_most_4096_decisions_in_flight():
+    views = ScriptedViews(rule_set=2)
+    state = replace(views.snapshot.state, outstanding=(decision(0),) * 4_095)
+    views.snapshot = replace(views.snapshot, state=state)
+    views.view([decision(1)])
+    with pytest.raises(AssertionError, match="more decisions"):
+        views.view([decision(2)])
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "error"), [(5, MemoryError), (5, RecursionError), (1, ValueError)]
+)
+def test_a_failure_of_the_machine_or_under_rule_set_1_stops_the_view(rule_set, error):
+    with pytest.raises(error):
+        ScriptedViews(rule_set=rule_set).view(error())
+
+
+@pytest.mark.parametrize(("complete_after", "is_missing"), [(-1, False), (0, False), (1, True)])
+def test_a_table_that_was_pruned_past_the_parents_cut_is_missing(complete_after, is_missing):
+    views = ScriptedViews()
+    parent = views.view()
+    block_hash, table = views.tables.blocks[0]
+    views.tables.blocks[0] = block_hash, replace(table, complete_after=complete_after)
+    assert (
+        isinstance(derive(views.setting, views.tables, parent, 2, 2, [], {}), MissingInputs)
+        == is_missing
+    )
+
+
+def test_only_the_agreed_parts_of_a_snapshot_are_compared_and_printed():
+    derived = ScriptedViews().view(ValueError("broken"))
+    assert derived.failures == ("rule scripted raised ValueError: broken",)
+    fetched = replace(derived, book=NO_BOOK, cache=None, failures=())
+    assert (fetched, repr(fetched)) == (derived, repr(derived))
+
+
+def test_a_view_without_changes_evaluates_and_hashes_no_account_again():
+    views = ScriptedViews()
+    first, second = views.view(logs=[balance_log(keccak(b"alice"), 10**9)]), views.view()
+    assert second.book.columns is first.book.columns
+    assert second.cache.accounts is first.cache.accounts
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "named", "method"),
+    [(1, 2, "keccak"), (2, 2, "keccak"), (3, 3, "blake2b"), (4, 4, "chunks"), (5, 5, "chunks")],
+)
+def test_a_state_names_its_rule_set_and_has_that_sets_hash(rule_set, named, method):
+    state = ScriptedViews(rule_set=rule_set).view().state
+    raw = state.encode()
+    hashes = {
+        "keccak": keccak(raw),
+        "blake2b": blake2b(raw, digest_size=32).digest(),
+        "chunks": state.chunks().id,
+    }
+    assert (state.rule_set, state.hash()) == (named, hashes[method])
+    assert [has_hash(raw, digest) for digest in (bytes(32), state.hash(), b"\xff" * 32)] == [
+        False,
+        True,
+        False,
+    ]
+
+
+def test_a_block_of_the_cut_has_the_layout_that_the_vault_reads():
+    block = CutBlock(1, 2, b"h" * 32, b"r" * 32, 3)
+    assert cut_bytes((block,)) == struct.pack(">QQ32s32sQ", *astuple(block))
+
+
+@pytest.mark.parametrize(
+    ("price", "stopped", "is_disputed"),
+    [
+        (AgreedPrice(USDC, 1, False), None, False),
+        (AgreedPrice(USDC, 1, False, in_doubt=True), None, True),
+        (AgreedPrice(USDC, 1, True, in_doubt=True), None, False),
+        (AgreedPrice(USDC, 1, False), RestrictedAction.WITHDRAW, True),
+        (AgreedPrice(USDC, 1, False), RestrictedAction.OPEN, False),
+        (AgreedPrice(USDC, 1, True), RestrictedAction.WITHDRAW, False),
+        (None, RestrictedAction.WITHDRAW, False),
+    ],
+)
+def test_a_fresh_price_is_disputed_if_it_is_in_doubt_or_stops_withdrawals(
+    price, stopped, is_disputed
+):
+    views = ScriptedViews()
+    views.view()
+    tripped = {} if stopped is None else {CHAIN: {(USDC, stopped): BreakerLevel.STOP}}
+    context = replace(views.context, prices={USDC: price} if price else {}, tripped=tripped)
+    assert context.is_disputed(USDC) == is_disputed
+
+
+@pytest.mark.parametrize(
+    ("covers", "pays"),
+    [({}, True), ({CHAIN: PoolCover(0, 0)}, True), ({CHAIN: PoolCover(-1, 0, 500_000)}, False)],
+)
+def test_a_pool_pays_unless_its_cover_says_otherwise(covers, pays):
+    views = ScriptedViews()
+    views.view()
+    assert replace(views.context, covers=covers).pool_pays(CHAIN) == pays
