@@ -115,6 +115,8 @@ PINNED: dict[str, tuple[str, ...]] = {
         "unknown-error@base@*@-3+60",
         # A read of one call must remember that its aggregation fails.
         "empty-list@base@eth_call:many-5870@2+60",
+        # A revocation waits for its only chain, although the very first read fails.
+        "html@base@eth_call:many-5870@2+60",
     ),
     "mixed-orders": (
         # Failed readings must not repeat every rehearsal, nor failed quotes widen a swap's bounds.
