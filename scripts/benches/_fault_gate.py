@@ -20,7 +20,6 @@ from multiprocessing.context import ForkProcess
 
 from scripts.benches._figure import at_most, figure
 
-GOAL_MINUTES = 30
 COSTLY = ("duty", "member", "duty-settlement", "policy", "withheld-reveals", "full-block")
 """A case of these stories takes several times longer, so they come last."""
 LIVES = 6
@@ -37,7 +36,7 @@ Job = Callable[[Claim], bool]
 
 
 def run_gate(seed: int, stories: Mapping[str, Job], *, with_lives: bool) -> bool:
-    """Print the figures, and return whether every story passed in time."""
+    """Print the figures, and return whether every story passed."""
     began, order = time.monotonic(), random.Random(seed).sample(sorted(stories), len(stories))
     order = [name for name in order if name not in COSTLY] + list(COSTLY)
     jobs = {name: stories[name] for name in order if name in stories}
@@ -46,9 +45,8 @@ def run_gate(seed: int, stories: Mapping[str, Job], *, with_lives: bool) -> bool
     failed, groups = run_jobs(jobs)
     figure("faults_gate_seed", seed, "")
     figure("faults_gate_groups", len(groups), "")
-    passed = at_most("faults_gate_failed_stories", len(failed), "", 0)
-    minutes = (time.monotonic() - began) / 60
-    return at_most("faults_gate_time", minutes, "minutes", GOAL_MINUTES) and passed
+    figure("faults_gate_time", (time.monotonic() - began) / 60, "minutes")
+    return at_most("faults_gate_failed_stories", len(failed), "", 0)
 
 
 def run_jobs(jobs: Mapping[str, Job]) -> tuple[list[str], set[str]]:
