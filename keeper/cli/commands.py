@@ -90,7 +90,7 @@ SECTIONS: dict[str, dict[str, Command]] = {
 }
 COMMANDS = {name: command for section in SECTIONS.values() for name, command in section.items()}
 _RELEASED_AS = {"pool": "house", "bitcoin": "coins", "solvency": "standing", "view": "explain"}
-_NEVER_TOP_LEVEL = {"governor"}
+_NEVER_TOP_LEVEL = {"governor", "page"}
 ALIASES = {
     _RELEASED_AS.get(name, name): (f"{group} {name}", command)
     for group, parent in SECTIONS["Networks"].items()
