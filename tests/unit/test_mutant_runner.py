@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.shared_data import ROOT
 
 PROGRAM = """
@@ -22,6 +24,7 @@ def test_the_module_is_not_mutated():
     assert not hasattr(adl, "IS_MUTATED")
 
 
+@pytest.mark.slow
 def test_only_the_mutant_fails_its_test():
     judge = "tests/unit/test_mutant_runner.py::test_the_module_is_not_mutated"
     statuses = subprocess.check_output([sys.executable, "-c", PROGRAM, judge], cwd=ROOT, text=True)

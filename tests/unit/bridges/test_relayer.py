@@ -229,6 +229,7 @@ async def test_a_delivery_to_a_halted_chain_times_out_and_blocks_no_other_chain(
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_an_undelivered_message_is_rebroadcast_and_retried_with_backoff(
     autojump_clock: MockClock,
 ) -> None:

@@ -169,6 +169,7 @@ REFUSALS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("refusal", REFUSALS)
 @pytest.mark.parametrize("others", [0, 1])
 async def test_a_needed_endpoint_is_probed_every_few_seconds(refusal, others, autojump_clock):
@@ -186,6 +187,7 @@ async def test_a_needed_endpoint_is_probed_every_few_seconds(refusal, others, au
     assert endpoints.warnings() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("refusal", REFUSALS)
 async def test_the_cooldown_of_a_spare_endpoint_grows(refusal, autojump_clock):
     fake = Fake("a", refusal)

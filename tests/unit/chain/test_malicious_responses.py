@@ -87,6 +87,7 @@ for deep in (b"[" * 200_000, b'{"result":' * 100_000):
 """
 
 
+@pytest.mark.slow
 def test_json_that_is_nested_too_deeply_does_not_end_the_node() -> None:
     """Runs in a subprocess: with py_ecc's recursion limit, a failure would kill the process."""
     done = subprocess.run([sys.executable, "-c", DEEP], capture_output=True, text=True, check=True)

@@ -56,6 +56,7 @@ def test_an_empty_result_is_not_padded():
         decode_call_result("Perps", "market", b"")
 
 
+@pytest.mark.slow
 def test_importing_the_client_does_not_import_web3():
     code = "import sys, keeper.flows.client; sys.exit('web3' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)

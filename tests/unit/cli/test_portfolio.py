@@ -173,6 +173,7 @@ def test_a_networks_accounts_are_read_from_a_keeper(tmp_path):
     assert 0 < account.distance < 1
 
 
+@pytest.mark.slow
 def test_an_assistant_gets_the_same_view(venue, tmp_path):
     chains = {1: ChainSection(("http://127.0.0.1:1",))}
     settings = Config(

@@ -58,6 +58,7 @@ def test_a_result_does_not_overwrite_an_input(command):
     assert Path("p.csv").read_text() == PRICES
 
 
+@pytest.mark.slow
 def test_copies_of_a_policy_are_named_by_their_files():
     for name in "ab":
         Path(f"{name}.py").write_text(

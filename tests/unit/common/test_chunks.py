@@ -30,6 +30,7 @@ def ids(value: Chunked) -> set[bytes]:
     return {value.id} | {part.id for group in value.groups for part in (group, *group.chunks)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_similar_value_does_not_affect_the_result(seed: int) -> None:
     random = Random(seed)
@@ -59,6 +60,7 @@ def test_the_id_of_a_value_never_changes() -> None:
     assert split(raw).id.hex() == "8e8a2f88a1811c9f8a53bfd285680e4d77f9fb65be6f024d07d3cbff310c97f7"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_the_table_holds_exactly_the_chunks_in_use(seed: int) -> None:
     random, store = Random(seed), Store(":memory:")

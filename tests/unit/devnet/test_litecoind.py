@@ -38,6 +38,7 @@ async def test_a_rejected_block_is_an_error_if_the_chain_did_not_grow():
         await mine_blocks(Daemon(foreign=0), 1, "address")
 
 
+@pytest.mark.slow
 async def test_a_history_has_past_timestamps_and_reaches_the_second_daemon(tmp_path):
     require_litecoind()
     async with (

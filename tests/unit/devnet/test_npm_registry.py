@@ -40,6 +40,7 @@ def fetched(folder):
     return fetch_archive("@tools/anvil@1.7.1", folder).read_text()
 
 
+@pytest.mark.slow
 def test_the_registry_is_chosen_as_npm_chooses_it(registry, tmp_path, monkeypatch):
     assert fetched(tmp_path) == f"/default{ARCHIVE}"
     (tmp_path / "global").write_text(f"registry={registry.url}/system/")

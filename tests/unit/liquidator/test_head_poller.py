@@ -10,6 +10,7 @@ from keeper.chain.port import BlockRef
 from keeper.liquidator.head_poller import HeadPoller
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("block_s", "calls_a_day"), [(2, 54_000), (0.25, 45_000), (12, 9_500)])
 async def test_polling_stays_within_its_limits_on_calls_and_delay(
     block_s, calls_a_day, autojump_clock

@@ -32,6 +32,7 @@ COINS = replace(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("spec", "pays"), [(PLAIN, False), (COINS, True)])
 async def test_a_member_has_a_payer_only_if_the_network_has_a_bitcoin_chain(
     tmp_path: Path, spec: NetworkSpec, pays: bool
@@ -69,6 +70,7 @@ async def test_a_member_has_a_payer_only_if_the_network_has_a_bitcoin_chain(
     node.store.close()
 
 
+@pytest.mark.slow
 def test_a_node_without_bitcoin_does_not_import_the_bitcoin_client() -> None:
     code = (
         "import sys, keeper.network.node; print([m for m in sys.modules if 'chain.bitcoin' in m])"

@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 BUILD = """
 import sys
 from pathlib import Path
@@ -43,6 +45,7 @@ GUARD = {"keeper.bridges.cctp.lane", "keeper.guard.adapters.aave_v3"}
 LIQUIDATOR = {"keeper.liquidator.runner", "keeper.venues.aave_v3.venue", "numpy"}
 
 
+@pytest.mark.slow
 def test_a_keeper_loads_only_its_configured_parts(tmp_path):
     command = [sys.executable, "-c", BUILD, str(tmp_path / "home")]
     output = subprocess.run(command, capture_output=True, text=True)
@@ -54,6 +57,7 @@ def test_a_keeper_loads_only_its_configured_parts(tmp_path):
     assert liquidator & (UNUSED | GUARD | LIQUIDATOR) == GUARD | LIQUIDATOR
 
 
+@pytest.mark.slow
 def test_the_search_for_loans_and_a_morpho_loan_load_no_liquidator():
     modules = "keeper.guard.setup.watch, keeper.guard.adapters.morpho_blue"
     code = f"import sys, {modules}; print(*sys.modules)"
@@ -61,6 +65,7 @@ def test_the_search_for_loans_and_a_morpho_loan_load_no_liquidator():
     assert {*LIQUIDATOR, "keeper.guard.adapters.hyperliquid", "tomlkit"} & {*loaded} == set()
 
 
+@pytest.mark.slow
 def test_everyday_commands_start_without_the_slowest_libraries():
     commands = "keeper.cli.init, keeper.cli.guard.app, keeper.cli.trade.account.app"
     code = f"import sys, {commands}; print(*sys.modules)"
@@ -68,6 +73,7 @@ def test_everyday_commands_start_without_the_slowest_libraries():
     assert {"eth_account", "scipy", "web3"} & {*loaded} == set()
 
 
+@pytest.mark.slow
 def test_a_commands_late_import_keeps_the_recursion_limit():
     code = (
         "import sys; from keeper.cli.main import app;"

@@ -57,6 +57,7 @@ def test_key_of_junk_is_an_error() -> None:
         public_key_of(b"\x12\x20" + bytes(32))
 
 
+@pytest.mark.slow
 def test_stubbed_modules_exist_in_the_library_and_are_not_loaded() -> None:
     """Detects a py-libp2p upgrade that removes a stubbed module or imports more from it."""
     spared = {"zeroconf", "httpx", "requests", "aioquic", "dns"}

@@ -38,6 +38,7 @@ def bidding(base, answer):
     return type("Fixed", (base,), {"bid": lambda self, quote, view: answer})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "most_lines"), [(Kind.LIQUIDATION, 10), (Kind.FILLING, 20), (Kind.ROUTING, 20)]
 )

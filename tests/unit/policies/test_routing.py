@@ -1,5 +1,6 @@
 """The routing policy keeps a reserve where funds are spent, and pays for speed only when needed."""
 
+import pytest
 from msgspec.structs import replace
 
 import policies
@@ -44,6 +45,7 @@ def test_the_cheap_lane_is_used_unless_the_place_would_run_empty_first():
     assert moves((0, 100_000, 310_000), (10, 90_000, 310_000)) == [(FAST.bridge, 110_000)]
 
 
+@pytest.mark.slow
 def test_the_policy_beats_an_even_split_and_misses_nothing_on_the_sample_day():
     baseline = f"{even_split.__file__}:EvenSplit"
     (routing,), (simple,) = policies.run(

@@ -156,6 +156,7 @@ def hop(**fields: Any) -> Callable[[Plan], Any]:
 MANY = {f"{chain}:USDC": "1" for chain in range(5_000)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "change",
     [

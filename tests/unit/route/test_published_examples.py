@@ -45,6 +45,7 @@ def test_dual_gap_on_pools(seed: int) -> None:
     assert solution.shortfall <= 1e-6
 
 
+@pytest.mark.slow
 def test_hundred_bridged_networks_equal_clarabel() -> None:
     duals = 0
     for seed in range(100):

@@ -40,6 +40,7 @@ class SlowDaemon(FakeDaemon):
         return await super().batch(requests)
 
 
+@pytest.mark.slow
 async def test_a_year_of_headers_is_fetched_once(monkeypatch, tmp_path, autojump_clock):
     async def inline(function, *arguments):
         return function(*arguments)
@@ -164,6 +165,7 @@ def connect(monkeypatch):
     store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hangs", [False, True])
 @pytest.mark.parametrize("period", [2, 3, 4, 5, 7, 11, 13])
 async def test_periodic_failures_cost_only_the_failed_requests(

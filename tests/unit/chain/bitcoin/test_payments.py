@@ -105,6 +105,7 @@ def test_many_utxos_are_consolidated_until_they_cover_the_payout() -> None:
     pytest.fail("it was never paid")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_no_decision_is_paid_twice_whatever_is_mined(seed: int) -> None:
     """Miners take any version, late ones too, and the committee changes in between."""

@@ -96,6 +96,7 @@ async def test_the_audit_cycles_through_the_whole_index() -> None:
     assert [len(await auditor.check(table, head)) for _ in range(4)] == [0, 1, 0, 1]
 
 
+@pytest.mark.slow
 def test_storage_slots_match_the_compiler_layout() -> None:
     from vyper.compiler import compile_from_file_input
     from vyper.compiler.input_bundle import FilesystemInputBundle

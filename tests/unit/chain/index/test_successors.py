@@ -89,6 +89,7 @@ async def roots(watcher: Watcher, chain: Chain, last: int, step: int) -> dict[in
     return totals
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [1, 3, 12])
 async def test_roots_do_not_depend_on_the_read_batch_size(step: int, tmp_path: Path) -> None:
     live = Watcher(SPEC, Chain())

@@ -54,6 +54,7 @@ def test_a_batch_that_finishes_one_record_and_adds_another_keeps_the_bucket_sort
     assert FOLDING.apply([b, c]).apply([close_c, a]).root == FOLDING.apply([b, c, close_c, a]).root
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("folds", [True, False])
 def test_every_batching_gives_the_same_root_and_records(folds):
     for seed in range(40):

@@ -53,6 +53,7 @@ class FoldingEnv(ClearingEnv):
         return snapshot
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_keepers_that_prune_make_the_same_decisions(
     seed: int, monkeypatch: pytest.MonkeyPatch

@@ -63,6 +63,7 @@ def _accepts(
     return client.process(update, now).reason is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("encode", "decode"),
     [
@@ -88,6 +89,7 @@ def test_every_flipped_byte_of_an_update_is_refused(
     assert _accepts(client, raw, decode, env.now)
 
 
+@pytest.mark.slow
 def test_every_flipped_byte_of_a_bootstrap_is_refused(env: BeaconEnv) -> None:
     root = env.final().root
     bootstrap = env.beacon.bootstrap(root)

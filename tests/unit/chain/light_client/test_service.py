@@ -40,6 +40,7 @@ def env(request: pytest.FixtureRequest) -> BeaconEnv:
     return beacon
 
 
+@pytest.mark.slow
 async def test_the_service_follows_over_periods_and_anchors_the_newest_final_block(
     env: BeaconEnv,
 ) -> None:
@@ -251,6 +252,7 @@ async def test_a_corrupt_row_is_discarded(env: BeaconEnv, column: str) -> None:
     assert again.anchor() == service.anchor(), "proven again from the root"
 
 
+@pytest.mark.slow
 async def test_trusted_state_is_not_saved_on_every_slot(env: BeaconEnv) -> None:
     writes = 0
 

@@ -147,6 +147,7 @@ def test_auction_list_and_show(home: Path) -> None:
     assert "price_uusd" in run("auction", "show", ALICE.hex(), "--home", str(home))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("true", [True, False])
 def test_challenge_reports_whether_the_chain_contradicts_the_header(
     home: Path, monkeypatch: pytest.MonkeyPatch, true: bool

@@ -69,6 +69,7 @@ async def retrying(ask: Callable[[], Awaitable[Any]]) -> Any:
             await trio.sleep(0.01)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("over", [serve, serve_socket])
 async def test_a_chain_is_followed_through_a_bad_provider(over: Any) -> None:
     """The provider refuses, disconnects and lags, and its finality takes 400 blocks."""

@@ -77,6 +77,7 @@ async def test_the_traders_client_fails_over_from_unusable_responses_and_urls():
     assert ["0xaa"] in params
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bad", [None, [None], "0xzz", {"number": "0x1"}])
 def test_an_answer_that_cannot_be_decoded_is_a_failure_of_its_endpoint(bad):
     good = {

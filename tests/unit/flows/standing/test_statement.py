@@ -172,6 +172,7 @@ def test_only_the_signature_reveals_the_signer() -> None:
     assert identify_signer(FILE, signature(4)) is None
 
 
+@pytest.mark.slow
 def test_files_of_two_signers_are_indistinguishable() -> None:
     """The top bit of each response is uniform, at the signer's index as at any other."""
     places = {number: statement_of(number).keys.index(trader(number).public_key.format())

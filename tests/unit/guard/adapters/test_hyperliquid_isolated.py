@@ -13,6 +13,7 @@ from keeper.venues.margin_account import MarginAccount, MarginHolding
 from tests.support.guard_pairs import KEEPER, LONG, SHORT, PairEnv
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mode", "master"), [("default", ""), ("default", LONG), (UNIFIED, ""), (PORTFOLIO, "")]
 )

@@ -26,6 +26,7 @@ CASE = ModelLoan(1_050_000, 20_000 * USD, 0, (5,), has_unwind_order=False)
 HOUR_S = 3_600
 
 
+@pytest.mark.slow
 def test_on_the_sample_the_guard_saves_every_savable_loan() -> None:
     done = CliRunner().invoke(
         app, ["backtest", "--scenario", "sample", "--positions", "40", "--health", "1.05", "--json"]
@@ -44,6 +45,7 @@ def test_on_the_sample_the_guard_saves_every_savable_loan() -> None:
     assert report["fixed_threshold"]["rescues"] != report["rescues"]
 
 
+@pytest.mark.slow
 def test_a_year_of_daily_candles_is_replayed_coarsely_with_a_note(tmp_path: Path) -> None:
     rows = [f"{1_700_006_400 + 86_400 * day},2000,2050,{1_950 - day},2000" for day in range(365)]
     (tmp_path / "year.csv").write_text("\n".join(["time,open,high,low,close", *rows]))
@@ -111,6 +113,7 @@ def test_prices_are_read_from_a_nodes_record(tmp_path: Path) -> None:
         next(prices_in(tmp_path))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "said"),
     [
@@ -141,6 +144,7 @@ def test_a_venues_record_names_its_coins_as_tokens(tmp_path: Path) -> None:
         assert list(prices_in(tmp_path / "it", name)) == [(1, price)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     [

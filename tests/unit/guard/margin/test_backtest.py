@@ -55,6 +55,7 @@ def test_a_jump_beyond_the_margin_liquidates_the_guarded_pair_although_its_twin_
     assert (outcome.guarded.liquidated, outcome.twin.liquidated) == (True, False)
 
 
+@pytest.mark.slow
 def test_the_command_reports_a_crash_beside_the_twin(tmp_path):
     prices = [2_000] * 30 + [2_000 - 6 * minute for minute in range(90)]
     rows = [f"{1_700_000_040 + 60 * minute},{price}" for minute, price in enumerate(prices)]
@@ -87,6 +88,7 @@ def test_slippage_is_the_spread_plus_a_quarter_of_the_minutes_range():
     assert list(slippage) == pytest.approx([SPREAD] * 20 + [SPREAD + 0.01] * 20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", [80, 125])
 def test_isolated_legs_in_brackets_survive_and_keep_their_released_margin(end):
     prices = [*np.linspace(100, end, 600), *[end] * 20]
@@ -159,6 +161,7 @@ def test_the_guard_follows_deleveraging_at_once_and_counts_that_as_no_reduction(
     assert pair.sizes == pytest.approx([600, -600], abs=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("down", "liquidated"), [(0, True), (1, False)])
 def test_only_an_outage_of_the_endangered_legs_venue_loses_it(down, liquidated):
     falling = path(np.linspace(100, 88, 400))

@@ -118,6 +118,7 @@ def test_one_false_reading_of_an_uneven_group_causes_no_order(false_short):
     assert not pair.rescues
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(20), 40, 132])
 def test_the_guards_orders_add_no_open_delta_and_follow_only_what_shrank(seed):
     rng, pair = random.Random(seed), Pair()

@@ -34,6 +34,7 @@ def planned(held, owed, funds, limit, price=1.0, spent=0):
 LONG, SHORT = ({"WETH": 200_000}, {"USDC": 100_000}), ({"USDC": 200_000}, {"WETH": 100_000})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [0, 40_000, 500_000])
 @pytest.mark.parametrize(
     ("held", "owed", "funds"),

@@ -175,6 +175,7 @@ def test_orders_without_an_intent_are_kept_and_renewed_alike():
     assert {one.order.terms.executors for one in owner.plan().orders} == {(KEEPER,)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_one_step_removes_every_difference(seed):
     rng, owner = random.Random(seed), Owner()

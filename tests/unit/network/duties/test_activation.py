@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import pytest
 from eth_abi.abi import encode
 
 from keeper.chain.index.accounts import IndexedBlock
@@ -57,6 +58,7 @@ def test_once_a_change_begins_on_one_chain_the_other_chains_follow() -> None:
     assert may_begin(NETWORK, {A: here, B: indexed_block(B, READY_AT // 2 - 1)}, EPOCH)
 
 
+@pytest.mark.slow
 async def test_a_member_activates_the_committee_and_sweeps_slashed_bonds(autojump_clock):
     class Chain(StubChain):
         newest = indexed_block(A, 10_000)

@@ -225,6 +225,7 @@ def member_of_four(archive, me, submit):
     return DecisionRelayer(SPEC, authorizations, chain, me, 4, Metrics(), trio.current_time)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("running", [4, 3])
 async def test_members_do_not_repeat_each_others_work_in_a_backlog(autojump_clock, running):
     """Each member gets 16 decisions mined in 2 s, so 500 take far longer than one plain turn."""

@@ -75,6 +75,7 @@ async def run_for(seconds, component):
         await component.run()
 
 
+@pytest.mark.slow
 async def test_decisions_that_others_have_executed_cost_no_lookup_until_a_reorg(autojump_clock):
     decisions = [void(number) for number in range(1_000)]
     keeper = Keeper(decisions)

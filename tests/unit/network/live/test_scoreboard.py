@@ -219,6 +219,7 @@ def test_a_transfer_pays_only_the_liquidation_of_its_own_account(env):
     assert stages == {trader(1): "executed", trader(2): "paid", trader(3): "executed"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_final", [True, False])
 def test_an_own_receipt_counts_once_and_not_at_all_after_a_reorg(env, is_final):
     (task,) = env.fall()

@@ -60,6 +60,7 @@ def fallen(group="competition", changes=None, is_idle=False, **options):
     return network
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "cause"),
     [

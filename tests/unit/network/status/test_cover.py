@@ -13,6 +13,7 @@ from tests.support.dashboard import DashboardFixture
 SMALL, LARGE, SHORT = map(trader, (1, 2, 3))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("funds", "level", "severity", "alerts", "warning"),
     [

@@ -60,6 +60,7 @@ def test_a_bid_that_is_left_out_has_the_gas_balances_read_again(tmp_path):
     page.gas.doubt.assert_called_once()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("signers", "text"), [(0b0111, AT_RISK), (0, "0 of 4 members agree. Consensus needs 3.")]
 )

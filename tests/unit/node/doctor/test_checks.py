@@ -263,6 +263,7 @@ FAULTS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("spoil", "check"), FAULTS)
 def test_a_fault_of_a_home_is_found(
     folder: Path, spoil: Callable[[Path], None], check: str

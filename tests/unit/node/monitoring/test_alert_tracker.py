@@ -157,6 +157,7 @@ def test_changed_advice_is_sent_again_but_a_drift_or_a_flicker_is_not() -> None:
     assert [one.alert.remedies[0].text for one in sent] == ["Wait.", "Add $9,110.", "Add $30,320."]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("period_s", "max_messages"), [(60, 5), (1_800, 10), (3_700, 25)])
 def test_alternating_advice_is_bounded_and_delays_no_later_advice(
     period_s: int, max_messages: int

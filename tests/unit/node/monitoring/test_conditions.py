@@ -124,6 +124,7 @@ async def watched(folder, kind, monkeypatch):
             nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", ["standalone", "member"])
 async def test_every_kind_of_condition_agrees_on_all_surfaces(
     node, tmp_path, monkeypatch, autojump_clock

@@ -110,6 +110,7 @@ def violations(file: str, source: str) -> list[str]:
     return visitor.found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", sorted(FOLDER.glob("*.py")), ids=lambda path: path.name)
 def test_no_secret_reaches_variable_time(path: Path) -> None:
     assert violations(path.name, path.read_text()) == []

@@ -184,6 +184,7 @@ def test_the_steps_cover_the_whole_of_signing(tmp_path: Path) -> None:
     assert not run(tmp_path / "end.db", STEPS, asking(ROOTS[0])).killed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at", range(1, STEPS))
 def test_killed_at_any_step_it_never_signs_two_digests_or_reuses_a_nonce(
     tmp_path: Path, at: int

@@ -106,6 +106,7 @@ def test_the_first_tick_reveals_the_low_only_on_the_fixed_path():
     assert list(path_of(bars, 10_000, 1)) != list(path_of(bars, 10_000, 2))
 
 
+@pytest.mark.slow
 def test_the_report_states_its_assumptions_and_charges_real_gas(tmp_path):
     rows = "".join(f"{1_700_000_040 + 60 * at},{2000 - 20 * at}\n" for at in range(20))
     (tmp_path / "eth.csv").write_text("time,price\n" + rows)

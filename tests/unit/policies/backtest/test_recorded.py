@@ -252,6 +252,7 @@ def test_explain_replays_the_task_even_if_other_decisions_differ(tmp_path: Path)
     )
 
 
+@pytest.mark.slow
 def test_a_report_may_have_any_file_name_and_its_path_is_checked_first(tmp_path: Path) -> None:
     path = decided(tmp_path / "a.fkrec", "", market_view(1, accounts=2))
     done = CliRunner().invoke(app, ["backtest", str(path), "--html", str(tmp_path / "report.htm")])

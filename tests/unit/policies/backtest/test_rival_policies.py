@@ -41,6 +41,7 @@ def mine(tmp_path: Path) -> str:
     return f"{tmp_path / 'mine.py'}:Mine"
 
 
+@pytest.mark.slow
 def test_a_policy_earns_far_less_against_the_built_in_one_and_is_told_so() -> None:
     alone = policies.run("sample", Closer, **SHORT)
     contested = policies.run("sample", Closer, against="closer", **SHORT)
@@ -52,6 +53,7 @@ def test_a_policy_earns_far_less_against_the_built_in_one_and_is_told_so() -> No
     assert (alone.as_json()["caveats"], contested.caveats) == ([alone.caveats[0]], (ONE_RIVAL,))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_process", [False, True])
 def test_a_rival_in_its_own_sandbox_bids_like_the_same_built_in_one(mine, in_process) -> None:
     file, built_in = (
@@ -65,6 +67,7 @@ def test_a_rival_in_its_own_sandbox_bids_like_the_same_built_in_one(mine, in_pro
     assert file.lost > file.executed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rival", "error", "message"),
     [
@@ -80,6 +83,7 @@ def test_a_failing_rival_is_named(mine, rival, error, message) -> None:
         policies.run("sample", Closer, against=rival.format(mine=mine), **SHORT)
 
 
+@pytest.mark.slow
 def test_a_sweep_against_a_policy_is_not_flat_and_ranks_with_rewards() -> None:
     shares = {"bid_share_ppm": [800_000, 950_000, 990_000]}
     easy = policies.sweep("sample", Closer, shares, **SHORT)
@@ -90,6 +94,7 @@ def test_a_sweep_against_a_policy_is_not_flat_and_ranks_with_rewards() -> None:
     assert hard.best()[-1]["bid_share_ppm"] == 800_000
 
 
+@pytest.mark.slow
 def test_failing_settings_are_rows_of_a_sweep(mine, tmp_path: Path) -> None:
     record, out, page = (str(tmp_path / name) for name in ("day.fkrec", "rows.csv", "page.html"))
     runner, prices = CliRunner(), str(tmp_path / "prices.csv")
@@ -111,6 +116,7 @@ def test_failing_settings_are_rows_of_a_sweep(mine, tmp_path: Path) -> None:
     assert "every setting failed: with min_profit=7" in str(done.exception)
 
 
+@pytest.mark.slow
 def test_an_exception_of_a_class_is_a_row_and_leaves_the_walk_forward_test() -> None:
     class Fragile(Closer):
         def __init__(self, config) -> None:
@@ -129,6 +135,7 @@ def test_an_exception_of_a_class_is_a_row_and_leaves_the_walk_forward_test() -> 
     assert [row["min_profit"] for row in found.forward()] == [0, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rivals", [1, 2])
 def test_a_bid_just_below_the_rivals_does_not_pay(rivals) -> None:
     shares = {"bid_share_ppm": [910_000, 990_000]}
@@ -138,6 +145,7 @@ def test_a_bid_just_below_the_rivals_does_not_pay(rivals) -> None:
     assert (ONE_RIVAL in found.caveats) == (rivals == 1)
 
 
+@pytest.mark.slow
 def test_a_policy_learns_its_rivals_bids_from_past_auctions() -> None:
     class Learner(LiquidationPolicy):
         def bid(self, quote, view):

@@ -152,6 +152,7 @@ def test_views_do_not_depend_on_later_prices(tmp_path: Path) -> None:
     assert views(39, "whole")[:20] == views(20, "cut")
 
 
+@pytest.mark.slow
 async def test_a_record_that_ends_before_the_backtest_is_not_the_policys_fault(
     tmp_path: Path,
 ) -> None:
@@ -186,6 +187,7 @@ def test_the_flash_crash_is_kept_in_the_path() -> None:
     assert min(prices) < 1_600 * PRICE_UNIT < 1_800 * PRICE_UNIT < max(prices)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", ["gmxv2-eth-usd-arbitrum-2025-11-11.minute.csv.xz", "btc_coinbase_1h_2024.csv.xz"]
 )
@@ -288,6 +290,7 @@ def played(policy: Closer, funds: int) -> Score:
     return trial.finish()
 
 
+@pytest.mark.slow
 def test_repayments_are_limited_to_the_own_funds() -> None:
     """A node refuses such acts, so a backtest that took them would promise what never comes."""
     funds = 1_000 * 10**6

@@ -86,6 +86,7 @@ def test_a_published_format_reads_like_a_clean_csv(tmp_path, name):
     assert (series.market, series.rows.tolist()) == ("ETH-USD", clean.rows.tolist())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CRASH_DAYS)
 def test_a_crash_day_reads_like_a_clean_csv(tmp_path, name):
     path = shared_path(f"data/{name}")

@@ -107,6 +107,7 @@ class Interleaving:
                     assert self.committed() <= self.rig.inventory
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 async def test_commitments_never_exceed_the_inventory(autojump_clock, seed):
     story = Interleaving(seed)
