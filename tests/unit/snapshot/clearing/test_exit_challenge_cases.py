@@ -1,0 +1,106 @@
+"""Exact cases of the exits that are challenged, and of the queued payments that are vetoed."""
+
+import pytest
+
+from keeper.snapshot.clearing.exit_challenge import ExitChallengeRule, without_exiting_collateral
+from keeper.snapshot.clearing.veto import VetoRule, legitimate_leaves
+from tests.support.clearing_model import (
+    USD,
+    USDC,
+    trader,
+)
+from tests.support.clearing_scene import ALICE, NOW, Scene, token
+
+
+def challenges(scene):
+    return ExitChallengeRule().derive(scene.context(), b"")[1]
+
+
+def queue(scene, leaf, amount=1, chain=None):
+    scene.log(
+        "Vault.Queued(bytes32,bytes32,address,uint256,uint64)",
+        [leaf, ALICE],
+        token(scene.here),
+        amount,
+        NOW,
+        chain=chain,
+    )
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "size", "limit", "loss", "unpayable", "is_challenged"),
+    [
+        (3, 0, 0, 9_999, 0, False),
+        (3, 0, 0, 10_000, 0, True),
+        (3, 1, 0, 0, 0, True),
+        (3, 0, 1, 0, 0, True),
+        (3, 0, 0, USD, USD, True),
+        (2, 0, 0, USD, USD, False),
+    ],
+)
+def test_a_position_a_credit_or_a_loss_of_a_cent_bars_an_exit(
+    scene, rule_set, size, limit, loss, unpayable, is_challenged
+):
+    scene.rule_set = rule_set
+    scene.hold(ALICE, USD)
+    scene.position(ALICE, size)
+    scene.credit(ALICE, limit)
+    scene.realise(ALICE, -loss)
+    scene.realise(ALICE, unpayable, scene.other)
+    scene.exit(ALICE, NOW)
+    expected = [(scene.here, scene.vault, ALICE, 1, NOW, 0)] if is_challenged else []
+    assert [challenge.fields for challenge in challenges(scene)] == expected
+    context = scene.context()
+    legs = without_exiting_collateral(
+        context, ALICE, context.legs[ALICE], {(scene.here, scene.venue): limit}
+    )
+    assert all(leg.market != USDC for leg in legs) == is_challenged
+    scene.outstanding += challenges(scene)
+    assert not challenges(scene)
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "left_s", "is_served"),
+    [
+        (3, 36 * 3_600, True),
+        (3, 36 * 3_600 + 1, False),
+        (3, 2_000, True),
+        (2, 2_000, False),
+        (2, 999, True),
+    ],
+)
+def test_a_large_exit_goes_before_16_earlier_ones_in_its_last_36_hours(rule_set, left_s, is_served):
+    scene = Scene()
+    scene.rule_set = rule_set
+    for account in (ALICE, *map(trader, range(10, 26))):
+        scene.credit(account, 1)
+        scene.exit(account, NOW + 1_000)
+    scene.hold(ALICE, USD)
+    scene.exit(ALICE, NOW + left_s)
+    served = [ALICE in challenge.fields for challenge in challenges(scene)]
+    assert (len(served), any(served)) == (16, is_served)
+
+
+@pytest.mark.parametrize(("rule_set", "first"), [(2, 1), (3, 2)])
+def test_the_16_largest_forged_payments_are_vetoed_first(scene, rule_set, first):
+    scene.rule_set = rule_set
+    for amount in range(1, 18):
+        queue(scene, amount.to_bytes(32), amount)
+    state, vetoes = VetoRule().derive(scene.context(), VetoRule().initial())
+    assert [int.from_bytes(*veto.fields) for veto in vetoes] == list(range(first, first + 16))
+    assert len(VetoRule().derive(scene.context(outstanding=vetoes), state)[1]) == 1
+
+
+@pytest.mark.parametrize(
+    ("is_queued", "has_cut", "is_kept"),
+    [(True, True, True), (False, True, False), (False, False, True)],
+)
+def test_an_agreed_payment_is_remembered_while_it_may_be_queued(scene, is_queued, has_cut, is_kept):
+    rule, leaf = VetoRule(), scene.send_release(ALICE, 1).leaf
+    state, _ = rule.derive(scene.context(), rule.initial())
+    if is_queued:
+        queue(scene, leaf)
+    if not has_cut:
+        del scene.cut_times[scene.here]
+    state, vetoes = rule.derive(scene.context(outstanding=()), state)
+    assert (legitimate_leaves({rule.name: state}), vetoes) == ({leaf} if is_kept else set(), ())

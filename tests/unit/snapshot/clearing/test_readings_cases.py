@@ -1,0 +1,172 @@
+"""Exact cases of the circuit breakers' inputs."""
+
+import pytest
+
+from keeper.chain.index.observation import ObservationBody, SeenHead
+from keeper.common.legs import Leg, LegKind
+from keeper.margin.breaker import GLOBAL_SCOPE, Trip, TripRule, chain_scope
+from keeper.margin.feeds import EXCLUSION_PREFIX
+from keeper.margin.readings import (
+    CascadeReading,
+    ExposureReading,
+    FinalityBroken,
+    OracleReading,
+    OutflowReading,
+    ScopePaused,
+    ScopeUnpaused,
+    Shortfall,
+)
+from keeper.snapshot.clearing import outflow
+from keeper.snapshot.clearing.readings import (
+    cascade_of,
+    finality_breaks,
+    pauses,
+    readings_of,
+    sample,
+)
+from keeper.snapshot.decisions import AttachedObservation
+from keeper.snapshot.reports.facts import Unfinalized
+from tests.support.clearing_model import E8, ETH, INSURANCE, UNIT, USD, USDC, WETH, A, B
+from tests.support.clearing_scene import ALICE, ETHER, NOW, Scene, token
+
+PAUSE = "Breaker.PauseChanged(bytes32,bool,uint64)"
+
+
+def read(scene, kind, samples=None, **changes):
+    context = scene.context(**changes)
+    return [
+        reading
+        for reading in readings_of(context, sample(context, samples or {}, NOW))
+        if isinstance(reading, kind)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ([300, 299, 4], [299, 4, 0]),
+        ([99, 50, 3], [99, 50, 3]),
+        ([5], [5, 0]),
+        (range(256, 0, -4), list(range(252, -1, -4))),
+    ],
+)
+def test_64_prices_of_five_minutes_are_sampled_four_seconds_apart(before, after):
+    samples = sample(Scene().context(), {ETH: tuple((NOW - age, E8) for age in before)}, NOW)
+    assert [NOW - time for time, _ in samples[ETH]] == after
+
+
+@pytest.mark.parametrize(
+    ("stale", "ages", "age_s", "mean"),
+    [(False, (90, 50, 21), 0, 65), (True, (90, 50, 21), 21, 53), (True, (), 300, 100)],
+)
+def test_a_price_is_read_with_its_age_and_its_mean(scene, stale, ages, age_s, mean):
+    scene.price(ETH, 100, stale)
+    samples = {ETH: tuple((NOW - age, age) for age in ages)}
+    assert OracleReading(ETH, 100, age_s, mean) in read(
+        scene, OracleReading, samples, now_ms=NOW * 1000 + 1
+    )
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "debt", "fund", "owed"),
+    [
+        (2, 10 * USD, 7, 10 * USD),
+        (2, 11 * USD, 0, 11 * USD),
+        (2, 10 * USD - 1, -7, 0),
+        (1, 1, 0, 1),
+        (1, -1, 0, 0),
+    ],
+)
+def test_deficits_count_from_ten_dollars_after_advances(scene, rule_set, debt, fund, owed):
+    scene.rule_set = rule_set
+    scene.realise(INSURANCE, fund)
+    scene.realise(ALICE, -debt - 3 * USD)
+    advanced = {ALICE: [Leg(scene.here, scene.vault, USDC, LegKind.COLLATERAL, 3 * USD)]}
+    assert read(scene, Shortfall, unfinalized=Unfinalized(advanced=advanced)) == [
+        Shortfall(chain, NOW, owed, max(0, fund)) for chain in (A, B)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("size", "loss", "bad_debt"),
+    [(0, 100, 0), (0, 101, 51), (0, 0, 0), (UNIT, 0, 50), (UNIT, 60, 110)],
+)
+def test_a_fall_of_five_percent_leaves_no_bad_debt_of_a_closed_account_that_can_pay(
+    scene, size, loss, bad_debt
+):
+    scene.price(USDC, E8 // 2)
+    scene.hold(ALICE, 100 * USD)  # equity counts $50, and a transfer $100
+    scene.position(ALICE, size)
+    scene.realise(ALICE, -loss * USD)
+    assert cascade_of(scene.context()) == CascadeReading(0, bad_debt * USD, 0)
+    assert read(scene, ExposureReading) == [ExposureReading((50 * USD, 0, 0, 0))]
+
+
+@pytest.mark.parametrize("witnesses", [0, 1, 2, 3])
+def test_more_than_f_members_must_see_another_block_at_the_same_height(scene, witnesses):
+    agreed, others = b"\5" * 32, [b"\1" * 32, b"\7" * 32, b"\7" * 32]
+    reports = [
+        (scene.other, 500, others[0]),
+        (scene.here, 499, others[0]),
+        (scene.here, 501, others[0]),
+        (scene.here, 500, bytes([5] * 32)),
+    ]
+    reports += [(scene.here, 500, block) for block in others[:witnesses]]
+    observed = tuple(
+        AttachedObservation(
+            member, bytes(20), ObservationBody(1, (SeenHead(*report, bytes(32), NOW),), (), (), ())
+        )
+        for member, report in enumerate(reports)
+    )
+    breaks = finality_breaks(
+        scene.context(observed=observed), {scene.spec.id: ((400, agreed), (500, agreed))}
+    )
+    assert list(breaks) == (
+        [FinalityBroken(scene.here, f"{witnesses} keepers see another final block 500")]
+        if witnesses > 1
+        else []
+    )
+
+
+def test_the_hub_pauses_up_to_64_scopes_and_another_chain_only_itself(scene):
+    scopes = [number.to_bytes(32) for number in range(66)]
+    for scope in scopes:
+        scene.log(PAUSE, [scope], True, 0, chain=A)
+    for scope in scopes[:2]:
+        scene.log(PAUSE, [scope], False, NOW, chain=B)
+    assert list(pauses(scene.context())) == [
+        *map(ScopePaused, scopes[:64]),
+        ScopeUnpaused(chain_scope(B)),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "was_paused", "kinds"),
+    [(4, False, [ScopePaused]), (5, False, []), (5, True, [ScopeUnpaused])],
+)
+def test_the_exclusion_of_a_feed_is_no_pause(rule_set, was_paused, kinds):
+    scene, scope, last = Scene(A, B), EXCLUSION_PREFIX.ljust(32, b"\0"), b"\xff" * 32
+    scene.rule_set = rule_set
+    for paused in (scope, last):
+        scene.log(PAUSE, [paused], True, 0)
+    board = tuple(
+        Trip(TripRule.PAUSE, paused, (), 0, 0, "")
+        for paused in ([scope] if was_paused else [GLOBAL_SCOPE, last])
+    )
+    assert list(pauses(scene.context(), board)) == [
+        *(kind(scope) for kind in kinds),
+        ScopePaused(last),
+    ]
+
+
+def test_the_outflow_of_each_priced_token_is_read_in_dollars(scene):
+    scene.hold(ALICE, ETHER, WETH)
+    windows = outflow.advance(scene.context(), {}, NOW)
+    scene.hold(ALICE, ETHER // 3, WETH)
+    del scene.prices[USDC]
+    windows = outflow.advance(scene.context(), windows, NOW + 5)
+    assert windows[scene.here, token(scene.here)] == (NOW, 0, 0)
+    assert set(outflow.readings(scene.context(), windows)) == {
+        OutflowReading(bytes(12) + token(scene.here, WETH), 2_000 * USD, 666_666_666, NOW + 3_600),
+        OutflowReading(bytes(12) + token(scene.other, WETH), 0, 0, NOW + 3_600),
+    }

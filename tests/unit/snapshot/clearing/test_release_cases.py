@@ -1,0 +1,215 @@
+"""Exact cases of how much an account may withdraw, and of when it is answered."""
+
+import pytest
+
+from keeper.margin.breaker import (
+    RestrictedAction,
+)
+from keeper.snapshot import dust
+from keeper.snapshot.clearing import backoff
+from keeper.snapshot.clearing.outflow import token_scope
+from keeper.snapshot.clearing.release import SMALL_SLOTS, ReleaseRule
+from keeper.snapshot.decision_fields import payment_of
+from tests.support.clearing_model import ETH, UNIT, USD, USDC, WETH, A, B, trader
+from tests.support.clearing_scene import ALICE, BITCOIN, BOB, CAROL, ETHER, NOW, WBTC, Scene, token
+
+OMITS_SMALL = dust.DustFilter({USDC: USD}, 10_000, omits_small=True).encode()
+
+
+def releases(scene, state=b"", **changes):
+    return ReleaseRule().derive(scene.context(**changes), state)[1]
+
+
+def is_released(scene, amount, **changes):
+    scene.request_release(ALICE, amount)
+    return bool(releases(scene, **changes))
+
+
+def releases_at_most(scene, amount):
+    return is_released(scene, amount) and not is_released(scene, amount + 1)
+
+
+@pytest.mark.parametrize(
+    ("released", "lost", "most"), [(0, 0, 1_000), (300, 0, 700), (300, 150, 550)]
+)
+def test_a_vault_releases_only_the_tokens_that_no_decision_has_reserved(
+    scene, released, lost, most
+):
+    scene.hold(ALICE, 1_000 * USD)
+    scene.hold(ALICE, 9_000 * USD, chain=scene.other)
+    if released:
+        scene.send_release(ALICE, released * USD)
+        scene.send_result(ALICE, -lost * USD)
+    assert releases_at_most(scene, most * USD)
+
+
+@pytest.mark.parametrize(("second", "count"), [(700 * USD, 2), (700 * USD + 1, 1)])
+def test_two_releases_of_one_view_together_leave_the_margin(scene, second, count):
+    scene.position(ALICE, 3 * UNIT)
+    for chain, amount in ((A, 1_000 * USD), (B, second)):
+        scene.hold(ALICE, 1_000 * USD, chain=chain)
+        scene.request_release(ALICE, amount, chain=chain)
+    assert len(releases(scene)) == count
+
+
+@pytest.mark.parametrize(
+    ("gain", "stale", "most"),
+    [
+        (0, (), 9_900),
+        (50, (), 9_945),
+        (-50, (), 9_850),
+        (50, (ETH,), 3_900),  # 3 · 2,000 are held back, and the gain does not count
+        (-50, (ETH,), 3_700),  # 3 · 2,050
+    ],
+)
+def test_a_position_keeps_its_margin_and_at_a_stale_price_three_times_its_value(
+    scene, gain, stale, most
+):
+    scene.hold(scene.pool, 1_000 * USD)
+    scene.hold(ALICE, 10_000 * USD)
+    scene.hold(ALICE, ETHER, WETH)
+    scene.position(ALICE, UNIT, gain * USD)
+    for market in (*stale, WETH):
+        scene.price(market, stale=True)
+    assert releases_at_most(scene, most * USD)
+    del scene.prices[ETH]
+    assert not is_released(scene, 1)
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "result", "most"), [(2, -1, USD), (3, -1, USD - 1), (3, 1, USD)]
+)
+def test_stale_collateral_secures_no_unsettled_loss(scene, rule_set, result, most):
+    scene.rule_set = rule_set
+    scene.hold(ALICE, USD)
+    scene.hold(ALICE, ETHER, WETH)
+    scene.price(WETH, stale=True)
+    scene.realise(ALICE, result)
+    assert releases_at_most(scene, most)
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "size", "holds"), [(4, UNIT, ((ALICE, 200 * USD),)), (4, 0, ()), (3, UNIT, ())]
+)
+def test_a_release_counts_at_once_against_open_positions(scene, rule_set, size, holds):
+    scene.rule_set = rule_set
+    scene.hold(ALICE, ETHER, WETH)
+    scene.position(ALICE, size)
+    scene.request_release(ALICE, ETHER // 10, WETH)
+    assert [release.holds for release in releases(scene)] == [holds]
+
+
+@pytest.mark.parametrize(
+    ("asset", "expected"), [(USDC, False), (WETH, True)], ids=["same", "other"]
+)
+def test_a_tokens_breaker_stops_only_that_token(scene, asset, expected):
+    scene.hold(ALICE, USD)
+    scene.restrict(RestrictedAction.WITHDRAW, scope=token_scope(token(scene.here, asset)))
+    assert is_released(scene, USD) == expected
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "here", "elsewhere", "expected"),
+    [(4, 3, 1, True), (4, 4, 0, False), (4, 5, 0, False), (3, 3, 1, False)],
+)
+def test_an_account_has_four_releases_in_flight_in_each_queue(
+    scene, rule_set, here, elsewhere, expected
+):
+    scene.rule_set = rule_set
+    scene.hold(ALICE, USD)
+    scene.send("Credit", BOB, 1, 1, NOW)
+    for chain in [scene.here] * here + [scene.other] * elsewhere:
+        scene.send_release(ALICE, 1, chain=chain)
+    assert is_released(scene, 1) == expected
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "in_flight", "amount", "count"),
+    [
+        (3, 255, 100_000, 2),
+        (3, 256, 100_000, 1),
+        (3, 257, 100_000, 1),
+        (2, 256, 100_000, 2),
+        (5, 0, 99_999, 1),
+    ],
+)
+def test_bitcoin_releases_have_a_minimum_and_half_of_the_places(rule_set, in_flight, amount, count):
+    scene = Scene()
+    scene.rule_set = rule_set
+    scene.add_bitcoin()
+    for asset, chain in ((WBTC, BITCOIN), (USDC, B)):
+        scene.hold(ALICE, 10**6, asset, chain)
+        scene.request_release(ALICE, amount, asset, chain)
+    for _ in range(in_flight):
+        scene.send_release(BOB, 1, WBTC, BITCOIN)
+    assert len(releases(scene)) == count
+
+
+@pytest.mark.parametrize(
+    ("held", "in_flight", "count"),
+    [
+        (USD, 0, 2),
+        (USD - 1, 0, 0),
+        (2 * USD, SMALL_SLOTS - 1, 1),
+        (USD, SMALL_SLOTS, 0),
+        (USD, SMALL_SLOTS + 1, 0),
+    ],
+)
+def test_omitted_accounts_above_dust_share_a_few_places(scene, held, in_flight, count):
+    scene.states[dust.STATE_KEY] = OMITS_SMALL
+    for account, amount in ((ALICE, 1), (BOB, held), (CAROL, held)):
+        scene.hold(account, amount)
+        scene.request_release(account, amount)
+    for _ in range(in_flight):
+        scene.send_release(trader(9), 1)
+    scene.send_result(trader(9), -1)
+    assert len(releases(scene, legs={ALICE: scene.context().legs[ALICE]})) == 1 + count
+
+
+@pytest.mark.parametrize(
+    ("answers", "lifetimes"), [(0, 0), (1, 1), (2, 3), (3, 7), (7, 127), (8, 127)]
+)
+def test_the_wait_after_an_undelivered_release_doubles(answers, lifetimes):
+    entry = (answers, 555) if answers else None
+    assert backoff.after_answer(entry, 1_000, 120) == (answers + 1, 1_000 + 120 * lifetimes)
+
+
+@pytest.mark.parametrize(("elapsed_s", "count"), [(119, 0), (120, 1), (121, 1)])
+def test_a_request_is_answered_again_when_its_release_has_expired(scene, elapsed_s, count):
+    scene.hold(ALICE, USD)
+    scene.request_release(ALICE, USD)
+    state, _ = ReleaseRule().derive(scene.context(), b"")
+    scene.cut_times[scene.here] += elapsed_s
+    assert len(releases(scene, state)) == count
+
+
+@pytest.mark.parametrize(
+    ("view", "checked"), [(0, {0, 1, 2, 3}), (3, {12, 13, 14, 15}), (17, {4, 5, 6, 7})]
+)
+def test_a_view_forgets_four_closed_requests_among_the_64_most_answered_small_ones(view, checked):
+    keys = [bytes(16) + trader(rank) for rank in range(70)]
+    state = backoff.encode({key: (99 - rank, rank) for rank, key in enumerate(keys)}, keys)
+    after, _ = ReleaseRule().derive(Scene().context(view=view), state)
+    assert {rank for _, rank in backoff.decode(after).values()} == set(range(64)) - checked
+
+
+def test_an_open_request_of_an_omitted_account_keeps_its_backoff_outside_the_sample(scene):
+    scene.hold(ALICE, USD)
+    scene.request_release(ALICE, USD)
+    state, (_,) = ReleaseRule().derive(
+        scene.context(legs={}, previous_states={dust.STATE_KEY: OMITS_SMALL}), b""
+    )
+    assert ReleaseRule().derive(scene.context(legs={}), state) == (state, ())
+
+
+def test_the_last_place_goes_to_the_request_with_the_fewest_answers():
+    scene, state = Scene(), b""
+    scene.rule_set = 3
+    scene.cut_times[B] += 120
+    for _ in range(511):
+        scene.send_release(CAROL, 1)
+    for account in map(trader, range(10, 14)):
+        scene.hold(account, USD)
+        scene.request_release(account, USD)
+        state, (release,) = ReleaseRule().derive(scene.context(), state)
+        assert payment_of(release).account == account
