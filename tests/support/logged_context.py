@@ -33,7 +33,11 @@ HOUR, DAY = 3_600, 86_400
 BLOCK, EPOCH, VIEW = 1_000_003, 6, 1_000
 NOW = GENESIS_MS // 1000 + BLOCK
 MEMBERS = tuple(bytes([number]) * 20 for number in (11, 12, 13, 14))
-PARAMETERS = Parameters.devnet([A, B])
+_DEVNET = Parameters.devnet([A, B])
+*_COINS, _DOLLAR = _DEVNET.margin.underlyings
+_STABLE = replace(_DOLLAR, jump_ppm=(0,) * 6, sigma_ewma_ppm=0, sigma_long_ppm=0)
+PARAMETERS = replace(_DEVNET, margin=replace(_DEVNET.margin, underlyings=(*_COINS, _STABLE)))
+"""The devnet's, without a latency haircut on USDC, so that it counts at its face value."""
 WEI = PARAMETERS.competition.bond_per_unit
 """The bond that is worth one µUSD."""
 Log = tuple[ChainId, IndexedLog]

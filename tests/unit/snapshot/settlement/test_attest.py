@@ -1,15 +1,28 @@
 """Exact cases of which orders are claimed or refunded, and in which order."""
 
+from dataclasses import replace
+
 import pytest
 
 from keeper.contracts.records.intents import CLOSED_TOPIC
+from keeper.settings.network import GENERATION_1
 from keeper.snapshot.competition.order_state import AwardOutcome, OrderAuctions, OrderResult, Rebate
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.settlement import attest
 from keeper.snapshot.settlement.attest import AttestationRule
 from tests.support.clearing_model import USD, A, B, address
-from tests.support.logged_context import DAY, NOW, context, halted, log, order, padded
-from tests.support.order_model import OUTSIDER, USER
+from tests.support.logged_context import (
+    BLOCK,
+    DAY,
+    NOW,
+    context,
+    halted,
+    log,
+    order,
+    padded,
+    standby_lock,
+)
+from tests.support.order_model import CURRENT, OUTSIDER, USER
 
 CLAIM, REFUND = [("Filled", padded(1), OUTSIDER)], [("Unfilled", padded(1))]
 FILLED = {"filled_for": OUTSIDER}
@@ -88,3 +101,24 @@ def test_a_claim_names_its_own_orders_rebate(awarded, rule_set, rebate):
     states = {"award": AwardState(orders=orders).encode()}
     (sent,) = derive(*order(1, **FILLED), previous_states=states, rule_set=rule_set)
     assert sent.fields == (padded(1), OUTSIDER, *rebate)
+
+
+def test_orders_and_standby_locks_count_only_on_a_network_that_lists_their_token():
+    logs = *order(1, **FILLED), standby_lock(2, until=NOW - DAY)
+    unlisted = replace(CURRENT, chains=tuple(replace(spec, tokens=()) for spec in CURRENT.chains))
+    for network, kinds in ((unlisted, []), (CURRENT, ["Filled", "StandbyWithdrawal"])):
+        decisions = derive(*logs, network=network, previous_states={"award": AwardState().encode()})
+        assert [sent.kind for sent in decisions] == kinds
+
+
+def test_17_claims_leave_a_view_room_for_15_refunds():
+    orders = [
+        order(number, deadline=NOW - 1, **FILLED if number < 17 else {}) for number in range(34)
+    ]
+    decisions = derive(*(event for logs in orders for event in logs))
+    assert [sent.kind for sent in decisions] == ["Filled"] * 17 + ["Unfilled"] * 15
+
+
+def test_on_the_first_contracts_an_attestation_lasts_600_blocks():
+    (sent,) = derive(*order(1, **FILLED), network=replace(CURRENT, generation=GENERATION_1))
+    assert sent.expiry == BLOCK + 600

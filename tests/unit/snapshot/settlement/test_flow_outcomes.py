@@ -7,9 +7,11 @@ import pytest
 from keeper.contracts.records.escrow import PAID_TOPIC, SETTLED_TOPIC, Flow, FlowTerms
 from keeper.contracts.records.perps import CREDIT_SET_TOPIC
 from keeper.margin.breaker import RestrictedAction
+from keeper.snapshot import dust
 from keeper.snapshot.flow_state import FlowRow, FlowState
 from keeper.snapshot.forgery import Forgery, SealEffect
 from keeper.snapshot.settlement import flow as flow_rule
+from keeper.snapshot.settlement import flow_sample
 from keeper.snapshot.settlement.flow import ABORT, COMMIT, FlowRule
 from tests.support.clearing_model import (
     BTC,
@@ -17,6 +19,7 @@ from tests.support.clearing_model import (
     HOUSE,
     UNIT,
     USD,
+    USDC,
     A,
     B,
     address,
@@ -222,3 +225,31 @@ def test_an_opening_commits_once_the_pool_and_the_window_have_room(
     state, _ = derive(*prepared(flow_of([opening(USER, UNIT)]), "L"), *pool, **view)
     assert [(row.outcome, row.late) for row in state.rows] == expected
     assert [held.committed for held in state.openings] == committed
+
+
+def test_the_largest_flow_is_evaluated_first(monkeypatch):
+    monkeypatch.setattr(flow_rule, "MAX_EVALUATED_FLOWS", 1)
+    flows = [flow_of([payment(B, USER, dollars * USD)]) for dollars in (98, 99, 100)]
+    states = {dust.STATE_KEY: dust.DustFilter({USDC: USD}, 0).encode()}
+    state, _ = derive(*(prepared(flow, "L")[0] for flow in flows), previous_states=states)
+    assert state.rows == (FlowRow(flows[2].id, COMMIT),)
+
+
+def test_a_flow_with_a_held_opening_is_read_outside_the_sample(monkeypatch):
+    logs = *prepared(flow_of([opening(USER, UNIT)]), "L"), balance(HOUSE, 10_000 * USD, B)
+    state, _ = derive(*logs, log(B, "Perps", (CREDIT_SET_TOPIC, HOUSE), 10_000 * USD, 1, NOW))
+    monkeypatch.setattr(flow_sample, "SAMPLE", 0)
+    assert (outcomes(*logs), outcomes(*logs, state=state)) == (WAITS, COMMITS)
+
+
+def test_a_recorded_late_leg_is_not_excused_on_another_chain():
+    flow = flow_of([SWAP[0], opening(USER, UNIT)])
+    logs = *prepared(flow, "LP"), log(A, "Escrow", (SETTLED_TOPIC, flow.id), ABORT, 2)
+    assert outcomes(*logs, prices=priced(stale=ETH)) == [(ABORT, 2)]
+
+
+def test_outcomes_that_do_not_fit_into_a_view_follow_in_the_next():
+    logs = [event for number in range(17) for event in prepared(flow_of(number=number), "LL")]
+    state, first = derive(*logs)
+    _, second = derive(*logs, state=state, outstanding=first)
+    assert (len(first), len(second)) == (32, 2)

@@ -47,6 +47,7 @@ def due(*logs, premiums=0, **view):
 @pytest.mark.parametrize(
     ("logs", "premiums", "expected"),
     [
+        ([fill(0)], 0, []),
         ([fill(1)], 0, [(USER, 1, 0)]),
         ([fill(70), standby_claim(1, USER, 69, 5)], 0, [(USER, 70, 5)]),
         ([fill(70), standby_claim(1, USER, 69, 5)], 8, [(USER, 70, 8)]),

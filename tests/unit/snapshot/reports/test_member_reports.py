@@ -1,0 +1,282 @@
+"""Exact cases of what a member reads above the cut, and of what its report has room for."""
+
+from dataclasses import replace
+
+import pytest
+
+from keeper.contracts.records.perps import (
+    CREDIT_REQUESTED_TOPIC,
+    POSITION_TOPIC,
+    REALISED_TOPIC,
+)
+from keeper.contracts.records.vault import DEPOSITED_TOPIC
+from keeper.snapshot.derive import genesis
+from keeper.snapshot.reports import events, member
+from keeper.snapshot.reports.events import RecentEvents
+from keeper.snapshot.reports.facts import (
+    NO_FACT,
+    STATE_KEY,
+    AgreedReports,
+    Fact,
+    FactKind,
+    MemberReport,
+    decode_report,
+    encode_agreed,
+)
+from keeper.snapshot.reports.member import member_report
+from tests.support import snapshots
+from tests.support.clearing_model import (
+    BTC,
+    ETH,
+    UNIT,
+    USD,
+    A,
+    B,
+    address,
+)
+from tests.support.logged_context import (
+    BLOCK,
+    NOW,
+    PARAMETERS,
+    balance,
+    context,
+    decision,
+    log,
+    padded,
+    position,
+    tuned,
+)
+from tests.support.order_model import CURRENT, USER
+
+TOKEN = address(B, "USDC")
+CONFIRMING = tuned(
+    "margin",
+    chains=tuple(
+        replace(terms, confirmations=3, allowance=USD) for terms in PARAMETERS.margin.chains
+    ),
+)
+SETTING = replace(snapshots.setting(), network=CURRENT, parameters=CONFIRMING)
+TRADES, DEPOSITS, CONFIRMED = FactKind
+
+
+def key(kind, number=1):
+    return (
+        kind,
+        B,
+        padded(number),
+        *((b"", b"") if kind is TRADES else (address(B, "Vault"), TOKEN)),
+    )
+
+
+def deposit(total, number=1, block=1, token=TOKEN):
+    return log(B, "Vault", (DEPOSITED_TOPIC, number, token), total, block=BLOCK + block)
+
+
+def request(number=1, limit=USD, nonce=2, block=1):
+    return log(B, "Perps", (CREDIT_REQUESTED_TOPIC, number), limit, nonce, block=BLOCK + block)
+
+
+def trade(number=1, market=ETH, block=1):
+    return log(B, "Perps", (POSITION_TOPIC, number, market), block, -7, 9, block=BLOCK + block)
+
+
+def read(*logs, since=0):
+    """Return the events up to the fifth block above the cut."""
+    recent = RecentEvents(CURRENT.chain(B), BLOCK + since)
+    recent.extend((entry for _, entry in logs), BLOCK + 5)
+    return recent
+
+
+def report(recent, *final, agreed=None, outstanding=(), setting=SETTING, tick=0, **view):
+    inputs, first = context(*final, **view), genesis(setting)
+    rules = {STATE_KEY: encode_agreed(AgreedReports(agreed or {}))}
+    snapshot = replace(
+        first,
+        book=inputs.book,
+        header=replace(first.header, cut=tuple(inputs.cut.values())),
+        state=replace(first.state, prices=inputs.prices, rules=rules, outstanding=outstanding),
+    )
+    return decode_report(member_report(setting, snapshot, [recent], tick))
+
+
+@pytest.mark.parametrize(
+    ("blocks", "realised"), [([], ()), ([1], (-1,)), ([1, 2, 3, 4], (-3,)), ([4], ())]
+)
+def test_trades_end_with_the_result_of_the_last_trades_block(blocks, realised):
+    results = [
+        log(B, "Perps", (REALISED_TOPIC, 1), -block, block=BLOCK + block) for block in blocks
+    ]
+    logs = [*results, trade(), trade(market=BTC, block=2), trade(block=3), request(), deposit(5)]
+    recent = read(*sorted(logs, key=lambda entry: entry[1].block))
+    positions = (BTC, 2, -7, 9), (ETH, 3, -7, 9)
+    assert recent.facts_of(padded(1)) == {
+        key(TRADES): Fact(BLOCK + 3, positions, realised),
+        key(DEPOSITS): Fact(5),
+    }
+
+
+@pytest.mark.parametrize(
+    ("cut", "head", "total", "askers"),
+    [(0, 5, 30, [1, 2]), (0, 2, 10, [2, 1]), (1, 2, 0, [2]), (2, 5, 30, [1]), (3, 5, 0, [])],
+)
+def test_only_the_logs_after_the_cut_and_up_to_the_head_count(cut, head, total, askers):
+    result = log(B, "Perps", (REALISED_TOPIC, 3), 1, block=BLOCK + 1)
+    logs = (
+        balance(padded(1), 1, B),
+        result,
+        trade(3),
+        deposit(10),
+        request(),
+        request(2, block=2),
+        deposit(30, block=3),
+        request(block=3),
+    )
+    pruned = read(*logs).up_to(BLOCK + head)
+    pruned.facts_of(padded(1))
+    pruned.prune(BLOCK + cut)
+    for recent in (pruned, read(*logs, since=cut).up_to(BLOCK + head)):
+        assert recent.facts_of(padded(1)).get(key(DEPOSITS), NO_FACT) == Fact(total)
+        assert recent.confirmed(0).get(key(CONFIRMED), NO_FACT) == Fact(total)
+        assert recent.requests() == [(B, padded(number), USD, 2) for number in askers]
+
+
+@pytest.mark.parametrize(("places", "since"), [(5, 0), (4, 0), (3, 2)])
+def test_too_many_logs_cost_the_oldest_blocks(monkeypatch, places, since):
+    monkeypatch.setattr(events, "MAX_LOGS", places)
+    assert read(*(trade(block=block) for block in range(1, 5))).since == BLOCK + since
+
+
+@pytest.mark.parametrize(
+    ("since", "view", "confirms"),
+    [
+        (-1, {}, (B,)),
+        (1, {}, ()),
+        (0, {"times": {A: NOW}}, ()),
+        (0, {"setting": replace(SETTING, rule_set=4)}, ()),
+    ],
+)
+def test_a_member_confirms_a_chain_only_with_all_blocks_above_the_cut(since, view, confirms):
+    assert report(read(trade(block=2), since=since), **view).confirms == confirms
+    assert report(read()) == MemberReport(view=0)
+
+
+@pytest.mark.parametrize(
+    ("total", "options", "view", "is_reported"),
+    [
+        (100 * USD, {"block": 2}, {}, True),
+        (100 * USD, {"block": 3}, {}, False),
+        (100 * USD - 1, {}, {}, False),
+        (5 * 10**16, {"token": address(B, "WETH")}, {}, True),
+        (5 * 10**16 - 1, {"token": address(B, "WETH")}, {}, False),
+        (100 * USD, {"token": USER}, {}, False),
+        (100 * USD, {}, {"prices": {}}, False),
+        (100 * USD, {}, {"setting": replace(SETTING, parameters=PARAMETERS)}, False),
+        (100 * USD, {}, {"agreed": {key(CONFIRMED): Fact(100 * USD)}}, False),
+    ],
+)
+def test_a_new_deposit_of_100_dollars_is_reported_under_three_blocks(
+    total, options, view, is_reported
+):
+    assert (
+        list(report(read(deposit(total, **options)), **view).facts.values())
+        == [Fact(total)] * is_reported
+    )
+
+
+@pytest.mark.parametrize(("places", "numbers"), [(1, []), (2, [3]), (3, [2, 3])])
+def test_a_depositor_that_asks_for_credit_gets_the_first_free_place(monkeypatch, places, numbers):
+    monkeypatch.setattr(member, "MAX_CONFIRMED", places)
+    recent = read(*(deposit(200 * USD, number) for number in range(1, 5)), request(3))
+    agreed = dict.fromkeys([key(CONFIRMED), key(DEPOSITS), key(DEPOSITS, 2)], Fact(200 * USD))
+    assert sorted(report(recent, agreed=agreed).facts) == [
+        key(CONFIRMED, number) for number in numbers
+    ]
+
+
+@pytest.mark.parametrize(
+    ("equity", "limit", "nonce", "is_reported"),
+    [
+        (100 * USD, 1, 3, True),
+        (100 * USD - 1, 1, 3, False),
+        (100 * USD, 1, 2, False),
+        (100 * USD, 0, 3, False),
+        (101 * USD, 2**64 - 1, 3, True),
+        (100 * USD, 2**64, 3, False),
+        (100 * USD, 2**65, 3, False),
+    ],
+)
+def test_a_request_needs_100_dollars_and_a_nonce_after_the_credit_in_flight(
+    equity, limit, nonce, is_reported
+):
+    in_flight = tuple(decision("Credit", B, padded(number), USD, 2, NOW) for number in (1, 2))
+    found = report(
+        read(request(1, limit, nonce), request(2)),
+        balance(padded(1), equity),
+        outstanding=in_flight,
+    )
+    assert found.requests == ((B, padded(1), limit, nonce),) * is_reported
+
+
+@pytest.mark.parametrize(
+    ("members", "count"), [(4, 48), (32, 24), (77, 9)]
+)  # 6 KiB, or a share of 96 KiB, at 128 bytes each
+def test_the_newest_requests_get_half_of_the_places(members, count):
+    recent = read(
+        *(event for number in range(50) for event in (deposit(1, number), request(number)))
+    )
+    found = report(recent, setting=replace(SETTING, members=(USER,) * members))
+    numbers = {account[-1] for _, account, _, _ in found.requests}
+    assert len(numbers) == count
+    assert numbers >= set(range(50 - count // 2, 50))
+
+
+def test_older_requests_take_turns_at_the_other_half(monkeypatch):
+    monkeypatch.setattr(member, "MAX_REPORT_BYTES", 6 * 128)
+    recent = read(
+        *(event for number in range(8) for event in (deposit(1, number), request(number)))
+    )
+    chosen = [{seen[1][-1] for seen in report(recent, tick=tick).requests} for tick in range(12)]
+    assert (set.intersection(*chosen), set.union(*chosen)) == ({5, 6, 7}, set(range(8)))
+
+
+@pytest.mark.parametrize(
+    ("kind", "level", "room", "confirms"),
+    [
+        (DEPOSITS, 6, 40, (B,)),
+        (DEPOSITS, 8, 40, ()),
+        (TRADES, 1, 40, ()),
+        (DEPOSITS, 8, 400, (B,)),
+        (TRADES, 1, 400, (B,)),
+    ],
+)
+def test_a_correction_without_room_withholds_confirmation_unless_deposits_rose(
+    monkeypatch, kind, level, room, confirms
+):
+    monkeypatch.setattr(member, "MAX_REPORT_BYTES", room)
+    found = report(read(deposit(7), trade()), agreed={key(kind): Fact(level)})
+    assert (found.confirms, len(found.facts)) == (confirms, room // 400)
+
+
+@pytest.mark.parametrize(
+    ("largest", "awarded", "expected"),
+    [
+        ([trade()], 2, [key(TRADES), key(TRADES, 3)]),
+        ([trade()], 1, [key(TRADES, 2), key(TRADES, 3)]),
+        ([trade(market=market) for market in range(9)], 9, [key(TRADES, 2), key(TRADES, 3)]),
+        ([deposit(7)], 1, [key(TRADES, 2), key(DEPOSITS)]),
+    ],
+)
+def test_two_answers_fit_and_the_trades_of_awarded_accounts_come_last(
+    monkeypatch, largest, awarded, expected
+):
+    monkeypatch.setattr(member, "MAX_REPORT_BYTES", 240)  # an answer takes about 95 bytes
+    unhealthy = [position(padded(number), (4 - number) * UNIT) for number in (1, 2, 3)]
+    in_flight = (
+        decision("Award", B, b"", padded(awarded)),
+        decision("Stay", B),
+        decision("Attestation", B),
+    )
+    assert (
+        sorted(report(read(*largest, trade(2), trade(3)), *unhealthy, outstanding=in_flight).facts)
+        == expected
+    )
