@@ -1,7 +1,8 @@
 """Auction invariants hold with bidders that are inactive, greedy or dishonest.
 
 - Bond locked by open awards plus pending penalties never exceeds the bond.
-- A subject has at most one open award, and a task is executed at most once.
+- A position gets a further task only if its open awards are voided and every rank has had its turn.
+- A task is executed at most once.
 - The price never exceeds the winner's bid.
 - Deriving the same view twice gives the same bytes.
 """
@@ -131,8 +132,12 @@ class Run:
         assert decode(state.encode()) == state
         assert state.nonce >= nonce
         targets = [award.task.target for award in state.awards]
-        assert len(targets) == len(set(targets))
-        assert not set(targets) & {task.target for task in state.tasks}
+        targets += [task.target for task in state.tasks]
+        for following, award in enumerate(state.awards, 1):
+            if award.task.target in targets[following:]:
+                assert award.void_until
+                assert award.open_at < self.env.chains[B].now
+                self.counts["repeated"] += 1
         locks: Counter[bytes] = Counter()
         for award in state.awards:
             locks[award.ranks[0]] += award.lock
@@ -171,4 +176,4 @@ def test_the_runs_exercise_every_task_outcome() -> None:
     for seed in range(8):
         total += run(seed)
     assert min(total[k] for k in ("awarded", "healed", "Award", "Penalty")) >= 3, total
-    assert total["Attestation"] >= 1, total
+    assert min(total["Attestation"], total["repeated"]) >= 1, total
