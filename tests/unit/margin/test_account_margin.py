@@ -60,6 +60,7 @@ def test_longs_pay_a_rising_funding_index_and_shorts_a_falling_one(size, hundred
         ([position(0, 1_001)], 701, 300, 900 - 631),
         ([position(1, 1)], 1, 0, -1),
         ([position(1, -1_001)], 0, -1_001, -1_001),
+        ([position(1, 1, chain=B)], 0, 1, 0),
         ([position(1, 1_000), position(1, -400, SOL)], 420, 180, 900 - 400 - 378),
         ([position(1, 1_000), position(1, -400, chain=B)], 700, -100, 900 - 400 - 630),
         ([position(1, 1_000, chain=B), collateral(50)], 0, 1_050, 950),

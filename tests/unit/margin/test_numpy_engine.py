@@ -57,6 +57,10 @@ GUARDS = {
     "funding": lambda step: ([position(1)], marks(funding=-(2**52) - step)),
     "price": lambda step: ([position(1)], marks({ETH: 2**52 + step})),
     "ratio": lambda step: ([position(COIN)], with_ether(initial_ppm=2**23 + step)),
+    "debt weight": lambda step: (
+        [debt(USD)],
+        marks(assets=(replace(MARGIN.assets[0], haircut_ppm=2**23 - PPM + step),)),
+    ),
     "concentration": lambda step: ([position(COIN // 100)], with_ether(concentration=2**30 + step)),
     "large position": lambda step: (
         [position((2**23 - 40_000 + step) ** 2)],
@@ -122,3 +126,11 @@ def test_the_size_of_the_chunks_changes_no_result(monkeypatch):
     monkeypatch.setattr(numpy_engine, "CHUNK_LEGS", 50)
     book, valued_at = positions.build(margin_books.accounts(60)), margin_books.marks()
     assert evaluated(book, valued_at, NUMPY) == evaluated(book, valued_at, PYTHON)
+
+
+@pytest.mark.parametrize(
+    ("size", "price"), [(7, 3), (-7, 3), (10**12 - 1, 10**12 + 1), (-(10**12) - 1, 10**12 + 1)]
+)
+def test_a_product_beyond_64_bits_has_an_exact_quotient_and_remainder(size, price):
+    quotient, rest, wrong = numpy_engine.mul_floor(np.array([size]), np.array([price]), 10**10)
+    assert (quotient[0], rest[0], wrong[0]) == (*divmod(size * price, 10**10), False)

@@ -50,7 +50,7 @@ def test_the_level_follows_the_value_over_the_requirement(value, requirement, le
 
 @pytest.mark.parametrize(
     ("payable", "pays", "shares"),
-    [(PPM, True, {}), (999_900, True, {A: 999_900}), (999_899, False, {A: 999_899})],
+    [(1_000_000, True, {}), (999_900, True, {A: 999_900}), (999_899, False, {A: 999_899})],
 )
 def test_a_pool_pays_while_it_lacks_at_most_a_basis_point(payable, pays, shares):
     pool = PoolCover(0, 0, payable)
@@ -150,3 +150,10 @@ def test_rule_set_5_ranks_by_gain_per_dollar_and_rule_set_4_by_gain(rule_set, is
     assert (
         cover.deleveraging_queue(book, key, rules_of(rule_set), is_long=is_long).tolist() == queue
     )
+
+
+def test_venues_with_one_address_on_two_chains_have_their_own_queues():
+    book = book_of([position(1, 5)], [position(1, 5, chain=B)])
+    keys = [(LegKind.PERP, chain, VENUE, ETH) for chain in (A, B)]
+    queues = [cover.deleveraging_queue(book, key, rules_of(5), is_long=True) for key in keys]
+    assert [queue.tolist() for queue in queues] == [[0], [1]]

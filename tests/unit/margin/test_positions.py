@@ -102,3 +102,14 @@ def test_a_damaged_file_is_refused(changes, fault):
 def test_a_file_may_hold_one_empty_balance():
     book = positions.build({account(0): [], account(1): [collateral(0)]})
     assert positions.load(positions.dump(book)).legs(1) == [collateral(0)]
+
+
+@pytest.mark.parametrize("scales", [[], [1, 1], [0], [1_000]])
+def test_a_file_of_version_1_needs_one_known_scale_for_each_key(scales):
+    book = positions.build({account(0): [collateral(0)]})
+    magic, _, keys, accounts, columns, wide = msgpack.unpackb(positions.dump(book))
+    file = [magic, 1, keys, scales, accounts, b"", [b"", b"", *columns], wide]
+    with pytest.raises(ValueError, match="a scale is impossible"):
+        positions.load(msgpack.packb(file))
+    with pytest.raises(ValueError, match="at most length 8"):
+        positions.load(msgpack.packb([*file, 0]))

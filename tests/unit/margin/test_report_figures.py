@@ -146,3 +146,19 @@ def test_the_legend_is_one_line_below_the_plot_and_spans_its_width():
     first, second, last = (float(text.get("x")) for text in legend)
     assert float(axis.get("x1")) == first < second < last == float(axis.get("x2"))
     assert legend[-1].text.endswith("cascade multiplier 1.25")
+
+
+def test_the_gauges_keep_cents():
+    exported = gauges(report_of([position(1_250_000, 0, SOL)]))
+    assert (exported['liquidated_usd{fall="0.01"}'], exported["watched_accounts"]) == (1.25, 1)
+
+
+def test_amounts_outside_the_scale_are_drawn_on_its_edges():
+    # Nothing is liquidated, so the scale ends at $100, below the bad debt.
+    root = ElementTree.fromstring(svg(report_of([position(0, -5_000 * USD)])))
+    bottom, *_, top = (float(line.get("y1")) for line in root.findall("{*}line"))
+    heights = [
+        {float(pair.split(",")[1]) for pair in curve.get("points").split()}
+        for curve in root.findall("{*}polyline")
+    ]
+    assert heights == [{bottom}, {top}]

@@ -137,3 +137,16 @@ def test_a_level_must_lie_between_0_and_1(level):
 def test_a_shock_moves_whole_groups_and_keeps_prices_positive():
     shocked = stress.shocked(marks({ETH: 15}), {RiskGroup.MAJOR: -100_000, RiskGroup.ALT: -PPM})
     assert shocked.prices == {ETH: 13, WETH: 1_800 * E8, BTC: 45_000 * E8, SOL: 1, USDC: E8}
+
+
+@pytest.mark.parametrize(("threshold", "multiplier"), [(305_000, PPM), (305_001, 0)])
+def test_the_last_slope_of_a_30_percent_probe_starts_at_29_and_a_half(threshold, multiplier):
+    curve = curve_of([position(COIN, 120 * USD + 1_880 * threshold)])
+    assert stress.worst_multiplier_ppm(curve, 200_000 * USD, 300_000) == multiplier
+
+
+@pytest.mark.parametrize(("count", "fall"), [(63, 63), (64, PPM)])
+def test_a_cascade_that_does_not_settle_counts_as_a_total_fall(count, fall):
+    """Each account moves the price by one ppm, which liquidates the next."""
+    curve = curve_of(*([position(COIN, 120 * USD + 1_880 * ppm)] for ppm in range(count)))
+    assert curve.cascade_ppm(0, 2_000 * USD * PPM) == fall

@@ -5,15 +5,18 @@ from dataclasses import astuple, replace
 from hashlib import blake2b
 
 import pytest
+from eth_abi.exceptions import EncodingError
 
-from keeper.chain.index.table import IndexedLog
-from keeper.common.hashing import keccak
+from keeper.chain.index.table import IndexedLog, initial_table
+from keeper.common.hashing import abi_encode, keccak
 from keeper.contracts.leaves import REVOCATION_LEAF
 from keeper.contracts.records.committee import EPOCH_EXPIRES
-from keeper.contracts.records.events import LEAF_USED_TOPIC
+from keeper.contracts.records.events import GIVEN_TOPIC, LEAF_USED_TOPIC
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.margin.cover import PoolCover
+from keeper.snapshot import forgery, governance
 from keeper.snapshot.decisions import (
+    MAX_NONCE,
     AgreedPrice,
     AttachedObservation,
     CutBlock,
@@ -37,9 +40,15 @@ from tests.support.snapshots import (
     setting,
 )
 
-COMMITTEE = b"\7" * 20
+COMMITTEE, BREAKER = b"\7" * 20, b"\6" * 20
 NETWORK = replace(
-    SPEC, chains=(replace(SPEC.chains[0], contracts=(("Committee", COMMITTEE), ("Vault", VAULT))),)
+    SPEC,
+    chains=(
+        replace(
+            SPEC.chains[0],
+            contracts=(("Breaker", BREAKER), ("Committee", COMMITTEE), ("Vault", VAULT)),
+        ),
+    ),
 )
 """Its contracts count blocks."""
 
@@ -236,3 +245,61 @@ def test_a_pool_pays_unless_its_cover_says_otherwise(covers, pays):
     views = ScriptedViews()
     views.view()
     assert replace(views.context, covers=covers).pool_pays(CHAIN) == pays
+
+
+@pytest.mark.parametrize(("ticks_early", "is_adopted"), [(1, False), (0, True)])
+def test_a_proposal_applies_from_the_first_tick_after_three_days(ticks_early, is_adopted):
+    views = ScriptedViews()
+    initial = views.setting.parameters
+    proposed = replace(initial, competition=replace(initial.competition, lock_minimum=11 * 10**6))
+    data = abi_encode(["uint64", "bytes"], [GENESIS_MS // 1000, proposed.encode()])
+    views.view(
+        logs=[IndexedLog(BREAKER, (governance.PROPOSED_TOPIC,), data)],
+        number=2 * 3 * 86_400 - ticks_early,
+    )
+    assert views.context.parameters == (proposed if is_adopted else initial)
+
+
+@pytest.mark.parametrize(("tick", "second"), [(3, 1), (4, 2)])
+def test_a_forged_credit_blocks_releases_for_a_week_from_the_views_second(tick, second):
+    views, thief = ScriptedViews(), keccak(b"thief")
+    views.tables.blocks[0] = bytes(32), initial_table(folds=True)  # as for contracts with `Given`
+    views.view(
+        logs=[IndexedLog(VAULT, (GIVEN_TOPIC, decision(1).leaf, thief), bytes(128))], number=tick
+    )
+    assert views.context.forgery.recipients == {thief: GENESIS_MS // 1000 + second + 7 * 86_400}
+
+
+@pytest.mark.parametrize(("rule_set", "remembered"), [(1, ()), (2, (decision(1).leaf,))])
+def test_rule_set_2_remembers_expired_leaves_that_contracts_still_accept(rule_set, remembered):
+    views = ScriptedViews(rule_set=rule_set)
+    views.view([replace(decision(1, 1), kind="Stop"), decision(2, 1)])
+    views.view()
+    states = views.view().state.rules
+    assert forgery.unspent_leaves(states.get(forgery.UNSPENT_KEY, b"")) == remembered
+
+
+def test_the_rules_run_once_in_a_view_whose_engines_agree():
+    # A second run would find the iterator exhausted.
+    assert ScriptedViews().view(iter([decision(1)])).decisions == (decision(1),)
+
+
+@pytest.mark.parametrize(
+    ("changes", "chains"), [({}, [CHAIN]), ({"cut": {}}, []), ({"tables": {}}, [])]
+)
+def test_rules_read_only_chains_with_an_agreed_block_and_its_table(changes, chains):
+    views = ScriptedViews()
+    views.view()
+    assert [spec.id for spec, _ in replace(views.context, **changes).chains_at_cut()] == chains
+
+
+def test_a_members_own_engine_check_is_no_part_of_the_epochs_constants():
+    sound, faulty = setting(), setting()
+    faulty.audit.mismatch = "the engines differ"
+    assert (faulty, repr(faulty)) == (sound, repr(sound))
+
+
+def test_the_highest_nonce_is_the_last_that_a_contract_can_be_sent():
+    assert int.from_bytes(abi_encode(["uint64"], [MAX_NONCE])) == MAX_NONCE
+    with pytest.raises(EncodingError):
+        abi_encode(["uint64"], [MAX_NONCE + 1])

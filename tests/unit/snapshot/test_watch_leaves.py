@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from keeper.common.merkle import merkle_root
+from keeper.common.merkle import MerkleTree, merkle_root
 from keeper.margin.tree import watch_leaf
 from keeper.snapshot import watch_tree as module
 from keeper.snapshot.watch_tree import watch_tree
@@ -44,6 +44,7 @@ def root_of(book, epoch):
         ([WHALE, SAVER], [[collateral(2**70 + 1)], WHALE], 1, 2),  # the columns clamp both amounts
         ([WHALE, SAVER], [[collateral(2**70 + 1)], WHALE, WHALE], 1, 3),
         ([SAVER], [[position(2**70)]], 1, 1),
+        ([SAVER], [[position(0, -(2**70))]], 1, 1),
     ],
 )
 def test_only_changed_leaves_are_hashed(monkeypatch, before, after, epoch, hashed):
@@ -71,3 +72,18 @@ def test_below_a_threshold_only_accounts_with_a_requirement_have_a_leaf():
         book_of(*accounts, valued_at=marks(watch_health_ppm=1_100_000)), 1
     )  # 99 / 90
     assert [watched.index(account(number)) for number in range(5)] == [None, 0, None, 1, None]
+
+
+@pytest.mark.parametrize(("threshold", "index"), [(10**12 - 1, None), (10**12, 0), (10**12 + 1, 0)])
+def test_the_highest_thresholds_seal_accounts_without_a_requirement_too(threshold, index):
+    book = book_of(SAVER, valued_at=marks(watch_health_ppm=threshold))
+    assert watch_tree(book, 1).index(account(0)) == index
+
+
+@pytest.mark.parametrize(("changed", "is_rebuilt"), [(1, False), (16, True), (31, True)])
+def test_a_few_changes_hash_only_their_paths(monkeypatch, changed, is_rebuilt):
+    parent = watch_tree(book_of(*[SAVER] * 32), 1)
+    book = book_of(*[SAVER] * (32 - changed), *[[collateral(1)]] * changed)
+    monkeypatch.setattr(module, "MerkleTree", new_tree := Mock(wraps=MerkleTree))
+    assert watch_tree(book, 1, parent).tree.root == root_of(book, 1)
+    assert new_tree.called == is_rebuilt
