@@ -143,3 +143,7 @@ def test_coins_worth_60000_dollars_count_in_proportion_to_the_bonds(bonded, coun
     assert bitcoin.capped_by_bonds(view, LEG).size == counted
     assert bitcoin.capped_by_bonds(replace(view, prices={}), LEG) == LEG
     assert bitcoin.capped_by_bonds(view, replace(LEG, kind=LegKind.DEBT)).size == LEG.size
+
+
+def test_a_leg_that_is_smaller_than_the_stranded_balance_counts_as_nothing():
+    assert bitcoin.without_stranded(holding(), trader(0), replace(LEG, size=70_000)).size == 0

@@ -5,9 +5,11 @@ from dataclasses import replace
 import pytest
 
 from keeper.margin.cover import PoolCover
+from keeper.snapshot.competition import award as award_rules
 from keeper.snapshot.competition.award import AwardRule, CompetitionStep
 from keeper.snapshot.competition.bids import Bid, make_vector
 from keeper.snapshot.competition.handover import carried_over
+from keeper.snapshot.competition.order_state import AwardOutcome, OrderAuctions, OrderResult, Rebate
 from keeper.snapshot.competition.state import (
     AwardState,
     Charge,
@@ -19,6 +21,7 @@ from tests.support.auction_cases import (
     ACCOUNTS,
     FIRST_NETWORK,
     MEMBERS,
+    NETWORK,
     NOW,
     VIEW,
     WINNER,
@@ -30,9 +33,10 @@ from tests.support.auction_cases import (
     usd,
     view_of,
     with_bond,
+    with_event,
     with_execution,
 )
-from tests.support.clearing_model import USD, A, B
+from tests.support.clearing_model import INSURANCE, USD, A, B, address
 
 LEGS = cash(9_600), perp(100_000)
 TASK = task_of(14_000, reserve=usd(7))
@@ -232,3 +236,38 @@ def test_an_award_and_its_void_expire_with_their_key_unless_it_was_executed():
     done, voided = award_of(task_of(1, A), NOW - 200), award_of(TASK, void_until=NOW)
     after = carried_over(with_execution(view_of(), done), AwardState(awards=(done, voided)))
     assert after.awards == (done, replace(voided, last=0, liable=False, void_until=1))
+
+
+def test_a_task_for_a_pool_opens_a_round_although_every_account_is_healthy():
+    context = view_of(cash(20_000), perp(100_000), covers={B: PoolCover(0, usd(10_000))})
+    assert step(context).collecting == VIEW
+
+
+@pytest.mark.parametrize(("account", "collecting"), [(ACCOUNTS[1], VIEW), (INSURANCE, 0)])
+def test_a_system_account_near_liquidation_opens_no_round(account, collecting):
+    context = view_of(cash(900), others={account: (cash(10_100), perp(100_000))})
+    assert step(context).collecting == collecting
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "voids", "won"), [(5, 21, 3), (5, 22, 3), (5, 23, 2), (5, 24, 1), (2, 24, 3)]
+)
+def test_two_rebates_take_the_places_of_awards_if_the_voids_leave_none(
+    monkeypatch, rule_set, voids, won
+):
+    monkeypatch.setattr(award_rules, "MAX_AWARDS_PER_VIEW", 3)
+    (unhealthy, tasks), payer = traders(4), NETWORK.account(WINNER)
+    context = view_of(others={**unhealthy.legs, payer: [cash(90)]}, rule_set=rule_set)
+    event = "Vault.Balance(bytes32,address,uint256)"
+    context = with_event(context, A, event, [payer, address(A, "USDC")], usd(90))
+    result = OrderResult(bytes(32), 0, 0, WINNER, AwardOutcome.DELIVERED, WINNER, 0, usd(7))
+    owed = tuple(Rebate(name, result, KEEPERS["w"], A, 0, NOW) for name in ACCOUNTS[:2])
+    recovered = tuple(award_of(task_of(1, A, account=account)) for account in ACCOUNTS[-voids:])
+    state = step(
+        context,
+        revealed({"C": 9}, tasks),
+        tasks=tasks,
+        awards=recovered,
+        orders=OrderAuctions(rebates=owed),
+    )
+    assert len(state.awards) == voids + won

@@ -373,3 +373,23 @@ def test_one_pool_leaves_another_its_share_of_the_places():
 def test_an_award_for_a_position_that_is_gone_changes_no_excess():
     context = traders(perp(50_000, C), perp(300_000), covers=pool(15_000))
     assert values(context, awards=[award_of(task_of(50_000))]) == [200_000]
+
+
+def test_the_hedges_of_equal_accounts_are_closed_in_the_order_of_the_accounts():
+    hedges = {(account, ETH): BrokenHedge(B, usd(500), TOMORROW) for account in ACCOUNTS[2::-1]}
+    planned = closes(traders(*[perp(-500, A)] * 3), hedges)
+    assert tuple(close.target.account for close in planned) == ACCOUNTS[:3]
+
+
+@both_sides
+def test_a_hedge_stays_broken_down_to_its_last_unit(side):
+    unit = side / USD
+    won = award_of(task_of(1 / USD, A, pool=B, is_short=side > 0))
+    assert broken_hedges(view_of(RICH, perp(-unit, A)), broken(2 * unit), [won], []) == broken(unit)
+
+
+@both_sides
+def test_one_valuable_unit_of_the_other_side_is_closed(side):
+    context = view_of(RICH, perp(-side / USD, A), prices=[price(3 * 10**10)])  # $300 a unit
+    (close,) = closes(context, broken(side / USD))
+    assert (close.size, close.value, close.is_short) == (1, usd(300), side > 0)

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keeper.snapshot.competition import duties as duty_rules
+from keeper.snapshot.competition.bids import PAYEE_PREFIX, Bid, make_vector
 from keeper.snapshot.competition.bond import FreeBonds
 from keeper.snapshot.competition.duties import DutyStep, bond_covers
 from keeper.snapshot.competition.duty_state import (
@@ -15,6 +16,7 @@ from keeper.snapshot.competition.duty_state import (
     Roster,
     StandbyState,
 )
+from keeper.snapshot.competition.rounds import RevealedBids
 from tests.support.clearing_model import (
     USD,
     A,
@@ -114,6 +116,8 @@ def test_a_bond_covers_a_new_lock_twice_and_the_guarded_value_once(task, free, w
     [
         ({}, {}, (10, 10 + DAY), 2 * USD),
         ({}, {"network": replace(CURRENT, tick_ms=2_100)}, (16, 16 + DAY), 2 * USD),  # eight ticks
+        ({}, {"network": replace(CURRENT, tick_ms=1_999)}, (15, 15 + DAY), 2 * USD),
+        ({}, {"network": replace(CURRENT, tick_ms=2_000)}, (16, 16 + DAY), 2 * USD),
         ({}, {"times": {A: NOW, B: NOW + 7}}, (17, 17 + DAY), 2 * USD),
         ({"at": NOW + 11, "window": 4, "minimum": 900 * USD}, {}, (11, 11 + DAY), 2 * USD),
         ({}, {"duties": (DUTY, replace(DUTY, end=NOW + HOUR))}, (HOUR, HOUR + DAY), 2 * USD),
@@ -427,3 +431,43 @@ def test_an_order_counts_once_for_each_keeper_with_its_largest_duty(rivals):
 
 def test_rule_set_2_awards_no_duty():
     assert not auction(standby_lock(1), bids={KEEPER: 0}, rule_set=2)[0].roster.duties
+
+
+@pytest.mark.parametrize(("lacking_wei", "won"), [(0, 1), (1, 0)])
+def test_the_bond_that_guards_an_order_is_rounded_down(lacking_wei, won):
+    state, _ = auction(
+        standby_lock(1), bond(KEEPER, 1_000 * USD * WEI - lacking_wei), bids={KEEPER: 0}
+    )
+    assert len(state.roster.duties) == won
+
+
+def test_a_sole_bidder_earns_the_whole_premium():
+    (duty,) = auction(standby_lock(1), bids={KEEPER: USD})[0].roster.duties
+    assert (duty.rebate, duty.premium) == (0, 2 * USD)
+
+
+@pytest.mark.parametrize(("guarded", "left"), [(30_000 * USD - 1, 1), (30_000 * USD + 1, 0)])
+def test_the_capacity_is_what_duties_leave_of_a_quorums_bonds(guarded, left):
+    assert auction(duties=(replace(DUTY, value=guarded),))[0].capacity == left
+
+
+def test_a_served_duty_leaves_its_renewal_in_force():
+    renewal = replace(DUTY, start=END, end=END + DAY)
+    assert judge(duties=(DUTY, renewal), now=END + 30)[0].roster.duties == (renewal,)
+
+
+def test_an_order_that_is_renewed_leaves_its_place_to_the_next_renewal(monkeypatch):
+    monkeypatch.setattr(duty_rules, "MAX_EVALUATED", 1)
+    duties = DUTY, replace(DUTY, start=END, end=END + DAY), replace(DUTY, order=padded(2))
+    state, _ = auction(standby_lock(1), standby_lock(2), duties=duties)
+    assert [task.order for task in state.tasks] == [padded(2)]
+
+
+@pytest.mark.parametrize(("payees", "won"), [([USER], 1), ([NOBODY], 0), ([], 0)])
+def test_a_bid_for_a_duty_must_name_a_payee(payees, won):
+    inputs = context(standby_lock(1), *(bond(keeper, 100 * LOCK) for keeper in (*MEMBERS, KEEPER)))
+    rows = [Bid(TASK.order, 0), *(Bid(PAYEE_PREFIX + name, 0) for name in payees)]
+    bids, step = RevealedBids(inputs), DutyStep(inputs, StandbyState((TASK,)), pytest.fail)
+    bids.add(make_vector(VIEW, KEEPER, rows, bytes(32)), VIEW + 3)
+    step.auction(bids, FreeBonds({KEEPER: 10 * LOCK}), ())
+    assert len(step.roster.duties) == won

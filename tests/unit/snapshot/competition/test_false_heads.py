@@ -240,3 +240,14 @@ def test_one_incident_is_charged_once(rule_set, again) -> None:
     env.bond(CULPRIT)
     confirm(env, keccak(b"another block of that time"))
     assert len(penalties(env)) == again
+
+
+def test_each_readable_observation_is_evidence_once_with_its_whole_signature() -> None:
+    body = ObservationBody(4, tuple(SeenHead(B, number, HEAD, bytes(32), 1) for number in (8, 9)))
+    unreadable, signed = (
+        sign_observation(COMMITTEE, SIGNERS[1], 4, body.roots(), raw)
+        for raw in (b"junk", encode(body))
+    )
+    (evidence,) = find_false_heads([unreadable, signed], lambda chain, number: OURS)
+    _, (r, s), number, head, _ = evidence.arguments()
+    assert (r + s, len(r), number, head) == (signed.signature, len(s), 8, HEAD)

@@ -368,3 +368,33 @@ def test_the_list_names_the_winner_and_the_rank_that_delivers():
     assert [(row["winner"], row["keeper"], row["rank"]) for row in rows] == [
         ("0x" + FIRST.hex(), "0x" + SECOND.hex(), 1)
     ] * 2
+
+
+@pytest.mark.parametrize(("given", "tokens"), [(142, 0), (143, 1), (10**18 - 1, 7 * 10**15 - 1)])
+def test_a_rebate_of_7_from_an_input_worth_1000_is_rounded_down(given, tokens):
+    assert AWARD.rebate_tokens(given) == tokens
+
+
+@pytest.mark.parametrize(("busy", "end"), [(0, 58), (1, 22)])
+def test_only_the_winners_earlier_orders_delay_its_window(busy, end):
+    before = {"awards": (replace(OTHER, turn=busy, until=NOW + 50),)}
+    _, award = auction(*order(1), bids={FIRST: USD, SECOND: 0}, state=before).awards
+    assert (award.keeper, award.until) == (FIRST, NOW + end)
+
+
+@pytest.mark.parametrize(("free", "won"), [(2 * LOCK, 1), (2 * LOCK - 1, 0)])
+def test_a_keepers_first_order_needs_exactly_twice_its_lock(free, won):
+    assert len(auction(*order(1), bids={FIRST: 0}, free=free).awards) == won
+
+
+@pytest.mark.parametrize(("awards", "rebates", "won"), [(250, 5, 1), (250, 6, 0), (0, 256, 0)])
+def test_awards_and_owed_rebates_fill_the_state_together(awards, rebates, won):
+    before = {"awards": (OTHER,) * awards, "rebates": (OWED,) * rebates}
+    assert len(auction(*order(1), bids={SECOND: 0}, state=before).awards) == awards + won
+
+
+@pytest.mark.parametrize("place", range(3))
+def test_every_order_that_lost_its_place_is_skipped(place):
+    passed = [b"earliest", b"previous"]
+    passed.insert(place, TASK.order[:8])
+    assert auction(*order(1), state={"passed": b"".join(passed)}).tasks == ()

@@ -1,6 +1,7 @@
 """Exact rewards and gas refunds, in µUSD. The smallest transfer is 10,000."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,7 +11,9 @@ from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.snapshot.competition.payout import PayoutRule, PayoutState, TrackRecord, refunds_owed
 from keeper.snapshot.competition.rewards import pool_shares
 from keeper.snapshot.decisions import AttachedObservation, Decision
+from keeper.snapshot.forgery import Forgery
 from tests.support.auction_cases import (
+    ACCOUNTS,
     MEMBERS,
     NETWORK,
     NOW,
@@ -20,6 +23,7 @@ from tests.support.auction_cases import (
     WINNER,
     C,
     award_of,
+    changed,
     changed_chain,
     task_of,
     usd,
@@ -27,9 +31,10 @@ from tests.support.auction_cases import (
     with_event,
     with_execution,
 )
-from tests.support.clearing_model import A, B, address
+from tests.support.clearing_model import USDC, WETH, A, B, address
 
 CODEC = Codec[PayoutState](PayoutState)
+PRUNING = replace(NETWORK, chains=tuple(replace(spec, folds=True) for spec in NETWORK.chains))
 
 
 def funded(pool, balances, **fields):
@@ -172,3 +177,37 @@ def test_a_keeper_without_weight_has_no_share():
         WINNER: 6,
         RUNNER_UP: 3,
     }
+
+
+def test_one_payout_makes_at_most_48_transfers_and_the_other_refunds_stay_owed():
+    records = {account[:20]: TrackRecord(gas=10_000) for account in ACCOUNTS[:50]}
+    state, _ = pay(funded(SystemAccount.PROTOCOL, {A: usd(1)}), track_records=records)
+    assert [refunds_owed(state.encode(), keeper) for keeper in records] == [0] * 48 + [10_000] * 2
+
+
+@pytest.mark.parametrize(
+    ("token", "held", "paid"), [("USDC", 50_001, 50_001), ("WETH", 10**18 - 1, 10**18 - 10**12)]
+)
+def test_each_settlement_asset_pays_whole_microdollars_while_the_other_is_empty(token, held, paid):
+    parameters = changed("clearing", settlement_assets=(USDC, WETH))
+    context = view_of(parameters=parameters, observed=present(0))
+    topics = system_account(NETWORK, SystemAccount.COMMITTEE), address(A, token)
+    context = with_event(context, A, "Vault.Balance(bytes32,address,uint256)", topics, held)
+    assert pay(context)[1] == [(paid, 0)]
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "contract", "executed"), [(5, "Awards", 70), (5, "Vault", 970), (1, "Awards", 2)]
+)
+def test_a_forged_award_discards_only_the_executions_of_its_chain(rule_set, contract, executed):
+    forgery = Forgery((SimpleNamespace(chain=A, contract=address(A, contract)),))
+    context = view_of(network=PRUNING, forgery=forgery, rule_set=rule_set)
+    for chain, bonus in ((A, 900), (B, 70)):
+        context = with_execution(context, award_of(task_of(1, chain)), bonus=bonus)
+    assert pay(context)[0].track_records == {WINNER: TrackRecord(executed, 0, 0)}
+
+
+def test_a_no_show_without_an_execution_has_the_smallest_weight():
+    event = "Awards.NoShow(bytes32,address,uint256)"
+    context = with_event(view_of(network=PRUNING), B, event, [b"task", WINNER], 900)
+    assert pay(context)[0].track_records == {WINNER: TrackRecord(0, 1, 0)}

@@ -4,11 +4,14 @@ from dataclasses import replace
 
 import pytest
 
+from keeper.common.codec import Codec
+from keeper.snapshot import rotation
 from keeper.snapshot.competition.false_heads import accusations
 from keeper.snapshot.competition.missed_turns import MissedTurns
 from keeper.snapshot.competition.penalties import Penalties
 from keeper.snapshot.competition.state import AwardState, Charge
 from tests.support.auction_cases import (
+    ACCOUNTS,
     FIRST_NETWORK,
     NETWORK,
     NOW,
@@ -134,3 +137,46 @@ def test_a_fork_excuses_the_blocks_shortly_past_the_cut(past_cut, charged):
 def test_a_false_head_waits_for_the_hubs_records():
     context = with_false_head(view_of(), WINNER, 7)
     assert accusations(replace(context, tables={B: context.tables[B]}), [], {}) == ([], {})
+
+
+@pytest.mark.parametrize(
+    ("founded", "rule_set", "is_head"), [(1, 2, True), (2, 2, True), (1, 3, True), (2, 3, False)]
+)
+def test_only_older_rules_and_networks_charge_under_the_id_of_the_head(founded, rule_set, is_head):
+    context, head = view_of(network=NETWORK.with_rule_set(founded), rule_set=rule_set), b"h" * 32
+    (due,), _ = accusations(with_false_head(context, WINNER, 7, head), [], {})
+    assert (due.task == head) is is_head
+
+
+@pytest.mark.parametrize(
+    ("stored_epoch", "age_s", "charged"),
+    [
+        (6, 48 * 3_600 - 1, 0),
+        (6, 48 * 3_600, 2),
+        (6, 48 * 3_600 + 1, 2),
+        (5, 48 * 3_600, 0),  # this is the first view of epoch 6
+    ],
+)
+def test_two_members_of_the_previous_committee_prove_a_fork_for_two_days(
+    stored_epoch, age_s, charged
+):
+    previous, since = [account[:20] for account in ACCOUNTS[:4]], 777
+    state = Codec[rotation.Rotation](rotation.Rotation).encode(
+        rotation.Rotation(stored_epoch, since)
+    )
+    tick = since + age_s * 1_000 // NETWORK.tick_ms
+    context = view_of(epoch=6, tick=tick, previous_states={rotation.NAME: state})
+    event = "Committee.EpochInstalled(uint32,uint256,bytes32,address[])"
+    members = 96, len(previous), *map(int.from_bytes, previous)  # an ABI array
+    context = with_event(context, B, event, [bytes([5])], 1, 0, *members)
+    for member in previous[:2]:
+        context = with_false_head(context, member, 7)
+    assert len(accusations(context, [], {})[0]) == charged
+
+
+def test_a_false_head_without_a_block_number_is_ignored():
+    context, event = (
+        with_bond(view_of(), WINNER, 900),
+        "Committee.FalseHead(address,bytes32,uint64)",
+    )
+    assert accusations(with_event(context, B, event, [WINNER, b"head"]), [], {}) == ([], {})

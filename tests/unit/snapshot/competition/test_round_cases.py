@@ -20,7 +20,7 @@ from keeper.snapshot.competition.bids import (
     make_vector,
 )
 from keeper.snapshot.competition.bond import FreeBonds
-from keeper.snapshot.competition.rounds import RevealedBids, RoundStep
+from keeper.snapshot.competition.rounds import RevealedBids, RoundStep, required_reveals
 from keeper.snapshot.competition.state import AwardState, Round
 from keeper.snapshot.decisions import AttachedObservation
 from p2p.consensus.signing import domain_separator
@@ -230,3 +230,20 @@ def test_a_bidder_signs_an_eip_712_struct():
     assert commit_hash(NETWORK.id, *values) == keccak(
         b"\x19\x01" + domain_separator(NETWORK.id) + struct
     )
+
+
+def test_the_oldest_rounds_reveals_are_attached_first_and_the_others_wait():
+    older, newer = ACCOUNTS[20:40], ACCOUNTS[:20]
+    rounds = tuple(
+        Round(view, tuple((commitment[:20], commitment) for commitment in commitments))
+        for view, commitments in enumerate((older, newer), 7)
+    )
+    context = view_of(observed=observed(2, reveals=newer + older))
+    assert required_reveals(context, AwardState(revealing=rounds)) == {*older, *newer[:12]}
+
+
+def test_a_bid_of_nothing_competes_for_a_task_without_a_reserve():
+    bids = RevealedBids(view_of())
+    for member in MEMBERS[:2]:
+        bids.add(vector(member, bid=0), VIEW + 1)
+    assert [price for _, price in bids.for_task(SUBJECT, VIEW)] == [0, 0]

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keeper.chain.index.observation import ObservationBody
+from keeper.common.codec import Codec
 from keeper.contracts.records.perps import (
     CREDIT_REQUESTED_TOPIC,
     CREDIT_SET_TOPIC,
@@ -204,3 +205,37 @@ def test_an_unhealthy_account_gains_what_exceeds_its_final_sums(cash, facts, gai
 def test_only_a_traded_market_has_a_reported_size(market, size):
     view = context(unfinalized=Unfinalized({TRADES: HALVED}))
     assert reported_size(view, (B, ACCOUNT, b"", market)) == size
+
+
+@pytest.mark.parametrize(
+    ("levels", "faults", "agreed"),
+    [((80, 90), 1, 80), ((90, 70, 80), 1, 80), ((90, 70, 80), 2, 70), ((80, 90), 2, 0)],
+)
+def test_the_agreed_sum_is_the_largest_that_f_plus_one_members_see(levels, faults, agreed):
+    state, _ = agree(
+        [MemberReport(facts={deposits(): Fact(level)}) for level in levels], faults=faults
+    )
+    assert state.facts == ({deposits(): Fact(agreed)} if agreed else {})
+
+
+@pytest.mark.parametrize(
+    ("blocks", "is_agreed"), [((1, 1, 1), True), ((1, 1, 2), False), ((1, 2, 3), False)]
+)
+def test_trades_need_three_equal_reports_if_two_members_can_lie(blocks, is_agreed):
+    state, _ = agree(
+        [MemberReport(facts={TRADES: Fact(BLOCK + block)}) for block in blocks], faults=2
+    )
+    assert state.facts == ({TRADES: Fact(BLOCK + 1)} if is_agreed else {})
+
+
+def test_a_state_that_another_keeper_encoded_is_read():
+    state = AgreedReports({deposits(77): Fact(123_456)})
+    assert agreed_in({STATE_KEY: Codec[AgreedReports](AgreedReports).encode(state)}) == state
+
+
+def test_deposits_on_two_chains_both_count_if_the_contracts_have_the_same_addresses():
+    network = replace(CURRENT, chains=(replace(CURRENT.chain(B), id=A), CURRENT.chain(B)))
+    place = ACCOUNT, address(B, "Vault"), address(B, "USDC")
+    facts = {(FactKind.DEPOSITS, A, *place): Fact(70), (FactKind.DEPOSITS, B, *place): Fact(900)}
+    view = context(position(ACCOUNT, UNIT), network=network, unfinalized=Unfinalized(facts))
+    assert [leg.size for leg in with_answers(view).legs[ACCOUNT] if leg.market != ETH] == [70, 900]

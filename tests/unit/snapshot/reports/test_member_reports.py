@@ -280,3 +280,10 @@ def test_two_answers_fit_and_the_trades_of_awarded_accounts_come_last(
         sorted(report(read(*largest, trade(2), trade(3)), *unhealthy, outstanding=in_flight).facts)
         == expected
     )
+
+
+def test_a_small_answer_does_not_overtake_a_more_urgent_one_that_must_wait(monkeypatch):
+    monkeypatch.setattr(member, "MAX_REPORT_BYTES", 240)
+    unhealthy = [position(padded(number), (4 - number) * UNIT) for number in (1, 2, 3)]
+    recent = read(trade(1), *(trade(2, market) for market in range(3)), trade(3))
+    assert list(report(recent, *unhealthy).facts) == [key(TRADES)]
