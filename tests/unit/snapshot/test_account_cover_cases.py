@@ -8,8 +8,11 @@ from keeper.contracts.records.pool import BorrowingIndex
 from keeper.margin.cover import PoolCover
 from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.clearing.valuation import COVER_KEY, encode_covers
+from keeper.snapshot.competition.state import AwardState, BrokenHedge
+from tests.support.auction_cases import award_of, task_of
 from tests.support.clearing_model import (
     BTC,
+    ETH,
     UNIT,
     USD,
     A,
@@ -99,3 +102,35 @@ def test_a_rise_of_the_borrowing_rate_is_announced_from_one_point(target, count)
     assert [text.endswith("within 12 hours") for text in report(scene)["warnings"]] == [
         True
     ] * count
+
+
+def test_an_unknown_account_has_no_report():
+    assert report(Scene()) is None
+
+
+def test_the_rate_of_a_pool_without_the_accounts_positions_is_not_announced():
+    scene, index = Scene(), BorrowingIndex(NOW, NOW, rate_ppm=120_000, target_ppm=500_000)
+    scene.position(ALICE, UNIT)
+    scene.ledger = replace(scene.ledger, borrowing={scene.other: index})
+    assert report(scene)["warnings"] == []
+
+
+@pytest.mark.parametrize(
+    ("owner", "pool", "count"),
+    [(ALICE, B, 2), (ALICE, 0, 0), (bytes(32), B, 0), (BOB, B, 0)],
+    ids=["own", "liquidation", "earlier account", "later account"],
+)
+def test_an_account_is_told_of_its_open_and_awarded_deleveraging(owner, pool, count):
+    scene, task = Scene(), task_of(700, account=owner, pool=pool)
+    scene.position(ALICE, UNIT)
+    scene.states["award"] = AwardState(tasks=(task,), awards=(award_of(task),)).encode()
+    assert ["closing $700" in text for text in report(scene)["warnings"]] == [True] * count
+
+
+@pytest.mark.parametrize(("size", "count"), [(UNIT, 1), (0, 0)])
+def test_a_broken_hedge_is_announced_while_its_other_side_is_open(size, count):
+    scene = Scene()
+    scene.hold(ALICE, USD)
+    scene.position(ALICE, size)
+    scene.states["award"] = AwardState(hedges={(ALICE, ETH): BrokenHedge(A, -UNIT, NOW)}).encode()
+    assert ["ETH-USD hedge" in text for text in report(scene)["warnings"]] == [True] * count

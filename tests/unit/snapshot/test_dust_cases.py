@@ -100,3 +100,9 @@ def test_small_accounts_are_omitted_once_there_are_more_than_64(rule_set, count,
     small = small_accounts(FILTER, rule_set, legs, None, frozenset())
     assert small_accounts(FILTER, rule_set, legs, {ALICE, BOB}, small) == small
     assert decode(next_state(FILTER, small)).omits_small == omits
+
+
+@pytest.mark.parametrize(("before", "after"), [(None, {ALICE, BOB}), (frozenset(), {BOB})])
+def test_unchanged_accounts_are_counted_only_without_the_parents_result(before, after):
+    legs = dict.fromkeys((ALICE, BOB), (held(USD),))
+    assert small_accounts(FILTER, 3, legs, {BOB}, before) == after

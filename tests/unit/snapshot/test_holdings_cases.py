@@ -18,7 +18,9 @@ from tests.support.clearing_model import (
 from tests.support.clearing_scene import (
     ALICE,
     BOB,
+    NOW,
     Scene,
+    token,
 )
 
 LIMIT = 2**127
@@ -104,3 +106,26 @@ def test_the_ledger_the_releases_and_the_dust_filter_change_legs_too():
         after = replace(before, **changes)
         assert changed_accounts(scene.network, after, before) == accounts
         assert changed_accounts(scene.network, before, after) == accounts
+
+
+def test_a_view_names_the_changed_accounts_unless_it_reads_all_again():
+    scene = Scene()
+    scene.hold(ALICE, 7)
+    before = sources(scene), scene.context().legs
+    scene.hold(BOB, 5)
+    legs = scene.context().legs
+    assert legs_at(scene.network, sources(scene), before) == (legs, {BOB})
+    filtered = sources(scene, dust=DustFilter({USDC: 6}, 1))
+    assert legs_at(scene.network, filtered, before) == ({ALICE: legs[ALICE]}, None)
+
+
+def test_a_transfer_that_enters_or_leaves_the_queue_changes_its_payers_legs():
+    scene = Scene()
+    scene.send_result(ALICE, -30)
+    before, leaf = sources(scene), scene.outstanding[-1].leaf
+    scene.log("Vault.LeafUsed(bytes32)", [leaf])
+    scene.log(
+        "Vault.Queued(bytes32,bytes32,address,uint256,uint64)", [leaf, ALICE], token(B), 30, NOW
+    )
+    assert ALICE in changed_accounts(scene.network, sources(scene), before)
+    assert ALICE in changed_accounts(scene.network, before, sources(scene))

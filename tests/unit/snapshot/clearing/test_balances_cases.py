@@ -166,3 +166,24 @@ def test_a_full_bitcoin_queue_leaves_the_other_chains_paying(payer, count, pays)
     for nonce in range(count):
         scene.send("Transfer", payer, CAROL, token(BITCOIN, WBTC), 1, nonce, NOW, chain=BITCOIN)
     assert [source.chain for source in spendable(scene)] == ([B, BITCOIN] if pays else [B])
+
+
+@pytest.mark.parametrize("flags", [{"stale": True}, {"in_doubt": True}, None], ids=str)
+def test_a_token_without_a_reliable_price_leaves_the_next_one_paying(scene, flags):
+    scene.tune("clearing", settlement_assets=(WBTC,))
+    scene.hold(ALICE, 5)
+    scene.hold(ALICE, 7, WETH)
+    if flags:
+        scene.price(USDC, **flags)
+    else:
+        del scene.prices[USDC]
+    assert [source.amount for source in spendable(scene)] == [7]
+
+
+@pytest.mark.parametrize(("rule_set", "slots"), [(2, [None, None]), (3, [None, 4])])
+def test_only_a_bitcoin_balance_has_a_limited_number_of_payments(scene, rule_set, slots):
+    scene.rule_set = rule_set
+    scene.add_bitcoin()
+    scene.hold(ALICE, USD)
+    scene.hold(ALICE, 10**6, WBTC, BITCOIN)
+    assert [source.slots for source in spendable(scene)] == slots

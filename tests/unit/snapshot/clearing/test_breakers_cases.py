@@ -13,6 +13,7 @@ from keeper.margin.breaker import (
     TripRule,
     chain_scope,
 )
+from keeper.margin.cover import PoolCover
 from keeper.snapshot.breaker_levels import level, reliable_legs, slowed, stopped, usable_chains
 from keeper.snapshot.clearing.breakers import BreakerMemory, BreakerRule, decode, is_cursed
 from keeper.snapshot.clearing.outflow import token_scope
@@ -220,3 +221,29 @@ def test_only_debts_count_on_an_old_or_cursed_chain(scene, age_s, signing, equit
     context, debt = scene.context(), Leg(scene.here, scene.vault, USDC, LegKind.DEBT, 7)
     legs = reliable_legs(context, context.engine, ALICE, [*context.legs[ALICE], debt])
     assert context.engine.margin(context.engine.rows(legs)).equity == equity
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "tokens", "equity"), [(2, 29, 130), (3, 29, 100), (3, 30, 130), (4, 29, 130)]
+)
+def test_only_rule_set_3_drops_the_whole_gain_at_an_insolvent_pool(scene, rule_set, tokens, equity):
+    scene.rule_set = rule_set
+    scene.hold(scene.pool, tokens)
+    scene.hold(ALICE, 100)
+    scene.position(ALICE, UNIT, 30)
+    context = scene.context(covers={scene.here: PoolCover(-1, 0)} if rule_set == 4 else {})
+    legs = reliable_legs(context, context.engine, ALICE, context.legs[ALICE])
+    assert context.engine.margin(context.engine.rows(legs)).equity == equity
+
+
+def test_a_curse_that_arrived_for_one_action_is_sent_for_the_other_five(scene):
+    scene.restrict(min(RestrictedAction), CURSED)
+    _, changes = derive(scene, (TripRule.CURSE, chain_scope(scene.here)))
+    assert [fields_of(change, BreakerChangeFields).action for change in changes] == sorted(
+        RestrictedAction
+    )[1:]
+
+
+def test_a_chain_without_a_cut_is_sent_no_level(scene):
+    del scene.cut_times[scene.other]
+    assert [change.chain for change in derive(scene, (TripRule.OUTFLOW, ETH))[1]] == [scene.here]

@@ -66,3 +66,13 @@ def test_one_unit_more_or_less_than_the_vault_holds_is_reported(scene, amount, c
     assert len(violations(scene.network, sums, balances)) == count
     assert len(violations(scene.network, replace(sums, assets={USDC: amount}))) == count
     assert len(violations(scene.network, replace(sums, queued={USDC: amount - 1_000}))) == count
+
+
+def test_updated_sums_keep_unchanged_accounts_and_drop_a_chain_without_a_cut(scene):
+    legs = LegSums()
+    scene.hold(ALICE, 100, chain=scene.other)
+    assert sums_of(scene, legs).assets == {USDC: 100}
+    scene.hold(BOB, 7)
+    assert sums_of(scene, legs).assets == {USDC: 107}
+    del scene.cut_times[scene.other]
+    assert sums_of(scene, legs).assets == {USDC: 7}

@@ -272,3 +272,59 @@ def test_credits_share_48_places_with_heartbeats_and_take_those_that_payments_le
     for number in range(66):
         scene.credit(trader(number), USD, left_s=9_999)
     assert len(answers(scene, decided=decided)) == count
+
+
+def test_credits_that_follow_a_revocation_still_share_the_collateral(scene):
+    for account in (BOB, CAROL):
+        scene.credit(account, USD, left_s=9_999)
+    scene.hold(ALICE, 1_000 * USD)
+    for chain in scene.chains:
+        scene.request_credit(ALICE, 600 * USD, chain=chain)
+    assert sorted(answers(scene)) == [(0, 2), (0, 2), (600 * USD, 1)]
+
+
+@pytest.mark.parametrize(
+    ("level", "expected"), [(BreakerLevel.CLOSED, [(USD, 1)]), (BreakerLevel.STOP, [])]
+)
+def test_a_reported_request_needs_no_final_one(scene, level, expected):
+    scene.hold(ALICE, 100 * USD)
+    scene.restrict(RestrictedAction.INCREASE, level)
+    reported = CreditRequest(scene.here, scene.venue, ALICE, USD, 1)
+    assert answers(scene, unfinalized=Unfinalized(requests=[reported])) == expected
+
+
+@pytest.mark.parametrize(("rule_set", "expected"), [(4, True), (5, False)])
+def test_a_request_older_than_a_credit_in_flight_is_ignored_from_rule_set_5_on(
+    scene, rule_set, expected
+):
+    scene.rule_set = rule_set
+    scene.hold(ALICE, 100 * USD)
+    scene.send("Credit", ALICE, USD, 10, NOW)
+    assert is_granted(scene, USD) == expected
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "left_s", "level", "expected"),
+    [
+        (2, -1, BreakerLevel.CLOSED, True),
+        (3, -1, BreakerLevel.CLOSED, False),
+        (2, -1, BreakerLevel.STOP, False),
+    ],
+)
+def test_an_empty_account_gives_back_an_expired_credit_before_rule_set_3(
+    scene, rule_set, left_s, level, expected
+):
+    scene.rule_set, scene.network = rule_set, FOURTH_NETWORK
+    scene.credit(ALICE, USD, left_s=left_s)
+    scene.restrict(RestrictedAction.INCREASE, level)
+    assert is_granted(scene, 0) == expected
+
+
+@pytest.mark.parametrize(
+    ("limit", "left_s", "expected"), [(USD, 0, False), (USD, -1, True), (0, 9, True)]
+)
+def test_a_forged_credit_bars_a_new_one_only_while_it_can_be_used(scene, limit, left_s, expected):
+    scene.hold(ALICE, 100 * USD)
+    scene.credit(ALICE, limit, left_s=left_s)
+    effect = SealEffect(scene.here, scene.venue, bytes(32), ALICE, 1, bytes(32), bytes(20), 0)
+    assert is_granted(scene, USD, forgery=Forgery((effect,))) == expected

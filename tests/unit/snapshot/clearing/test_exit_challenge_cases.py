@@ -2,6 +2,7 @@
 
 import pytest
 
+from keeper.settings.parameters.capacity import queue_size
 from keeper.snapshot.clearing.exit_challenge import ExitChallengeRule, without_exiting_collateral
 from keeper.snapshot.clearing.veto import VetoRule, legitimate_leaves
 from tests.support.clearing_model import (
@@ -104,3 +105,19 @@ def test_an_agreed_payment_is_remembered_while_it_may_be_queued(scene, is_queued
         del scene.cut_times[scene.here]
     state, vetoes = rule.derive(scene.context(outstanding=()), state)
     assert (legitimate_leaves({rule.name: state}), vetoes) == ({leaf} if is_kept else set(), ())
+
+
+def test_a_payment_that_is_both_in_flight_and_queued_stays_legitimate(scene):
+    rule, leaf = VetoRule(), scene.send_release(ALICE, 1).leaf
+    state, _ = rule.derive(scene.context(), rule.initial())
+    queue(scene, leaf)
+    assert rule.derive(scene.context(), state) == (state, ())
+
+
+def test_a_full_queue_of_vetoes_delays_none_on_another_chain(scene):
+    scene.send("Stop", bytes(32))
+    scene.outstanding *= queue_size(scene.parameters, "Stop", scene.here)
+    for chain in scene.chains:
+        queue(scene, chain.to_bytes(32), chain=chain)
+    _, vetoes = VetoRule().derive(scene.context(), VetoRule().initial())
+    assert [veto.chain for veto in vetoes] == [scene.other]

@@ -315,3 +315,9 @@ def test_prices_are_kept_only_while_a_lender_waits(scene, shares, is_sampled):
     context, ledger = scene.context(), replace(scene.ledger, pool_shares={scene.here: shares})
     ledger = with_prices(context, scene.spec, context.tables[scene.here], ledger)
     assert bool(ledger.pool_shares[scene.here].prices) == is_sampled
+
+
+@pytest.mark.parametrize(("worth", "lends"), [(-1, False), (0, True)])
+def test_a_pool_with_a_negative_value_takes_no_deposit(scene, worth, lends):
+    scene.hold(ALICE, WORTH)
+    assert can_lend(scene, WORTH, low=worth, high=worth) == lends

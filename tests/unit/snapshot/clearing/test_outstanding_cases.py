@@ -221,3 +221,17 @@ def test_the_highest_leverage_leaves_credit_for_the_fee(fee_ppm, leverage_ppm):
     assert (
         max_leverage_ppm(FLAT, {ETH: 2_000 * E8}, B, ETH, age_s=0, fee_ppm=fee_ppm) == leverage_ppm
     )
+
+
+def test_a_position_without_a_price_leaves_nothing_free_at_a_venue_with_credit(scene):
+    scene.hold(ALICE, 1_000 * USD)
+    scene.position(ALICE, UNIT)
+    del scene.prices[ETH]
+    assert free(scene, USD) is None
+
+
+def test_a_position_under_a_credit_hedges_none_at_another_venue(scene):
+    scene.hold(ALICE, 1_000 * USD)
+    scene.position(ALICE, 3 * UNIT)
+    scene.position(ALICE, -2 * UNIT, chain=scene.other)
+    assert free(scene, 300 * USD) == (1_000 - 300 - 200) * USD

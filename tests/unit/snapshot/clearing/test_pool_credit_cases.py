@@ -16,6 +16,7 @@ from keeper.snapshot.decision_fields import (
     fields_of,
 )
 from keeper.snapshot.decisions import MAX_NONCE
+from keeper.snapshot.flow_state import FLOW_STATE, FlowOpening, FlowState
 from tests.support.clearing_model import (
     ETH,
     FOURTH_NETWORK,
@@ -244,3 +245,38 @@ def test_a_venue_in_use_gets_a_heartbeat_five_minutes_before_it_needs_one(
     assert [beat.fields for beat in heartbeats(scene.context())] == (
         [(NOW + 3_600,)] if is_due else []
     )
+
+
+@pytest.mark.parametrize(("leaving", "limit", "paid"), [(0, 567, 0), (1_000, 0, 629)])
+def test_the_openings_of_flows_at_its_venue_reserve_a_pools_value(scene, leaving, limit, paid):
+    risks = (scene.here, 300), (scene.here, 70), (scene.other, 500)
+    openings = tuple(
+        FlowOpening(chain, ALICE, bytes(32), ETH, True, risk * USD) for chain, risk in risks
+    )
+    scene.states[FLOW_STATE] = FlowState(openings=openings).encode()
+    scene.hold(scene.pool, 1_000 * USD)
+    scene.credit(scene.pool, USD)
+    lend(scene, leaving)
+    assert limits(scene) == [limit * USD]  # 90 % of 1,000 − 370
+    assert scene.booked(serve(scene)[1]).get(BOB, 0) == -paid * USD
+
+
+@pytest.mark.parametrize(("left_s", "granted"), [(-1, 0), (0, 700), (1, 700)])
+def test_a_pools_credit_counts_until_its_last_second(scene, left_s, granted):
+    scene.credit(scene.pool, 700, left_s=left_s)
+    assert pool_room(scene.context(), scene.spec).granted == granted
+
+
+@pytest.mark.parametrize(("rule_set", "free"), [(4, 800), (5, 600)])
+def test_a_committed_withdrawal_secures_no_credit_from_rule_set_5_on(scene, rule_set, free):
+    scene.rule_set = rule_set
+    scene.hold(scene.pool, 1_000)
+    lend(scene, 200, (PoolRequest(NOW, BOB, 0, 0, 250_000),))  # a quarter of the other 800
+    assert pool_room(scene.context(), scene.spec).free == free
+
+
+@pytest.mark.parametrize(("version", "count"), [(0, 0), (4, 1)])
+def test_only_contracts_from_version_4_on_get_heartbeats(scene, version, count):
+    scene.network = FOURTH_NETWORK if version else SECOND_NETWORK
+    scene.credit(scene.pool, 1)
+    assert len(heartbeats(scene.context())) == count

@@ -25,7 +25,9 @@ from keeper.snapshot.clearing.valuation import (
 from tests.support.clearing_model import (
     E8,
     ETH,
+    FIRST_NETWORK,
     INSURANCE,
+    NETWORK,
     UNIT,
     USD,
     USDC,
@@ -226,3 +228,26 @@ def test_a_final_shortfall_is_charged_to_the_unpaid_gains_pro_rata(scene, shortf
         BOB: charges[1],
         scene.pool: -sum(charges),
     }
+
+
+def test_a_pools_tokens_without_a_price_are_worth_nothing(scene):
+    scene.hold(scene.pool, 7)
+    scene.hold(scene.pool, 1_000 * ETHER, WETH)
+    del scene.prices[WETH]
+    assert value_of(scene) == PoolValue(7, 7)
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "network", "count"), [(3, NETWORK, 0), (4, FIRST_NETWORK, 0), (4, NETWORK, 2)]
+)
+def test_covers_need_rule_set_4_and_contracts_with_pools(scene, rule_set, network, count):
+    scene.rule_set, scene.network = rule_set, network
+    assert len(with_covers(scene.context()).covers) == count
+
+
+@pytest.mark.parametrize("gain", [0, 100])
+def test_a_shortfall_above_all_gains_leaves_a_payable_share_of_0(scene, gain):
+    scene.position(ALICE, UNIT, gain)
+    scene.realise(scene.pool, -30, scene.other)
+    cover = with_covers(scene.context()).covers[scene.here]
+    assert (cover.value, cover.payable_ppm) == (-gain - 30, 0)

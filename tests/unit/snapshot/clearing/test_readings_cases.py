@@ -4,10 +4,21 @@ import pytest
 
 from keeper.chain.index.observation import ObservationBody, SeenHead
 from keeper.common.legs import Leg, LegKind
-from keeper.margin.breaker import GLOBAL_SCOPE, Trip, TripRule, chain_scope
-from keeper.margin.feeds import EXCLUSION_PREFIX
+from keeper.margin.breaker import (
+    GLOBAL_SCOPE,
+    BreakerLevel,
+    RestrictedAction,
+    Trip,
+    TripRule,
+    chain_scope,
+)
+from keeper.margin.feeds import EXCLUSION_PREFIX, FeedGap, exclusion_scope
 from keeper.margin.readings import (
+    FEED_EXCLUDED,
+    AgeReading,
     CascadeReading,
+    ClockReading,
+    CurseLifted,
     ExposureReading,
     FinalityBroken,
     OracleReading,
@@ -18,15 +29,18 @@ from keeper.margin.readings import (
 )
 from keeper.snapshot.clearing import outflow
 from keeper.snapshot.clearing.readings import (
+    ChainLevel,
     cascade_of,
+    feed_readings,
     finality_breaks,
+    lifted_curses,
     pauses,
     readings_of,
     sample,
 )
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.reports.facts import Unfinalized
-from tests.support.clearing_model import E8, ETH, INSURANCE, UNIT, USD, USDC, WETH, A, B
+from tests.support.clearing_model import BTC, E8, ETH, INSURANCE, UNIT, USD, USDC, WETH, A, B
 from tests.support.clearing_scene import ALICE, ETHER, NOW, Scene, token
 
 PAUSE = "Breaker.PauseChanged(bytes32,bool,uint64)"
@@ -170,3 +184,49 @@ def test_the_outflow_of_each_priced_token_is_read_in_dollars(scene):
         OutflowReading(bytes(12) + token(scene.here, WETH), 2_000 * USD, 666_666_666, NOW + 3_600),
         OutflowReading(bytes(12) + token(scene.other, WETH), 0, 0, NOW + 3_600),
     }
+
+
+def test_each_chain_is_read_with_the_age_and_the_time_of_its_cut():
+    scene = Scene()
+    scene.cut_times[B] -= 70
+    assert read(scene, AgeReading) == [AgeReading(A, 0), AgeReading(B, 70)]
+    assert read(scene, ClockReading) == [ClockReading(A, NOW), ClockReading(B, NOW - 70)]
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "is_confirmed", "count"), [(5, True, 1), (5, False, 0), (4, True, 0)]
+)
+def test_only_a_confirmed_gap_is_a_fault_of_its_feed(scene, rule_set, is_confirmed, count):
+    scene.rule_set = rule_set
+    scene.price(ETH, gaps=(FeedGap(scene.here, 90, 90, 100, NOW - 60, is_confirmed),))
+    feeds = feed_readings(scene.context(), ())
+    assert [(feed.chain, feed.market) for feed in feeds if feed.fault] == [
+        (scene.here, ETH)
+    ] * count
+
+
+def test_an_excluded_feed_is_faulty_on_its_own_chain(scene):
+    excluded = scene.spec.feeds[0]
+    scene.log(PAUSE, [exclusion_scope(scene.here, excluded)], True, 0, chain=A)
+    feeds = feed_readings(scene.context(), ())
+    assert [(feed.chain, feed.market, feed.fault) for feed in feeds if feed.fault] == [
+        (scene.here, excluded.market, FEED_EXCLUDED)
+    ]
+
+
+@pytest.mark.parametrize("rule", TripRule)
+def test_sound_feeds_are_read_only_while_a_feeds_breaker_is_tripped(rule):
+    feeds = feed_readings(Scene().context(), (Trip(rule, ETH, (), 0, 0, ""),))
+    traded = {BTC: True, ETH: True, USDC: False, WETH: False}
+    assert {feed.market: feed.is_traded for feed in feeds} == (
+        traded if rule is TripRule.FEED else {}
+    )
+
+
+@pytest.mark.parametrize(("sent", "count"), [(BreakerLevel.STOP, 1), (BreakerLevel.CURSED, 0)])
+def test_a_curse_in_flight_does_not_count_as_lifted(scene, sent, count):
+    scope, signing = chain_scope(scene.here), (GLOBAL_SCOPE, int(RestrictedAction.SIGN))
+    scene.send("BreakerChange", *signing, int(sent), 8, 0)
+    board = (Trip(TripRule.CURSE, scope, (), 0, 0, ""),)
+    levels = {scene.here: {signing: ChainLevel(BreakerLevel.CLOSED, 7, 0)}}
+    assert list(lifted_curses(scene.context(), board, levels, ())) == [CurseLifted(scope)] * count

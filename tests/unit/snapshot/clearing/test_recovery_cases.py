@@ -7,6 +7,7 @@ import pytest
 from keeper.chain.index.table import FOLDING
 from keeper.contracts.records.positions import SystemAccount, pot_account, system_account
 from keeper.snapshot.clearing.recovery import collateral_corrections, pot_entries, recovery_entries
+from keeper.snapshot.clearing.veto import VetoRule
 from keeper.snapshot.forgery import Forgery, SealEffect
 from tests.support.clearing_model import (
     E8,
@@ -165,3 +166,26 @@ def test_a_victim_keeps_the_collateral_of_executed_and_queued_forgeries(scene):
     )
     assert {account: leg.size for account, (leg,) in corrections.items()} == {ALICE: 130, BOB: -100}
     assert scene.booked(recovered(scene, *effects), A) == {ALICE: -100, BOB: 100}
+
+
+def test_an_agreed_payment_in_the_queue_is_not_given_back(scene):
+    rule, leaf = VetoRule(), scene.send_release(ALICE, 30).leaf
+    states = {rule.name: rule.derive(scene.context(), rule.initial())[0]}
+    scene.log(
+        "Vault.Queued(bytes32,bytes32,address,uint256,uint64)",
+        [leaf, ALICE],
+        token(scene.here),
+        30,
+        NOW,
+    )
+    assert collateral_corrections(scene.network, scene.context().tables, Forgery(), states) == {}
+
+
+def test_a_forgery_is_corrected_only_in_its_vault_if_chains_share_a_tokens_address(scene):
+    chains = tuple(replace(spec, tokens=scene.spec.tokens) for spec in scene.network.chains)
+    network, forgery = (
+        replace(scene.network, chains=chains),
+        Forgery((moved(scene, ALICE, BOB, 9),)),
+    )
+    corrections = collateral_corrections(network, scene.context().tables, forgery, {})
+    assert [(leg.chain, leg.size) for leg in corrections[ALICE]] == [(scene.here, 9)]

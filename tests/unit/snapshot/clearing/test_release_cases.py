@@ -5,11 +5,13 @@ import pytest
 from keeper.margin.breaker import (
     RestrictedAction,
 )
+from keeper.settings.parameters.capacity import queue_size
 from keeper.snapshot import dust
 from keeper.snapshot.clearing import backoff
 from keeper.snapshot.clearing.outflow import token_scope
 from keeper.snapshot.clearing.release import SMALL_SLOTS, ReleaseRule
 from keeper.snapshot.decision_fields import payment_of
+from keeper.snapshot.forgery import Forgery, SealEffect
 from tests.support.clearing_model import ETH, UNIT, USD, USDC, WETH, A, B, trader
 from tests.support.clearing_scene import ALICE, BITCOIN, BOB, CAROL, ETHER, NOW, WBTC, Scene, token
 
@@ -213,3 +215,66 @@ def test_the_last_place_goes_to_the_request_with_the_fewest_answers():
         scene.request_release(account, USD)
         state, (release,) = ReleaseRule().derive(scene.context(), state)
         assert payment_of(release).account == account
+
+
+def test_a_queue_that_fills_up_delays_no_release_on_another_chain():
+    scene = Scene()
+    scene.send_release(CAROL, 1)
+    scene.outstanding *= queue_size(scene.parameters, "Release", B) - 1
+    for number, chain in enumerate([A] * 4 + [B] * 4, 10):
+        scene.hold(trader(number), number * USD, chain=chain)
+        scene.request_release(trader(number), number * USD, chain=chain)
+    assert sorted(release.chain for release in releases(scene)) == [A, A, A, A, B]
+
+
+@pytest.mark.parametrize(("stale", "most"), [(False, 1_000), (True, 700)])
+def test_stale_collateral_secures_no_unused_credit(scene, stale, most):
+    scene.hold(ALICE, 1_000 * USD)
+    scene.hold(ALICE, ETHER, WETH)
+    scene.credit(ALICE, 300 * USD)
+    scene.price(WETH, stale=stale)
+    assert releases_at_most(scene, most * USD)
+
+
+@pytest.mark.parametrize("rule_set", [1, 2])
+def test_a_balance_on_another_chain_adds_nothing_to_a_release(scene, rule_set):
+    scene.rule_set = rule_set
+    for chain in scene.chains:
+        scene.hold(ALICE, USD, chain=chain)
+    assert releases_at_most(scene, USD)
+
+
+@pytest.mark.parametrize(("rule_set", "kept"), [(1, 1), (2, 0)])
+def test_a_request_above_the_balance_is_forgotten_from_rule_set_2_on(scene, rule_set, kept):
+    scene.rule_set = rule_set
+    scene.hold(ALICE, USD)
+    scene.request_release(ALICE, USD)
+    state, _ = ReleaseRule().derive(scene.context(), b"")
+    scene.hold(ALICE, USD - 1)
+    assert len(backoff.decode(ReleaseRule().derive(scene.context(), state)[0])) == kept
+
+
+def test_the_receiver_of_a_forged_transfer_does_not_withdraw_as_a_small_account(scene):
+    scene.states[dust.STATE_KEY] = OMITS_SMALL
+    for account in (ALICE, BOB):
+        scene.hold(account, USD)
+        scene.request_release(account, USD)
+    effect = SealEffect(scene.here, scene.vault, bytes(32), ALICE, 1, CAROL, token(scene.here), USD)
+    (release,) = releases(scene, legs={}, forgery=Forgery((effect,)))
+    assert payment_of(release).account == BOB
+
+
+@pytest.mark.parametrize(("answers", "served"), [((1, 2), 0), ((2, 1), 1)])
+def test_among_repeated_requests_the_number_of_answers_decides_and_not_the_wait(answers, served):
+    scene, backoffs = Scene(), {}
+    scene.rule_set = 3
+    for account, count in zip((ALICE, BOB), answers, strict=True):
+        scene.hold(account, USD)
+        scene.request_release(account, USD)
+        state, _ = ReleaseRule().derive(scene.context(), b"")
+        (key,) = backoff.decode(state).keys() - backoffs.keys()
+        backoffs[key] = count, NOW - count
+    scene.send_release(CAROL, 1)
+    scene.outstanding *= 511
+    (release,) = releases(scene, backoff.encode(backoffs, backoffs))
+    assert payment_of(release).account == (ALICE, BOB)[served]

@@ -8,6 +8,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM
 from keeper.contracts.records.ledger import decode
 from keeper.margin.cover import PoolCover
+from keeper.settings.parameters.capacity import queue_size
 from keeper.snapshot.clearing.transfer import MAX_PER_VIEW, TransferRule
 from keeper.snapshot.clearing.write_off import (
     collateral_value,
@@ -22,7 +23,9 @@ from keeper.snapshot.decision_fields import (
 from keeper.snapshot.forgery import Forgery
 from keeper.snapshot.reports.facts import Unfinalized
 from tests.support.clearing_model import (
+    BTC,
     ETH,
+    FIRST_NETWORK,
     INSURANCE,
     UNIT,
     USD,
@@ -347,3 +350,116 @@ def test_outgoing_transfers_do_not_reduce_the_incoming_ones(scene):
     for gain in (5, 7, -3):
         scene.send_result(ALICE, gain)
     assert incoming(scene.ledger) == {ALICE: 12, scene.pool: 3}
+
+
+@pytest.mark.parametrize("sign", [1, -1])
+@pytest.mark.parametrize(
+    ("rule_set", "first", "paid"), [(1, USD - 1, [USD - 1, 1]), (1, USD, [USD]), (2, 9_999, [USD])]
+)
+def test_the_next_balance_pays_what_the_first_cannot(scene, sign, rule_set, first, paid):
+    scene.rule_set, payer = rule_set, scene.pool if sign > 0 else ALICE
+    scene.hold(payer, first)
+    scene.hold(payer, 2 * USD, chain=scene.other)
+    scene.realise(ALICE, sign * USD)
+    assert amounts(scene) == paid
+
+
+@pytest.mark.parametrize(("sign", "paid"), [(1, [70 * USD]), (-1, [])])
+def test_a_full_queue_delays_a_loss_and_moves_a_profit_to_another_chain(sign, paid):
+    scene = Scene()
+    for account in (ALICE, scene.pool):
+        scene.hold(account, 30 * USD)
+        scene.hold(account, 70 * USD, chain=scene.other)
+    scene.realise(ALICE, sign * 80 * USD)
+    scene.send_result(BOB, 0)
+    scene.outstanding *= queue_size(scene.parameters, "Transfer", scene.here)
+    assert amounts(scene) == paid
+
+
+@pytest.mark.parametrize(("in_flight", "small"), [(766, [100 * USD - 1]), (767, []), (768, [])])
+def test_under_rule_set_3_small_profits_leave_a_quarter_of_the_1_024_places(in_flight, small):
+    scene = Scene()
+    scene.rule_set = 3
+    scene.hold(scene.pool, 1_000 * USD)
+    scene.realise(ALICE, 100 * USD - 1)
+    scene.realise(BOB, 100 * USD)
+    scene.send_result(CAROL, 0)
+    scene.ledger = replace(scene.ledger, pending=scene.ledger.pending * in_flight)
+    assert amounts(scene) == [100 * USD, *small]
+
+
+@pytest.mark.parametrize(("worth", "lost"), [(USD - 1, 1), (USD, 0)])
+def test_only_the_debt_above_stale_collateral_is_written_off(scene, worth, lost):
+    scene.hold(ALICE, worth * ETHER // (2_000 * USD), WETH)
+    scene.price(WETH, stale=True)
+    scene.realise(ALICE, -USD)
+    assert written_off(scene) == lost
+
+
+@pytest.mark.parametrize(("rule_set", "insured"), [(2, 100), (3, 70)])
+def test_a_gain_at_a_venue_with_the_same_address_pays_from_rule_set_3_on(scene, rule_set, insured):
+    chains = tuple(
+        replace(spec, contracts=tuple((dict(spec.contracts) | {"Perps": scene.venue}).items()))
+        for spec in scene.network.chains
+    )
+    scene.rule_set, scene.network = rule_set, replace(scene.network, chains=chains)
+    scene.hold(INSURANCE, 1_000 * USD)
+    scene.realise(ALICE, -100 * USD)
+    scene.ledger = scene.ledger.book((((scene.other, scene.venue, ALICE), -30 * USD),))
+    assert amounts(scene) == [insured * USD]
+
+
+def test_a_gain_on_a_chain_without_a_cut_is_not_taken_over(scene):
+    scene.realise(ALICE, -100 * USD)
+    scene.realise(ALICE, 30 * USD, scene.other)
+    del scene.cut_times[scene.other]
+    assert scene.booked(clear(scene)[1], scene.other) == {}
+
+
+@pytest.mark.parametrize("rule_set", [2, 3])
+@pytest.mark.parametrize(("tokens", "missing"), [(290, 10), (230, 70)])
+def test_two_debtors_charge_a_pools_shortfall_to_profits_once(scene, rule_set, tokens, missing):
+    scene.rule_set = rule_set
+    scene.hold(scene.pool, tokens * USD)
+    scene.position(BOB, UNIT, 300 * USD)
+    scene.realise(ALICE, -60 * USD)
+    scene.realise(CAROL, -40 * USD)
+    booked = scene.booked(clear(scene)[1])
+    assert (booked[BOB], booked[scene.pool]) == (missing * USD, (100 - missing) * USD)
+
+
+@pytest.mark.parametrize(("is_priced", "charges"), [(True, (200, 30)), (False, (200, 0))])
+def test_without_lenders_a_loss_takes_at_most_the_profits_that_have_a_price(
+    scene, is_priced, charges
+):
+    scene.rule_set, scene.network = 1, FIRST_NETWORK
+    scene.realise(ALICE, -USD)
+    scene.realise(BOB, 200)
+    scene.realise(CAROL, 30)
+    scene.position(CAROL, -UNIT)
+    if not is_priced:
+        del scene.prices[ETH]
+    booked = scene.booked(clear(scene)[1])
+    assert (booked[BOB], booked.get(CAROL, 0), -booked[ALICE]) == (*charges, sum(charges))
+
+
+def test_the_netting_that_charges_a_final_shortfall_pays_nothing(scene):
+    scene.hold(scene.pool, 70 * USD)
+    scene.realise(ALICE, 100 * USD)
+    transfers, ledger = clear(
+        scene, covers={scene.here: PoolCover(-30 * USD, 0, 700_000, NOW - 3_600)}
+    )
+    assert (transfers, scene.booked(ledger)) == ([], {ALICE: 30 * USD, scene.pool: -30 * USD})
+
+
+@pytest.mark.parametrize(("rule_set", "market"), [(2, b""), (3, ETH)], ids=["none", "eth"])
+def test_the_ledger_names_the_first_market_that_has_a_price(scene, rule_set, market):
+    scene.rule_set, scene.ledger = rule_set, replace(scene.ledger, default_market=b"")
+    del scene.prices[BTC]
+    assert clear(scene)[1].default_market == market
+
+
+def test_a_disputed_price_of_a_small_position_postpones_only_its_gain(scene):
+    scene.position(ALICE, 100, 5)
+    scene.price(ETH, in_doubt=True)
+    assert still_payable(scene.context(), ALICE, 1_000) == 5
