@@ -34,3 +34,13 @@ def free_dollars(rule_set, gain, chain, limit):
 def test_a_gain_is_not_free_while_its_venue_has_a_credit(rule_set, gain, chain, limit, counted):
     without = free_dollars(rule_set, 0, chain, limit)
     assert free_dollars(rule_set, gain, chain, limit) - without == counted
+
+
+@pytest.mark.parametrize(("rule_set", "is_granted"), [(4, True), (5, False)])
+def test_a_gain_does_not_secure_a_credit_at_its_own_venue(rule_set, is_granted):
+    env, account = ClearingEnv(rule_set=rule_set), trader(1)
+    env.deposit(HOUSE, B, 100_000 * USD)
+    env.deposit(account, A, 1_000 * USD)
+    env.chains[B].set_position(account, ETH, 5 * UNIT, -1_000 * USD)  # a gain of $9,000
+    env.request_credit(account, 2_000 * USD)
+    assert ("Credit" in [decision.kind for decision in env.view().decisions]) == is_granted

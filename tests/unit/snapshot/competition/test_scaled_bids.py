@@ -1,5 +1,6 @@
 """A bid follows its task's bonus, and no bid earns more than the bidder's true value does."""
 
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -8,7 +9,7 @@ from keeper.common.second_price import EligibleBid, scaled_bid, settle
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 from keeper.snapshot.competition.award import auction_parameters
-from tests.support.clearing_model import E8, ETH, USD, A, B
+from tests.support.clearing_model import E8, ETH, UNIT, USD, A, B, trader
 from tests.unit.snapshot.competition.test_award import SUBJECT, K, liquidatable_env, only
 
 
@@ -102,3 +103,17 @@ def test_no_bid_earns_more_than_the_true_value(rule_set, shading_pays):
         best = max(profit(bid, value, rivals, recent) for bid in range(70, 101))
         gains.append(best - profit(value, value, rivals, recent))
     assert any(gains) is shading_pays
+
+
+@pytest.mark.parametrize(("rule_set", "winners"), [(4, K[:2]), (5, K[:1])])
+def test_a_keeper_above_its_share_yields_to_a_lower_bid_only_before_rule_set_5(rule_set, winners):
+    usual = Parameters.devnet([A, B])
+    parameters = replace(usual, competition=replace(usual.competition, recent_awards=1))
+    env = liquidatable_env(rule_set=rule_set, parameters=parameters)
+    env.deposit(trader(9), A, 1_000 * USD)
+    env.chains[B].set_position(trader(9), ETH, 4 * UNIT, -8_000 * USD)
+    env.view()
+    subjects = [task.target.subject for task in env.competition.tasks]
+    env.auction({K[0]: dict.fromkeys(subjects, 30 * USD), K[1]: dict.fromkeys(subjects, 29 * USD)})
+    first, second = env.competition.awards
+    assert {first.ranks[0], second.ranks[0]} == set(winners)
