@@ -463,3 +463,13 @@ def test_a_disputed_price_of_a_small_position_postpones_only_its_gain(scene):
     scene.position(ALICE, 100, 5)
     scene.price(ETH, in_doubt=True)
     assert still_payable(scene.context(), ALICE, 1_000) == 5
+
+
+@pytest.mark.parametrize(("rest", "expected"), [(10 * USD - 1, []), (10 * USD, [10 * USD])])
+def test_a_small_loss_also_waits_behind_a_transfer_in_flight(scene, rest, expected):
+    scene.tune_chain(transfer_minimum=USD)
+    scene.hold(ALICE, 500 * USD)
+    scene.position(ALICE, 1)
+    scene.realise(ALICE, -20 * USD - rest)
+    scene.send_result(ALICE, -20 * USD)
+    assert amounts(scene) == expected

@@ -5,7 +5,7 @@ from dataclasses import replace
 from keeper.common.hashing import keccak
 from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.clearing.veto import VetoRule, legitimate_leaves
-from tests.support.clearing_model import USD, A, B, ClearingEnv, address, trader
+from tests.support.clearing_model import FIRST_NETWORK, USD, A, B, ClearingEnv, address, trader
 
 ALICE = trader(1)
 FORGED = keccak(b"forged")
@@ -67,3 +67,11 @@ def test_rule_set_3_stops_the_largest_forgery_first():
         queue(env, keccak(bytes([number])))
     queue(env, b"\xff" * 32, amount=2)
     assert (b"\xff" * 32,) in [decision.fields for decision in stops(env)]
+
+
+def test_a_veto_lasts_sixty_blocks_on_the_first_contracts():
+    env = ClearingEnv(network=FIRST_NETWORK, rule_set=1, rules=(VetoRule(),))
+    queue(env, FORGED)
+    (stop,) = stops(env)
+    (cut,) = (block for block in env.snapshot.header.cut if block.chain == A)
+    assert stop.expiry == cut.number + FIRST_NETWORK.chain(A).finality_depth + 60

@@ -7,7 +7,7 @@ import pytest
 from keeper.chain.index.observation import ObservationBody, SeenCommitment
 from keeper.common.hashing import abi_hash, keccak, type_hash
 from keeper.settings.rules import RULES
-from keeper.snapshot.competition.auction import freeze
+from keeper.snapshot.competition.auction import freeze, reported_reveals
 from keeper.snapshot.competition.bids import (
     MAX_BIDS,
     PAYEE_PREFIX,
@@ -247,3 +247,8 @@ def test_a_bid_of_nothing_competes_for_a_task_without_a_reserve():
     for member in MEMBERS[:2]:
         bids.add(vector(member, bid=0), VIEW + 1)
     assert [price for _, price in bids.for_task(SUBJECT, VIEW)] == [0, 0]
+
+
+@pytest.mark.parametrize(("reports", "counted"), [(1, set()), (2, set()), (3, {b"a"})])
+def test_a_reveal_counts_once_more_members_hold_it_than_can_be_faulty(reports, counted):
+    assert reported_reveals(observed(reports, reveals=[b"a", b"b"]), [b"a"], faults=2) == counted
