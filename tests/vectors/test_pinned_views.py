@@ -15,6 +15,7 @@ RELEASED = {
     2: "da2a5f234f13cf2d",
     3: "75252831f01ba496",
     4: "22f80e483ee5406b",
+    5: "8b39a86820b05e99",
 }
 """Rule set → the digest of its fields that are neither false nor 0."""
 
@@ -38,7 +39,7 @@ def test_every_recorded_view_has_its_recorded_digest(rule_set, contracts):
     assert not changed
 
 
-@pytest.mark.parametrize("rule_set", [3, 4])
+@pytest.mark.parametrize("rule_set", [3, 4, 5])
 def test_the_recorded_views_make_every_kind_of_decision(rule_set):
     made = (replayed(*pair)[1] for pair in PAIRS if pair[0] == rule_set)
     assert not set(MAX_IN_FLIGHT).difference(*made)

@@ -40,11 +40,12 @@ MAX_VIEWS = 150
 """A test's later views mostly repeat its earlier ones."""
 
 _KEEPER = Path(keeper.snapshot.derive.__file__).parents[1]
+_MARGIN_RULES = "cover", "borrowing", "feeds", "stress", "adl"
 _TRACED = tuple(
     str(_KEEPER / folder)
-    for folder in ("snapshot", "chain/bitcoin", "margin/cover", "margin/borrowing")
+    for folder in ("snapshot", "chain/bitcoin", *(f"margin/{name}" for name in _MARGIN_RULES))
 )
-_NEWEST = RULE_SETS[-1]
+_NEWEST, _NEWEST_CONTRACTS = RULE_SETS[-1], PAIRS[-1][1]
 
 
 def _contracts(network: NetworkSpec) -> str:
@@ -114,13 +115,14 @@ class Recorder:
         A file of older contracts gets only the views that add to the file of the newest ones.
         """
         self.contracts, path = contracts, path_of(_NEWEST, contracts)
-        files = {one: read(one) for one in (path, path_of(_NEWEST, "4")) if one.exists()}
+        newest, previous = path_of(_NEWEST, _NEWEST_CONTRACTS), path_of(_NEWEST - 1, contracts)
+        files = {file: read(file) for file in (path, newest) if file.exists()}
         with _branches() as taken:
             views = [view for runs in files.values() for run in runs for view in replay(run)]
         self.runs = list(files.get(path, ()))
         self.covered = taken.union(*(view.kinds for view in views))
         self.covered.update(name for runs in files.values() for run in runs for name in run["pins"])
-        for run in () if self.runs else read(path_of(_NEWEST - 1, contracts)):
+        for run in read(previous) if previous.exists() and not self.runs else ():
             self.begin(run["source"])
             for view in replay(run):
                 self._record(view, tries_fields=False)
@@ -147,11 +149,6 @@ class Recorder:
         """Derive a view for the test, and then for the record."""
         result = derive(setting, tables, parent, view, tick, observed, bodies)
         self._calls += 1
-        if self.contracts == "4":  # the rules read the same events in versions 2 to 4
-            chains = tuple(
-                at if at.ledger else replace(at, version=4) for at in setting.network.chains
-            )
-            setting = replace(setting, network=replace(setting.network, chains=chains))
         is_wanted = self._test and _contracts(setting.network) == self.contracts
         if is_wanted and self._calls <= MAX_VIEWS and not isinstance(result, MissingInputs):
             at_cut = {ref.chain: tables.at(ref) for ref in result[0].header.cut}
@@ -213,7 +210,11 @@ def pytest_configure(config: pytest.Config) -> None:
     _RECORDER.load(contracts)
     start = clearing_model.ClearingEnv.__post_init__
 
-    older = {"1": clearing_model.FIRST_NETWORK, "2-3": clearing_model.SECOND_NETWORK}
+    older = {
+        "1": clearing_model.FIRST_NETWORK,
+        "2-3": clearing_model.SECOND_NETWORK,
+        "4": clearing_model.FOURTH_NETWORK,
+    }
 
     def on_older(env: clearing_model.ClearingEnv) -> None:
         env.network = older[contracts] if env.network == default else env.network
