@@ -72,6 +72,13 @@ def test_a_standby_lock_pays_its_keepers_and_only_a_miss_costs_bond() -> None:
         run.invariants.after_moves()
 
 
+@pytest.mark.long
+def test_seed_255_a_challenge_that_the_committee_decides_too_is_no_forgery() -> None:
+    run = Campaign(255)
+    run.play(500)
+    assert all(9 in chain.revoked for chain in run.chains)
+
+
 def test_seed_8_a_pause_between_views_does_not_excuse_a_miss() -> None:
     run = Campaign(4, attacks=["standby"])
     order = run.standby.lock(1)

@@ -49,14 +49,14 @@ class Thief:
     """Steals the group key of an epoch and uses it until every chain has revoked it."""
 
     def __init__(self, run: "Campaign") -> None:
-        self.run, self.epoch = run, 0
+        self.run, self.epoch, self._accepted = run, 0, set[bytes]()
 
     def steal(self, at: int, actor: str) -> None:
         """Use the current key for a few kinds of leaves, so that no kind hides behind another."""
         run, draw = self.run, self.run.random
         if any(run.council.epoch in chain.revoked for chain in run.chains):
             return
-        self.epoch = run.council.epoch
+        self.epoch, self._accepted = run.council.epoch, set()
         run.counts["thefts"] += 1
         kinds, used, worked = draw.sample(KINDS, draw.randint(1, 4)), False, [0, 0]
         while any(self.epoch not in chain.revoked for chain in run.chains):
@@ -71,6 +71,7 @@ class Thief:
                 run.standby.forge(self.epoch)
             run.disturbed = run.now
             run.let_pass(draw.choice([12, 300]))
+            used &= not self._accepted <= run.sealed.keys()
             for at, chain in enumerate(run.chains):
                 if used and self.epoch not in chain.revoked:
                     passed = 0 if any(other.halted for other in run.chains) else run.now - before
@@ -242,6 +243,8 @@ class Thief:
             call = decision_call(forged, seal, proof)
         # A leaf that the committee has sealed too is no forgery: anyone may relay it.
         accepted = not run.submit(at, call, "thief") and leaf not in run.sealed
+        if accepted:
+            self._accepted.add(leaf)
         run.counts["forged"] += accepted
         run.counts[f"forged {kind}"] += accepted
         return accepted
