@@ -10,8 +10,10 @@ SOURCES = {
     "keeper/fees.py": 'TABLE = read("fees.toml")',
     "keeper/plan.py": "from keeper import (\n    other,\n    fees,\n)",
     FAR: 'patch("keeper.plan.choose")',
-    NEAR: "from keeper.fees import TABLE",
-    WHOLE: "import keeper.plan",
+    NEAR: 'from keeper.fees import TABLE\nimport_module(f"keeper.commands.{name}")',
+    WHOLE: "import keeper.plan, tests.support.page",
+    "tests/support/page.py": "import tests.support.browser",
+    "keeper/commands/pay.py": "",
 }
 
 
@@ -22,6 +24,8 @@ SOURCES = {
         ("keeper/fees.toml", [NEAR, FAR]),
         ("keeper/plan.py", [WHOLE, FAR]),
         ("tests/unit/conftest.py", [FAR, NEAR]),
+        ("keeper/commands/pay.py", [NEAR]),
+        ("keeper/static/draw.js", [WHOLE]),
         (NEAR, [NEAR]),
         ("tests/unit/test_deleted.py", []),
     ],
