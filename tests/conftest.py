@@ -7,8 +7,9 @@ import fcntl
 import gc
 import os
 import re
+import warnings
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
@@ -40,6 +41,7 @@ SCOPES = {
 """The tests of a row share a worker: devnets load the machine, and hostile peers share a test bed.
 These rows take longest, so they begin first."""
 
+_OPEN_BEFORE = pytest.StashKey[set[str]]()
 _GOLDEN = Path(__file__).parent / "vectors" / "golden"
 
 
@@ -106,6 +108,18 @@ def _fail_if_skipped(
 
 
 @pytest.hookimpl(wrapper=True)
+def pytest_pyfunc_call():
+    """Keep the reason of an async test's skip, which pytest-trio drops."""
+    try:
+        return (yield)
+    except pytest.skip.Exception as skip:
+        first = skip if skip.msg else skip.__context__ or skip
+        while isinstance(first, BaseExceptionGroup):
+            first = first.exceptions[0]
+        raise first from None
+
+
+@pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item):
     report = yield
     _fail_if_skipped(report, item.config)
@@ -139,12 +153,19 @@ def _own_client_state(tmp_path_factory: pytest.TempPathFactory) -> None:
 
 
 @pytest.fixture(autouse=True)
-def _no_leaked_sockets() -> Iterator[None]:
-    """Collect garbage after a test that left a file open, so that a leak fails that test."""
-    before = _open_files()
+def _note_open_files(request: pytest.FixtureRequest) -> None:
+    request.node.stash[_OPEN_BEFORE] = _open_files()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item):
+    """Collect garbage if a test or its fixtures left a file open, so that a leak fails it."""
     yield
-    if _open_files() - before:
-        gc.collect()
+    if _OPEN_BEFORE in item.stash and _open_files() - item.stash[_OPEN_BEFORE]:
+        with warnings.catch_warnings(record=True, action="always") as leaks:
+            item.funcargs.clear()
+            gc.collect()
+        assert not [str(leak.message) for leak in leaks]
 
 
 def _open_files() -> set[str]:

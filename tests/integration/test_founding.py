@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 import sys
+from shutil import which
 
 import pytest
 from typer.testing import CliRunner
@@ -59,6 +60,7 @@ def test_the_guide_shows_the_costs_that_the_command_computes():
 
 
 @pytest.mark.long
+@pytest.mark.skipif(not (which("unshare") and which("ip")), reason="needs unshare and ip")
 def test_the_scenario_holds_on_separate_hosts_with_nat_delay_and_loss(tmp_path):
     namespace = ["unshare", "--net", *([] if os.geteuid() == 0 else ["--map-root-user"])]
     play = [sys.executable, "-m", "tests.support.separate_hosts", str(tmp_path), str(CACHE)]
