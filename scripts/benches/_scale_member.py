@@ -118,7 +118,12 @@ def few_accounts() -> None:
 
 def growth() -> None:
     """Print a price view with 100,000 accounts, relative to one with 10,000."""
-    with started(Member, 10_000) as few, started(Member, 100_000) as many:
+    from keeper.settings.rules import RULE_SETS  # the baseline imports this module, and lacks it
+
+    with (
+        started(Member, 10_000, RULE_SETS[-1]) as few,
+        started(Member, 100_000, RULE_SETS[-1]) as many,
+    ):
         few_s, many_s = _medians((few, many), "price", 7)
         figure("scale.view.first.100000", many.call("results")[1] * 1_000, "ms")
     figure("scale.view.price.10000", few_s * 1_000, "ms")
