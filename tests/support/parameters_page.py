@@ -17,7 +17,7 @@ _CHAIN = ChainId(1)
 _MONEY = {
     *("depth", "transfer_minimum", "transaction_cost", "leg_cost", "full_value", "dust_value"),
     *("window_value", "lane_capacity", "lane_rate", "outflow_begin", "bad_debt_begin"),
-    *("lock_minimum", "no_reveal_penalty", "gas_allowance"),
+    *("lock_minimum", "no_reveal_penalty", "gas_allowance", "allowance"),
 }
 _INTRODUCTION = """\
 # Governance parameters
@@ -29,6 +29,7 @@ network's own values, and the governor can
 Values are those of the set `devnet`. Where the set `main` differs at 16 minutes to finality, its
 value follows in brackets. A [plan](../how-to/deploy-a-network.md) also derives `window_value`,
 `bond_per_unit`, `reward_ticks` and each chain's costs, and a devnet's scenario can change others.
+A market's `gap_ppm` (50 % by default) is [fixed in its venue](perps.md).
 
 | Shown as | Stored as |
 |---|---|

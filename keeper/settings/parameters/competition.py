@@ -21,7 +21,7 @@ class CompetitionParameters:
         ranks: the maximum number of keepers in one award.
         lock_minimum, lock_price_ppm, lock_value_ppm: the bond that a winner puts at stake, in µUSD:
             max(lock_minimum, lock_price_ppm · price, lock_value_ppm · notional to close).
-        lapse_blocks: how long an award stays valid once it is open to any bonded keeper. The
+        lapse_blocks: how long an award stays valid after its last rank has joined. The
             position can then be auctioned again.
         bond_per_unit: smallest units of the bond's native token that are worth 1 µUSD.
         no_reveal_penalty: µUSD, for committing to a hidden bid and not revealing it.
