@@ -32,7 +32,7 @@ from tests.support.contracts import (
     vote_digest,
 )
 from tests.support.memory_log import MemoryLog
-from tests.support.snapshots import setting
+from tests.support.snapshots import FIRST_SPEC, setting
 
 VIEW = 5
 
@@ -116,7 +116,7 @@ async def test_votes_replace_seals_once_the_key_is_revoked(env: ContractEnv) -> 
 def test_contracts_of_the_first_release_take_a_seal_for_a_change_of_committee() -> None:
     kind = leaves.COMMITTEE_CHANGE.name
     change = Decision(kind, ChainId(1), bytes(20), b"", bytes(32), (2, 3, bytes(32), bytes(32), 4))
-    assert needs_votes(setting().network, change) is False
-    assert needs_votes(replace(setting().network, generation=GENERATION_2), change)
+    assert needs_votes(FIRST_SPEC, change) is False
+    assert needs_votes(setting().network, change)
     call = decision_call(change, (1, 5, bytes(32), 0, 0, 0), ())
     assert call.data[:4].hex() == "738053a3", "as that release deployed it"

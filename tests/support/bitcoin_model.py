@@ -31,7 +31,8 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.committee import EPOCH_INSTALLED
 from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.contracts.records.vault import balance
-from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.contracts.releases import CURRENT_VERSION
+from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
 from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 from keeper.snapshot.decisions import Context, CutBlock, Decision
 from keeper.snapshot.settlement.bitcoin import BitcoinRule, payments_of
@@ -45,7 +46,7 @@ OWNERS = [deal(2, 3, seed=("owner", at))[0].x_only for at in range(4)]
 ACCOUNTS = [bytes([0xA0 + at]) * 32 for at in range(4)]
 CHAIN = ChainId(2)
 COMMITTEE = b"\x78" * 20
-HUB = ChainSpec(ChainId(1), (("Committee", COMMITTEE),))
+HUB = ChainSpec(ChainId(1), (("Committee", COMMITTEE),), version=CURRENT_VERSION)
 
 
 def outsider(number: int) -> Input:
@@ -72,7 +73,13 @@ class CoinEnv:
         tokens = (LTC,)
         self.spec = ChainSpec(CHAIN, (("Vault", VAULT),), tokens, ledger=self.name)
         self.net = NetworkSpec(
-            bytes(32), 0, 500, HUB.id, (self.spec, HUB), rule_set=NEWEST_RULE_SET
+            bytes(32),
+            0,
+            500,
+            HUB.id,
+            (self.spec, HUB),
+            rule_set=NEWEST_RULE_SET,
+            generation=GENERATION_2,
         )
         self.epoch, self.hub = 1, initial_table(folds=True)
         self.ledger = BitcoinLedger(self.network, VAULT, LTC.address, self.depth)

@@ -10,7 +10,8 @@ from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
-from keeper.settings.network import ChainSpec, Feed, NetworkSpec, Token
+from keeper.contracts.releases import CURRENT_VERSION
+from keeper.settings.network import GENERATION_1, GENERATION_2, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.application import SnapshotApplication
@@ -39,10 +40,14 @@ SPEC = NetworkSpec(
             (("Vault", VAULT),),
             (Token(USDC, USDC_ADDRESS, 6),),
             (Feed(USDC, b"\x33" * 20),),
+            version=CURRENT_VERSION,
         ),
     ),
     rule_set=NEWEST_RULE_SET,
+    generation=GENERATION_2,
 )
+FIRST_SPEC = replace(SPEC, chains=(replace(SPEC.chains[0], version=0),), generation=GENERATION_1)
+"""The same with contracts of the first release, which count blocks."""
 
 
 def balance_log(account: bytes, amount: int) -> IndexedLog:

@@ -12,7 +12,7 @@ from keeper.settings import network
 from keeper.settings.network import ChainSpec
 from tests.support import snapshots
 
-SPEC = snapshots.SPEC.with_rule_set(1)
+SPEC = snapshots.FIRST_SPEC.with_rule_set(1)
 FIRST_RELEASE = "a9e71e35867fdf981f58d58e2caac9e8a3c74ef5fc8eed36ab71d623304c5a9b"
 """The digest that release 0.1.0 computes for `SPEC`."""
 

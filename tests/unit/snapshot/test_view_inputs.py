@@ -29,9 +29,9 @@ from keeper.snapshot.outstanding import REPEAT_VIEWS
 from keeper.snapshot.state import has_hash
 from tests.support.snapshots import (
     CHAIN,
+    FIRST_SPEC,
     GENESIS_MS,
     MEMBERS,
-    SPEC,
     USDC,
     VAULT,
     MemoryTables,
@@ -42,10 +42,10 @@ from tests.support.snapshots import (
 
 COMMITTEE, BREAKER = b"\7" * 20, b"\6" * 20
 NETWORK = replace(
-    SPEC,
+    FIRST_SPEC,
     chains=(
         replace(
-            SPEC.chains[0],
+            FIRST_SPEC.chains[0],
             contracts=(("Breaker", BREAKER), ("Committee", COMMITTEE), ("Vault", VAULT)),
         ),
     ),

@@ -19,8 +19,8 @@ from keeper.network.duties.authorization import Authorizations
 from keeper.network.duties.headers import HEADER_RETRY_S
 from keeper.network.duties.relayer import DecisionRelayer
 from keeper.network.duties.standby_allowance import DAILY_RELAYS, StandbyAllowance
-from keeper.settings.network import GENERATION_2
 from keeper.snapshot.archive import Archive, ArchivedView
+from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.decisions import Decision
@@ -78,7 +78,7 @@ def decisions_of(view: int, count: int) -> list[Decision]:
 def env(views: int, per_view: int) -> tuple[CountingArchive, list[Snapshot]]:
     """Return an archive of views with decisions that are all outstanding; none is sealed."""
     archive, snapshots = CountingArchive(), []
-    before = genesis(setting())
+    before = genesis(setting((AwardRule(),)))
     for view in range(1, views + 1):
         decisions = tuple(decisions_of(view, per_view))
         agreed = replace(before.state, outstanding=(*before.state.outstanding, *decisions))
@@ -304,7 +304,7 @@ async def test_a_void_waits_one_turn_if_the_winner_may_have_sent_its_execution(
 ):
     archive, (snapshot,) = env(1, 1)
     archive.add_seal(1, (1, 2, 3), 0)
-    spec, sent = replace(SPEC, generation=GENERATION_2), []
+    spec, sent = SPEC, []
     start = (spec.genesis_time_ms + snapshot.header.tick * spec.tick_ms) // 1000 + starts_in_s
     task = LiquidationTask(
         decisions_of(1, 1)[0].key, Target(CHAIN, bytes(32), VAULT, bytes(32)), *[1] * 6
@@ -375,7 +375,7 @@ def claim(number, payee=VAULT):
 
 async def relay(decisions, chain, me=0, **checks):
     """Relay one view's decisions for 90 s; return how many of each kind were sent."""
-    first = genesis(setting())
+    first = genesis(setting((AwardRule(),)))
     state = replace(first.state, outstanding=tuple(decisions))
     header = replace(first.header, view=1, book_hash=state.hash())
     snapshot = replace(first, header=header, state=state, decisions=tuple(decisions))

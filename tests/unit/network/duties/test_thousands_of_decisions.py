@@ -15,6 +15,7 @@ from keeper.network.duties.authorization import Authorizations
 from keeper.network.duties.awards import AwardRunner
 from keeper.network.duties.relayer import DecisionRelayer
 from keeper.snapshot.archive import Archive
+from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.decisions import Decision
@@ -34,7 +35,7 @@ class Keeper(Archive):
 
     def __init__(self, decisions):
         super().__init__(Store(":memory:"))
-        first = genesis(setting())
+        first = genesis(setting((AwardRule(),)))
         state = replace(first.state, outstanding=tuple(decisions))
         header = replace(first.header, view=1, book_hash=state.hash())
         self.snapshot = replace(first, header=header, state=state, decisions=tuple(decisions))
