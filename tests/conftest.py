@@ -152,20 +152,24 @@ def _own_client_state(tmp_path_factory: pytest.TempPathFactory) -> None:
     os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("state"))
 
 
-@pytest.fixture(autouse=True)
-def _note_open_files(request: pytest.FixtureRequest) -> None:
-    request.node.stash[_OPEN_BEFORE] = _open_files()
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup(item):
+    """Note the files that are open before a test, and before the first test of its file."""
+    item.stash[_OPEN_BEFORE] = _open_files()
+    item.parent.stash.setdefault(_OPEN_BEFORE, item.stash[_OPEN_BEFORE])
+    yield
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown(item):
+def pytest_runtest_teardown(item, nextitem):
     """Collect garbage if a test or its fixtures left a file open, so that a leak fails it."""
     yield
-    if _OPEN_BEFORE in item.stash and _open_files() - item.stash[_OPEN_BEFORE]:
+    ended = item if nextitem and nextitem.parent is item.parent else item.parent
+    if _open_files() - ended.stash[_OPEN_BEFORE]:
         with warnings.catch_warnings(record=True, action="always") as leaks:
             item.funcargs.clear()
             gc.collect()
-        assert not [str(leak.message) for leak in leaks]
+        assert not [str(leak.message) for leak in leaks if leak.category is ResourceWarning]
 
 
 def _open_files() -> set[str]:

@@ -55,7 +55,7 @@ def _users(changed: Sequence[str], sources: Mapping[str, str]) -> dict[str, set[
     for file in (Path(path) for path in changed if not (users[path] or _is_test(path))):
         names = [file.name, f'"{file.stem}"', f'"{file.parent.name or file.name}"']
         readers = list(sources)
-        if file.suffix == ".md":  # the product names pages, but reads none
+        if file.suffix in (".md", *_PAGE_FILES):  # no result of the product's code depends on them
             names, readers = [file.name], fnmatch.filter(sources, "tests/*")
         users[str(file)] = {path for path in readers if any(n in sources[path] for n in names)}
         users[str(file)].update(users[_BROWSER] if file.suffix in _PAGE_FILES else ())

@@ -25,6 +25,14 @@ def test_itself():
 def test_fixture(leaky):
     pass
 
+@pytest.fixture(scope="class")
+def shared():
+    yield leaked()
+
+class TestGroup:
+    def test_shared(self, shared):
+        pass
+
 def test_later():
     gc.collect()
 
@@ -41,5 +49,5 @@ def test_the_summary_names_each_leaking_test_and_the_cause_of_a_skip(tmp_path):
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     lines = done.stdout.splitlines()
     blamed = [line.split()[1] for line in lines if line.startswith(("ERROR", "FAILED"))]
-    assert [test.partition("::")[2] for test in blamed] == ["test_itself", "test_fixture"], lines
+    assert [test.rpartition("_")[2] for test in blamed] == ["itself", "fixture", "shared"], lines
     assert "skipped 1: needs a program" in lines
