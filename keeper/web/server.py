@@ -169,9 +169,8 @@ class Server:
                 *response.headers,
                 *HEADERS,
             ]
-            await send(h11.Response(status_code=response.status, headers=headers))
-            if event.method != b"HEAD":
-                await send(h11.Data(data=response.body))
+            body = [] if event.method == b"HEAD" else [h11.Data(data=response.body)]
+            await send(h11.Response(status_code=response.status, headers=headers), *body)
         await send(h11.EndOfMessage())
         await stream.send_eof()
         return None
@@ -260,7 +259,8 @@ async def _body(stream: trio.SocketStream, connection: h11.Connection) -> bytes:
     return body
 
 
-async def _send(stream: trio.SocketStream, connection: h11.Connection, event: Any) -> None:
-    data = connection.send(event)
+async def _send(stream: trio.SocketStream, connection: h11.Connection, *events: Any) -> None:
+    """Send events in one write, so that a timeout on a busy keeper cannot separate them."""
+    data = b"".join(connection.send(event) or b"" for event in events)
     if data:
         await stream.send_all(data)
