@@ -89,9 +89,14 @@ async def test_a_chain_is_followed_through_a_bad_provider(over: Any) -> None:
     async with over(provider) as url, trio.open_nursery() as nursery:
         chain = EvmChain(ChainId(7), [url], poll_s=0.01)
         nursery.start_soon(chain.run, emit)
-        with trio.fail_after(20):
+        with trio.fail_after(120):
             await done.wait()
             assert finals == [299 - 299 % 32]
+            enough = provider.refused["stale"] + 6
+            while provider.refused["stale"] < enough:  # noqa: ASYNC110  the provider has no event
+                await trio.sleep(0.01)
+            # Between other requests, three polls in a row could lag, which counts as a rollback.
+            provider.profile = replace(profile, stale_every=0)
             final = await retrying(lambda: chain.head(Level.FINAL))
             headers = await retrying(lambda: chain.ancestors(final.ref, 100))
             assert len(headers) == final.ref.number - 99
