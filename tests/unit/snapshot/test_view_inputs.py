@@ -1,4 +1,4 @@
-"""What a view passes to its rules, and what it keeps of their decisions."""
+"""The inputs of the decision rules, and the outstanding decisions in the agreed state."""
 
 import struct
 from dataclasses import astuple, replace
