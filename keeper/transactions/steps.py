@@ -85,10 +85,8 @@ class Steps:
     def __init__(self, report: Callable[[str], None]) -> None:
         self.answered: set[ChainId] = set()
         """The chains that have served a request. A gateway serves `eth_chainId` without a node."""
-        self.needs_every_chain = False
-        """Whether a chain's error response counts as an answer, once another chain has served."""
-        self.waits_after_any_response = False
-        """Whether it counts as one even if no chain has served."""
+        self.waits_for_errors_after: float = math.inf
+        """How many chains must have served until any chain's error response counts as an answer."""
         self._silent: set[ChainId] = set()
         """The chains that have served nothing, although a step has asked them twice."""
         self._report, self._left_s, self._waited_until = report, BUDGET_S, -math.inf
@@ -185,8 +183,7 @@ class Steps:
 
     def _has_responded(self, fault: RemoteFault | None) -> bool:
         is_response = fault is not None and fault.failure not in _NO_RESPONSE
-        is_needed = self.needs_every_chain and bool(self.answered)
-        return is_response and (is_needed or self.waits_after_any_response)
+        return is_response and len(self.answered) >= self.waits_for_errors_after
 
     @property
     def _is_spent(self) -> bool:

@@ -47,7 +47,7 @@ def session_of(settings: config.Config) -> Session:
 def whole_session_of(settings: config.Config) -> Session:
     """Return it for a command that must otherwise be repeated if it misses one chain."""
     session = session_of(settings)
-    session.steps.needs_every_chain = True
+    session.steps.waits_for_errors_after = 1
     return session
 
 

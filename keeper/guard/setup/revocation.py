@@ -116,7 +116,8 @@ class Revocation:
             UnreachableError: a chain has failed.
         """
         chains, is_done = self._session.chains(), True
-        self._session.steps.waits_after_any_response = len(chains) == 1
+        if len(chains) == 1:
+            self._session.steps.waits_for_errors_after = 0
         if self._wallet.secret:
             async with trio.open_nursery() as nursery:
                 for chain in chains.values():

@@ -130,7 +130,7 @@ async def test_a_command_that_needs_every_chain_waits_for_one_that_responds(
 ):
     lines, nodes = [], {1: [ScriptedNode()], 10: [ScriptedNode(chain_id=fault)]}
     async with open_session(nodes, lines.append) as session:
-        session.steps.needs_every_chain = True
+        session.steps.waits_for_errors_after = 1
         await session.read(1, call)
         with pytest.raises(RemoteFault):
             await session.read(10, call)
