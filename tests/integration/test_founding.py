@@ -60,7 +60,9 @@ def test_the_guide_shows_the_costs_that_the_command_computes():
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not (which("unshare") and which("ip")), reason="needs unshare and ip")
+@pytest.mark.skipif(
+    not all(map(which, ("unshare", "ip", "nft"))), reason="needs unshare, ip and nft"
+)
 def test_the_scenario_holds_on_separate_hosts_with_nat_delay_and_loss(tmp_path):
     namespace = ["unshare", "--net", *([] if os.geteuid() == 0 else ["--map-root-user"])]
     play = [sys.executable, "-m", "tests.support.separate_hosts", str(tmp_path), str(CACHE)]
