@@ -15,8 +15,9 @@ import structlog
 from keeper.chain.index.table import Table
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockRef, Chain, Log
-from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.aligned_sleep import ALIGNMENT_S, aligned_sleep
 from keeper.common.errors import RemoteFault
+from keeper.common.rows import Rows
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.records.compaction import COMPACTION_TOPIC
@@ -74,6 +75,7 @@ class OwnerKeyStore:
     async def run(self) -> None:
         """Look for new accounts until cancelled."""
         while True:
+            searched = self._owner_records()
             for spec in self._network.chains:
                 newest = self._watchers[spec.id].index.newest
                 if newest is None:
@@ -86,7 +88,19 @@ class OwnerKeyStore:
                     except RemoteFault as error:
                         log.debug("owners_not_read", chain=spec.id, why=str(error))
             self._forget_removed()
-            await aligned_sleep(POLL_S)
+            # A new account ends the pause, because `/margins` soon lists it and needs its key.
+            for _ in range(round(POLL_S / ALIGNMENT_S)):
+                await aligned_sleep(ALIGNMENT_S)
+                if self._owner_records() != searched:
+                    break
+
+    def _owner_records(self) -> list[Rows | None]:
+        return [
+            newest.table.events.get(vault.vault + ACCOUNT_OWNER_TOPIC)
+            for spec in self._network.chains
+            if (newest := self._watchers[spec.id].index.newest)
+            for vault in vaults(spec, newest.table)
+        ]
 
     def _forget_removed(self) -> None:
         """After a compaction on any chain, forget the accounts that no vault has a record of."""

@@ -138,3 +138,22 @@ async def test_only_a_key_that_owns_the_account_is_kept(autojump_clock: Any) -> 
         with trio.move_on_after(1):
             await book.run()
         assert len(book.owners) == len(OwnerKeyStore(SPEC, store, {}, {}).owners) == kept
+
+
+async def test_a_new_account_has_its_key_before_the_next_poll(autojump_clock, nursery):
+    key = trader(1).public_key.format()
+    account, chain = account_id(SPEC.id, address_of(key), 0), Vault([])
+    newest = SimpleNamespace(table=EMPTY_TABLE, number=9, hash=bytes(32))
+    watcher = SimpleNamespace(index=SimpleNamespace(newest=newest))
+    book = OwnerKeyStore(SPEC, Store(":memory:"), {CHAIN: chain}, {CHAIN: watcher})
+    nursery.start_soon(book.run)
+    for _ in range(3):
+        await trio.sleep(1.1)
+        newest.number += 1
+    assert chain.asked == 1, "blocks without a new account wait for the poll"
+
+    chain.rows.append((account, address_of(key), key))
+    topics = ACCOUNT_OWNER_TOPIC, account, address_of(key).rjust(32, b"\0")
+    newest.table = EMPTY_TABLE.apply([IndexedLog(VAULT, topics, b"")])
+    await trio.sleep(0.5)
+    assert book.owners == {account: AccountOwner(key, 0)}
