@@ -71,8 +71,8 @@ class PeerHost(SimulatedNetwork):
 
     addresses = ()
 
-    def __init__(self, peers: Peers, seed: bytes, *_: Any, announce: Any, **options: Any) -> None:
-        super().__init__(peers.wire, seed, **options)
+    def __init__(self, peers: Peers, seed: bytes, *_: Any, **options: Any) -> None:
+        super().__init__(peers.wire, seed, None, options["metrics"], options["score_store"])
         self._peers = peers
 
     async def request(self, peer: bytes, protocol: StreamProtocol, frame: bytes) -> bytes:
