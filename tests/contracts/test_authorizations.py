@@ -14,6 +14,7 @@ from keeper.contracts.calls import decision_call
 from keeper.contracts.leaves import LeafKind
 from keeper.network.duties.authorization import Authorizations, build_decision_call, needs_votes
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import genesis
@@ -69,7 +70,9 @@ def make_decision(env: ContractEnv, kind: LeafKind, name: str, *fields: Any) -> 
 async def test_votes_replace_seals_once_the_key_is_revoked(env: ContractEnv) -> None:
     names = ("Committee", "Snapshots", "Vault")
     spec = ChainSpec(ChainId(env.chain), tuple((name, env.at[name]) for name in names))
-    network = NetworkSpec(NETWORK, 0, 500, spec.id, (spec,), generation=GENERATION_2)
+    network = NetworkSpec(
+        NETWORK, 0, 500, spec.id, (spec,), generation=GENERATION_2, rule_set=NEWEST_RULE_SET
+    )
     fund(env, "rich", 9 * USD)
     rich, poor = (account_id(env.actor(actor)) for actor in ("rich", "poor"))
     move = (rich, poor, env.at["DevToken"], 9 * USD, 1, env.now + 99)

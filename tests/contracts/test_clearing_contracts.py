@@ -111,7 +111,13 @@ class Net:
             version=CURRENT_VERSION,
         )
         self.network = NetworkSpec(
-            NETWORK, START * 1000, 500, self.chain, (spec,), generation=GENERATION_2
+            NETWORK,
+            START * 1000,
+            500,
+            self.chain,
+            (spec,),
+            generation=GENERATION_2,
+            rule_set=NEWEST_RULE_SET,
         )
         clearing = (TransferRule(), ReleaseRule(), CreditRule())
         rules = (*clearing, AwardRule(), VetoRule(), CommitteeRule())

@@ -24,7 +24,7 @@ from keeper.settings import home
 from keeper.settings.network import NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.json_format import to_json
-from keeper.settings.rules import rules_of
+from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 from keeper.transactions.notes import PendingTransactions
 from tests.support.anvil import chain_of
 from tests.support.in_process import run_command
@@ -47,7 +47,9 @@ class Founder:
             (folder / f"{account}.key").write_text(anvil.key(account).hex())
 
     def write_network(self, *others):
-        self.spec = NetworkSpec(NETWORK, 0, 500, HUB, (self.hub, *others), PARAMETERS.encode())
+        self.spec = NetworkSpec(
+            NETWORK, 0, 500, HUB, (self.hub, *others), PARAMETERS.encode(), rule_set=NEWEST_RULE_SET
+        )
         (self.folder / "network.json").write_text(json.dumps(self.spec.to_json()))
 
     async def run(self, line, *, fails=False):

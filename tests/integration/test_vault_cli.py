@@ -27,6 +27,7 @@ from keeper.network.deploy.creation import VaultRules, successor_creations
 from keeper.settings import home as home_folder
 from keeper.settings.network import ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.notes import PendingTransactions
 from p2p.frost.keyfile import TEST_KDF_COST
@@ -153,7 +154,14 @@ async def test_a_vault_is_migrated_by_commands(anvil_binary: Path, tmp_path: Pat
         wallet = BatchSender(anvil.rpc, HUB, anvil.key(0))
         spec = await deployed(anvil)
         network = NetworkSpec(
-            NETWORK, 0, 500, HUB, (spec,), Parameters.devnet([HUB]).encode(), generation=2
+            NETWORK,
+            0,
+            500,
+            HUB,
+            (spec,),
+            Parameters.devnet([HUB]).encode(),
+            generation=2,
+            rule_set=NEWEST_RULE_SET,
         )
         (tmp_path / "network.json").write_text(json.dumps(network.to_json()))
         unsorted = [

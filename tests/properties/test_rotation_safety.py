@@ -26,7 +26,9 @@ from p2p.types import Member
 
 HUB = ChainId(1)
 BONDS = b"\xb0" * 20
-SPEC = NetworkSpec(b"\1" * 32, 0, 500, HUB, (ChainSpec(HUB, (("Bonds", BONDS),)),))
+SPEC = NetworkSpec(
+    b"\1" * 32, 0, 500, HUB, (ChainSpec(HUB, (("Bonds", BONDS),)),), rule_set=NEWEST_RULE_SET
+)
 
 keepers = st.integers(1, 60).map(lambda number: bytes([number]) * 20)
 stakes = st.dictionaries(keepers, st.tuples(st.integers(0, 5), st.integers(0, 4)), max_size=45)

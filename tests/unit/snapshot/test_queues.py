@@ -5,13 +5,18 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.settings.rules import rules_of
+from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 from keeper.snapshot.bounds import Queues, full_queues, in_service_order, in_turns
 from keeper.snapshot.decisions import Decision
 from tests.support.round_margins import DEVNET, A, B, C
 
 NETWORK = NetworkSpec(
-    bytes(32), 0, 500, A, (ChainSpec(A, ()), ChainSpec(B, ()), ChainSpec(C, (), ledger="regtest"))
+    bytes(32),
+    0,
+    500,
+    A,
+    (ChainSpec(A, ()), ChainSpec(B, ()), ChainSpec(C, (), ledger="regtest")),
+    rule_set=NEWEST_RULE_SET,
 )
 
 

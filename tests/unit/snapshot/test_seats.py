@@ -125,7 +125,9 @@ def test_an_outsider_cannot_displace_a_first_member_or_take_its_peer_id():
 )
 def test_governance_changes_the_list(rule_set, old, new, why):
     breaker, before = b"\7" * 20, listing(old)
-    network = NetworkSpec(bytes(32), 0, 500, 1, (ChainSpec(1, (("Breaker", breaker),)),))
+    network = NetworkSpec(
+        bytes(32), 0, 500, 1, (ChainSpec(1, (("Breaker", breaker),)),), rule_set=NEWEST_RULE_SET
+    )
     data = encode(("uint64", "bytes"), (0, listing(new).encode()))
     tables = {1: EMPTY_TABLE.apply([IndexedLog(breaker, (governance.PROPOSED_TOPIC,), data)])}
     state = governance.advance(b"", network, tables, before.breakers.step_delay_s, before, rule_set)

@@ -8,6 +8,7 @@ from keeper.flows.client import account
 from keeper.flows.client.connection import Connection
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import NEWEST_RULE_SET
 from tests.support.stub_lenders import words
 
 
@@ -26,7 +27,15 @@ def test_a_feeds_answer_is_scaled_and_its_decimals_are_read_once(monkeypatch, de
     feed = Feed(symbol("WETH"), b"\xfe" * 20)
     monkeypatch.setattr(Connection, "call", call)
     chain = ChainSpec(ChainId(1), (), feeds=(feed,))
-    spec = NetworkSpec(bytes(32), 0, 500, chain.id, (chain,), Parameters.devnet([1]).encode())
+    spec = NetworkSpec(
+        bytes(32),
+        0,
+        500,
+        chain.id,
+        (chain,),
+        Parameters.devnet([1]).encode(),
+        rule_set=NEWEST_RULE_SET,
+    )
     monkeypatch.setattr(Connection, "chains", [chain])
     connection = Connection(spec, {}, bytes(20), None)
 

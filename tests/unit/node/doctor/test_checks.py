@@ -29,6 +29,7 @@ from keeper.node.doctor.finding import Finding, Grade, can_start
 from keeper.settings import config, home, keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import NEWEST_RULE_SET
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.light_client import execution_block
 from tests.support.released_contracts import released_code, sample_code
@@ -143,7 +144,9 @@ def test_pending_transactions_warn_only_while_no_node_sends_them() -> None:
 def spec() -> NetworkSpec:
     contracts = tuple((name, name.encode().rjust(20, b"\1")) for name in ("Bonds", "Breaker"))
     chain = ChainSpec(A, contracts)
-    return NetworkSpec(b"\7" * 32, 0, 500, A, (chain,), Parameters.devnet((A,)).encode())
+    return NetworkSpec(
+        b"\7" * 32, 0, 500, A, (chain,), Parameters.devnet((A,)).encode(), rule_set=NEWEST_RULE_SET
+    )
 
 
 @pytest.fixture

@@ -19,6 +19,7 @@ from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.pool import BorrowingIndex
 from keeper.network.runners.hedging.runner import Hedger
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, Token
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from policies.api import (
     PERP,
@@ -45,7 +46,7 @@ NETWORK = NetworkSpec(
     tuple(
         ChainSpec(chain, (("Perps", bytes([chain]) * 20),), (), ()) for chain in (FIRST, SECOND)
     ),
-    b"", generation=GENERATION_2,
+    b"", generation=GENERATION_2, rule_set=NEWEST_RULE_SET,
 )  # fmt: skip
 ACCOUNT = NETWORK.account(OWNER)
 SELECTORS = {
