@@ -20,6 +20,7 @@ from typing import Any
 
 import trio
 
+from keeper.common.units import PPM, symbol
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import publishing_prices
@@ -56,6 +57,8 @@ LEAVE = "keeper network bond leave --home home --admin-key admin.key"
 MEMBERS, TRADERS = 4, 8
 MEMBER_BOND, SMALL_BOND = 4, 1
 """A seat needs half of the median bond, so the small one competes without a seat."""
+USED_MARGIN_PPM = 870_000
+"""A trader's initial margin as a share of its deposit. The fall then makes it liquidatable."""
 WAIT_S = 10
 """The defaults are a day between payouts and a timelock of 48 hours."""
 OUTBID = "\n[policy.liquidation]\nbid_share_ppm = 990_000\n"
@@ -197,8 +200,9 @@ async def run(
                 file.write(OUTBID)
             await fifth.launch(JOIN)
             price = feeds.prices[MARKET]
+            margin_ppm = cluster.parameters.margin.market_of[symbol(MARKET)].credit_ppm
             leveraged = [
-                make_trader(cluster, at, 3_000 * USD, leverage_ppm=7_000_000, price_e8=price)
+                make_trader(cluster, at, 3_000 * USD, USED_MARGIN_PPM * PPM // margin_ppm, price)
                 for at in range(TRADERS)
             ]
             traders = TraderActions(cluster, leveraged)
