@@ -46,6 +46,10 @@ async def balance(cluster: Cluster, index: int, owner: bytes) -> int:
     return int(await view(rpc, "DevToken", spec.tokens[0].address, "balanceOf", owner))
 
 
+async def exposure(cluster: Cluster) -> int:
+    return int((await cluster.keepers[0].status() or {})["filling"]["early"]["exposure_uusd"])
+
+
 async def is_delivered(
     cluster: Cluster, dollars: int, life_s: int = LIFE_S, fee: int = FEE
 ) -> bool:
@@ -91,10 +95,13 @@ async def play(cluster: Cluster, finality_s: int) -> None:
     await keeper.start()
     await trio.sleep(WAIT_S)
     assert not await is_delivered(cluster, 400), "the exposure outlasts a restart"
-    assert (await keeper.status() or {})["filling"]["early"]["exposure_uusd"] == 2_200 * USD
+    assert await exposure(cluster) == 2_200 * USD
     async with publishing_prices(cluster):
         await trio.sleep(finality_s + LIFE_S + WAIT_S)
         assert await balance(cluster, 1, filler) == funds + 1_000 * USD + FEE
+        with trio.fail_after(finality_s / 16):  # the interval between two reads of the final block
+            while await exposure(cluster):  # noqa: ASYNC110  # it polls the keeper's status
+                await trio.sleep(1)
         assert await is_delivered(cluster, 2_000)
     await keeper.stop()
     store = Store(keeper.home / "keeper.db")
