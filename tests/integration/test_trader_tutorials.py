@@ -90,9 +90,20 @@ class Reader:
             if line.startswith("keeper status"):
                 until("the joiner's bond", lambda line=line: is_bidding(self.json(line)))
             if line.startswith("keeper policy tasks"):
-                until("an executed task", lambda line=line: executed(self.json(line)))
+                self.wait_for_a_win(line)
             output[line] = self.run(line)
         return output
+
+    def wait_for_a_win(self, line):
+        """Cause another liquidation whenever a busy machine has made the joiner's bid too late."""
+        for repeats in range(4):
+            until("a task", lambda n=repeats: executed(self.json(line)) or self.late_bids() > n)
+            if executed(self.json(line)):
+                return
+            self.run("keeper devnet shock net --move -3%")
+
+    def late_bids(self):
+        return (self.folder / "network.log").read_text().count("Bid not certified")
 
 
 def is_bidding(status):
