@@ -21,6 +21,22 @@ def _delete_lock(path: Path) -> None:
         path.unlink()
 
 
+def _take_lock(path: Path, stack: ExitStack, flags: int = 0) -> bool:
+    """Lock a file, and delete it when `stack` closes. Return False if another holder came first."""
+    with ExitStack() as attempt:
+        file = os.open(path, os.O_RDONLY | os.O_CREAT, 0o644)
+        attempt.callback(os.close, file)
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | flags)
+        except BlockingIOError:
+            return False
+        if os.fstat(file).st_nlink == 0:
+            return False
+        attempt.callback(_delete_lock, path)
+        stack.push(attempt.pop_all())
+    return True
+
+
 class PendingTransactions:
     """A small file of signed transactions that were not seen mined, keyed by their call."""
 
@@ -41,21 +57,12 @@ class PendingTransactions:
         with ExitStack() as stack:
             # In a folder that cannot be written, `put` fails too, so nothing new is sent.
             with suppress(OSError):
-                file = os.open(path, os.O_RDONLY | os.O_CREAT, 0o644)
-                stack.callback(os.close, file)
-                try:
-                    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                except BlockingIOError:
-                    is_ours = False
-                else:
-                    is_ours = os.fstat(file).st_nlink > 0  # the last holder deletes the file
-                if not is_ours:
+                if not _take_lock(path, stack, fcntl.LOCK_NB):
                     raise OutcomeUnknown(
                         "another process or thread is making the same call, so this one sent"
                         " nothing",
                         remedy="wait for its result, or stop it and then repeat the command",
                     )
-                stack.callback(_delete_lock, path)
             yield
 
     def _read(self) -> dict[str, str]:
@@ -83,7 +90,9 @@ class PendingTransactions:
             with ExitStack() as stack:
                 folder = os.open(self._path.parent, os.O_RDONLY)
                 stack.callback(os.close, folder)
-                fcntl.flock(folder, fcntl.LOCK_EX)
+                # The folder cannot serve as the lock, because a devnet locks its own while it runs.
+                while not _take_lock(self._path.with_suffix(".file.lock"), stack):
+                    pass
                 rows = self._read()
                 if raw is None:
                     rows = {key: row for key, row in rows.items() if key.split("/")[0] != name}
