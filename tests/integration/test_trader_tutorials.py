@@ -159,10 +159,15 @@ def test_the_research_tutorial_reaches_a_won_auction_and_a_swap(tmp_path, anvil_
     with ExitStack() as stack:
         reader = Reader(tmp_path, stack, {})
         output = "".join(reader.follow("research-a-policy.md").values())
-        (policy, *_) = reader.json("keeper status --home net/joiner")["policy_status"]
+
+        def differing():
+            rows = reader.json("keeper status --home net/joiner")["policy_status"]
+            return rows[0]["source_differs"] and rows[0]
+
+        policy = until("the keeper's next look at the edited file", differing)
     for expected in ("built-in closer", "every decision is the same", "swapped", "rolled back"):
         assert expected in output
-    assert (policy["state"], policy["checked"], policy["source_differs"]) == ("running", True, True)
+    assert (policy["state"], policy["checked"]) == ("running", True)
     assert policy["won"] > 0
     assert policy["realised_uusd"] > 0
     assert "<figcaption>cut" in (tmp_path / "report.html").read_text()
