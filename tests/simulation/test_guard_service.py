@@ -546,11 +546,11 @@ async def test_a_search_after_downtime_outlasts_a_minute_without_logs(autojump_c
         env.coins[owner] //= 2
         await trio.sleep(1_060)
         env.liquidated.append(owner)
-        await trio.sleep(45)
+        await trio.sleep(30)
         assert [title.split(" ", 1)[1] for title, _ in env.messages] == ["was liquidated"]
 
 
-@pytest.mark.parametrize("late_s", [15, 60])
+@pytest.mark.parametrize("late_s", [15, 30, 80])
 async def test_a_liquidation_whose_log_is_indexed_late_is_found(autojump_clock, late_s):
     async with GuardEnv().run() as env:
         owner = env.accounts[0].owner
@@ -559,7 +559,7 @@ async def test_a_liquidation_whose_log_is_indexed_late_is_found(autojump_clock, 
         await trio.sleep(late_s)
         assert not env.messages
         env.liquidated.append(owner)
-        await trio.sleep(45)
+        await trio.sleep(30)
         assert len(env.messages) == 1
 
 

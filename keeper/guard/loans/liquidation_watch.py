@@ -16,7 +16,7 @@ import msgspec
 from keeper.chain.port import Chain
 from keeper.common.clock import Clock
 from keeper.common.errors import RemoteFault, StoreBlockedError
-from keeper.common.schedule import Backoff, Schedule
+from keeper.common.schedule import Schedule
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber
 from keeper.guard.formatting import approx_dollars
@@ -31,9 +31,9 @@ MAX_SEARCH_BLOCKS = 20_000
 """Bounds the billed requests after an outage. It is 67 minutes on Base."""
 MAX_FAILURES = 12
 """A search is given up after this many failures in a row, which take over two minutes."""
-REPEAT_AFTER_S = (20, 60)
+REPEATS, REPEAT_S = 4, 22
 """An endpoint can answer with no logs for blocks that it has not indexed, so a search that finds
-nothing begins again at these intervals."""
+nothing is repeated. The interval counts from its start, so that it holds for every page."""
 SAVE_S = 60
 SHRINK_DIVISOR = 1_000
 """A fall by less than a thousandth is rounding, or interest as an older block shows it."""
@@ -64,12 +64,9 @@ class _Search:
     before: _SeenLoan
     after: _SeenLoan
     first: int
-    pages: Schedule
+    starts_at: float
     repeats: int = 0
-
-    @property
-    def is_due(self) -> bool:
-        return self.pages.is_due(REPEAT_AFTER_S[self.repeats - 1] if self.repeats else 0)
+    failures: int = 0
 
 
 class LiquidationWatch:
@@ -107,8 +104,9 @@ class LiquidationWatch:
             if before is None:
                 self._saves.doubt()
             elif _shrank(before.debts, now.debts) and _shrank(before.collaterals, now.collaterals):
-                pages = Schedule(Backoff(0, 0), self._clock)  # the caller pauses after a failure
-                search = _Search(market, position.owner, before, now, before.block, pages)
+                search = _Search(
+                    market, position.owner, before, now, before.block, self._clock.now()
+                )
                 self._suspect(key, search)
         events, self._events = self._events, []
         return events
@@ -127,7 +125,8 @@ class LiquidationWatch:
         Raises:
             RemoteFault: the chain cannot be read; the next call tries again.
         """
-        due = {key: one for key, one in self._searches.items() if one.is_due}
+        now = self._clock.now()
+        due = {key: one for key, one in self._searches.items() if one.starts_at <= now}
         if not due:
             return
         first, end = max((one.first, one.after.block) for one in due.values())
@@ -137,16 +136,16 @@ class LiquidationWatch:
         last = min(end, first + SEARCH_PAGE_BLOCKS)
         try:
             found = await self._liquidations(page.values(), first, last)
-        except RemoteFault as fault:
+        except RemoteFault:
             for key, search in page.items():
-                search.pages.fail(str(fault))
-                if search.pages.failures >= MAX_FAILURES and self._searches.get(key) is search:
+                search.failures += 1
+                if search.failures >= MAX_FAILURES and self._searches.get(key) is search:
                     self._report_unsettled(key, self._searches.pop(key))
             raise
         for key, search in page.items():
             if self._searches.get(key) is not search:  # a reading has extended it meanwhile
                 continue
-            search.pages.finish()
+            search.failures = 0
             if name := found.get((search.market, search.owner)):
                 debt = approx_dollars(search.before.debt)
                 detail = f"its debt was {debt} before transaction {name}"
@@ -154,9 +153,9 @@ class LiquidationWatch:
                 del self._searches[key]
             elif last < end:
                 search.first = last + 1
-                search.pages.doubt()
-            elif search.repeats < len(REPEAT_AFTER_S):
+            elif search.repeats < REPEATS:
                 search.first = max(search.before.block, end - MAX_SEARCH_BLOCKS)
+                search.starts_at = max(search.starts_at + REPEAT_S, now)
                 search.repeats += 1
                 self._saves.doubt()
             else:
@@ -188,14 +187,12 @@ class LiquidationWatch:
         self._events.append(LiquidationEvent(key, f"after {before.block}", detail, certain=False))
 
     def save(self) -> None:
-        """Store the holdings once a minute. A loan keeps its earlier ones for two searches."""
+        """Store the holdings once a minute. A loan keeps its earlier ones until the last search."""
         if not self._changed or self._events or not self._saves.start_if_due(SAVE_S):
             return
         self._changed = False
         holdings = self._seen | {
-            key: search.before
-            for key, search in self._searches.items()
-            if search.repeats < len(REPEAT_AFTER_S)
+            key: search.before for key, search in self._searches.items() if search.repeats < REPEATS
         }
         rows = [(key, self._chain.id, encode(seen)) for key, seen in holdings.items()]
         with suppress(StoreBlockedError), self._database.cached() as connection:

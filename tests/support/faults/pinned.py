@@ -50,6 +50,10 @@ PINNED: dict[str, tuple[str, ...]] = {
     "standby-browser-escape": ("lag@hub@eth_getTransactionReceipt@6+60",),
     "deposit-order": ("answer-lost@arbitrum@*@15+60",),
     "plug-in-rescue": ("gas-cap@base@eth_call:many-a653@20+60",),
+    "missed-liquidation": (
+        "empty-list@base@eth_getLogs:1f977537@0.01+0",
+        "empty-list@base@eth_getLogs:1f977537@0.01+60",
+    ),
     "sudden-liquidation": ("http-503@base@eth_call:many-7c3e@0+60",),
     "order-search": (
         "null@base@eth_getTransactionByHash@2+0",
