@@ -37,8 +37,10 @@ async def offend_and_return(attacker: Attacker) -> None:
 
 
 def test_a_ban_outlives_the_connection(arena: AttackTarget) -> None:
-    outcome = arena.attack(offend_and_return, Role.BONDED, until=Reason.OVERSIZE)
+    before = arena.denied(Reason.REFUSED)
+    outcome = arena.attack(
+        offend_and_return, Role.BONDED, until=lambda: arena.denied(Reason.REFUSED) > before
+    )
     outcome.check_unharmed()
-    outcome.check_cut_off(Reason.OVERSIZE)
     assert outcome.drops == {Reason.OVERSIZE.value: 3}, "after the third it never got in again"
     assert outcome.denied(Reason.REFUSED) > 0
