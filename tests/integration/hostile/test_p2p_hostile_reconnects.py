@@ -42,5 +42,6 @@ def test_a_ban_outlives_the_connection(arena: AttackTarget) -> None:
         offend_and_return, Role.BONDED, until=lambda: arena.denied(Reason.REFUSED) > before
     )
     outcome.check_unharmed()
+    outcome.check_cut_off(Reason.OVERSIZE)
     assert outcome.drops == {Reason.OVERSIZE.value: 3}, "after the third it never got in again"
     assert outcome.denied(Reason.REFUSED) > 0
