@@ -20,6 +20,7 @@ from keeper.contracts.records.positions import pool_account
 from keeper.network.epoch.member import rules
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
 from keeper.network.runners.auction.market_view import market_view
+from keeper.settings.network import NetworkSpec
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.competition.bids import MAX_BIDS
 from keeper.snapshot.decisions import Decision
@@ -33,13 +34,15 @@ GAS = tuple(api.Gas(chain, 10**7, 2_000 * E8) for chain in (A, B))
 BOND = 10**23
 MAINTENANCE = 0.055
 """About the share of a position's value that an account must keep."""
+BASELINE_NETWORK: NetworkSpec = getattr(model, "SECOND_NETWORK", model.NETWORK)
+"""The baseline's contracts, which are the default in its own test support."""
 
 
 class _Chain(model.ModelChain):
     """A chain with one block a second, which applies a block's logs together, as the index does."""
 
-    def __init__(self, chain: ChainId) -> None:
-        super().__init__(chain, a_second=1, table=FOLDING)
+    def __init__(self, chain: ChainId, network: NetworkSpec) -> None:
+        super().__init__(chain, network, a_second=1, table=FOLDING)
         self.logs: list[IndexedLog] = []
 
     def log(
@@ -68,8 +71,9 @@ class Crowd(model.ClearingEnv):
     """
 
     def __init__(self, traders: int, rule_set: int = 3) -> None:
-        super().__init__(rule_set=rule_set, rules=rules())
-        self._chains = {chain: _Chain(chain) for chain in (A, B)}
+        network = BASELINE_NETWORK if rule_set == 3 else model.NETWORK
+        super().__init__(rule_set=rule_set, network=network, rules=rules())
+        self._chains = {chain: _Chain(chain, network) for chain in (A, B)}
         self.chains = dict(self._chains)
         self._random, self._funding, self._waiting = random.Random(1), 0, list[Decision]()
         self.payloads, self.liquidations = hashlib.sha256(), 0
@@ -159,8 +163,8 @@ class Crowd(model.ClearingEnv):
             self.policy_view_s = time.process_time() - began
             acts, _ = Liquidation().decide(view, b"")
             tasks = {task.target.subject: task for task in state.tasks}
-            wanted = [  # fixed amounts, which the baseline knows too
-                DesiredBid(act.task, min(act.price, task.bonus), task.value, act.profit)
+            wanted = [  # the revisions' policies expect different gas, but their bids must be equal
+                DesiredBid(act.task, task.bonus // 2, task.value, task.bonus)
                 for act in acts
                 if isinstance(act, api.Act) and (task := tasks.get(act.task))
             ]
