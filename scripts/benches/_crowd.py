@@ -4,7 +4,7 @@ Every trader has dollars on one chain and a position in ETH or BTC on the other,
 request and expired credit with which it opened that position. A third have a second position on
 the first chain, and a fifth also hold ether. Three in ten are liquidated by a fall of 12 %.
 
-The baseline runs this module too (_baseline.py), so the default is rule set 3.
+The baseline runs this module too (_baseline.py).
 """
 
 import hashlib
@@ -34,6 +34,7 @@ GAS = tuple(api.Gas(chain, 10**7, 2_000 * E8) for chain in (A, B))
 BOND = 10**23
 MAINTENANCE = 0.055
 """About the share of a position's value that an account must keep."""
+BASELINE_RULE_SET = 3
 BASELINE_NETWORK: NetworkSpec = getattr(model, "SECOND_NETWORK", model.NETWORK)
 """The baseline's contracts, which are the default in its own test support."""
 
@@ -70,8 +71,8 @@ class Crowd(model.ClearingEnv):
     policy, and `payloads` is the hash of all agreed bytes.
     """
 
-    def __init__(self, traders: int, rule_set: int = 3) -> None:
-        network = BASELINE_NETWORK if rule_set == 3 else model.NETWORK
+    def __init__(self, traders: int, rule_set: int) -> None:
+        network = BASELINE_NETWORK if rule_set == BASELINE_RULE_SET else model.NETWORK
         super().__init__(rule_set=rule_set, network=network, rules=rules())
         self._chains = {chain: _Chain(chain, network) for chain in (A, B)}
         self.chains = dict(self._chains)

@@ -12,7 +12,7 @@ from statistics import median
 
 from keeper.common.hashing import keccak
 from scripts.benches._baseline import Worker, started
-from scripts.benches._crowd import Crowd
+from scripts.benches._crowd import BASELINE_RULE_SET, Crowd
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.clearing_model import USD, A, trader
 
@@ -27,7 +27,7 @@ one for the tree, and 0.8 for its margin in compiled code. At 0.385 µs each, th
 class Member(Crowd):
     """A member that has derived its first views."""
 
-    def __init__(self, traders: int, rule_set: int = 3) -> None:
+    def __init__(self, traders: int, rule_set: int = BASELINE_RULE_SET) -> None:
         super().__init__(traders, rule_set)
         self.step()
         self._cold_s = self.derive_s
