@@ -30,7 +30,7 @@ from keeper.settings.network import NetworkSpec
 log = structlog.get_logger(__name__)
 
 POLL_S = 10.0
-"""The poll interval. A poll costs one request for each chain that has new blocks."""
+"""The interval without new accounts. A poll costs a request for each chain with new blocks."""
 BATCH_SIZE = 20
 """Transactions per batch request; providers accept this many on every transport."""
 COPY_BLOCKS = 10_000
