@@ -563,6 +563,36 @@ async def test_a_liquidation_whose_log_is_indexed_late_is_found(autojump_clock, 
         assert len(env.messages) == 1
 
 
+async def test_a_restart_before_the_last_search_keeps_the_notice(autojump_clock):
+    async with GuardEnv().run() as env:
+        await trio.sleep(10)
+        owner = env.accounts[0].owner
+        env.home.state["debt", owner] //= 2
+        env.coins[owner] //= 2
+        await trio.sleep(85)
+        env.kill()
+        env.liquidated.append(owner)
+        await trio.sleep(30)
+        assert [title.split(" ", 1)[1] for title, _ in env.messages] == ["was liquidated"]
+
+
+async def test_failed_searches_do_not_shorten_the_wait_for_a_log(autojump_clock, monkeypatch):
+    async def fail(*_):
+        raise RemoteFault("no logs are served", Reason.ENDPOINT_DOWN)
+
+    async with GuardEnv().run() as env:
+        owner = env.accounts[0].owner
+        env.home.state["debt", owner] //= 2
+        env.coins[owner] //= 2
+        with monkeypatch.context() as patch:
+            patch.setattr(env.home, "history", fail)
+            await trio.sleep(60)
+        await trio.sleep(80)
+        env.liquidated.append(owner)
+        await trio.sleep(30)
+        assert [title.split(" ", 1)[1] for title, _ in env.messages] == ["was liquidated"]
+
+
 async def test_an_endpoint_that_lags_while_it_advances_gives_an_unknown_state(autojump_clock):
     async with GuardEnv(20_000).run() as env:
         await trio.sleep(10)

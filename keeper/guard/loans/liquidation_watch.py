@@ -145,7 +145,8 @@ class LiquidationWatch:
         for key, search in page.items():
             if self._searches.get(key) is not search:  # a reading has extended it meanwhile
                 continue
-            search.failures = 0
+            if search.failures:  # the repeats count from the endpoint's recovery
+                search.failures, search.starts_at = 0, now
             if name := found.get((search.market, search.owner)):
                 debt = approx_dollars(search.before.debt)
                 detail = f"its debt was {debt} before transaction {name}"
@@ -157,9 +158,9 @@ class LiquidationWatch:
                 search.first = max(search.before.block, end - MAX_SEARCH_BLOCKS)
                 search.starts_at = max(search.starts_at + REPEAT_S, now)
                 search.repeats += 1
-                self._saves.doubt()
             else:
                 del self._searches[key]
+                self._saves.doubt()
 
     async def _liquidations(
         self, searches: Collection[_Search], first: int, last: int
@@ -187,13 +188,11 @@ class LiquidationWatch:
         self._events.append(LiquidationEvent(key, f"after {before.block}", detail, certain=False))
 
     def save(self) -> None:
-        """Store the holdings once a minute. A loan keeps its earlier ones until the last search."""
+        """Store the holdings once a minute. A loan keeps its earlier ones during its search."""
         if not self._changed or self._events or not self._saves.start_if_due(SAVE_S):
             return
         self._changed = False
-        holdings = self._seen | {
-            key: search.before for key, search in self._searches.items() if search.repeats < REPEATS
-        }
+        holdings = self._seen | {key: search.before for key, search in self._searches.items()}
         rows = [(key, self._chain.id, encode(seen)) for key, seen in holdings.items()]
         with suppress(StoreBlockedError), self._database.cached() as connection:
             connection.execute("DELETE FROM guard_seen WHERE chain = ?", (self._chain.id,))
