@@ -9,7 +9,7 @@ of their calls selects one of the owner's margin accounts.
 
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 from functools import partial
@@ -246,27 +246,17 @@ class TraderActions:
         """Open every trader's position, and return a block of the venue that contains them all."""
         return await self._trade(self.traders, closes=False)
 
-    async def open_as_credited(self, first_block: int, announce: Callable[[str], None]) -> int:
-        """Open each position once a block from `first_block` on has the trader's credit.
-
-        If all waited for the last credit, the first would expire. Return as `open` does.
-        """
+    async def obtain_credit(self) -> None:
+        """Ask for credit, and wait for it in the logs, which cost less than a crowd's views."""
         rpc, perps = self.cluster.chains[self.venue.id].rpc, _contract(self.venue, "Perps")
-        waiting, count = {trader.account: trader for trader in self.traders}, len(self.traders)
-        ready, last, shown = list[Trader](), 0, 0
+        first_block = int(await rpc.call("eth_blockNumber"), 16)
+        await self.request_credit()
+        waiting = self.traders
         async with aclosing(granted_credits(rpc, perps, first_block)) as granted:
             async for limits in granted:
-                for account, limit in limits.items():
-                    if account in waiting and limit >= waiting[account].credit:
-                        ready.append(waiting.pop(account))
-                if ready and await self._credited(ready[-1:]):  # the pool needs its credit too
-                    last, ready = await self._trade(ready, closes=False), []
-                    if (tenths := 10 * (count - len(waiting)) // count) > shown:
-                        announce(f"{count - len(waiting):,} of {count:,} positions are open")
-                        shown = tenths
-                if not (waiting or ready):
-                    break
-        return last
+                waiting = [it for it in waiting if limits.get(it.account, 0) < it.credit]
+                if not waiting and await self._credited(self.traders[-1:]):  # and the pool's
+                    return
 
     async def close(self, traders: Sequence[Trader]) -> int:
         """Close these traders' positions fully, and return a block in which all are closed."""

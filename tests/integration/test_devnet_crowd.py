@@ -20,6 +20,7 @@ from keeper.devnet.feeds import FIRST_PRICES
 from keeper.devnet.scenarios.liquidation import MARKET, Options, take_positions
 from keeper.devnet.sizing import KEYED_TRADERS, DevnetSize, pool_funds
 from keeper.devnet.traders import USD, TraderActions, make_trader
+from keeper.network.deploy.contract_calls import view
 from keeper.network.deploy.contracts import install_committee
 from keeper.transactions.calls import BatchCall
 from tests.support.anvil import anvil_binary  # noqa: F401
@@ -27,10 +28,11 @@ from tests.support.contracts import NEVER, lift_even, members
 
 pytestmark = pytest.mark.anvil
 KEY = PrivateKey(keccak(b"group key"))
+GROUP_SIZE = 400
 
 
 async def grant_credits(cluster, actions):
-    """Grant the requested credits, a third of them at a time."""
+    """Grant the requested credits, half of a group at a time, and the pool's after the first."""
     venue, anvil = actions.venue, cluster.chains[actions.venue.id]
     wallet, perps = BatchSender(anvil.rpc, venue.id, anvil.key(1)), venue.contract("Perps")
     group_key = int.from_bytes(KEY.public_key.format()[1:])
@@ -45,22 +47,30 @@ async def grant_credits(cluster, actions):
     signature = KEY.sign_schnorr(seal_message(cluster.spec.id, 1, 1, tree.root))
     rx, s = signature[:32], signature[32:]
     seal = (1, 1, tree.root, int.from_bytes(rx), lift_even(rx), int.from_bytes(s))
-    last = {"to": "0x" + perps.hex()}
-    last["data"] = "0x" + encode_call("Perps", "request_nonce", limits[-1][0]).hex()
-    while not int(await anvil.rpc.call("eth_call", [last, "latest"]), 16):  # noqa: ASYNC110
-        await trio.sleep(0.2)
-    calls = [
+    pool_call, *calls = [
         BatchCall(perps, encode_call("Perps", "apply_credit", seal, tree.proof(at), *it, 1, NEVER))
         for at, it in enumerate(limits)
     ]
-    for part in range(3):
-        await send_for_crowd(wallet, calls[part::3])
+
+    async def has_asked(trader):
+        return await view(anvil.rpc, "Perps", perps, "request_nonce", trader.account)
+
+    for group in (slice(GROUP_SIZE), slice(GROUP_SIZE, None)):
+        while not await has_asked(actions.traders[group][-1]):  # noqa: ASYNC110
+            await trio.sleep(0.2)
+        for part in range(2):
+            await send_for_crowd(wallet, calls[group][part::2])
+        if not group.start:
+            assert not await has_asked(actions.traders[-1]), "its credit could expire unused"
+            await send_for_crowd(wallet, [pool_call])
 
 
 async def test_a_crowd_takes_its_positions_without_waiting_for_finality(
     anvil_binary,  # noqa: F811
     tmp_path,
+    monkeypatch,
 ):
+    monkeypatch.setattr("keeper.devnet.scenarios.liquidation.GROUP_SIZE", GROUP_SIZE)
     size = DevnetSize(traders=2, finality_s=120)
     async with AsyncExitStack() as stack:
         anvils = {}

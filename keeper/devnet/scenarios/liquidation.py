@@ -30,6 +30,8 @@ WITHDRAWING_TRADERS = 5
 WITHDRAW_PPM = 200_000
 QUIET_POLLS = 4
 POLL_S = 0.5
+GROUP_SIZE = 1_000
+"""The traders of a crowd that ask for credit together. All must order before it expires."""
 
 Announce = Callable[[str], None]
 KeeperStatuses = Mapping[int, dict[str, Any]]
@@ -83,31 +85,34 @@ async def take_positions(
     """Make the deposits of `all_traders`, then open the positions of `actions` with credit."""
     announce(f"views are sealed; {options.traders} traders deposit and ask for credit")
     is_crowd = len(actions.traders) > KEYED_TRADERS
-    venue = cluster.chains[actions.venue.id].rpc
+    seconds = options.timeout_s(60)
     async with large_blocks([anvil.rpc for anvil in cluster.chains.values() if is_crowd]):
-        first = int(await venue.call("eth_blockNumber"), 16)
         await all_traders.fund()
-        await all_traders.deposit_and_request_credit()
+        await (all_traders.deposit() if is_crowd else all_traders.deposit_and_request_credit())
         await cluster.skip_finality()
-        last = await _open(actions, first if is_crowd else None, options, announce)
+        last = await (_open_in_groups if is_crowd else _open)(actions, seconds, announce)
     await cluster.skip_finality()
-    await cluster.wait(
-        "a cut with all positions", cut_passed(actions.venue.id, last), options.timeout_s(60)
-    )
+    await cluster.wait("a cut with all positions", cut_passed(actions.venue.id, last), seconds)
 
 
-async def _open(
-    actions: TraderActions, first_block: int | None, options: Options, announce: Announce
-) -> int:
-    """Open the positions: all at once, or those of a crowd as their credits arrive."""
-    awaited, seconds = f"{len(actions.traders)} sealed credits", options.timeout_s(60)
-    if first_block is None:
-        await until(awaited, lambda: all_credited(actions), seconds)
-        announce("credit is sealed and applied; positions are opened")
-        return await actions.open()
-    with trio.move_on_after(scaled_timeout(seconds)):
-        return await actions.open_as_credited(first_block, announce)
-    raise LocalError(f"{awaited} did not happen in {seconds:g} s")
+async def _open(actions: TraderActions, seconds: float, announce: Announce) -> int:
+    await until(f"{len(actions.traders)} sealed credits", lambda: all_credited(actions), seconds)
+    announce("credit is sealed and applied; positions are opened")
+    return await actions.open()
+
+
+async def _open_in_groups(actions: TraderActions, seconds: float, announce: Announce) -> int:
+    """Let one group after another obtain credit and open. Return a block with all positions."""
+    last, traders = 0, actions.traders
+    for first in range(0, len(traders), GROUP_SIZE):
+        group = TraderActions(actions.cluster, traders[first : first + GROUP_SIZE], actions.venue)
+        with trio.move_on_after(scaled_timeout(seconds)) as waited:
+            await group.obtain_credit()
+        if waited.cancelled_caught:
+            raise LocalError(f"{len(group.traders)} sealed credits did not happen in {seconds:g} s")
+        last = await group.open()
+        announce(f"{first + len(group.traders):,} of {len(traders):,} positions are open")
+    return last
 
 
 async def fall_and_clear(
