@@ -143,6 +143,13 @@ async def reverted_block(
     await trade(cluster, 1)
     if on_hub:
         await savings.request_withdrawals([saver], 100_000)
+    last = int(node.call("eth_blockNumber"), 16)
+
+    async def is_final() -> bool:
+        return int(node.call("eth_getBlockByNumber", "finalized", False)["number"], 16) >= last
+
+    # A member sends a transaction again until it has seen it final, and so loses no nonce.
+    await until(cluster, "the transactions are final", is_final)
     await trio.sleep(8)
     for member in cluster.keepers if restarts else ():
         await member.stop()
