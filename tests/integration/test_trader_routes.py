@@ -267,6 +267,8 @@ def test_a_kill_at_any_write_or_send_moves_the_funds_once(chains, client, via, s
         return [chains.tokens(*place) for place in places]
 
     for number in count(1):
+        for chain in (ROLLUP, OTHER_ROLLUP):
+            chains.set_gas(chain)  # the wallet's fixed price would exceed a plan at a fallen one
         chains.attesters[ROLLUP].fee_ppm = 130
         intent, before, has_ended = (
             plan(planner, 100, to=client.account, via=via),
