@@ -18,8 +18,9 @@ from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.long]
 SHORT_FALL = guard.ScenarioInputs(
-    (1_700, 1_550, 1_480, 1_400, 2_000), 12_000, 9_000, is_replay=True
+    (1_700, *range(1_608, 1_399, -16), 2_000), 12_000, 9_000, is_replay=True
 )
+"""Below the trigger, it takes a replay's steps of 1 %. A reading and a rescue need about 12 s."""
 
 
 async def test_the_dashboard_and_the_commands_work_after_the_report(tmp_path: Path) -> None:
