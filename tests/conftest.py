@@ -7,6 +7,7 @@ import fcntl
 import gc
 import os
 import re
+import signal
 import warnings
 from collections import Counter
 from collections.abc import Callable
@@ -30,6 +31,9 @@ hypothesis.settings.load_profile("same")
 # Hypothesis would also draw the constants of every loaded module of the project. Parsing those
 # takes 40 s in each worker, and makes a test's examples depend on which other tests were collected.
 providers.is_local_module_file = lambda path: False
+# A script's background job ignores Ctrl-C, and the commands that tests start would inherit that.
+if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+    signal.signal(signal.SIGINT, lambda *_: None)
 
 SCOPES = {
     "few keepers": r"test_(standby|guard|hedged)_tutorial\.py",

@@ -63,8 +63,12 @@ def running(folder: Path, command: str, ready: str) -> Iterator[str]:
         yield found[0]
     finally:
         process.send_signal(signal.SIGINT)
-        process.wait()
-        sys.stderr.write(log.read_text())
+        try:
+            process.wait(scaled_timeout(120))
+        finally:
+            process.kill()
+            process.wait()
+            sys.stderr.write(log.read_text())
 
 
 def entered(url: str) -> str:
