@@ -121,8 +121,8 @@ async def trade(cluster: Cluster, number: int) -> None:
     actions = TraderActions(cluster, [trader])
     await actions.fund()
     await actions.deposit_and_request_credit()
-    await until(cluster, f"trader {number} has its credit", actions.credited)
     async with publishing_prices(cluster):
+        await until(cluster, f"trader {number} has its credit", actions.credited)
         await actions.open()
     rpc, perps = cluster.chains[actions.venue.id].rpc, actions.venue.contract("Perps")
     position = await view(rpc, "Perps", perps, "position", trader.account, symbol("ETH-USD"))
