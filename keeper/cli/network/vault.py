@@ -18,6 +18,7 @@ from typing import Annotated, Any
 
 import typer
 
+from keeper.chain.evm.client import EvmChain
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
 from keeper.cli.common.loop import asynchronous
@@ -120,12 +121,14 @@ class _ChainVaults:
             Call(vault, data, keys.address_of(key)),
         )
         before = (await self.session.read(self.id, lambda on: on.head())).ref
+
+        async def can_vote(chain: EvmChain) -> bool:
+            (block,) = await chain.by_number([before.number])  # a reorg may have replaced it
+            return (await chain.simulate(again, block.ref)).ok
+
         (mined,) = await self.session.send(self.id, key, [call])
         is_resumed = mined.block.number <= before.number
-        if (
-            is_resumed
-            and (await self.session.read(self.id, lambda on: on.simulate(again, before))).ok
-        ):
+        if is_resumed and await self.session.read(self.id, can_vote):
             (mined,) = await self.session.send(self.id, key, [call])
         return "0x" + mined.transaction.hex()
 

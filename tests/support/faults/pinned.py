@@ -39,6 +39,7 @@ PINNED: dict[str, tuple[str, ...]] = {
     "network-doctor": ("null@hub@eth_call:0f41e0d2@2+60",),
     "vault-hand-over": (
         "full-disk@hub@eth_call:79416a39@2+60",
+        "reorg@hub@eth_call:79416a39@2+0",
         "logs-pruned@hub@eth_getLogs:df524815@2+60",
         "null@hub@eth_call:0f41e0d2@2+60",
     ),
