@@ -90,9 +90,9 @@ class Attempts:
         """Forget a position that is healthy again."""
         self._histories.pop(key, None)
 
-    def is_paused(self, key: bytes, now_s: int) -> bool:
-        """Return whether a position must wait for its next attempt."""
-        return key in self._histories and now_s < self._histories[key].retry_s
+    def retry_s(self, key: bytes) -> int:
+        """Return the chain time from which a position may be tried again."""
+        return self._histories[key].retry_s if key in self._histories else 0
 
     def reason(self, key: bytes) -> str:
         """Return why a position is still liquidatable, or an empty text if nothing is known."""

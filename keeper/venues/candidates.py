@@ -59,6 +59,10 @@ class CandidateSelector:
         """Make the next selection a review, because an obstacle may have gone."""
         self._review_s = 0
 
+    def review_by(self, at_s: int) -> None:
+        """Hold the next review no later than a time on the chain's clock."""
+        self._review_s = min(self._review_s, at_s)
+
     def select(
         self, scores: HealthScores, min_profit: float, now_s: int, *, may_review: bool = True
     ) -> Selection:

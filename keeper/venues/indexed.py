@@ -337,8 +337,12 @@ class IndexedVenue(ABC):
             self.scores.latest, self.gas_cost_uusd / 1e6, head.timestamp, may_review=not is_pushed
         )
         self._dust, keys = selection.dust, self.book.keys
-        selected = [keys[row] for row in selection.rows]
-        awake = [key for key in selected if not self.tasks.attempts.is_paused(key, head.timestamp)]
+        awake = []
+        for row in selection.rows:
+            if (retry_s := self.tasks.attempts.retry_s(keys[row])) > head.timestamp:
+                self._selector.review_by(retry_s)  # it may be inactive when its pause ends
+            else:
+                awake.append(keys[row])
         return awake, [keys[row] for row in selection.new]
 
     def _already_quoted(

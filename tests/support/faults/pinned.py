@@ -135,6 +135,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "old-answer@binance-papi@*@2+60",
     ),
     "spot-closing": ("null@okx@GET/api/v5/trade/order@7+60",),
+    "morpho-liquidation": ("no-answer@base@eth_feeHistory@20+60",),
     "pushed-liquidation": (
         "http-429@base@eth_call:many-500f@0+60",
         "http-429@base@eth_call:many-bdf0@0+60",
