@@ -70,6 +70,8 @@ MAX_HISTORY = 1_440
 """Past prices per market in one view: a day of minutes."""
 MAX_AUCTIONS = 64
 """Past auctions in one view: more than one view can award."""
+MAX_RIVAL_BONDS = 64
+"""Rivals' bonds in one view. Anyone can post a bond, but only the largest enter an auction."""
 LEG_BYTES = 109
 
 
@@ -388,6 +390,26 @@ class PastAuction(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """(address, bid) of the other keepers whose bids counted, highest first."""
 
 
+class BondLock(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The µUSD of a bond that one liquidation award locks until its execution is final."""
+
+    amount: int
+    until_ms: int
+    """The expected end on the view's clock. It is in the past if finality is late."""
+
+
+class Bond(msgspec.Struct, frozen=True, array_like=True):
+    """A keeper's bond in µUSD. The auction lowers the keeper's bids to what `free` covers."""
+
+    keeper: bytes
+    """The keeper's address, as in `PastAuction.rival_bids`."""
+    total: int
+    free: int
+    """`total` less `locks`, the locks of orders and duties, and unpaid penalties."""
+    locks: tuple[BondLock, ...] = ()
+    """The earliest end first."""
+
+
 class MarketView(msgspec.Struct, frozen=True, array_like=True):
     """Everything that a policy may know: the sealed snapshot and this keeper's own funds."""
 
@@ -419,6 +441,12 @@ class MarketView(msgspec.Struct, frozen=True, array_like=True):
     """The latest auctions of this kind of policy since the keeper's start, oldest first."""
     early_orders: tuple[Order, ...] = ()
     """Orders that expire before they are final. If a reorg removes one, its filler is not paid."""
+    bond: Bond | None = None
+    """This keeper's bond; None: unknown, or a backtest with an unlimited bond."""
+    rival_bonds: tuple[Bond, ...] = ()
+    """The bonds of the other keepers that may bid, the largest free bond first."""
+    lock_ms: int = 0
+    """How long a win is expected to lock its price: the time to finality; 0: unknown."""
 
 
 StepName = Literal[

@@ -25,6 +25,7 @@ Sample = tuple[int, tuple[tuple[bytes, int], ...]]
 
 _ALL = frozenset(MarketView.__struct_fields__)
 _COMMON = frozenset({"view", "now_ms", "seed", "prices", "gas", "breakers", "heads", "history"})
+_BONDS = frozenset({"bond_free", "bond", "rival_bonds", "lock_ms"})
 _EMPTY = MarketView(0, 0, 0)
 
 
@@ -45,7 +46,7 @@ class ViewDefinition(msgspec.Struct, frozen=True):
 DEFINITIONS: Mapping[Kind, ViewDefinition] = MappingProxyType(
     {
         Kind.LIQUIDATION: ViewDefinition(
-            _COMMON | {"tasks", "accounts", "inventory", "depth", "bond_free", "auctions"}, ""
+            _COMMON | _BONDS | {"tasks", "accounts", "inventory", "depth", "auctions"}, ""
         ),
         Kind.DELEVERAGE: ViewDefinition(_COMMON | {"accounts", "inventory"}, "own"),
         # A round reads every bridge, and a transfer takes longer than this.
@@ -67,7 +68,7 @@ DEFINITIONS: Mapping[Kind, ViewDefinition] = MappingProxyType(
 )
 NOT_IN_NETWORK = frozenset({"depth"})
 """The network's own venues trade at the oracle's price, so they have no price impact."""
-NOT_ON_VENUES = frozenset({"bond_free", "breakers", "auctions"})
+NOT_ON_VENUES = _BONDS | {"breakers", "auctions"}
 """A third-party venue has none of the network's bonds, circuit breakers and auctions."""
 
 

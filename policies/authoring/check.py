@@ -144,6 +144,11 @@ def _shifted_order(order: Order) -> Order:
     )
 
 
+def _shifted_bond(bond: api.Bond) -> api.Bond:
+    locks = tuple(api.BondLock(lock.amount, lock.until_ms + SHIFT_MS) for lock in bond.locks)
+    return msgspec.structs.replace(bond, locks=locks)
+
+
 def shifted(view: api.MarketView) -> api.MarketView:
     """Return the same situation a week and a million views later."""
     return msgspec.structs.replace(
@@ -182,6 +187,8 @@ def shifted(view: api.MarketView) -> api.MarketView:
         auctions=tuple(
             msgspec.structs.replace(past, view=past.view + SHIFT_VIEWS) for past in view.auctions
         ),
+        bond=None if view.bond is None else _shifted_bond(view.bond),
+        rival_bonds=tuple(map(_shifted_bond, view.rival_bonds)),
     )
 
 
@@ -246,7 +253,7 @@ def extreme_views(view: api.MarketView) -> list[api.MarketView]:
         replace_fields(view, prices=()),
         replace_fields(view, prices=tuple(replace_fields(price, price=0) for price in view.prices)),
         replace_fields(view, accounts=()),
-        replace_fields(view, history=(), auctions=()),
+        replace_fields(view, history=(), auctions=(), bond=None, rival_bonds=(), lock_ms=0),
         replace_fields(view, gas=(), inventory=(), bond_free=0),
         replace_fields(view, accounts=huge),
         replace_fields(view, accounts=zero, duties=unread),
