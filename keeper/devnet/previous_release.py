@@ -1,6 +1,6 @@
 """Found a network as an earlier release did, so that a scenario can upgrade from it.
 
-Releases 0.3.0 and 0.4.0 have contract version 4. Release 0.2.0 has version 3, and
+Release 0.5.0 has contract version 5, and 0.3.0 and 0.4.0 have 4. Release 0.2.0 has version 3, and
 `previous_release.json` has the creation code of the contracts that have changed since. That release
 used plain CREATE, bound the contracts in later transactions, and published no arguments.
 """
@@ -42,6 +42,7 @@ RELEASES = {
     "0.2.0": PreviousRelease(2, has_older_contracts=True),
     "0.3.0": PreviousRelease(3),
     "0.4.0": PreviousRelease(4),
+    "0.5.0": PreviousRelease(5, contract_version=5),
 }
 
 

@@ -213,17 +213,22 @@ def test_a_standby_keeper_saves_a_loan_without_holding_its_owners_funds(
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("release", "commit", "rule_sets"), [("0.2.0", "", [2, 3, 4, 5]), ("0.4.0", "e9c6f473", [4, 5])]
+    ("release", "commit", "rule_sets", "contracts"),
+    [
+        ("0.2.0", "", [2, 3, 4, 5, 6], 3),
+        ("0.4.0", "e9c6f473", [4, 5, 6], 4),
+        ("0.5.0", "217e123b", [5, 6], 5),
+    ],
 )
 def test_an_upgrade_preserves_every_position_and_balance(
-    tmp_path: Path, release: str, commit: str, rule_sets: list[int]
+    tmp_path: Path, release: str, commit: str, rule_sets: list[int], contracts: int
 ) -> None:
     old = ["--old-keeper", str(keeper_of(commit, tmp_path))] if commit else []
     status, report = up(tmp_path / "net", "--scenario", "upgrade", "--from-release", release, *old)
     assert (status, report["failed"]) == (0, [])
     assert (report["rule_sets"], report["keepers_upgraded"]) == (rule_sets, 4 if commit else 0)
-    assert report["contract_version"] == (4 if commit else 3)
-    assert any("early credit" in defect for defect in report["contract_defects"])
+    assert report["contract_version"] == contracts
+    assert any("early credit" in defect for defect in report["contract_defects"]) == (contracts < 5)
     assert (report["positions_kept"], report["positions_changed"]) == (60, 0)
     assert report["owned_otherwise"] == report["left_in_old_vaults"] == 0
     assert report["owned_alike"] > 24
