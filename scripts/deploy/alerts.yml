@@ -688,6 +688,18 @@
      }
     },
     {
+     "alert": "KeeperUnsafeRules",
+     "expr": "keeper_trouble{kind=\"unsafe_rules\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "The network's rule set is unsafe.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Upgrade all keepers, and ask the governor to announce the next rule set. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperLeaving",
      "expr": "keeper_trouble{kind=\"leaving\"} > 0",
      "for": "0s",

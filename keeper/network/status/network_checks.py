@@ -21,6 +21,7 @@ from keeper.network.status.breaker_text import trip_condition
 from keeper.network.status.network_status import NetworkStatus
 from keeper.network.status.reachability import Reach
 from keeper.network.status.report_checks import advance_conditions, head_logs_condition
+from keeper.network.status.rule_faults import rules_condition
 from keeper.node.monitoring.node_checks import chain_condition, unmined_condition
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.rotation import rotation_of
@@ -66,8 +67,9 @@ class NetworkConditions:
         snapshots = self._epochs.snapshots
         if snapshots is None or snapshots.newest is None:
             yield from map(unknown, ("stolen", "rule", "breaker", "behind", "margin_engine"))
-            yield unknown("advance_lost")
+            yield from map(unknown, ("advance_lost", "unsafe_rules"))
         else:
+            yield rules_condition(snapshots.setting.rule_set)
             yield from self._agreed_state(snapshots.newest)
             step = Remedy("Reinstall numpy, test the machine's memory, and restart the keeper.")
             yield check("margin_engine", "", snapshots.engine_mismatch, step)

@@ -28,6 +28,7 @@ from keeper.network.doctor.seats import (
     seat_cost,
 )
 from keeper.network.posted_bonds import posted_bonds
+from keeper.network.status.rule_faults import upgrade_step
 from keeper.network.verify import founder
 from keeper.network.verify.contracts import (
     REGISTERED,
@@ -85,7 +86,9 @@ def rule_defects(founded_with: int, in_force: int | None = None) -> str:
     text, number = f"founded with rule set {founded_with}", in_force or founded_with
     text += f"; rule set {in_force} is in force." if in_force else "; a later one may be in force."
     if unsafe := dangers(number):
-        text += f" Unsafe under rule set {number}: {' '.join(unsafe)} See docs/how-to/upgrade.md."
+        step = upgrade_step(number)
+        text += f" Unsafe under rule set {number}: {' '.join(unsafe)}"
+        text += f" {step.text} `{step.command}`. See docs/how-to/upgrade.md."
     if not rules_of(founded_with).remembers_false_heads:
         text += " A member can always escape the penalty for a false head by paying a small fine."
     return text

@@ -416,6 +416,12 @@ _NETWORK = {
         "The network uses a rule set that this release lacks. An announced one is only a note.",
         "Install a newer release.",
     ),
+    "unsafe_rules": AlertKind(
+        SOON, NOTE, "unsafe_rules", "The network's rule set is unsafe.",
+        "The network has changed its rule set",
+        "Under the rule set in force, an owner can take the money of insurance and of lenders.",
+        "Upgrade all keepers, and ask the governor to announce the next rule set.",
+    ),
     "leaving": AlertKind(
         SOON, NOTE, "leaving", "Your keeper is leaving.", "Your keeper is no longer leaving",
         "The keeper's bond is unbonding.",

@@ -1,0 +1,34 @@
+"""Name the faults of lending under an older rule set, and the step that ends them.
+
+`keeper network verify`, `keeper doctor` and a keeper's status all use these sentences.
+"""
+
+from keeper.common.condition import Condition, Remedy, check
+from keeper.settings.rules import NEWEST_RULE_SET, rules_of
+
+
+def lending_faults(rule_set: int) -> str:
+    """Return how an owner can take insurance's and lenders' money under a rule set, or ""."""
+    rules = rules_of(rule_set)
+    if rules.shares_budget:
+        return ""
+    faults = ["dollars that a stolen group key has forged can be lent and withdrawn"]
+    if rules.counts_reports:
+        faults.insert(0, "the same dollars can be lent to a pool and back a credit")
+    return f"under rule set {rule_set}, {', and '.join(faults)}"
+
+
+def upgrade_step(rule_set: int) -> Remedy:
+    """Return the next step towards the newest rule set. A network cannot skip a set."""
+    following = rule_set + 1
+    sets = "rule set" if following == NEWEST_RULE_SET else "each rule set in turn, up to"
+    return Remedy(
+        f"Upgrade all keepers. The governor then announces {sets} {NEWEST_RULE_SET}, unless"
+        " `keeper network parameters show` already has a date:",
+        f"keeper network parameters announce {following} --from DATE --key GOVERNOR",
+    )
+
+
+def rules_condition(rule_set: int) -> Condition:
+    """Return the condition of the rule set in force."""
+    return check("unsafe_rules", "", lending_faults(rule_set), upgrade_step(rule_set))
