@@ -1,7 +1,7 @@
 """Margin, risk and circuit breaker levels, computed with integers from agreed data.
 
     legs ─▶ positions ─▶ batch, at the marks ─▶ book ─▶ tree ─▶ proof
-                                                 └──▶ liquidation, adl, stress, breaker
+                                                 └──▶ adl, stress, breaker
 
 A leg is one balance, debt or position of an account.
 The marks are the agreed prices, funding and state ages of one consensus time step (tick).

@@ -11,6 +11,7 @@ import pytest
 from keeper.chain.index.observation import ObservationBody, SeenCommitment, SeenHead, SeenPrice
 from keeper.chain.index.table import FOLDING, IndexedLog, Table
 from keeper.common.hashing import keccak
+from keeper.common.liquidation_size import bonus_ppm
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import leaves
 from keeper.contracts.calls import (
@@ -25,7 +26,6 @@ from keeper.contracts.records.bonds import bonds
 from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import withdraw_requests
 from keeper.contracts.releases import CURRENT_VERSION
-from keeper.margin.liquidation import bonus_ppm
 from keeper.settings.network import GENERATION_2, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import NEWEST_RULE_SET

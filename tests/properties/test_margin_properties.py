@@ -9,15 +9,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM, symbol
-from keeper.margin.adl import pro_rata
-from keeper.margin.engine import AccountMargin, Engine
-from keeper.margin.liquidation import (
+from keeper.common.liquidation_size import (
     Bound,
     bonus_ppm,
     close_to_target,
     size_position,
 )
+from keeper.common.units import PPM, symbol
+from keeper.margin.adl import pro_rata
+from keeper.margin.engine import AccountMargin, Engine
 from keeper.settings.parameters import Parameters
 from tests.support import margin_books as support
 from tests.support.margin_books import evaluate

@@ -14,6 +14,7 @@ the contract counts missed awards over all time, and missed_turns.py applies a c
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
+from keeper.common.bond_locks import free_bond
 from keeper.contracts.records.bonds import BondRecord, bonds
 from keeper.snapshot.competition.state import Charge, OpenAward
 from keeper.snapshot.decision_fields import PenaltyFields, fields_of
@@ -71,7 +72,7 @@ def free_bonds_of(
         keeper: bond.amount for keeper, bond in bond_records.items() if bond.status.can_compete
     }
     free = {
-        keeper: max(0, amount - locked.get(keeper, 0) - charged.get(keeper, 0))
+        keeper: free_bond(amount, locked.get(keeper, 0), charged.get(keeper, 0))
         for keeper, amount in active.items()
     }
     return FreeBonds(free, max(active.values(), default=0))

@@ -17,9 +17,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from keeper.common.legs import Leg, LegKind
+from keeper.common.liquidation_size import bonus_ppm, close_limit, size_position
 from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
 from keeper.margin.engine import AccountMargin, Engine
-from keeper.margin.liquidation import bonus_ppm, close_limit, size_position
 from keeper.settings.parameters import LiquidationParameters
 
 MAX_STEPS = 8

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 
 from keeper.common.codec import BigInt, Codec, Inline, OmitDefault
+from keeper.common.rewards import consistency, gas_refund, participation, pool_shares
 from keeper.common.round_robin import turn_of
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.leaves import STANDBY_CLAIM, TRANSFER_LEAF
@@ -25,7 +26,6 @@ from keeper.contracts.records.vault import balance
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues
 from keeper.snapshot.clearing.balances import min_transfer
-from keeper.snapshot.competition.rewards import consistency, gas_refund, participation, pool_shares
 from keeper.snapshot.decision_fields import TransferFields, fields_of
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 

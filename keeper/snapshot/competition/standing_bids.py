@@ -14,11 +14,11 @@ System accounts belong to no trader, such as a venue's pool, and are never liqui
 from collections.abc import Iterator, Mapping
 
 from keeper.common.legs import Leg, LegKind
+from keeper.common.liquidation_size import size_position
 from keeper.common.units import PPM, ceil_div
 from keeper.contracts.records.positions import system_accounts
 from keeper.margin.book import Book
 from keeper.margin.engine import AccountMargin
-from keeper.margin.liquidation import size_position
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.task import LiquidationTask, Target, bond_lock

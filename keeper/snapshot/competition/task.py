@@ -22,14 +22,15 @@ from functools import lru_cache
 from itertools import accumulate, islice, zip_longest
 from typing import Annotated
 
+from keeper.common.bond_locks import lock_for, price_within
 from keeper.common.codec import BigInt, Grouped, Inline, OmitDefault
 from keeper.common.hashing import abi_hash, type_hash
 from keeper.common.legs import Leg, LegKind
+from keeper.common.liquidation_size import Bound, size_position
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts.records.positions import system_accounts
 from keeper.margin.breaker import RestrictedAction
 from keeper.margin.engine import AccountMargin, Engine
-from keeper.margin.liquidation import Bound, size_position
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.clearing.valuation import under_notice
@@ -170,19 +171,12 @@ def task_id(network: bytes, epoch: int, view: int, subject: bytes, kind: int = L
 
 def bond_lock(value: int, price: int, parameters: Parameters) -> int:
     """Return the bond to lock for closing `value` at `price` µUSD, in the bond's smallest unit."""
-    rules = parameters.competition
-    lock_uusd = max(
-        rules.lock_minimum,
-        ceil_div(price * rules.lock_price_ppm, PPM),
-        ceil_div(value * rules.lock_value_ppm, PPM),
-    )
-    return lock_uusd * rules.bond_per_unit
+    return lock_for(value, price, parameters.competition)
 
 
 def covered_price(bond: int, parameters: Parameters) -> int:
     """Return the highest price, µUSD, whose own lock fits into this many of the bond's units."""
-    rules = parameters.competition
-    return max(0, bond) // rules.bond_per_unit * PPM // max(1, rules.lock_price_ppm)
+    return price_within(bond, parameters.competition)
 
 
 def required_closes(

@@ -7,10 +7,10 @@ from random import Random
 import pytest
 
 from keeper.common.legs import Leg, LegKind
+from keeper.common.liquidation_size import bonus_ppm
 from keeper.common.units import PPM
 from keeper.contracts.records.positions import pool_account
 from keeper.margin.engine import AccountMargin, Engine
-from keeper.margin.liquidation import bonus_ppm
 from keeper.margin.marks import Marks
 from keeper.network.runners.auction.market_view import market_view
 from keeper.settings.parameters import Parameters

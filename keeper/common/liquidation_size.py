@@ -11,13 +11,51 @@ notional costs the bonus b and frees m of the requirement. The notional x to clo
 If h·m ≤ b, no partial close can reach the target, and the liquidation is called toxic. ADL
 (auto-deleveraging) takes a remaining loss from profitable accounts. Sizes are rounded up, so that
 they reach the target. The venue rounds a seizure down.
+
+The network's rules and the backtests both use this, so a change needs a new rule set.
 """
 
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Protocol
 
 from keeper.common.units import PPM, ceil_div, ppm_ceil
-from keeper.settings.parameters import LiquidationParameters
+
+
+class SizeRules(Protocol):
+    """The governed parameters of sizes and bonuses."""
+
+    @property
+    def target_health_ppm(self) -> int:
+        """The health factor that a partial liquidation restores."""
+
+    @property
+    def close_factor_ppm(self) -> int:
+        """The largest share that is closed at once."""
+
+    @property
+    def full_health_ppm(self) -> int:
+        """The health factor at or below which a whole position may be closed."""
+
+    @property
+    def full_value(self) -> int:
+        """The µUSD up to which a whole position may be closed."""
+
+    @property
+    def dust_value(self) -> int:
+        """The µUSD below which a remainder is closed too."""
+
+    @property
+    def bonus_ppm(self) -> int:
+        """The bonus at a health factor of 1."""
+
+    @property
+    def bonus_slope_ppm(self) -> int:
+        """The rise of the bonus with 1 − health factor."""
+
+    @property
+    def bonus_max_ppm(self) -> int:
+        """The highest bonus."""
 
 
 class Bound(StrEnum):
@@ -46,7 +84,7 @@ class Size:
     bound: Bound
 
 
-def bonus_ppm(equity: int, requirement: int, parameters: LiquidationParameters) -> int:
+def bonus_ppm(equity: int, requirement: int, parameters: SizeRules) -> int:
     """Return the bonus: it grows with 1 − health factor, up to its cap."""
     if requirement <= 0 or equity >= requirement:
         return parameters.bonus_ppm
@@ -55,9 +93,7 @@ def bonus_ppm(equity: int, requirement: int, parameters: LiquidationParameters) 
     return min(parameters.bonus_max_ppm, grown)
 
 
-def close_limit(
-    value: int, equity: int, requirement: int, parameters: LiquidationParameters
-) -> int:
+def close_limit(value: int, equity: int, requirement: int, parameters: SizeRules) -> int:
     """Return the largest part of a position's value that may be closed at once."""
     small = value <= parameters.full_value
     far_below_margin = equity * PPM <= requirement * parameters.full_health_ppm
@@ -89,7 +125,7 @@ def size_position(
     equity: int,
     requirement: int,
     freed_ppm: int,
-    parameters: LiquidationParameters,
+    parameters: SizeRules,
     window_left: int | None = None,
     *,
     bonus: int | None = None,

@@ -1,4 +1,4 @@
-"""Compute the keepers' gas refunds and their shares of the reward pools, for payout.py.
+"""Compute the keepers' gas refunds and their shares of the reward pools.
 
 The price is what the auction's winner pays. The numbers below are percentages.
 
@@ -8,6 +8,7 @@ The price is what the auction's winner pays. The numbers below are percentages.
 
 A member takes part in a view if the proposal carries its report of the chains. A view's members are
 a bit set over their indices. Shares are rounded down. See docs/explanation/auctions.md.
+The network's payouts and the backtests both use this, so a change needs a new rule set.
 """
 
 from collections.abc import Iterable, Mapping

@@ -4,8 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.common.units import PPM
-from keeper.margin.liquidation import (
+from keeper.common.liquidation_size import (
     Bound,
     Size,
     bonus_ppm,
@@ -13,6 +12,7 @@ from keeper.margin.liquidation import (
     close_to_target,
     size_position,
 )
+from keeper.common.units import PPM
 from tests.support.round_margins import DEVNET
 
 LIMITS = replace(DEVNET.liquidation, full_value=2_000, dust_value=1_000)

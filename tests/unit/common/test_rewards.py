@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keeper.snapshot.competition.rewards import (
+from keeper.common.rewards import (
     consistency,
     gas_refund,
     participation,
