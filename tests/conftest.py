@@ -21,6 +21,7 @@ from hypothesis.internal.conjecture import providers
 from xdist.scheduler import LoadFileScheduling
 
 from tests.support.anvil import anvil_binary
+from tests.support.shared_data import NO_SHARED_FOLDER
 
 __all__ = ["anvil_binary", "golden"]
 
@@ -107,8 +108,12 @@ def pytest_terminal_summary(terminalreporter) -> None:
 def _fail_if_skipped(
     report: pytest.TestReport | pytest.CollectReport, config: pytest.Config
 ) -> None:
-    if report.skipped and not hasattr(report, "wasxfail") and config.getoption("--no-skips"):
-        report.outcome, report.longrepr = "failed", f"unexpected skip: {_skip_reason(report)}"
+    if not report.skipped or hasattr(report, "wasxfail") or not config.getoption("--no-skips"):
+        return
+    reason = _skip_reason(report)
+    if not reason.startswith(NO_SHARED_FOLDER):
+        report.outcome = "failed"
+        report.longrepr = f"unexpected skip: {reason}"
 
 
 @pytest.hookimpl(wrapper=True)

@@ -7,11 +7,16 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 FORMAT_1 = ROOT / "tests" / "fixtures" / "format-1"
 """Data that the first release stored."""
+NO_SHARED_FOLDER = "needs the shared folder beside the repository"
+"""The only cause of a skip that CI accepts, because the repository cannot provide that data."""
 
 
 def shared_path(name: str) -> Path:
     """Return `../shared/NAME`, or skip the test saying why."""
-    path = ROOT.parent / "shared" / name
+    folder = ROOT.parent / "shared"
+    if not folder.exists():
+        pytest.skip(f"{NO_SHARED_FOLDER}: {name}")
+    path = folder / name
     if not path.exists():
-        pytest.skip(f"needs the shared folder beside the repository: {name}")
+        pytest.skip(f"needs a file that the shared folder lacks: {name}")
     return path

@@ -41,13 +41,46 @@ async def test_skipped():
 """
 
 
-@pytest.mark.slow
-def test_the_summary_names_each_leaking_test_and_the_cause_of_a_skip(tmp_path):
-    (file := tmp_path / "test_leaks.py").write_text(TESTS)
+OUTSIDE_DATA = """
+import pytest
+from tests.support import shared_data
+
+@pytest.fixture(autouse=True)
+def checkout(monkeypatch, tmp_path):
+    monkeypatch.setattr(shared_data, "ROOT", tmp_path / "checkout")
+
+def test_folder():
+    shared_data.shared_path("prices.csv")
+
+def test_file(tmp_path):
+    (tmp_path / "shared").mkdir()
+    shared_data.shared_path("prices.csv")
+
+def test_program():
+    pytest.skip("needs a program")
+"""
+
+
+def report_of(tests, tmp_path, *extra):
+    """Run tests under the project's configuration, and return the printed lines."""
+    (file := tmp_path / "test_inner.py").write_text(tests)
     options = "-q", "-rfE", "-c", "pyproject.toml", "-p", "tests.conftest", "-p", "no:cacheprovider"
     command = sys.executable, "-m", "pytest", *options, f"--basetemp={tmp_path}/inner", file
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    lines = done.stdout.splitlines()
+    done = subprocess.run([*command, *extra], cwd=ROOT, capture_output=True, text=True, check=False)
+    return done.stdout.splitlines()
+
+
+@pytest.mark.slow
+def test_ci_accepts_a_skip_only_for_the_absent_folder_of_outside_data(tmp_path):
+    lines = report_of(OUTSIDE_DATA, tmp_path, "--no-skips")
+    failed = [line.split()[1] for line in lines if line.startswith("FAILED")]
+    assert [test.rpartition("_")[2] for test in failed] == ["file", "program"], lines
+    assert "skipped 1: needs the shared folder beside the repository" in lines
+
+
+@pytest.mark.slow
+def test_the_summary_names_each_leaking_test_and_the_cause_of_a_skip(tmp_path):
+    lines = report_of(TESTS, tmp_path)
     blamed = [line.split()[1] for line in lines if line.startswith(("ERROR", "FAILED"))]
     assert [test.rpartition("_")[2] for test in blamed] == ["itself", "fixture", "shared"], lines
     assert "skipped 1: needs a program" in lines
