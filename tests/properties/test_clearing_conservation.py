@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from keeper.common.units import ChainId
 from keeper.contracts.records.ledger import LossLedger, decode
 from keeper.contracts.records.positions import system_accounts
-from keeper.snapshot.clearing import credit, outstanding, release, transfer
+from keeper.snapshot.clearing import budget, outstanding, transfer
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import (
@@ -251,8 +251,7 @@ def _finds_a_fault(still: bool) -> bool:
 
 
 def test_control_ignoring_credits_in_flight_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (credit, release):
-        monkeypatch.setattr(module, "ActiveLimits", lambda context, decisions: {})
+    monkeypatch.setattr(outstanding.ActiveLimits, "add", lambda self, decision: None)
     assert _finds_a_fault(still=True)
 
 
@@ -266,7 +265,7 @@ def test_control_counting_a_credit_limit_at_face_value_is_caught(
 
 
 def test_control_ignoring_releases_in_flight_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(credit, "legs_after_releases", lambda network, account, legs, flying: legs)
+    monkeypatch.setattr(budget, "deduct_releases", lambda network, account, legs, flying: legs)
     history, account = Run(1, still=True), TRADERS[0]
     balance = history.env.balance(account, A)
     history.env.request_withdraw(account, A, balance * 9 // 10)

@@ -131,9 +131,9 @@ def test_the_same_funds_cannot_be_lent_to_two_pools() -> None:
     assert total_balance(env, INSURANCE) == 5_000 * USD
 
 
-def test_funds_requested_for_a_withdrawal_or_credit_are_not_also_lent() -> None:
+def test_before_rule_set_6_a_request_for_a_withdrawal_or_credit_drops_a_loan() -> None:
     """Both would be granted in one view, on the same money."""
-    env = ClearingEnv()
+    env = ClearingEnv(rule_set=5)
     for account in (LENA, LEO):
         env.deposit(account, A, 1_000 * USD)
         env.request_pool(account, lend=900 * USD)

@@ -212,17 +212,25 @@ def test_the_margin_of_a_position_or_a_credit_cannot_be_lent(scene, size, limit,
 @pytest.mark.parametrize(
     ("limit", "nonce", "lends"), [(USD, 4, True), (USD, 5, True), (USD, 6, False), (0, 6, True)]
 )
-def test_an_unanswered_request_for_credit_bars_a_deposit(scene, limit, nonce, lends):
+def test_an_unanswered_request_for_credit_bars_a_deposit_before_rule_set_6(
+    scene, limit, nonce, lends
+):
     scene.hold(ALICE, WORTH)
     scene.credit(ALICE, 0, nonce=5)
     scene.request_credit(ALICE, limit, nonce)
+    assert can_lend(scene, WORTH)
+    scene.rule_set = 5
     assert can_lend(scene, WORTH) == lends
 
 
 @pytest.mark.parametrize(
-    ("requested", "ready", "lends"), [(0, 0, True), (1, 0, False), (0, NOW, False)]
+    ("rule_set", "requested", "ready", "lends"),
+    [(5, 0, 0, True), (5, 1, 0, False), (5, 0, NOW, False), (6, 1, 0, True), (6, 0, NOW, False)],
 )
-def test_an_open_withdrawal_or_exit_bars_a_deposit(scene, requested, ready, lends):
+def test_an_exit_bars_a_deposit_as_does_an_open_withdrawal_before_rule_set_6(
+    scene, rule_set, requested, ready, lends
+):
+    scene.rule_set = rule_set
     scene.hold(ALICE, WORTH)
     scene.request_release(ALICE, requested)
     scene.exit(ALICE, ready)

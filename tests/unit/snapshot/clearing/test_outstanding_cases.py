@@ -9,13 +9,13 @@ from keeper.common.units import PPM
 from keeper.margin.breaker import (
     GLOBAL_SCOPE,
 )
+from keeper.snapshot.clearing.budget import Budget
 from keeper.snapshot.clearing.leverage import max_leverage_ppm
 from keeper.snapshot.clearing.outstanding import (
     REBATE_KEY,
     ActiveLimits,
     deducted_releases,
     free_collateral,
-    legs_after_releases,
     reserved_tokens,
     without_gain,
 )
@@ -200,9 +200,8 @@ def test_an_accounts_releases_and_rebates_are_deducted_once(scene, held, left):
     deducted = {BOB: [scene.send_release(BOB, 30, holds=((BOB, 30),))]}
     assert deducted_releases(scene.network, scene.outstanding) == deducted
     context = scene.context(deducted=deducted)
-    assert [
-        leg.size for leg in legs_after_releases(context, BOB, context.legs[BOB], scene.outstanding)
-    ] == [left, 9]
+    legs = Budget(context, scene.outstanding).left(BOB, context.legs[BOB])
+    assert [leg.size for leg in legs] == [left, 9]
 
 
 @pytest.mark.parametrize(("rule_set", "fee"), [(1, 0), (2, 59_600)])
