@@ -12,6 +12,7 @@
                                                      order to close    always possible
     Escrow, for a flow's leg ─┬▶ reduce_for ─▶ order to close
                               └▶ promise ─▶ open_for ─▶ an order that cannot fail, or the credit is freed
+    set_trigger ─▶ the feed reaches it ─▶ trigger, by anyone ─▶ order to close
     order at t ─▶ fill, by anyone, oldest first ─┬▶ traded at the one price that follows from t
                                                  └▶ cancelled: above the credit, market stopped, …
     liquidate                    by Awards, during an award's execution
@@ -32,14 +33,21 @@
     the time of observation that its feed reports. The order's price is
         1   that of the first round observed after t, if it arrives by t + DELIVERY;
         2   otherwise that of the round current at t + DELIVERY, worsened by the feed's deviation
-            threshold, provided that the feed was fresh and the sequencer up since t - GRACE;
+            threshold, provided that the feed was fresh, the sequencer up since t - GRACE, and the
+            market not stopped since the order was placed (keepers stop one whose feed is frozen);
         3   otherwise that of the first round observed after t, whenever it arrives.
     Case 2 waits for a later round or until t + WAIT, because a feed can hide its newest rounds.
+    The contract Rounds searches the feed.
+
     The trader neither knows nor chooses the price. A fill that the trader could make fail
     would be a free option. So orders cannot be cancelled and are filled in sequence, the owner
     cannot change the credit while one is pending, the credit check ignores later prices, and an
     order that cannot be executed is cancelled at once. The owner can still tip an opening that
     barely fits its credit or the pool's, so one that fails those checks pays the trading fee.
+
+    A position has two triggers, such as a stop loss and a take profit. Each closes a share of the
+    size at its fill, once. A trigger ends with that fill or with its position, and its queued
+    order is then cancelled. After any other cancellation, it can fire again.
 
     The pool needs credit too. Its risk in a market is max(longs, shorts) · price · gap_ppm, which
     assumes that no losing trader pays. The larger side can grow only while the sum over all markets
@@ -62,6 +70,7 @@
 from keeper.contracts import AggregatorV3
 from keeper.contracts import IAwards
 from keeper.contracts import IVenue
+from keeper.contracts import Rounds
 from keeper.contracts import gated
 from keeper.contracts import proofs
 from keeper.contracts import sealing
@@ -73,6 +82,9 @@ implements: IVenue
 
 interface IGroupKeys:
     def group_key(epoch: uint32) -> uint256: view  # 0 once revoked; a rotation keeps it
+
+interface IGrades:
+    def grades(scope: bytes32, action: uint8) -> Grade: view
 
 event Position:
     account: indexed(bytes32)
@@ -96,6 +108,11 @@ event Filled:
     size: int256  # traded size; 0: the order was cancelled
     price: uint256  # 1e-8 USD
     why: bytes32  # the reason for a cancellation
+
+event TriggerSet:
+    account: indexed(bytes32)
+    slot: indexed(uint256)
+    terms: uint256  # as in `set_trigger`; 0: removed
 
 event CreditRequested:
     account: indexed(bytes32)
@@ -166,12 +183,12 @@ struct Order:
     limit_price: uint256
     at: uint256  # ORDER_DELAY after the order was placed
     round: uint256  # the feed's latest round when the order was placed
+    stop_mark: uint256  # the market's `_stop_mark` at that time
 
-struct Round:
-    id: uint256
-    price: uint256
-    observed_at: uint256
-    arrived_at: uint256  # on chain
+struct Grade:  # as in Breaker.vy
+    level: uint256
+    nonce: uint256
+    until: uint256
 
 struct Exposure:
     imr: uint256  # initial margin requirement
@@ -187,25 +204,22 @@ PPM: constant(uint256) = 1_000_000
 PPM_DAY: constant(int256) = 1_000_000 * 86_400  # the divisor of a rate in ppm per day
 FUNDING_ONE: constant(int256) = 10**12
 FLAG_LIFE: constant(uint64) = 1_000  # seconds for which a flag stays usable after `public_after`
-FEED_RETIRED: constant(uint256) = 3 * 86_400  # seconds without an update after which a feed counts as retired
 MASK_40: constant(uint256) = 2**40 - 1
 MASK_64: constant(uint256) = 2**64 - 1
 MASK_96: constant(uint256) = 2**96 - 1
 MASK_128: constant(uint256) = 2**128 - 1
-DELIVERY: constant(uint256) = 30  # seconds within which feeds deliver a price that they observed
-WAIT: constant(uint256) = DELIVERY + 10  # seconds; Chainlink's SVR feeds on Base hide a round for up to 10 s
 MIN_CREDIT_LEFT: constant(uint256) = 120  # seconds; a credit that expired before the fill would cancel it for free
-GRACE: constant(uint256) = 1_800  # seconds that a sequencer must be up before a missing update is meaningful
-MAX_ROUNDS: constant(uint256) = 32  # bound on the rounds that are searched for an order's price
-MAX_WAITING: constant(uint256) = 8  # pending orders per account; a flow's order queues behind them
+MAX_WAITING: constant(uint256) = 8  # pending orders per account; those of flows and triggers queue behind them
 MAX_NONCE_STEP: constant(uint64) = 2**24  # exhausting the nonces would take 2^40 transactions
 MAX_CREDIT_LIFE: constant(uint64) = 86_400  # seconds; keepers grant about an hour
 MEMBER_FEE_PERCENT: constant(uint256) = 20  # of each trading fee, paid to the committee's pool
 FLOW_PRICE: constant(uint256) = 2**59 - 1  # special price limit of a flow's leg: fill at any price
+TRIGGER_PRICE: constant(uint256) = FLOW_PRICE - 3  # the same for a trigger's order; its lowest bit takes the side
+STOP: constant(uint256) = 2  # a level of Breaker.vy
 # The reasons for which a cancelled opening pays the trading fee.
 ABOVE_CREDIT: constant(Bytes[32]) = b"perps: above the credit"
 ABOVE_POOL_CREDIT: constant(Bytes[32]) = b"perps: insufficient pool credit"
-SPLIT_PERCENT: constant(uint256[4]) = [60, 15, 15, 10]  # percent: insurance, committee, consistency, protocol
+SPLIT_PERCENT: constant(int256[4]) = [60, 15, 15, 10]  # percent: insurance, committee, consistency, protocol
 
 AWARDS: immutable(address)
 ESCROW: immutable(address)
@@ -216,6 +230,7 @@ PUBLIC_AFTER: immutable(uint64)  # seconds
 SEQUENCER: immutable(address)  # Chainlink's uptime feed of a rollup
 FILL_FEE: immutable(uint256)  # µUSD, paid to the caller of `fill`
 ORDER_DELAY: immutable(uint256)  # seconds
+ROUNDS: immutable(Rounds.__interface__)
 
 ids: DynArray[bytes32, MAX_MARKETS]
 market_number: HashMap[bytes32, uint256]  # index + 1
@@ -234,12 +249,13 @@ flagged_at: public(HashMap[bytes32, uint64])
 # New variables go below, because keepers verify totals and positions by storage slot.
 queues: HashMap[bytes32, uint256]  # orders placed 128 | orders finished 128
 orders: HashMap[bytes32, HashMap[uint256, uint256]]
-# size 88 | at 40 | phase 16, round 48 | limit_price 59 | market 4 | closes 1
+# size 88 | stop_mark 6 | at 34 | phase 16, round 48 | limit_price 59 | market 4 | closes 1
 promised: HashMap[bytes32, uint256]  # µUSD of credit
 open_interest: HashMap[uint256, uint256]  # per market: last price 64 | sum of long and short sizes 96 | µUSD at risk 96
 at_risk: public(uint256)  # sum over the markets
 approved_pool_credit: uint256  # the pool's first credit, or the last one that members voted for
 feed_failed_at: HashMap[uint256, uint256]  # per market: when `wind_down` first found no price; 0 after a later price
+triggers: public(HashMap[bytes32, HashMap[uint256, uint256]])  # by account and slot: number of its last order 160 | terms 96
 
 # The order that `carry_out` is filling: when it was placed (0: none), market and price.
 fill_at: transient(uint256)
@@ -259,6 +275,7 @@ def __init__(
     fill_fee: uint256,
     markets: DynArray[Market, MAX_MARKETS],
     order_delay: uint256,
+    rounds: address,
 ):
     """
     @param snapshots The Snapshots contract of this chain.
@@ -274,6 +291,7 @@ def __init__(
     @param fill_fee µUSD that an order pays the caller of `fill`, to cover gas.
     @param markets The markets and their permanent parameters.
     @param order_delay Seconds after an order in which no observation gives it its price.
+    @param rounds The Rounds contract of this chain.
     """
     gated.__init__()
     sealing.__init__(snapshots)
@@ -288,7 +306,8 @@ def __init__(
     SEQUENCER = sequencer
     FILL_FEE = fill_fee
     ORDER_DELAY = order_delay
-    self._require(order_delay + WAIT < MIN_CREDIT_LEFT, "perps: order delay too long")
+    ROUNDS = Rounds.__at__(rounds)
+    self._require(order_delay + Rounds.WAIT < MIN_CREDIT_LEFT, "perps: order delay too long")
     for market: Market in markets:
         self._require(self.market_number[market.market] == 0, "perps: duplicate market")
         self._require(MIN_DECIMALS <= market.decimals, "perps: too few decimals")
@@ -573,15 +592,23 @@ def lower_credit(index: uint256, limit: uint256):
 
 
 @external
-def order(index: uint256, id: bytes32, size: int256, closes: bool, limit_price: uint256):
+def order(
+    index: uint256,
+    id: bytes32,
+    size: int256,
+    closes: bool,
+    limit_price: uint256,
+    trigger_terms: uint96[2] = empty(uint96[2]),
+):
     """
     @notice Place an order. It cannot be withdrawn; `fill` executes or cancels it.
     @param size Size to open, negative for a short; or the size to close.
     @param closes Whether the order reduces a position, which needs no credit.
     @param limit_price Worst accepted price in 1e-8 USD; 0 for any.
+    @param trigger_terms By side, as in `set_trigger`; 0 keeps that side's trigger.
     """
     self._require(size != 0, "perps: zero size")
-    self._require_fits(limit_price < FLOW_PRICE)
+    self._require_fits(limit_price < TRIGGER_PRICE)
     account: bytes32 = self._account(msg.sender, index)
     queued: uint256 = self._waiting(account)
     self._require(queued < MAX_WAITING, "perps: too many pending orders")
@@ -594,9 +621,11 @@ def order(index: uint256, id: bytes32, size: int256, closes: bool, limit_price: 
         change = 0 - size if held > 0 else size
     else:
         self._credit_to_increase(account, i, size, queued + 1, convert(block.timestamp + MIN_CREDIT_LEFT, uint64))
-        # After an outage, the order ahead can lack a price for hours while this one has its own.
-        if queued != 0 and not self._sequencer_up(block.timestamp):
-            self._require_no_pending(account)
+        # An order ahead that can wait for hours would let its later price decide this one's credit check.
+        for k: uint256 in range(queued, bound=MAX_WAITING):
+            ahead: Order = self._queued_order(account, k)
+            if ahead.limit_price == FLOW_PRICE or self._needs_new_round(ahead):
+                self._require_no_pending(account)
         # An opening that the pool cannot cover fails here, where that costs no fee.
         interest: uint256 = self.open_interest[i]
         gross_size: uint256 = ((interest >> 96) & MASK_96) + self._abs(size)
@@ -604,7 +633,41 @@ def order(index: uint256, id: bytes32, size: int256, closes: bool, limit_price: 
         price: uint256 = self._price(market)
         risk: uint256 = self._pool_risk(gross_size, skew, price, market)
         self._require_pool_credit(self.at_risk - (interest & MASK_96) + risk, skew, size)
+    for side: uint256 in range(2):
+        if trigger_terms[side] != 0:
+            self._change_trigger(account, i << 1 | side, convert(trigger_terms[side], uint256))
     self._place(account, i, market, change, closes, limit_price)
+
+
+@external
+def set_trigger(index: uint256, slot: uint256, terms: uint96):
+    """
+    @notice Set, replace or remove a trigger of an open position. No order may be pending.
+    @param slot 2 · the market's index in `markets` + side. Side 0 fires at or below its price, and
+        side 1 at or above.
+    @param terms The share to close in ppm · 2^64 + the price in 1e-8 USD; 0 removes the trigger.
+    """
+    account: bytes32 = self._account(msg.sender, index)
+    self._open_size(account, slot >> 1)
+    self._change_trigger(account, slot, convert(terms, uint256))
+
+
+@external
+def trigger(account: bytes32, slot: uint256):
+    """
+    @notice Place the closing order of a trigger that the feed has reached, unless that order is
+        pending. Anyone may call.
+    """
+    size: int256 = self._triggered_size(account, slot)
+    word: uint256 = self.triggers[account][slot]
+    queue: uint256 = self.queues[account]
+    market: Market = self._market(slot >> 1)
+    is_reached: bool = staticcall ROUNDS.has_reached(
+        market.feed, market.max_age, market.threshold_ppm, word & MASK_64, slot & 1 == 1
+    )
+    self._require(is_reached and word >> 96 <= queue & MASK_128, "perps: not due")
+    self.triggers[account][slot] = ((queue >> 128) + 1) << 96 | word & MASK_96
+    self._place(account, slot >> 1, market, size, True, TRIGGER_PRICE | slot & 1)
 
 
 @external
@@ -615,14 +678,14 @@ def fill(account: bytes32, payee: bytes32) -> uint256:
     @return The fee in µUSD. A closing order pays at most the liquidation bonus on the closed size.
     """
     self._require(self._has_pending(account), "perps: no pending order")
-    pending: Order = self._oldest_order(account)
+    pending: Order = self._queued_order(account, 0)
     market: Market = self._market(pending.market)
     price: uint256 = 0
     # An order whose feed was switched off must end, because the account's later orders wait for it.
-    if block.timestamp <= pending.at + GRACE or self._has_price(market.feed):
+    if block.timestamp <= pending.at + Rounds.GRACE or self._has_price(market.feed):
         price = self._order_price(account, pending, market)
         if price == 0 and pending.limit_price == FLOW_PRICE:
-            price = self._latest_round(market).price
+            price = self._latest_round(market.feed).price
     done: bool = False
     answer: Bytes[100] = b""
     done, answer = raw_call(
@@ -642,10 +705,11 @@ def fill(account: bytes32, payee: bytes32) -> uint256:
     else:
         # Running out of gas returns no data. Such a failure must not end the order, or the caller
         # could cancel it by sending too little gas. After FEED_RETIRED it is treated as permanent.
-        self._require(len(answer) != 0 or block.timestamp > pending.at + FEED_RETIRED, "perps: too little gas")
+        self._require(len(answer) != 0 or block.timestamp > pending.at + Rounds.FEED_RETIRED, "perps: too little gas")
         if len(answer) == 100:  # Error(string) with a reason of up to 32 bytes
             why = extract32(answer, 68)
         if not pending.closes:
+            self._end_triggers_without_position(account, pending.market)
             # Cancel even if the fee is unpaid, or the order could be filled later at a stale price.
             fee = self._pay_within_credit(account, payee, FILL_FEE)
             if pending.limit_price == FLOW_PRICE:
@@ -677,9 +741,13 @@ def carry_out(account: bytes32, payee: bytes32, price: uint256) -> (int256, uint
     """
     self._require(msg.sender == self, "perps: only self-call")
     self._require(price != 0, "perps: feed unavailable")
-    pending: Order = self._oldest_order(account)
+    pending: Order = self._queued_order(account, 0)
     for_flow: bool = pending.limit_price == FLOW_PRICE
-    if pending.limit_price != 0 and not for_flow:
+    if pending.limit_price >> 1 == TRIGGER_PRICE >> 1:
+        slot: uint256 = pending.market << 1 | pending.limit_price & 1
+        pending.size = self._triggered_size(account, slot)
+        self._store_trigger(account, slot, 0)
+    elif pending.limit_price != 0 and not for_flow:
         within_limit: bool = price <= pending.limit_price if pending.size > 0 else price >= pending.limit_price
         self._require(within_limit, "perps: beyond the price limit")
     market: Market = self._market(pending.market)
@@ -722,10 +790,10 @@ def wind_down(account: bytes32, id: bytes32):
     """
     i: uint256 = self._index(id)
     market: Market = self._market(i)
-    last: Round = empty(Round)
+    last: Rounds.Round = empty(Rounds.Round)
     failed_at: uint256 = 0
     if self._has_price(market.feed):
-        last = self._latest_round(market)
+        last = self._latest_round(market.feed)
     else:
         failed_at = self.feed_failed_at[i]
         if failed_at == 0:
@@ -733,11 +801,10 @@ def wind_down(account: bytes32, id: bytes32):
             return
         last.price = self.open_interest[i] >> 192
         last.arrived_at = failed_at
-    self._require(block.timestamp > last.arrived_at + FEED_RETIRED, "perps: feed is still active")
+    self._require(block.timestamp > last.arrived_at + Rounds.FEED_RETIRED, "perps: feed is still active")
     self._require_sequencer_up()
     held: Holding = self._holding(account, i)
-    self._require(held.size != 0, "perps: no position")
-    size: uint256 = self._abs(held.size)
+    size: uint256 = self._abs(self._open_size(account, i))
     self._trade(account, self._close(account, i, market, last.price, held, size))
     self.feed_failed_at[i] = failed_at  # this close must not restart the wait
 
@@ -806,7 +873,7 @@ def settle(account: bytes32, id: bytes32):
     i: uint256 = self._index(id)
     market: Market = self._market(i)
     price: uint256 = self._price(market)
-    state: int256[2] = self._update_market(i, market, price, 0, 0)
+    state: int256[2] = self._update_market(i, market, price, 0, False)
     held: Holding = self._holding(account, i)
     if held.size != 0:
         held = self._with_funding(held, state[1])
@@ -903,7 +970,7 @@ def distribute() -> uint256:
     self._realise(POT, 0 - total)
     left: int256 = total
     for k: uint256 in range(3):
-        share: int256 = total * convert(SPLIT_PERCENT[3 - k], int256) // 100
+        share: int256 = self._mul_div(total, SPLIT_PERCENT[3 - k], 100)
         self._realise(RECEIVERS[3 - k], share)
         left -= share
     self._realise(RECEIVERS[0], left)
@@ -975,56 +1042,21 @@ def _market(i: uint256) -> Market:
 
 @internal
 @view
-def _latest(feed: address) -> AggregatorV3.RoundData:
-    return staticcall AggregatorV3(feed).latestRoundData()
-
-
-@internal
-@view
 def _has_price(feed: address) -> bool:
-    # Whether the feed returns a positive price of any age. A caller that lets the feed run out of
-    # gas keeps only 1/64 of it, which is too little for the storage write that follows.
-    answered: bool = False
-    answer: Bytes[160] = b""
-    answered, answer = raw_call(
-        feed, method_id("latestRoundData()"), max_outsize=160, is_static_call=True, revert_on_failure=False
-    )
-    return answered and len(answer) == 160 and convert(extract32(answer, 32), int256) > 0
+    return staticcall ROUNDS.has_price(feed)
 
 
 @internal
 @view
-def _latest_round(market: Market) -> Round:
-    # The feed's latest round, regardless of its age.
-    return self._as_round(self._latest(market.feed))
-
-
-@internal
-@view
-def _round(market: Market, round: uint256) -> Round:
-    # The round must exist.
-    return self._as_round(staticcall AggregatorV3(market.feed).getRoundData(convert(round, uint80)))
-
-
-@internal
-@pure
-def _as_round(given: AggregatorV3.RoundData) -> Round:
-    return Round(
-        id=convert(given.id, uint256),
-        price=convert(max(given.answer, 0), uint256),
-        observed_at=given.started_at,
-        arrived_at=given.updated_at,
-    )
+def _latest_round(feed: address) -> Rounds.Round:
+    return staticcall ROUNDS.latest(feed)
 
 
 @internal
 @view
 def _sequencer_up(at: uint256) -> bool:
     # Whether the sequencer has been up since GRACE before the given time.
-    if SEQUENCER == empty(address):
-        return True
-    status: AggregatorV3.RoundData = self._latest(SEQUENCER)  # the answer 0 means up
-    return status.answer == 0 and status.started_at + GRACE <= at
+    return SEQUENCER == empty(address) or staticcall ROUNDS.is_up(SEQUENCER, at)
 
 
 @internal
@@ -1035,82 +1067,64 @@ def _require_sequencer_up():
 
 @internal
 @view
-def _unchanged_price(pending: Order, market: Market, round: uint256) -> uint256:
-    # Case 2 of the order price, or 0 if the feed was stale or the sequencer down.
-    if not self._sequencer_up(pending.at):
+def _stop_mark(i: uint256) -> uint256:
+    # 0 while keepers stop openings in this market itself. Otherwise from 1 to 63, and each of their
+    # decisions about that changes it. A pause or a stop of the whole chain says nothing about a feed.
+    if gated.breaker == empty(address):
+        return 1
+    grade: Grade = staticcall IGrades(gated.breaker).grades(self.ids[i], gated.INCREASE)
+    if grade.level > STOP or (grade.level == STOP and block.timestamp <= grade.until):
         return 0
-    last: Round = self._round(market, round)
-    if last.arrived_at + convert(market.max_age, uint256) < pending.at + WAIT:
-        return 0
-    worse: uint256 = self._mul_ppm(last.price, market.threshold_ppm)
-    return last.price + worse if pending.size > 0 else last.price - min(worse, last.price)
+    return 1 + grade.nonce % 63
+
+
+@internal
+@view
+def _needs_new_round(pending: Order) -> bool:
+    # Whether a stop of the market or an outage of the sequencer excludes case 2 of the order's price.
+    was_stopped: bool = pending.stop_mark == 0 or pending.stop_mark != self._stop_mark(pending.market)
+    return was_stopped or not self._sequencer_up(pending.at)
 
 
 @internal
 @view
 def _delays_another_market(account: bytes32, i: uint256) -> bool:
-    # Whether an order outside market i has been pending for longer than WAIT. Its owner then placed
-    # it before the next price of market i was observed.
-    finished: uint256 = self.queues[account] & MASK_128
-    for k: uint256 in range(2, MAX_WAITING + 1):
-        word: uint256 = self.orders[account][finished + k]
-        if word != 0 and (word >> 1) & (MAX_MARKETS - 1) != i:
-            return block.timestamp > ((word >> 128) & MASK_40) + WAIT
+    # Whether an order outside market i has been pending for longer than WAIT. It was then placed
+    # before the next price of market i was observed.
+    for k: uint256 in range(1, 2 * MAX_WAITING):  # with room for the orders of flows and triggers
+        behind: Order = self._queued_order(account, k)
+        if behind.at != 0 and behind.market != i:
+            return block.timestamp > behind.at + Rounds.WAIT
     return False
-
-
-@internal
-@view
-def _require_wait_over(until: uint256):
-    self._require(block.timestamp > until, "perps: price not yet available")
 
 
 @internal
 @view
 def _order_price(account: bytes32, pending: Order, market: Market) -> uint256:
     # The order's price. Returns 0 if the order must end without one, and reverts while it waits.
-    newest: Round = self._latest_round(market)
-    if newest.id >> 64 != pending.round >> 64:
-        return 0  # the feed switched to another aggregator, whose round ids are unrelated
-    until: uint256 = pending.at + DELIVERY
-    last: uint256 = pending.round
-    late: bool = False
-    for k: uint256 in range(MAX_ROUNDS):
-        if last == newest.id:
-            break
-        after: Round = newest if last + 1 == newest.id else self._round(market, last + 1)
-        if after.arrived_at > until and not late:
-            late = True
-            price: uint256 = self._unchanged_price(pending, market, last)
-            if price != 0:
-                return price
-        if after.observed_at > pending.at:
-            return after.price
-        last = after.id
-    if last != newest.id:
-        return 0
-    self._require_wait_over(pending.at + WAIT)
-    if not late:
-        price: uint256 = self._unchanged_price(pending, market, last)
-        if price != 0:
-            return price
-    # With the sequencer up, the feed is stale. A flow's order waits, or it would get that price.
-    if pending.limit_price != FLOW_PRICE and self._sequencer_up(pending.at):
-        if self._delays_another_market(account, pending.market):
-            return 0
-    self._require_wait_over(newest.arrived_at + FEED_RETIRED)
-    return 0
+    prices: Rounds.OrderPrices = staticcall ROUNDS.order_prices(
+        market.feed, market.max_age, pending.round, pending.at
+    )
+    if prices.unchanged != 0 and not self._needs_new_round(pending):
+        worse: uint256 = self._mul_ppm(prices.unchanged, market.threshold_ppm)
+        if pending.size > 0:
+            return prices.unchanged + worse
+        return prices.unchanged - min(worse, prices.unchanged)
+    if block.timestamp <= prices.waits_until:
+        # A flow's order keeps waiting, or it would get the old price. An outage delays all markets.
+        gives_way: bool = (
+            pending.limit_price != FLOW_PRICE
+            and self._delays_another_market(account, pending.market)
+            and self._sequencer_up(pending.at)
+        )
+        self._require(gives_way, "perps: price not yet available")
+    return prices.observed
 
 
 @internal
 @view
 def _price(market: Market) -> uint256:
-    latest: AggregatorV3.RoundData = self._latest(market.feed)
-    self._require(latest.answer > 0, "perps: no price")
-    self._require(latest.updated_at <= block.timestamp, "perps: price from the future")
-    self._require(block.timestamp - latest.updated_at <= convert(market.max_age, uint256), "perps: stale price")
-    self._require(latest.answered_in >= latest.id, "perps: unfinished round")
-    return convert(latest.answer, uint256)
+    return staticcall ROUNDS.fresh_price(market.feed, market.max_age)
 
 
 @internal
@@ -1122,32 +1136,15 @@ def _mark_price(i: uint256, market: Market) -> uint256:
         return self._price(market)
     if i == self.fill_market:
         return self.fill_price
-    found: Round = self._latest_round(market)
-    for k: uint256 in range(MAX_ROUNDS):
-        if found.arrived_at <= self.fill_at or found.id & (2**64 - 1) <= 1:
-            break
-        found = self._round(market, found.id - 1)
-    return found.price
+    return staticcall ROUNDS.price_at(market.feed, self.fill_at)
 
 
 @internal
 @pure
-def _unit(market: Market) -> int256:
-    # size · price / unit = µUSD
-    return 10 ** (convert(market.decimals, int256) + 2)
-
-
-@internal
-@pure
-def _floor(a: int256, b: int256) -> int256:
-    # `//` rounds towards zero, and the remainder has the sign of a.
-    return a // b - convert(a % b < 0, int256)
-
-
-@internal
-@pure
-def _ceil(a: int256, b: int256) -> int256:
-    return a // b + convert(a % b > 0, int256)
+def _mul_div(a: int256, b: int256, divisor: int256) -> int256:
+    # Rounds down. `//` rounds towards zero, and the remainder has the sign of the product.
+    product: int256 = a * b
+    return product // divisor - convert(product % divisor < 0, int256)
 
 
 @internal
@@ -1160,22 +1157,21 @@ def _abs(a: int256) -> uint256:
 @pure
 def _value(size: int256, price: uint256, market: Market) -> int256:
     # The signed value in µUSD, rounded down.
-    return self._floor(size * convert(price, int256), self._unit(market))
+    return self._mul_div(size, convert(price, int256), 10 ** (convert(market.decimals, int256) + 2))
 
 
 @internal
 @pure
 def _notional(size: int256, price: uint256, market: Market) -> uint256:
-    return convert(
-        self._ceil(convert(self._abs(size) * price, int256), self._unit(market)), uint256
-    )
+    # The absolute value in µUSD, rounded up.
+    return self._abs(self._value(min(size, 0 - size), price, market))
 
 
 @internal
 @pure
 def _mul_ppm(amount: uint256, ppm: uint32) -> uint256:
     # Rounds up, against the account.
-    return (amount * convert(ppm, uint256) + PPM - 1) // PPM
+    return (amount * convert(ppm, uint256) + (PPM - 1)) // PPM
 
 
 @internal
@@ -1273,7 +1269,7 @@ def _pack_credit(credit: Credit) -> uint256:
 @view
 def _waiting(account: bytes32) -> uint256:
     queue: uint256 = self.queues[account]
-    return (queue >> 128) - (queue & MASK_128)
+    return unsafe_sub(queue >> 128, queue & MASK_128)
 
 
 @internal
@@ -1290,16 +1286,59 @@ def _require_no_pending(account: bytes32):
 
 @internal
 @view
-def _oldest_order(account: bytes32) -> Order:
-    word: uint256 = self.orders[account][(self.queues[account] & MASK_128) + 1]
+def _queued_order(account: bytes32, ahead: uint256) -> Order:
+    # The pending order with so many ahead of it. All fields are 0 if there is none.
+    word: uint256 = self.orders[account][(self.queues[account] & MASK_128) + 1 + ahead]
     return Order(
         market=(word >> 1) & (MAX_MARKETS - 1),
         size=self._signed(word, 0, 88),
         closes=word & 1 == 1,
         limit_price=(word >> 5) & (2**59 - 1),
-        at=(word >> 128) & (2**40 - 1),
+        at=(word >> 128) & (2**34 - 1),
         round=((word >> 112) & (2**16 - 1)) << 64 | ((word >> 64) & (2**48 - 1)),
+        stop_mark=(word >> 162) & 63,
     )
+
+
+@internal
+@view
+def _open_size(account: bytes32, i: uint256) -> int256:
+    size: int256 = self._holding(account, i).size
+    self._require(size != 0, "perps: no position")
+    return size
+
+
+@internal
+@view
+def _triggered_size(account: bytes32, slot: uint256) -> int256:
+    # The signed change that a trigger makes to the present position. 88 and 20 bits cannot overflow.
+    share: int256 = convert((self.triggers[account][slot] & MASK_96) >> 64, int256)
+    size: int256 = unsafe_div(unsafe_mul(self._open_size(account, slot >> 1), share), 1_000_000)
+    self._require(size != 0, "perps: no trigger")
+    return unsafe_sub(0, size)
+
+
+@internal
+def _change_trigger(account: bytes32, slot: uint256, terms: uint256):
+    # A change while an order is pending would let the owner refuse that order's price.
+    self._require_no_pending(account)
+    share: uint256 = terms >> 64
+    self._require(share <= PPM and (share == 0) == (terms & MASK_64 == 0), "perps: invalid trigger")
+    self._store_trigger(account, slot, terms)
+
+
+@internal
+def _store_trigger(account: bytes32, slot: uint256, terms: uint256):
+    if self.triggers[account][slot] != terms:
+        self.triggers[account][slot] = terms
+        log TriggerSet(account=account, slot=slot, terms=terms)
+
+
+@internal
+def _end_triggers_without_position(account: bytes32, i: uint256):
+    if self._holding(account, i).size == 0:
+        for side: uint256 in range(2):
+            self._store_trigger(account, i << 1 | side, 0)
 
 
 @internal
@@ -1332,7 +1371,8 @@ def _require_credit(account: bytes32, id: bytes32, until: uint64, extra: uint256
     self._require_pool_credit(self.at_risk, skew, size)
     self._require(until <= self._valid_until(account), "perps: credit expired")  # keepers may have released the collateral
     credit: Credit = self._credit(account)
-    used: uint256 = self._used_credit(account, credit.markets)
+    sum: Exposure = self._exposure(account, credit.markets)
+    used: uint256 = sum.imr + self._loss(account, sum.unrealised)
     self._require(used + extra <= credit.limit, "perps: above the credit")
 
 
@@ -1340,11 +1380,12 @@ def _require_credit(account: bytes32, id: bytes32, until: uint64, extra: uint256
 def _place(
     account: bytes32, i: uint256, market: Market, size: int256, closes: bool, limit_price: uint256
 ):
-    round: uint256 = self._latest_round(market).id
+    round: uint256 = self._latest_round(market.feed).id
     queue: uint256 = self.queues[account] + 2**128
     self.queues[account] = queue
     self.orders[account][queue >> 128] = (
         (self._pack_signed(size, 88) << 168)
+        | (self._stop_mark(i) << 162)
         | ((block.timestamp + ORDER_DELAY) << 128)
         | (round >> 64 << 112)
         | ((round & (2**48 - 1)) << 64)
@@ -1418,24 +1459,24 @@ def _trade(account: bytes32, amount: int256):
 def _funding_state(i: uint256, market: Market, price: uint256) -> int256[2]:
     # The current skew and funding index.
     word: uint256 = self.funding_states[i]
-    skew: int256 = self._signed(word, 24, 88)
+    skew: int256 = self._skew(i)
     index: int256 = self._signed(word, 112, 80)
     elapsed: int256 = convert(block.timestamp - (word & (2**64 - 1)), int256)
     if elapsed == 0 or skew == 0:
         return [skew, index]
     scale: int256 = convert(market.skew_scale, int256)
     pressure: int256 = max(0 - scale, min(scale, skew))
-    per_unit: int256 = convert(price, int256) * FUNDING_ONE // self._unit(market)
+    per_unit: int256 = self._value(FUNDING_ONE, price, market)
     rate: int256 = convert(market.max_funding_ppm, int256) * pressure
     return [
         skew,
-        index + self._floor(per_unit * rate * elapsed, scale * PPM_DAY),
+        index + self._mul_div(per_unit * rate, elapsed, scale * PPM_DAY),
     ]
 
 
 @internal
 def _update_market(
-    i: uint256, market: Market, price: uint256, size_delta: int256, gross_delta: int256
+    i: uint256, market: Market, price: uint256, size_delta: int256, opens: bool
 ) -> int256[2]:
     self.feed_failed_at[i] = 0
     before: int256 = self._signed(self.funding_states[i], 112, 80)
@@ -1449,7 +1490,9 @@ def _update_market(
     if state[1] != before:
         log Funding(market=market.market, index=state[1])
     previous: uint256 = self.open_interest[i]
-    gross_size: uint256 = convert(convert((previous >> 96) & MASK_96, int256) + gross_delta, uint256)
+    gross_size: uint256 = (previous >> 96) & MASK_96
+    traded: uint256 = self._abs(size_delta)
+    gross_size = gross_size + traded if opens else gross_size - traded
     risk: uint256 = self._pool_risk(gross_size, state[0], price, market)
     self.open_interest[i] = (min(price, MASK_64) << 192) | (gross_size << 96) | risk
     risk += self.at_risk - (previous & MASK_96)
@@ -1482,7 +1525,7 @@ def _with_funding(held: Holding, index: int256) -> Holding:
     # Folds the funding accrued since `held.funding` into the quote.
     return Holding(
         size=held.size,
-        quote=held.quote + self._floor((0 - held.size) * (index - held.funding), FUNDING_ONE),
+        quote=held.quote + self._mul_div(held.size, held.funding - index, FUNDING_ONE),
         funding=index,
     )
 
@@ -1495,15 +1538,16 @@ def _close(
     part: int256 = convert(size, int256)
     whole: int256 = abs(was.size)
     signed_part: int256 = part if was.size > 0 else 0 - part
-    state: int256[2] = self._update_market(i, market, price, 0 - signed_part, 0 - part)
+    state: int256[2] = self._update_market(i, market, price, 0 - signed_part, False)
     held: Holding = self._with_funding(was, state[1])
-    quote: int256 = self._floor(held.quote * part, whole)
+    quote: int256 = self._mul_div(held.quote, part, whole)
     held.size -= signed_part
     held.quote -= quote
     if held.size == 0:
         held.funding = 0
         self.credits[account] &= ~(1 << i)  # the market's bit in `markets`
     self._store(account, i, market.market, held)
+    self._end_triggers_without_position(account, i)
     return self._value(signed_part, price, market) + quote
 
 
@@ -1516,11 +1560,11 @@ def _increase(
     was: Holding,
     size: int256,
 ):
-    state: int256[2] = self._update_market(i, market, price, size, abs(size))
+    state: int256[2] = self._update_market(i, market, price, size, True)
     held: Holding = self._with_funding(was, state[1])
     held.size += size
     # Rounds against the account: a long pays more, a short receives less.
-    held.quote -= self._ceil(size * convert(price, int256), self._unit(market))
+    held.quote += self._value(0 - size, price, market)
     self._store(account, i, market.market, held)
     self.credits[account] |= 1 << i  # the market's bit in `markets`
     self._trade(account, 0 - self._trading_fee(size, price, market))
@@ -1560,10 +1604,10 @@ def _liquidate(
     profit: int256 = self._close(account, i, market, price, held, closed)
     self._realise(account, profit - convert(bonus, int256))
     self._realise(HOUSE, 0 - profit)
-    self._realise(payee, convert(bonus - paid, int256))
+    self._realise(payee, convert(unsafe_sub(bonus, paid), int256))
     if paid != 0:
         self._realise(POT, convert(paid, int256))
-    return closed, open - closed, bonus
+    return closed, unsafe_sub(open, closed), bonus
 
 
 @internal
@@ -1590,15 +1634,8 @@ def _exposure(account: bytes32, held_markets: uint256) -> Exposure:
 @internal
 @view
 def _loss(account: bytes32, unrealised: int256) -> uint256:
-    return convert(max(0, 0 - unrealised), uint256) + self._unseen_loss(account)
-
-
-@internal
-@view
-def _used_credit(account: bytes32, held_markets: uint256) -> uint256:
-    # Credit in use: initial margin, unrealised loss, and the realised loss that keepers had not seen.
-    sum: Exposure = self._exposure(account, held_markets)
-    return sum.imr + self._loss(account, sum.unrealised)
+    # The unrealised loss, and the realised loss that keepers had not seen.
+    return self._abs(min(0, unrealised)) + self._unseen_loss(account)
 
 
 @internal

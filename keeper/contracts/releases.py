@@ -22,7 +22,7 @@ from eth_abi.abi import encode
 from keeper.common.hashing import keccak
 from keeper.contracts import artifact, deploy_data
 
-CURRENT_VERSION = 5
+CURRENT_VERSION = 6
 """Contract version that this release deploys. Versions 1 and 2 were both released as 0.1.0."""
 PROVEN_VERSIONS = range(4, CURRENT_VERSION + 1)
 """The versions whose addresses follow from their creation code and published arguments."""
@@ -107,6 +107,10 @@ DEFECTS = (
     Defect("Perps", 5, False, "recent losses keep an owner from lowering its credit"),
     Defect("Awards", 5, False, "a keeper can execute half of a deleveraging, and so break a hedge"),
     Defect("Vault", 5, False, "a deposit protects against liquidation only once it is final"),
+    Defect("Perps", 6, False, "closes fill at a frozen feed's price, at the pool's expense"),
+    Defect("Perps", 6, False, "after a sequencer outage, a queued opening can be a free option"),
+    Defect("Perps", 6, False, "a feed that publishes 32 rounds before a fill can cancel the order"),
+    Defect("Perps", 6, False, "it has no triggers, so a stop loss needs its owner's computer"),
 )
 
 
@@ -160,10 +164,11 @@ def creation_data(name: str, version: int, *args: object) -> bytes:
     `args` are those of the current version. An older one may lack the last of them.
     """
     assert version in PROVEN_VERSIONS
-    if (older := _creation_codes().get(str(version), {}).get(name)) is None:
-        return deploy_data(name, *args)
-    types = older["arguments"]
-    return bytes.fromhex(older["code"][2:]) + encode(types, args[: len(types)])
+    for last_version in range(version, CURRENT_VERSION):  # code is stored under its last version
+        if older := _creation_codes().get(str(last_version), {}).get(name):
+            types = older["arguments"]
+            return bytes.fromhex(older["code"][2:]) + encode(types, args[: len(types)])
+    return deploy_data(name, *args)
 
 
 def release_of(name: str, code: bytes) -> int | None:

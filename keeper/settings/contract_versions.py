@@ -44,6 +44,13 @@ class Contracts:
     """An opening on the smaller side of a market needs no room in the pool's credit."""
     logs_deposits: bool = False
     """A vault logs the sum of each account's deposits."""
+    has_triggers: bool = False
+    """A position has two triggers. Anyone can queue the close of one that the feed has reached."""
+    waits_in_stopped_markets: bool = False
+    """An order waits for its feed's next round if keepers have stopped its market."""
+    has_rounds_contract: bool = False
+    """A venue searches 128 rounds of a feed through the contract Rounds, so its default order
+    delay is 30 s. Otherwise it searches 32, and the default is 10 s."""
 
 
 CONTRACTS_1 = Contracts()
@@ -68,5 +75,8 @@ CONTRACTS_5 = replace(
     exempts_smaller_side=True,
     logs_deposits=True,
 )
+CONTRACTS_6 = replace(
+    CONTRACTS_5, has_triggers=True, waits_in_stopped_markets=True, has_rounds_contract=True
+)
 
-CONTRACT_VERSIONS = {1: CONTRACTS_1, 2: CONTRACTS_2, 4: CONTRACTS_4, 5: CONTRACTS_5}
+CONTRACT_VERSIONS = {1: CONTRACTS_1, 2: CONTRACTS_2, 4: CONTRACTS_4, 5: CONTRACTS_5, 6: CONTRACTS_6}

@@ -28,13 +28,7 @@ from keeper.common.files import finite_number, parse_json, read_text
 from keeper.common.hashing import abi_hash, keccak
 from keeper.common.hex_input import read_bytes
 from keeper.common.units import ChainId, symbol, symbol_text
-from keeper.settings.contract_versions import (
-    CONTRACTS_1,
-    CONTRACTS_2,
-    CONTRACTS_4,
-    CONTRACTS_5,
-    Contracts,
-)
+from keeper.settings.contract_versions import CONTRACT_VERSIONS, CONTRACTS_1, CONTRACTS_2, Contracts
 
 log = structlog.get_logger(__name__)
 
@@ -190,9 +184,9 @@ class NetworkSpec:
 
     def contracts_on(self, chain: ChainId) -> Contracts:
         """Return the behaviour of one chain's contracts, whose version can be a later one."""
-        if (version := self.chain(chain).version) >= 5:
-            return CONTRACTS_5
-        return CONTRACTS_4 if version == 4 else self.contracts
+        if (version := self.chain(chain).version) < 4:
+            return self.contracts
+        return CONTRACT_VERSIONS.get(version) or CONTRACT_VERSIONS[max(CONTRACT_VERSIONS)]
 
     def clock(self, number: int, timestamp: int) -> int:
         """Return the contracts' time for a block: its timestamp or its number."""

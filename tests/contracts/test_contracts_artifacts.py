@@ -10,7 +10,9 @@ import pytest
 from keeper.common.hashing import type_hash
 from keeper.contracts import artifact, decode_result, deploy_data, encode_call, topic
 from keeper.contracts.releases import CURRENT_VERSION, release_of
-from tests.support.contracts import ContractEnv, hexed
+from keeper.network.deploy.creation import Creation
+from keeper.network.verify.constructors import MAX_MARKETS
+from tests.support.contracts import ContractEnv, hexed, perps_args, perps_markets
 from tests.support.released_contracts import released_creation
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -68,6 +70,16 @@ def test_deployed_code_leaves_room_below_the_limit(env: ContractEnv) -> None:
     """The limit is EIP-170's. A venue's market parameters count, because they are immutables."""
     sizes = {name: len(env.boa_env.get_code(hexed(at))) for name, at in env.at.items()}
     assert max(sizes.values()) < 24_576 - 1_000, sizes
+
+
+def test_the_factory_accepts_a_venue_with_the_most_markets(env: ContractEnv) -> None:
+    terms = perps_markets(env)[0][1:]
+    markets = [(number.to_bytes(32), *terms) for number in range(1, MAX_MARKETS + 1)]
+    factory = env.deploy("Factory", bytes(20))
+    made = Creation(factory, deploy_data("Perps", *perps_args(env, markets=markets)), bytes(32), ())
+    env.call("Factory", "deploy", made.code, made.salt, [])
+    env.at["Perps"] = made.address
+    assert len(env.call("Perps", "markets").value) == MAX_MARKETS
 
 
 @pytest.mark.usefixtures("py_evm")

@@ -54,7 +54,7 @@ def test_every_state_changing_function_is_documented(name: str) -> None:
         for entry in artifact(name).abi
         if entry["type"] == "function" and entry["stateMutability"] not in ("view", "pure")
     }
-    assert set(documented_powers()[name]) == changing
+    assert set(documented_powers().get(name, ())) == changing
 
 
 def test_the_deployer_keeps_no_privilege() -> None:

@@ -115,6 +115,9 @@ def deploy(
         one: env.deploy("DevFeed", *FEEDS[one], alias=FEEDS[one][0]) for one in terms.markets
     }
     receivers = [account_id(bytes(19) + bytes([at])) for at in range(4)]
+    later: list[object] = [] if commit or terms.version < 5 else [terms.order_delay_s]
+    if not released:
+        later.append(env.deploy("Rounds"))
     house = account_id(contract_address(deployer, env.nonce(deployer)))
     rates = (30_000, 500, 25_000, 10_000, terms.skew_scale, terms.threshold_ppm, 500_000)
     traded = [
@@ -129,7 +132,7 @@ def deploy(
         ZERO,
         terms.fill_fee,
         traded,
-        *([] if released else [terms.order_delay_s]),
+        *later,
     )
     env.deploy("House", snapshots)
     token = env.deploy("DevToken", "Dollar", "USDC", 6)

@@ -513,6 +513,7 @@ def perps_args(env: ContractEnv, **changes: object) -> tuple[object, ...]:
         "fill_fee": 0,
         "markets": perps_markets(env),
         "order_delay": 0,
+        "rounds": env.at["Rounds"],
     }
     assert changes.keys() <= usual.keys()
     return tuple((usual | changes).values())
@@ -522,6 +523,7 @@ def deploy_perps(env: ContractEnv, fill_fee: int = 0) -> None:
     """Deploy the reference venue beside its awards and its escrow, with its markets' feeds."""
     env.deploy("DevFeed", "ETH / USD", 2_000 * E8, alias="ETH feed")
     env.deploy("DevFeed", "BTC / USD", 60_000 * E8, alias="BTC feed")
+    env.deploy("Rounds")
     env.deploy("Perps", *perps_args(env, fill_fee=fill_fee))
     env.call("Awards", "bind", env.at["Perps"], sender="deployer")
     back_house(env)

@@ -61,7 +61,7 @@ COSTLY = {
 """Why an outsider cannot create many records of an event, by name or as Contract.Name."""
 KEPT = ("Ordered", "Perps.Filled", "Realised", "Lost", "Deposited")
 """These hold an account's running counts and totals, so they never finish."""
-_NEED_COLLATERAL = ("Position", "Promised", "CreditSet")
+_NEED_COLLATERAL = ("Position", "Promised", "CreditSet", "TriggerSet")
 """Only finished records of these events are cheap, as `abandoned_violation` checks."""
 CHEAP_UUSD = 50 * USD
 """An account is cheap if it locks less than this."""

@@ -28,6 +28,7 @@ _ZERO_WORDS: Mapping[bytes, int] = {
     vault.BALANCE_TOPIC: 1,
     vault.WITHDRAW_REQUESTED_TOPIC: 1,
     perps.PROMISED_TOPIC: 1,
+    perps.TRIGGER_SET_TOPIC: 1,
     perps.POSITION_TOPIC: 2,
     # These end with time.
     vault.EXIT_TOPIC: 0,

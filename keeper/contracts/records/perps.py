@@ -5,6 +5,7 @@ CreditRequested(account, limit, nonce)             a request for credit
 CreditSet(account, limit, nonce, expiry)           the limit in force
 Ordered(account, number, …)                        a pending order
 Filled(account, number, …)                         orders up to this one are finished
+TriggerSet(account, slot, terms)                   a position's trigger; 0 once it has ended
 Promised(account, amount)                          credit that is reserved for a flow's leg
 AtRisk(amount)                                     the pool's loss in a price jump
 Realised(account, total)                           cumulative µUSD; Σ over accounts is 0
@@ -40,6 +41,7 @@ CREDIT_REQUESTED_TOPIC = type_hash("CreditRequested(bytes32,uint256,uint64)")
 CREDIT_SET_TOPIC = type_hash("CreditSet(bytes32,uint256,uint64,uint64)")
 ORDERED_TOPIC = type_hash("Ordered(bytes32,uint64,bytes32,int256,bool,uint256)")
 FILLED_TOPIC = type_hash("Filled(bytes32,uint64,bytes32,int256,uint256,bytes32)")
+TRIGGER_SET_TOPIC = type_hash("TriggerSet(bytes32,uint256,uint256)")
 REALISED_TOPIC = type_hash("Realised(bytes32,int256)")
 LOST_TOPIC = type_hash("Lost(bytes32,uint256)")
 PROMISED_TOPIC = type_hash("Promised(bytes32,uint256)")

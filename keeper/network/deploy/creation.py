@@ -7,8 +7,9 @@ computed address therefore proves the contract's creation code, arguments and bi
 sends these creations, and `keeper network verify`, `keeper doctor` and `keeper network vault
 hand-over` compute them again (provenance.py).
 
-    hub chain     Committee Snapshots Breaker Bonds Awards Escrow             Vault Intents Standby
-    venue chains  Committee Snapshots Breaker       Awards Escrow Perps House Vault Intents Standby
+    every chain   Committee Snapshots Breaker Awards Escrow Vault Intents Standby
+    hub chain     also Insurance Bonds
+    venue chains  also Rounds Perps House
 
 Every constant here is a constructor argument of released contracts, so changing one makes a new
 contract version.
@@ -24,6 +25,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import PPM
 from keeper.contracts import deploy_data, encode_call
 from keeper.contracts.releases import CURRENT_VERSION, PROVEN_VERSIONS, creation_data
+from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.network import ChainSpec, Token, account_id
 from keeper.settings.parameters import Parameters
 from keeper.venues.close_contract import create2_address
@@ -50,10 +52,11 @@ SKEW_SCALE = 10**14
 without a `skew_scale_usd`: those of release 0.3.0 and of a devnet."""
 FILL_FEE = 100_000
 """µUSD paid to the filler of an order: a few times its gas cost on a rollup."""
-ORDER_DELAY_S = 10
+ORDER_DELAY_S = 30
 """Default time after an order in which no observation of the feed gives it its price."""
+VERSION_5_ORDER_DELAY_S = 10
 MAX_ORDER_DELAY_S = 30
-"""A venue searches 32 rounds for an order's price, and a feed may publish one each second."""
+"""A longer delay would leave keepers too little of an opening's two minutes of credit."""
 GAP_PPM = 500_000
 """Default price jump that a liquidity pool must cover. It exceeds what a large market has moved in
 the minutes that it takes to close positions."""
@@ -63,6 +66,7 @@ THRESHOLD_PPM = 5_000
 NOBODY = bytes(20)
 BURN = bytes(18) + b"\xde\xad"
 """Receives slashed bonds if the hub's vault does not accept its wrapped native token."""
+_UNLISTED = ("Insurance", "Rounds")
 _NEW = NOBODY
 """In a binding, the contract that is being created."""
 
@@ -246,9 +250,9 @@ class Creations:
         return creation.address
 
     def listed(self) -> tuple[tuple[str, bytes], ...]:
-        """Return `ChainSpec.contracts`. Keepers never call Insurance, so it is left out."""
+        """Return `ChainSpec.contracts`. It omits the contracts that keepers never call."""
         named = self.by_name.items()
-        return tuple(sorted((name, it.address) for name, it in named if name != "Insurance"))
+        return tuple(sorted((name, it.address) for name, it in named if name not in _UNLISTED))
 
 
 def system_receivers(network: bytes) -> list[bytes]:
@@ -295,12 +299,15 @@ def chain_creations(
     venues = []
     if arguments.venue:
         own_account = bytes(32)  # the venue derives its pool's account from its own address
+        has_rounds = CONTRACT_VERSIONS[made.version].has_rounds_contract
+        rounds = made.add("Rounds") if has_rounds else NOBODY
         perps = made.add(
             "Perps",
             *(snapshots, awards, escrow, own_account, list(receivers)),
             *(parameters.liquidation.public_after_blocks, arguments.sequencer, arguments.fill_fee),
             _markets(parameters, arguments.markets, chain),
             arguments.order_delay_s,
+            rounds,
             bindings=[(_NEW, breaker), (awards, _NEW)],
         )
         venues.append(perps)

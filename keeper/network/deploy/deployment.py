@@ -37,6 +37,7 @@ from keeper.network.deploy.descriptor import (
 )
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
 from keeper.network.verify.tokens import existing_contracts, market_prices
+from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.keys import address_of
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -96,9 +97,9 @@ def record_file(path: Path) -> Path:
     return path.with_suffix(".record")
 
 
-def plan_digest(plan: NetworkPlan) -> str:
-    """Return a hash of everything in a plan that the deployment depends on."""
-    chains = tuple(replace(chain, rpc=()) for chain in plan.chains)
+def plan_digest(plan: NetworkPlan, version: int = CURRENT_VERSION) -> str:
+    """Return a hash of everything in a plan that a deployment of this version depends on."""
+    chains = tuple(_without_default_delay(replace(one, rpc=()), version) for one in plan.chains)
     ledgers = tuple(replace(ledger, rpc=()) for ledger in plan.ledgers)
     plan = replace(plan, chains=chains, ledgers=ledgers, folder=Path())
     rows = tuple(map(_hashed_fields, chains))
@@ -106,6 +107,12 @@ def plan_digest(plan: NetworkPlan) -> str:
     if not plan.members:
         del values["members"]
     return keccak(repr(tuple((values | {"chains": rows}).values())).encode()).hex()
+
+
+def _without_default_delay(chain: ChainPlan, version: int) -> ChainPlan:
+    contracts = CONTRACT_VERSIONS[version]
+    unset = replace(chain, order_delay_s=None)
+    return unset if unset.order_delay(contracts) == chain.order_delay(contracts) else chain
 
 
 def _hashed_fields(chain: ChainPlan) -> tuple[object, ...]:
@@ -134,13 +141,16 @@ async def deploy(
     """
     progress, report = progress_file(path), session.report
     deployer = address_of(secret)
-    fingerprint = {"plan": plan_digest(plan), "key": deployer.hex()}
     if not _can_resume(progress, parameters, report):
         start = await _start_state(session, plan, deployer) | {
-            "parameters": parameters.encode().hex()
+            "parameters": parameters.encode().hex(),
+            "plan": plan_digest(plan),
+            "key": deployer.hex(),
         }
-        progress.write_text(json.dumps(start | fingerprint) + "\n")
+        progress.write_text(json.dumps(start) + "\n")
     started = json.loads(progress.read_text())
+    version = started.setdefault("version", PROVEN_VERSIONS[0])  # 0.4.0 did not store it
+    fingerprint = {"plan": plan_digest(plan, version), "key": deployer.hex()}
     if changed := [name for name, value in fingerprint.items() if started[name] != value]:
         raise ConfigError(
             f"the interrupted deployment had another {' and '.join(changed)}",
@@ -237,8 +247,8 @@ async def _deploy_chains(
             finality_depth=finality_depth(timings[chain.id]),
             sequencer=chain.sequencer,
             fill_fee=chain.fill_fee,
-            order_delay_s=chain.order_delay_s,
-            version=started.get("version", PROVEN_VERSIONS[0]),  # 0.4.0 did not store it
+            order_delay_s=chain.order_delay(CONTRACT_VERSIONS[started["version"]]),
+            version=started["version"],
         )
         specs.append(with_plan(plan, chain, spec))
         session.report(f"chain {chain.id}: {len(specs[-1].contracts)} contracts are mined")

@@ -27,11 +27,13 @@ from keeper.network.deploy.creation import (
     MIN_BOND_WEI,
     ORDER_DELAY_S,
     THRESHOLD_PPM,
+    VERSION_5_ORDER_DELAY_S,
     Delays,
     NewMarket,
 )
 from keeper.network.deploy.known_feeds import known_rows
 from keeper.network.deploy.ledger_plan import LedgerPlan, read_ledger
+from keeper.settings.contract_versions import Contracts
 from keeper.settings.network import Feed
 from keeper.settings.parameters.checks import MAX_ROWS
 
@@ -88,7 +90,7 @@ rpc = ["{url}"]
 # fill_fee = 100_000
 # An order gets a price that its feed observed more than this many seconds later, at most 30. It
 # must exceed the time by which the feeds' prices are older than their `startedAt`.
-# order_delay_s = 10
+# order_delay_s = 30
 # The cost of 110,000 gas on this chain, in millionths of a dollar. Members are refunded this amount
 # for each decision that they relay, and keepers defer transfers below 20 times this amount. The
 # default is 500_000 for blocks of 10 s or more, and 20_000 for faster chains.
@@ -164,10 +166,19 @@ class ChainPlan:
     """µUSD; 0 selects the descriptor's default."""
     pool_usd: int = 0
     """The expected value of the chain's liquidity pool in dollars; 0 if the plan states none."""
-    order_delay_s: int = ORDER_DELAY_S
+    order_delay_s: int | None = None
+    """None selects the default of the contract version; see `order_delay`."""
     confirmations: int = 0
     allowance_usd: int = 0
     """The dollars of confirmed, unfinalized deposits that may back credit at once."""
+
+    def order_delay(self, contracts: Contracts) -> int:
+        """Return the order delay in seconds that this plan gives a venue of a contract version."""
+        if not contracts.delays_orders:
+            return 0
+        if self.order_delay_s is not None:
+            return self.order_delay_s
+        return ORDER_DELAY_S if contracts.has_rounds_contract else VERSION_5_ORDER_DELAY_S
 
     def new_markets(self, prices_e8: Sequence[int]) -> tuple[NewMarket, ...]:
         """Return the markets as a deployment takes them, given their prices in the same order.
@@ -314,7 +325,7 @@ def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
         _bounded_integer(row.get("transaction_cost", 0), "transaction_cost"),
         _amount(row, "max_penalty", 6, 0),
         pool_usd,
-        order_delay_s,
+        row.get("order_delay_s"),
         *_allowance(chain, row),
     )
 

@@ -138,8 +138,8 @@ async def argument_changes(
         "fill_fee": (published.fill_fee, planned.fill_fee),
         "timelock_s": (published.delays.timelock, plan.timelock_s),
     }
-    if CONTRACT_VERSIONS[chain.version].delays_orders:
-        pairs["order_delay_s"] = published.order_delay_s, planned.order_delay_s
+    if (contracts := CONTRACT_VERSIONS[chain.version]).delays_orders:
+        pairs["order_delay_s"] = published.order_delay_s, planned.order_delay(contracts)
     changes = [
         f"chain {chain.id} has a different value of {name}"
         for name, (actual, wanted) in pairs.items()

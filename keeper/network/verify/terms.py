@@ -3,10 +3,12 @@
 from collections.abc import Mapping
 
 from keeper.common.units import PPM, ChainId, symbol_text
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.margin.latency import latency_haircut, time_to_act
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.creation import FEE_PPM
 from keeper.network.deploy.network_plan import MarketPlan, NetworkPlan
+from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import ChainParameters, Parameters
 from keeper.settings.waits import Waits, chain_waits, expected_waits, wait_text
@@ -48,8 +50,9 @@ def terms_rows(
         if terms.confirmations and terms.allowance and own.counts_reports:
             rows[f"allowance on chain {chain.id}"] = _allowance_text(terms, timings[chain.id], own)
         if chain.markets:
-            has_delay = not deployed or deployed.contracts_on(chain.id).delays_orders
-            own = own.with_order_delay(chain.order_delay_s if has_delay else 0)
+            newest = CONTRACT_VERSIONS[CURRENT_VERSION]
+            contracts = deployed.contracts_on(chain.id) if deployed else newest
+            own = own.with_order_delay(chain.order_delay(contracts))
             rows[f"trading on chain {chain.id}"] = _trading_text(own)
             rows[f"leverage on chain {chain.id}"] = "; ".join(
                 _leverage_text(parameters, prices, chain.id, market, own)

@@ -19,7 +19,7 @@ from keeper.settings.parameters import Parameters
 from tests.support.released_contracts import released_code, released_creation, sample_code
 
 
-@pytest.mark.parametrize("version", [1, 2, 3, 4])
+@pytest.mark.parametrize("version", [1, 2, 3, 4, 5])
 @pytest.mark.parametrize(
     "name", ["Awards", "Bonds", "Breaker", "Committee", "Escrow", "Intents", "Perps", "Vault"]
 )
@@ -53,12 +53,13 @@ def test_the_description_states_whether_real_money_is_at_risk():
     assert "lesser defects, which can still cost money" in describe(defects({"Breaker": 2}))
 
 
-def test_a_chain_of_version_4_and_its_next_vault_have_the_released_creation_code():
+@pytest.mark.parametrize("version", [4, 5])
+def test_an_older_chain_and_its_next_vault_have_the_released_creation_code(version):
     arguments = Arguments(b"\1" * 20, Delays(), True, (), {}, wrapped=b"\2" * 20).publish()
-    chain = ChainSpec(1, (), (), (), version=4, arguments=arguments)
+    chain = ChainSpec(1, (), (), (), version=version, arguments=arguments)
     made = chain_creations(bytes(32), Parameters.devnet([1]), chain, hub=True)
     chain = replace(chain, contracts=made.listed())
     successor = successor_creations(chain, chain.vault, VaultRules(1, 1, 1, {}, bytes(20)))
-    assert made.factory_code.startswith(released_creation("Factory", 4))
+    assert made.factory_code.startswith(released_creation("Factory", version))
     for name, creation in (*made.by_name.items(), *successor.by_name.items()):
-        assert creation.code.startswith(released_creation(name, 4)), name
+        assert creation.code.startswith(released_creation(name, version)), name

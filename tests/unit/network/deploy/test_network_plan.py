@@ -11,6 +11,7 @@ from keeper.network.deploy import ledger_plan, network_plan, plan_capacity, plan
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.creation import Arguments, Delays
 from keeper.network.deploy.deployment import plan_digest
+from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULES
@@ -358,9 +359,23 @@ def test_a_plan_of_release_0_4_0_keeps_the_digest_by_which_it_resumes(tmp_path, 
     assert not plan_digest(venue_plan(tmp_path, f"{extra}\norder_delay_s = 5")).startswith(released)
 
 
-def test_the_order_delay_is_ten_seconds_or_what_the_plan_says(tmp_path):
-    assert venue_plan(tmp_path).chains[1].order_delay_s == 10
-    assert venue_plan(tmp_path, "order_delay_s = 30").chains[1].order_delay_s == 30
+def test_a_plan_that_names_its_versions_default_delay_keeps_its_digest(tmp_path):
+    unset = venue_plan(tmp_path)
+    named = venue_plan(tmp_path, "order_delay_s = 10")
+    assert plan_digest(named, 5) == plan_digest(unset, 5)
+    assert plan_digest(named, 6) != plan_digest(unset, 6)
+
+
+@pytest.mark.parametrize(
+    ("line", "delays_s"),
+    [("", [0, 10, 30]), ("order_delay_s = 0", [0, 0, 0]), ("order_delay_s = 10", [0, 10, 10])],
+)
+def test_the_order_delay_is_the_plans_or_the_default_of_the_version(tmp_path, line, delays_s):
+    venue = venue_plan(tmp_path, line).chains[1]
+    assert [venue.order_delay(CONTRACT_VERSIONS[version]) for version in (4, 5, 6)] == delays_s
+
+
+def test_an_order_delay_outside_its_range_is_refused(tmp_path):
     for value in ("31", "-1", "1.5", "true", '"10"'):
         with pytest.raises(ConfigError, match="order_delay_s of chain 137 must be from 0 to 30"):
             venue_plan(tmp_path, f"order_delay_s = {value}")
