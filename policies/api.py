@@ -637,8 +637,9 @@ def decoder(kind: Any) -> Callable[..., Any]:
     return msgspec.msgpack.Decoder(kind, dec_hook=_decode_wide).decode
 
 
-def recent_prices(view: MarketView, market: bytes) -> tuple[int, ...]:
+def recent_prices(view: MarketView, market: bytes | str) -> tuple[int, ...]:
     """Return a market's past prices and then its current one, which `view.history` may lack."""
+    market = (market.encode() if isinstance(market, str) else market).ljust(32, b"\0")
     past = next((row for row in view.history if row.market == market), PastPrices(market, (), ()))
     older = (price for at, price in zip(past.at_ms, past.prices, strict=True) if at < view.now_ms)
     return (*older, *(row.price for row in view.prices if row.market == market))

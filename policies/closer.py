@@ -1,10 +1,10 @@
-"""The most profitable built-in policy: liquidate as much as allowed, and bid nearly the profit.
+"""The default policy: liquidate as much as allowed, and bid nearly the profit.
 
 It uses the sizing and checks of the `liquidation` policy, with two differences. First, it closes
 (liquidates) as much as is profitable. `liquidation` stops at a target health factor, so it earns
 less on a loan and is outbid. Second, it bids nearly the whole profit. The winner pays the
-second-best bid, so a lower bid saves nothing and loses tasks. The share that it does not bid covers
-estimation errors, and is the profit when all keepers bid alike.
+second-best bid, so a lower bid saves nothing unless bonds run out (pacing.py). The share that it
+does not bid covers estimation errors, and is the profit when all keepers bid alike.
 """
 
 from typing import Annotated, ClassVar

@@ -89,6 +89,13 @@ class FillingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             " its order is final. With 0, only final orders are filled.",
         ),
     ] = 0
+    bridges_back: Annotated[
+        bool,
+        msgspec.Meta(
+            description="Count the cost of bridging a payment back. Turn it off if you want your"
+            " funds on the orders' origins."
+        ),
+    ] = True
 
 
 class OrderQuote(msgspec.Struct, frozen=True):
@@ -255,7 +262,7 @@ def _quote(
 
 def _return_cost(view: MarketView, order: Order, income: int, config: FillingConfig) -> int:
     """Return the lowest cost in µUSD of bridging the payment back, including native fees."""
-    if order.origin == order.destination:
+    if order.origin == order.destination or not config.bridges_back:
         return 0
     given_price = next(row for row in view.prices if row.market == order.given)
     # `coin_cost` is a lane's gas and native fee, in units of the asset.

@@ -5,9 +5,9 @@
                volume limit and own funds (`best_offer`)
     3. bid     profit = bonus − price impact − gas − expected slashing
 
-The bid is a share of the expected profit. Auctions are second-price, so a high share costs little.
-The remainder covers estimation errors. Venues differ only in their terms: a perpetual pays a bonus
-on the closed notional, and a lending market pays in collateral that must be sold.
+The bid is a share of the expected profit. Auctions are second-price, so a high share costs little
+while the bond is ample. The rest covers estimation errors. Venues differ only in their terms: a
+perpetual pays a bonus on the closed notional, and a lending market pays in collateral to be sold.
 
 Keepers bid for the right to execute a task. Its `reserve` is the minimum bid, and its `lock` is the
 part of the bond that a winner loses by not executing.
@@ -148,7 +148,8 @@ def bid_on_tasks(
     if not view.tasks:
         return (), state
     config, index = limits or LiquidationConfig(close_most=True), ViewIndex(view)
-    spending = Spending(VolumeWindow(state, view, config.window_ms), view.bond_free)
+    volume = VolumeWindow(state, view, config.window_ms, has_limit=bool(config.max_volume))
+    spending = Spending(volume, view.bond_free)
     tasks = {task.task: task for task in view.tasks}
     decisions = [
         _decide(index, task, spending, config, bid)

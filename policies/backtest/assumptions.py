@@ -4,16 +4,22 @@ from pathlib import Path
 
 from keeper.common.formatting import count
 from keeper.common.standby import MIN_PENALTY_PPM
-from policies.api import Kind, MarketView
+from policies.api import USD, Kind, MarketView
 from policies.backtest.costs import CRASH_PPM, GWEI, STRESS_MINUTES, ChainCosts
+from policies.backtest.network_terms import FINALITY_S
 from policies.backtest.rival_policies import BUILT_IN_RIVAL
 from policies.backtest.simulators import protection
+from policies.backtest.simulators.network_market import NetworkMarket
 from policies.backtest.trial import Settings, load, load_with_settings
 from policies.data.initial_state import ETH, PRICE_UNIT
 from policies.records.format import PATH_SEED, head_of
 
 WITH_GAS = (Kind.LIQUIDATION, Kind.OBSERVER, Kind.FILLING, Kind.PROTECTION)
 """The kinds of policy whose simulator takes its gas price from the chosen chain."""
+UNLIMITED_BOND = (
+    "Every bidder has an unlimited bond. On a network, a win locks its price until finality, so a"
+    " lower bid can earn far more. --bond 1 simulates that with 1 ETH."
+)
 ONE_RIVAL = (
     "Only one rival policy bids here, but the tutorials' devnet has two keepers and the arena four."
     " More rivals take more of the ties. Repeat --against for each keeper that you will meet."
@@ -25,7 +31,7 @@ def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:
 
     Raises:
         ValueError: the settings name a chain that is unknown or has no effect on this kind, or
-            a protection policy would have no loan to protect.
+            the policy would have no account to work on.
     """
     costs, sentences = settings.costs(), []
     if settings.kind in WITH_GAS:
@@ -34,7 +40,9 @@ def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:
         raise ValueError(f"the {settings.kind} simulator has its own fixed fees; omit --chain")
     else:
         sentences.append("Fees and delays are the simulator's own, and do not depend on prices.")
-    if settings.kind in (Kind.LIQUIDATION, Kind.OBSERVER):
+    if settings.bond:
+        sentences += _network(record, settings)
+    elif settings.kind in (Kind.LIQUIDATION, Kind.OBSERVER):
         sentences.append(
             "Every sale of collateral meets the same depth, whatever was sold before."
             if costs is None
@@ -56,6 +64,8 @@ def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:
         if seed is None
         else f"The price inside a candle is a random walk (seed {seed!r}) through its low and high."
     )
+    if settings.kind is Kind.LIQUIDATION and not settings.bond:
+        sentences.append(UNLIMITED_BOND)
     return tuple(sentences)
 
 
@@ -74,6 +84,26 @@ def caveats_of(settings: Settings) -> tuple[str, ...]:
         "Expect these rivals to be weaker than a real network's, where every new keeper runs"
         " `closer` and bids 95 % of its profit. --against closer adds it to the auctions.",
     )
+
+
+def _network(record: Path, settings: Settings) -> list[str]:
+    start, _ = load_with_settings(record, settings)
+    if not start.accounts:
+        raise ValueError("--bond needs accounts with a perp and no loan; a network has no others")
+    sentences = [
+        f"The bond counts as {settings.bond // USD:,} USD, and each rival's as"
+        f" {(settings.rival_bond or settings.bond) // USD:,} USD. A winner executes at once, and"
+        f" its lock lasts {settings.finality_s / 60:g} minutes. Rewards include gas refunds.",
+        f"The backtest keeps the {count(len(start.accounts), 'account')} with a perp and no loan."
+        f" Margins and bonuses are those of a new network with {FINALITY_S // 60} minutes to"
+        " finality, without offsets for hedges. No trader answers a margin call.",
+    ]
+    market = NetworkMarket(start, costs=None, finality_ms=0, largest_bond=settings.bond)
+    if unhealthy := len(market.current_view().tasks):
+        sentences.append(
+            f"These margins make {count(unhealthy, 'account')} liquidatable at the first price."
+        )
+    return sentences
 
 
 def _duties(start: MarketView) -> tuple[str, ...]:

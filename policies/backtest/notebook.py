@@ -18,8 +18,9 @@ from policies.api import Kind
 from policies.backtest import recorded, report
 from policies.backtest.assumptions import assumptions_of, caveats_of
 from policies.backtest.in_process import LocalPolicies
+from policies.backtest.network_terms import TERMS
 from policies.backtest.parallel import Run, run_local, run_on_cluster
-from policies.backtest.rival_policies import MAX_RIVAL_POLICIES, RivalPolicy
+from policies.backtest.rival_policies import BUILT_IN_RIVAL, MAX_RIVAL_POLICIES, RivalPolicy
 from policies.backtest.rivals import read_rivals
 from policies.backtest.runner import count_ticks
 from policies.backtest.score import Score
@@ -38,6 +39,8 @@ from policies.views import DEFINITIONS
 Progress = Callable[[str, int, int], None]
 """Receives (policy, ticks done, total ticks)."""
 MAX_SEEDS = 10_000
+NETWORK_RIVALS = (RivalPolicy(name="closer", target=BUILT_IN_RIVAL),) * 2
+NEEDS_BOND = "--finality and --rival-bond need a bond; add --bond 1"
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,10 +197,7 @@ def run(
     path_seed = settings.seed if random_path else None
     with as_record(source, how, opening, data, accounts, path_seed) as record:
         if recorded.is_recorded(record):  # a node wrote it, so nothing is simulated
-            if settings.costs() is not None:
-                raise ValueError(f"{name} holds the gas prices that its node saw; omit --chain")
-            if against:
-                raise ValueError(f"{name} holds the bids of the real rivals; omit --against")
+            check_recorded(name, settings, against)
             rerun_scores = _rerun(specs, record, desk, progress, range_ms(start, end), local)
             lacks = tuple(dict.fromkeys(text for score in rerun_scores for text in score.caveats))
             return Results(name, None, tuple((score,) for score in rerun_scores), caveats=lacks)
@@ -275,9 +275,11 @@ def resolve_policy(
 def with_rival_policies(settings: Settings, against: Sequence[str] | str, kind: Kind) -> Settings:
     """Return the settings with these policies as further rivals of a policy of some kind.
 
+    With a bond, `NETWORK_RIVALS` replace the single default rival.
+
     Raises:
         LookupError: there is no such policy.
-        ValueError: there are too many, or not all are liquidation policies.
+        ValueError: there are too many, or not all are liquidation policies, or see `check_bond`.
     """
     names = [against] if isinstance(against, str) else against
     if len(names) > MAX_RIVAL_POLICIES:
@@ -289,7 +291,49 @@ def with_rival_policies(settings: Settings, against: Sequence[str] | str, kind: 
     if specs and (others := kinds - {Kind.LIQUIDATION, Kind.OBSERVER}):
         raise ValueError(f"--against is for liquidation policies, not for {min(others)} policies")
     rivals = (RivalPolicy(spec.name, spec.target, dict(spec.config)) for spec in specs)
-    return msgspec.structs.replace(settings, against=(*settings.against, *rivals))
+    settings = msgspec.structs.replace(settings, against=(*settings.against, *rivals))
+    check_bond(settings, kind)
+    if not settings.bond:
+        return settings
+    defaults = () if settings.rivals else NETWORK_RIVALS
+    return msgspec.structs.replace(settings, rival_ppm=0, against=settings.against or defaults)
+
+
+def check_bond(settings: Settings, kind: Kind) -> None:
+    """Refuse settings that have no effect with a bond, or none without one.
+
+    Raises:
+        ValueError: there is such a setting, or a bond is too small to win anything.
+    """
+    usual = Settings()
+    if not settings.bond:
+        if settings.rival_bond or settings.finality_s != usual.finality_s:
+            raise ValueError(NEEDS_BOND)
+        return
+    if kind is not Kind.LIQUIDATION:
+        raise ValueError(f"--bond is for liquidation policies, not for {kind} policies")
+    if min(settings.bond, settings.rival_bond or settings.bond) < TERMS.lock_minimum:
+        raise ValueError(f"a bond must cover the smallest lock, {TERMS.lock_minimum:,} µUSD")
+    if settings.finality_s < 0:
+        raise ValueError(f"the finality must not be negative, but is {settings.finality_s} s")
+    if settings.funds or settings.delay != usual.delay:
+        raise ValueError(
+            "with --bond, a winner needs no funds and executes at once; omit --funds and --delay"
+        )
+
+
+def check_recorded(name: str, settings: Settings, against: Sequence[str] | str) -> None:
+    """Refuse the simulator's settings for a node's record.
+
+    Raises:
+        ValueError: a setting would replace what the node saw.
+    """
+    if settings.costs() is not None:
+        raise ValueError(f"{name} holds the gas prices that its node saw; omit --chain")
+    if against:
+        raise ValueError(f"{name} holds the bids of the real rivals; omit --against")
+    if settings.bond:
+        raise ValueError(f"{name} holds the bonds that its node saw; omit --bond")
 
 
 def description_of(spec: PolicySpec, local: LocalPolicies) -> dict[str, Any]:

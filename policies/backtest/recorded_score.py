@@ -18,7 +18,7 @@ from policies.backtest.rewards import RewardPool
 from policies.backtest.score import AwardResult, Score
 from policies.lib import sizing
 from policies.lib.duties import rebate_of
-from policies.lib.view_index import ViewIndex
+from policies.lib.view_index import ViewIndex, bonuses_of
 from policies.records.auction import AuctionRecord
 from policies.records.format import DUTIES, ORDERS, ReceiptEntry
 from policies.records.income import IncomeEntry
@@ -41,18 +41,6 @@ def max_profit_of(view: MarketView, account: Account | None, task: Task) -> int:
         size = min(size, max(sizes, default=0) * task.close_ppm // PPM)  # the close factor
     value = sizing.value_floor(size, price.price, price.decimals)
     return max(0, value * max(term.bonus_ppm for term in task.terms) // PPM - gas)
-
-
-def bonuses_of(view: MarketView) -> dict[bytes, int]:
-    """Return the bonus of each of the network's tasks in a view, in µUSD."""
-    prices = {price.market: price for price in view.prices}
-    return {
-        task.task: sizing.value_floor(task.max_size, price.price, price.decimals)
-        * task.terms[0].bonus_ppm
-        // PPM
-        for task in view.tasks
-        if task.terms and (price := prices.get(task.market))
-    }
 
 
 class RecordedScore:

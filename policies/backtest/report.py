@@ -16,6 +16,7 @@ import msgspec
 
 from policies.api import Kind
 from policies.backtest.charts import COLOURS, Chart, Trace, html_of
+from policies.backtest.network_terms import bond_value
 from policies.backtest.score import Score
 from policies.backtest.trial import Settings
 
@@ -38,6 +39,10 @@ def format_usd(uusd: int) -> str:
 def format_percent(ppm: int) -> str:
     """Return ppm as per cent."""
     return f"{ppm / 10_000:,.2f} %"
+
+
+def _seconds(time_ms: int) -> str:
+    return f"{time_ms / 1000:,.1f} s"
 
 
 def _count(value: int) -> str:
@@ -68,6 +73,12 @@ ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
     ("regret", "regret", format_usd),
 )
 """(field of `Score`, label, formatter) of each row for policies that bid."""
+NETWORK_ROWS = (
+    *(row for row in ROWS if row[0] not in ("void", "reverted", "return_ppm", "max_inventory")),
+    ("bond", "peak bond locked", format_usd),
+    ("wait_ms", "mean wait of a task for a bid", _seconds),
+    ("collected_ppm", "bonuses that the network collects", format_percent),
+)
 
 
 OTHER_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
@@ -147,6 +158,8 @@ def _rows_of(
         return RECORDED_ORDER_ROWS
     if settings is None:
         return RECORDED_DUTY_ROWS if scores[0][0].of_duties else ROWS
+    if settings.bond:
+        return NETWORK_ROWS
     rows = {Kind.HEDGING: HEDGE_ROWS, Kind.PROTECTION: DUTY_ROWS}
     bids = settings.kind in (Kind.LIQUIDATION, Kind.OBSERVER)
     return rows.get(settings.kind, ROWS if bids else OTHER_ROWS)
@@ -198,7 +211,7 @@ def hints(scores: Sequence[Sequence[Score]], settings: Settings | None) -> list[
         ]
     if scores[0][0].of_duties:
         return [hint for first, *_ in scores for hint in _duty_hints(first)]
-    if _rows_of(settings, scores) is not ROWS:
+    if _rows_of(settings, scores) not in (ROWS, NETWORK_ROWS):
         return sentences
     for first, *_ in scores:
         if first.refused:
@@ -286,6 +299,8 @@ def benchmark_text(score: Score, settings: Settings | None) -> str:
         rivals = f"against {names}{simulated}"
     if settings.kind is Kind.PROTECTION:
         return f"{score.ticks:,} ticks, a duty is auctioned for each loan and day, {rivals}"
+    if settings.bond:
+        return f"{score.ticks:,} ticks, a bond of {settings.bond / bond_value(1):g} ETH, {rivals}"
     return f"{score.ticks:,} ticks, execution after {settings.delay} ticks, {rivals}"
 
 

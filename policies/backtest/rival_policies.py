@@ -77,14 +77,16 @@ class RunningRival:
             raise RivalFault(self.name, str(error)) from error
         self.feed = ViewFeed(sandbox.ready_of(policy_class.manifest))
 
+    def needs(self, view: api.MarketView) -> bool:
+        """Return whether a node would call the policy. A built-in one gets only views with work."""
+        return self._policy is None or bool(view.tasks)
+
     def decide(self, view: api.MarketView) -> tuple[api.Decision, ...]:
         """Return the decisions on the next view.
 
         Raises:
             RivalFault: the policy crashed, timed out or gave an invalid answer.
         """
-        if self._policy is not None and not view.tasks:  # a node does not call it either
-            return ()
         shown = self.feed.next(view)
         if self._policy is not None:
             decisions, self._state = sandbox.decide(self._policy, shown, self._state)

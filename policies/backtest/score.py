@@ -131,7 +131,7 @@ class Score:
     penalties: int = 0
     """Bond lost by missed duties."""
     bond: int = 0
-    """The most bond that the rules required for the duties at once."""
+    """The most bond that the rules required for duties or awards at once."""
     duty_return_ppm: int = 0
     """Net profit over own funds and that bond."""
     yearly_premiums_ppm: int = 0
@@ -140,6 +140,13 @@ class Score:
     """The network's reward for executing awards; see rewards.py. It is not part of `net`."""
     total: int = 0
     """The net profit and the rewards."""
+    bonuses: int = 0
+    """With a bond: the bonuses of all keepers' liquidations."""
+    collected: int = 0
+    """The prices that all winners paid to the network for those."""
+    collected_ppm: int = 0
+    wait_ms: int = 0
+    """With a bond: the mean time for which a task had no bid."""
     places: dict[str, MarketScore] = field(default_factory=dict)
     """The results by group of tasks, such as one market."""
     decide_p50_us: int = 0

@@ -85,7 +85,7 @@ class Sweep:
     caveats: tuple[str, ...] = ()
     """Why the auctions may be easier than live ones."""
     goal: str = "net"
-    """The column that ranks the settings: `net`, or `total` if policies were among the rivals."""
+    """The column that ranks the settings: `net`, or `total` with a bond or rival policies."""
 
     def page(self) -> str:
         """Return a page with the profit over each setting, which loads nothing."""
@@ -297,7 +297,8 @@ def sweep(
     if path is not None:
         export.save(export.columns_of(rows), path)
         saved.close()
-    names, goal = tuple(choice.name for choice in ranges), "total" if against else "net"
+    names = tuple(choice.name for choice in ranges)
+    goal = "total" if against or run_settings.bond else "net"
     result = Sweep(rows, names, assumed, notes, caveats=caveats_of(run_settings), goal=goal)
     if not result.best():
         first_failure = result.failed()[0]

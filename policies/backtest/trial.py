@@ -26,11 +26,13 @@ from policies import api
 from policies.api import Act, MarketView, Price, Task, Wide
 from policies.backtest.acts import executable_acts, kind_of
 from policies.backtest.costs import ChainCosts, costs_of
+from policies.backtest.network_terms import FINALITY_S
 from policies.backtest.rewards import RewardPool
 from policies.backtest.rival_policies import RivalPolicy, RunningRival
 from policies.backtest.rivals import Rival, RivalBidders
 from policies.backtest.score import AwardResult, MarketScore, Score
 from policies.backtest.simulators.market import ExecutionResult, MarketSimulator
+from policies.backtest.simulators.network_market import on_network
 from policies.data.initial_state import USDC, name_of, open_accounts, reopened
 from policies.lib import sizing
 from policies.lib.view_index import is_lending, own_funds_needed
@@ -65,6 +67,9 @@ class Settings(msgspec.Struct, frozen=True):
         gas_wei: the gas price in a calm market; 0: the chain's.
         crash_gas_wei: the gas price in a full crash; 0: the chain's.
         against: policies that bid beside the simulated rivals.
+        bond: the policy's bond in µUSD, which selects a network's auctions; 0: unlimited.
+        rival_bond: each rival's bond in µUSD; 0: the same.
+        finality_s: how long a win locks a part of a bond.
     """
 
     delay: int = 2
@@ -80,6 +85,9 @@ class Settings(msgspec.Struct, frozen=True):
     gas_wei: int = 0
     crash_gas_wei: int = 0
     against: tuple[RivalPolicy, ...] = ()
+    bond: int = 0
+    rival_bond: int = 0
+    finality_s: int = FINALITY_S
 
     def costs(self) -> ChainCosts | None:
         """Return the costs of the chosen chain, or None if no chain was chosen.
@@ -95,7 +103,12 @@ class Settings(msgspec.Struct, frozen=True):
         return RivalBidders(self.rivals or default_rival, self.seed)
 
 
-class _Bid(msgspec.Struct, frozen=True):
+def address_of(bidder: int | str) -> bytes:
+    """Return what stands for a bidder's address in a view."""
+    return repr(bidder).encode()
+
+
+class SimulatedBid(msgspec.Struct, frozen=True):
     """A bid in a simulated auction. `act` is None for a simulated rival."""
 
     price: int
@@ -106,16 +119,16 @@ class _Bid(msgspec.Struct, frozen=True):
 
     @property
     def address(self) -> bytes:
-        """What stands for the bidder's address in a view."""
-        return repr(self.bidder).encode()
+        """The bidder in a view."""
+        return address_of(self.bidder)
 
 
-class _Pending(msgspec.Struct, frozen=True):
+class PendingAward(msgspec.Struct, frozen=True):
     """An award that is executed at tick `due`, for `price`."""
 
     due: int
     task: Task
-    winner: _Bid
+    winner: SimulatedBid
     price: int
     own_bid: int
     executes: bool
@@ -127,6 +140,7 @@ class _Pending(msgspec.Struct, frozen=True):
 
     @property
     def size(self) -> int:
+        """The size that the winner closes."""
         return int(self.task.max_size if self.winner.act is None else self.winner.act.size)
 
 
@@ -171,6 +185,8 @@ def load_with_settings(
             for holding in start.inventory
         )
         start = msgspec.structs.replace(start, inventory=own)
+    if settings.bond:
+        start = on_network(start, adds_margin=ACCOUNTS_SOURCE_KEY not in head_of(path))
     return start, islice(market, settings.ticks or None)
 
 
@@ -186,9 +202,14 @@ class LiquidationSimulator:
     """
 
     def __init__(
-        self, name: str, start: MarketView, settings: Settings, against: Sequence[RunningRival] = ()
+        self,
+        name: str,
+        start: MarketView,
+        settings: Settings,
+        against: Sequence[RunningRival] = (),
+        market: MarketSimulator | None = None,
     ) -> None:
-        self.simulator = MarketSimulator(start, settings.costs())
+        self.simulator = market or MarketSimulator(start, settings.costs())
         self.score = Score(name, capital=_starting_capital(start))
         self.settings = settings
         self._rivals = settings.rival_bidders()
@@ -198,7 +219,7 @@ class LiquidationSimulator:
         """The latest auctions, as the tested policy and each rival policy receive them."""
         self._rewards = RewardPool()
         self._rng = random.Random(settings.seed)
-        self._pending: dict[bytes, _Pending] = {}
+        self._pending: dict[bytes, PendingAward] = {}
         self._max_profit: dict[bytes, int] = {}
         """The maximum profit of each open task at the current prices."""
         self._peak_profit: dict[bytes, int] = {}
@@ -263,7 +284,7 @@ class LiquidationSimulator:
             holding, reserved=Wide(min(int(holding.available), reserved))
         )
 
-    def _settle(self, pending: _Pending) -> None:
+    def _settle(self, pending: PendingAward) -> None:
         score, task, act = self.score, pending.task, pending.act
         if not pending.executes:
             score.no_shows += 1
@@ -308,7 +329,7 @@ class LiquidationSimulator:
         self._earned[task.task] = self._earned.get(task.task, 0) + net_profit
         self._record_result(pending, "executed", settled.volume, net_profit, gas)
 
-    def _execute(self, pending: _Pending) -> ExecutionResult | None:
+    def _execute(self, pending: PendingAward) -> ExecutionResult | None:
         """Execute an award. A simulated rival halves its size up to three times on a revert."""
         size = pending.size
         settled = self.simulator.settle(pending.task, size)
@@ -319,7 +340,7 @@ class LiquidationSimulator:
         return settled
 
     def _record_result(
-        self, pending: _Pending, result: str, volume: int = 0, profit: int = 0, gas: int = 0
+        self, pending: PendingAward, result: str, volume: int = 0, profit: int = 0, gas: int = 0
     ) -> None:
         task, act = pending.task, pending.act
         self.score.closes.append(
@@ -343,37 +364,62 @@ class LiquidationSimulator:
 
     def apply_decisions(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
         """Let the policy and its rivals bid; the best bid is executed later, at second price."""
+        bids = self._bids_on(view, decisions)
+        for task in view.tasks:
+            if bids[task.task]:
+                self._pending[task.task] = self._awarded(task, bids[task.task])
+
+    def _shown_to(self, bidder: int, view: MarketView) -> MarketView:
+        """Return a view with one policy's own funds and auctions."""
+        inventory = self._inventory_of(bidder)
+        return msgspec.structs.replace(view, inventory=inventory, auctions=self._past[bidder])
+
+    def _bids_on(
+        self, view: MarketView, decisions: tuple[api.Decision, ...]
+    ) -> dict[bytes, list[SimulatedBid]]:
+        """Return the bids that reach each task's reserve, the tested policy's first."""
         acts, refused = executable_acts(view, decisions)
         self.score.refused += refused
         policies = [(self.score.policy, acts)]
         for bidder, rival in enumerate(self._against, 1):
-            shown = msgspec.structs.replace(
-                view, inventory=self._inventory_of(bidder), auctions=self._past[bidder]
-            )
-            policies.append((f"rival {rival.name}", executable_acts(shown, rival.decide(shown))[0]))
-        ticks = self.score.ticks
+            if rival.needs(view):
+                shown = self._shown_to(bidder, view)
+                acts, _ = executable_acts(shown, rival.decide(shown))
+            else:
+                acts = {}
+            policies.append((f"rival {rival.name}", acts))
+        by_task = {}
         for task in view.tasks:
             bids = [
-                _Bid(act.price, bidder, name, act)
+                SimulatedBid(act.price, bidder, name, act)
                 for bidder, (name, acts) in enumerate(policies)
                 if (act := acts.get(task.task)) is not None and act.price >= task.reserve
             ]
-            own_bid = bids[0].price if bids and bids[0].bidder == 0 else 0
             simulated = self._rivals.bids(
-                task.task, self._max_profit[task.task], ticks, task.reserve
+                task.task, self._max_profit[task.task], self.score.ticks, task.reserve
             )
-            bids += (_Bid(price, name, name) for price, name in sorted(simulated, reverse=True))
-            if not bids:
-                continue
-            winner, price = self._auction(task, bids)
-            self._reveal(task, bids, winner, price)
-            executes = winner.bidder != 0 or self._rng.randrange(PPM) >= self.settings.no_show_ppm
-            due = ticks + self.settings.delay
-            self._pending[task.task] = _Pending(due, task, winner, price, own_bid, executes)
+            bids += (
+                SimulatedBid(price, name, name) for price, name in sorted(simulated, reverse=True)
+            )
+            by_task[task.task] = bids
+        return by_task
 
-    def _auction(self, task: Task, bids: list[_Bid]) -> tuple[_Bid, int]:
+    def _awarded(self, task: Task, bids: list[SimulatedBid]) -> PendingAward:
+        """Decide an auction, and show it to the policies."""
+        winner, price = self._auction(task, bids)
+        self._reveal(task, bids, winner, price)
+        return PendingAward(
+            due=self.score.ticks + self.settings.delay,
+            task=task,
+            winner=winner,
+            price=price,
+            own_bid=bids[0].price if bids[0].bidder == 0 else 0,
+            executes=winner.bidder != 0 or self._rng.randrange(PPM) >= self.settings.no_show_ppm,
+        )
+
+    def _auction(self, task: Task, bids: list[SimulatedBid]) -> tuple[SimulatedBid, int]:
         """Return the winning bid and its price."""
-        if not self._against:
+        if not self._against and not self.settings.bond:
             first, *others = sorted(bids, key=lambda bid: -bid.price)
             return first, others[0].price if others else task.reserve
         by_bidder = {bid.address: bid for bid in bids}
@@ -389,7 +435,9 @@ class LiquidationSimulator:
     def _bonus(self, task: Task) -> int:
         return max(task.reserve, self._max_profit[task.task] + self.simulator.gas_cost(task))
 
-    def _reveal(self, task: Task, bids: list[_Bid], winner: _Bid, price: int) -> None:
+    def _reveal(
+        self, task: Task, bids: list[SimulatedBid], winner: SimulatedBid, price: int
+    ) -> None:
         """Add an auction to those that each policy receives from the next view on."""
         facts = task.task, self.simulator.view_number + 1, self._bonus(task), price
         ranked = sorted(bids, key=lambda bid: -bid.price)

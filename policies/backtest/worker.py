@@ -39,6 +39,7 @@ from policies.backtest.score import (
 from policies.backtest.simulators.deleverage import DeleverageSimulator
 from policies.backtest.simulators.hedging import HedgingSimulator
 from policies.backtest.simulators.inventory import InventorySimulator
+from policies.backtest.simulators.network import NetworkSimulator
 from policies.backtest.simulators.protection import ProtectionSimulator
 from policies.backtest.trial import LiquidationSimulator, Settings, load, load_with_settings
 from policies.records.format import RecordedMarket, RecordError, decisions_bytes
@@ -130,6 +131,8 @@ def simulator_for(
             return HedgingSimulator(name, start, settings.seed)
         case api.Kind.PROTECTION:
             return ProtectionSimulator(name, start, settings)
+        case _ if settings.bond:
+            return NetworkSimulator(name, start, settings, against)
         case _:
             return LiquidationSimulator(name, start, settings, against)
 

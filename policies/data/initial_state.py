@@ -41,6 +41,7 @@ PERPS, POOL, DEX = b"\x01" * 20, b"\x02" * 20, b"\x03" * 20
 """Placeholder addresses of the perpetuals venue, the lending pool and the swap pool."""
 KEEPER_FUNDS = 2_000_000 * 10**6
 """µUSD of own funds, of each asset that is lent."""
+PERP_MARGIN_PPM = 50_000
 _BY_DEBT = Wide(0)
 """`max_size` of a lending template: the simulator derives each task's bound from the debt."""
 _LOT = 10**17
@@ -170,7 +171,7 @@ def name_of(account: bytes) -> str:
 
 def _perp_template(market: bytes) -> Task:
     # For a perpetual, the threshold is the maintenance margin rate.
-    term = Term(market, bonus_ppm=20_000, threshold_ppm=50_000)
+    term = Term(market, bonus_ppm=20_000, threshold_ppm=PERP_MARGIN_PPM)
     return Task(
         task=b"", account=b"", chain=CHAIN, venue=PERPS, market=market, max_size=Wide(2**100),
         terms=(term,), reserve=0, gas_units=400_000,

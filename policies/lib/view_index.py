@@ -9,7 +9,7 @@ liquidation bonus per collateral asset or perpetual, and `loan` is the flash loa
 
 from collections.abc import Collection
 
-from keeper.common.units import symbol_text
+from keeper.common.units import PPM, symbol_text
 from policies.api import (
     LEG_BYTES,
     Account,
@@ -123,3 +123,15 @@ def own_funds_needed(task: Task, size: int) -> int:
 def is_lending(task: Task) -> bool:
     """Return whether the task repays one asset to seize another."""
     return any(term.asset != task.market for term in task.terms)
+
+
+def bonuses_of(view: MarketView) -> dict[bytes, int]:
+    """Return the bonus of each of the network's tasks in a view, in µUSD."""
+    prices = {price.market: price for price in view.prices}
+    return {
+        task.task: sizing.value_floor(task.max_size, price.price, price.decimals)
+        * task.terms[0].bonus_ppm
+        // PPM
+        for task in view.tasks
+        if task.terms and (price := prices.get(task.market))
+    }

@@ -7,6 +7,7 @@ one task count once, and a lost bid stops counting. Without that evidence, every
 import msgspec
 
 from policies.api import MarketView, Task
+from policies.lib.memory import unpack_memory
 
 
 class _CountedBid(msgspec.Struct, frozen=True, array_like=True):
@@ -19,12 +20,26 @@ class _CountedBid(msgspec.Struct, frozen=True, array_like=True):
     view: int = 0
 
 
+def _stored_bids(state: bytes, *, has_limit: bool) -> list[_CountedBid]:
+    """Return the bids in a state. Without a limit, the state may be the author's own."""
+    _, state = unpack_memory(state)  # a swap can leave another policy's memory
+    try:
+        return msgspec.msgpack.decode(state, type=list[_CountedBid]) if state else []
+    except msgspec.DecodeError:
+        if not has_limit:
+            return []
+        raise ValueError(
+            "max_volume needs the state that the last call returned; keep your own values in"
+            " self.memory"
+        ) from None
+
+
 class VolumeWindow:
     """The bids that count at one view. `state` is the result of the previous view's `pack`."""
 
-    def __init__(self, state: bytes, view: MarketView, window_ms: int) -> None:
+    def __init__(self, state: bytes, view: MarketView, window_ms: int, *, has_limit: bool) -> None:
         self._view = view
-        stored = msgspec.msgpack.decode(state, type=list[_CountedBid]) if state else []
+        stored = _stored_bids(state, has_limit=has_limit)
         recent = (bid for bid in stored if bid.at_ms > view.now_ms - window_ms)
         self._bids = [bid for bid in map(self._after_auctions, recent) if bid is not None]
 

@@ -12,6 +12,7 @@ import typer
 
 from keeper.cli.common.options import amount_option, percent_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
+from keeper.cli.policy.bond_options import BondOption, FinalityOption, RivalBondOption, with_bond
 from keeper.cli.policy.options import (
     CandlePath,
     ConfigFile,
@@ -101,6 +102,7 @@ FromOption = Annotated[
 
 
 def backtest(
+    context: typer.Context,
     record: Annotated[
         Path | None,
         typer.Argument(help="A record of a keeper or of `convert`, or any price file."),
@@ -133,6 +135,9 @@ def backtest(
     ] = 500_000,
     rival_source: Annotated[str, typer.Option("--rivals", help=_RIVALS_HELP)] = "one",
     against: AgainstOption = None,
+    bond: BondOption = None,
+    rival_bond: RivalBondOption = None,
+    finality: FinalityOption = None,
     no_show_ppm: Annotated[
         int,
         percent_option(
@@ -182,6 +187,7 @@ def backtest(
     """
     settings = Settings(delay, rival_ppm, no_show_ppm, seed, funds=funds * UUSD_PER_USD)
     with user_errors():
+        settings = with_bond(settings, context, bond, rival_bond, finality)
         if export is not None:
             tabular.check_path(export)
         outputs = (html, export, export and _decisions_path(export))
@@ -254,6 +260,7 @@ def _decisions_path(export: Path) -> Path:
 
 
 def sweep(
+    context: typer.Context,
     choices: Annotated[
         list[str],
         typer.Option("--set", help="NAME=1,2,3 or NAME=FROM..TO..STEP; repeat."),
@@ -287,6 +294,9 @@ def sweep(
     ] = 1,
     rival_source: Annotated[str, typer.Option("--rivals", help=_RIVALS_HELP)] = "crowd",
     against: AgainstOption = None,
+    bond: BondOption = None,
+    rival_bond: RivalBondOption = None,
+    finality: FinalityOption = None,
     seed: Annotated[
         int, typer.Option(help="Seed of the random combinations, the path and the first run.")
     ] = 1,
@@ -310,6 +320,7 @@ def sweep(
 ) -> None:
     """Backtest many settings of a policy on all cores or a cluster, and show the best."""
     with user_errors():
+        settings = with_bond(Settings(seed=seed), context, bond, rival_bond, finality)
         protect_inputs((out, html), (record, accounts, rival_source, *(test or ())))
         _check_page(html)
         result = with_progress(
@@ -322,9 +333,9 @@ def sweep(
                 draw=sample_count,
                 seeds=seeds,
                 stretches=walk_forward_parts,
-                rivals=rival_source,
+                rivals="" if bond else rival_source,
                 against=against or (),
-                settings=_with_chain_costs(Settings(seed=seed), chain, gas_gwei, crash_gas_gwei),
+                settings=_with_chain_costs(settings, chain, gas_gwei, crash_gas_gwei),
                 random_path=path is CandlePath.RANDOM,
                 how=read_options_of(market, decimal, dates, skip_bad),
                 data=data,

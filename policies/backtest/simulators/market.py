@@ -116,12 +116,7 @@ class MarketSimulator:
 
         A lending task has one term per collateral asset. A perp task's term names its own market.
         """
-        self.thresholds = {
-            (task.venue, term.asset): term.threshold_ppm
-            for task in start.tasks
-            for term in task.terms
-            if term.asset != task.market
-        }
+        self.thresholds = self._collateral_thresholds()
         self.margins = {
             (task.venue, task.market): task.terms[0].threshold_ppm
             for task in start.tasks
@@ -146,6 +141,15 @@ class MarketSimulator:
         """The bad debt that the insurance fund has taken over."""
         self.now_ms = start.now_ms
         self.view_number = start.view
+
+    def _collateral_thresholds(self) -> dict[tuple[bytes, bytes], int]:
+        """Return the share of a collateral's value that counts, by venue and asset."""
+        return {
+            (task.venue, term.asset): term.threshold_ppm
+            for task in self.start.tasks
+            for term in task.terms
+            if term.asset != task.market
+        }
 
     def _sync_account(self, index: int) -> None:
         """Write an account's legs into the columns."""

@@ -1,0 +1,57 @@
+"""A keeper's bond in a backtest, by the network's formulas. Amounts are in µUSD."""
+
+from collections import deque
+
+from keeper.common.bond_locks import free_bond, lock_for, price_within
+from policies.api import Bond, BondLock
+from policies.backtest.network_terms import TERMS
+
+
+def lock_of(value: int, price: int) -> int:
+    """Return what closing `value` at `price` locks."""
+    return lock_for(value, price, TERMS) // TERMS.bond_per_unit
+
+
+def covered_bid(price: int, free: int) -> int:
+    """Return a bid, lowered to what a free bond covers."""
+    return min(price, price_within(free * TERMS.bond_per_unit, TERMS))
+
+
+class SimulatedBond:
+    """One bond. Invariant: its locks and penalties never exceed it."""
+
+    def __init__(self, keeper: bytes, amount: int) -> None:
+        self._keeper = keeper
+        self._amount = amount
+        self._locks = deque[BondLock]()
+        self._charged = 0
+        self.locked = 0
+
+    @property
+    def total(self) -> int:
+        """The bond after its penalties."""
+        return self._amount - self._charged
+
+    @property
+    def free(self) -> int:
+        """The amount that further awards can lock."""
+        return free_bond(self._amount, self.locked, self._charged)
+
+    def lock(self, amount: int, until_ms: int) -> None:
+        """Lock an amount until a time, which is not before the end of any other lock."""
+        assert amount <= self.free, "locks exceed the bond"
+        self._locks.append(BondLock(amount=amount, until_ms=until_ms))
+        self.locked += amount
+
+    def charge(self, amount: int) -> None:
+        """Take a penalty."""
+        self._charged += amount
+
+    def release(self, now_ms: int) -> None:
+        """End the locks of the awards that are final."""
+        while self._locks and self._locks[0].until_ms <= now_ms:
+            self.locked -= self._locks.popleft().amount
+
+    def shown(self) -> Bond:
+        """Return the bond as a policy sees it."""
+        return Bond(keeper=self._keeper, total=self.total, free=self.free, locks=tuple(self._locks))

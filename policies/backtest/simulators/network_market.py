@@ -1,0 +1,161 @@
+"""The simulated market of a network: perpetuals with its margins, task sizes and bonuses.
+
+An account gets no further task until its last liquidation is final. Positions do not offset each
+other, and the largest one is closed first.
+"""
+
+import hashlib
+
+from msgspec.structs import replace
+
+from keeper.common.liquidation_size import bonus_ppm, size_position
+from keeper.common.units import PPM, ceil_div, ppm_ceil
+from policies.api import (
+    COLLATERAL,
+    DEBT,
+    PERP,
+    Account,
+    Leg,
+    MarketView,
+    Task,
+    Term,
+    Wide,
+    legs_of,
+    pack_legs,
+)
+from policies.backtest import network_terms
+from policies.backtest.bonds import lock_of
+from policies.backtest.costs import ChainCosts
+from policies.backtest.network_terms import TERMS, maintenance_ppm
+from policies.backtest.simulators.market import (
+    ExecutionResult,
+    Margin,
+    MarketSimulator,
+    SimulatedAccount,
+)
+from policies.data.initial_state import PERP_MARGIN_PPM, USDC
+from policies.lib import sizing
+from policies.lib.view_index import is_lending
+
+
+def on_network(start: MarketView, *, adds_margin: bool) -> MarketView:
+    """Return a starting state without the loans and funds, which a network's auctions lack.
+
+    `adds_margin` gives generated accounts the collateral for the network's higher margins.
+    """
+    accounts = list(filter(_is_margin_account, start.accounts))
+    return replace(
+        start,
+        accounts=tuple(map(_with_more_margin, accounts) if adds_margin else accounts),
+        tasks=tuple(_template(task) for task in start.tasks if not is_lending(task)),
+        depth=(),
+        inventory=(),
+    )
+
+
+def _is_margin_account(account: Account) -> bool:
+    kinds = {leg.kind for leg in legs_of(account)}
+    return PERP in kinds and DEBT not in kinds
+
+
+def _with_more_margin(account: Account) -> Account:
+    legs = legs_of(account)
+    added = sum(
+        ppm_ceil(abs(leg.quote), maintenance_ppm(leg.market) - PERP_MARGIN_PPM) for leg in legs
+    )
+    funded = [
+        replace(leg, size=leg.size + added) if leg.kind == COLLATERAL else leg for leg in legs
+    ]
+    return replace(account, legs=pack_legs(funded))
+
+
+def _template(task: Task) -> Task:
+    term = Term(task.market, bonus_ppm=TERMS.bonus_ppm, threshold_ppm=maintenance_ppm(task.market))
+    return replace(task, terms=(term,))
+
+
+def _haircut_ppm(asset: bytes) -> int:
+    if asset == USDC:
+        return network_terms.CASH_HAIRCUT_PPM
+    return maintenance_ppm(asset) + network_terms.COLLATERAL_SURCHARGE_PPM
+
+
+class NetworkMarket(MarketSimulator):
+    """The market of one backtest with a bond. `start` comes from `on_network`."""
+
+    def __init__(
+        self, start: MarketView, costs: ChainCosts | None, finality_ms: int, largest_bond: int
+    ) -> None:
+        super().__init__(start, costs)
+        self._finality_ms = finality_ms
+        self._max_value = largest_bond * PPM // TERMS.lock_value_ppm
+        self._final_at_ms: dict[bytes, int] = {}
+        """By account: when its last liquidation is final."""
+
+    def _collateral_thresholds(self) -> dict[tuple[bytes, bytes], int]:
+        return {
+            (venue, asset): PPM - _haircut_ppm(asset)
+            for venue, _ in self.templates
+            for asset in self.markets
+        }
+
+    def value_of(self, market: bytes, size: int) -> int:
+        """Return the µUSD that a size is worth now."""
+        return sizing.value_floor(abs(size), self.prices[market], self.decimals[market])
+
+    def settle(self, task: Task, size: int) -> ExecutionResult | None:
+        """Liquidate the task's whole size, because an award names it."""
+        result = super().settle(task, int(task.max_size))
+        self.accounts[self._index[task.account]].tasks.clear()
+        self._final_at_ms[task.account] = self.now_ms + self._finality_ms
+        return result
+
+    def _open_tasks(self, holder: SimulatedAccount, margin: Margin) -> None:
+        if self.now_ms < self._final_at_ms.get(holder.id, 0):
+            return
+        values = {
+            leg: self.value_of(leg.market, leg.size)
+            for leg in holder.legs.values()
+            if leg.kind == PERP
+        }
+        leg = max(values, key=values.__getitem__)
+        if not values[leg]:
+            holder.tasks.clear()
+            return
+        key = leg.venue + leg.market
+        task = holder.tasks.get(key)
+        if task is None:
+            holder.tasks_opened += 1
+            name = holder.id + key + holder.tasks_opened.to_bytes(8, "big")
+            digest = hashlib.blake2b(name, digest_size=32).digest()
+            task = replace(self.templates[leg.venue, leg.market], task=digest, account=holder.id)
+        holder.tasks = {key: self._sized(task, leg, margin, notional=sum(values.values()))}
+
+    def _sized(self, task: Task, leg: Leg, margin: Margin, notional: int) -> Task:
+        """Return a task with its size, bonus, reserve and lock at the current prices."""
+        usual_ppm = bonus_ppm(margin.equity, margin.requirement, TERMS)
+        affordable_ppm = max(network_terms.MIN_CAPPED_BONUS_PPM, margin.equity * PPM // notional)
+        close = size_position(
+            self.value_of(leg.market, leg.size),
+            margin.equity,
+            margin.requirement,
+            freed_ppm=self.margins[leg.venue, leg.market],
+            parameters=TERMS,
+            window_left=self._max_value,
+            bonus=min(usual_ppm, affordable_ppm),
+        )
+        for_gas_ppm = ceil_div(network_terms.MIN_CAPPED_BONUS * PPM, max(1, close.value))
+        rate_ppm = min(usual_ppm, max(close.bonus_ppm, for_gas_ppm))
+        least_bonus = close.value * min(rate_ppm, TERMS.bonus_ppm) // PPM
+        reserve = ppm_ceil(least_bonus, TERMS.reserve_ppm)
+        reserve = min(reserve, task.reserve or reserve)  # that of an open task never rises
+        size = sizing.size_for(close.value, self.prices[leg.market], self.decimals[leg.market])
+        if close.value == self.value_of(leg.market, leg.size):
+            size = abs(leg.size)
+        return replace(
+            task,
+            max_size=Wide(size),
+            terms=(Term(leg.market, bonus_ppm=rate_ppm),),
+            reserve=reserve,
+            lock=lock_of(close.value, reserve),
+        )
