@@ -153,7 +153,7 @@ def rotate_during_payments(run):
     for _ in range(3):
         run.thief.steal(0, "ann")
         for _ in range(8):
-            run.coins.move(0, "ann")
+            run.move_coins(0, "ann")
             run.let_pass(HOUR // 2)
 
 

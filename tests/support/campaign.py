@@ -10,6 +10,7 @@ only some kinds of attack, so that one defect does not hide the others.
 
 from collections.abc import Callable, Collection
 from fractions import Fraction
+from functools import partial
 from random import Random
 
 from keeper.common.abi import word
@@ -22,7 +23,7 @@ from keeper.network.deploy.ledger_plan import LTC
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
 from tests.support.campaign_attackers import Attackers
-from tests.support.campaign_bitcoin import Coins
+from tests.support.campaign_bitcoin import HOLDERS, Coins
 from tests.support.campaign_chains import CAP, HOUR, START, USDC, Chain, deploy
 from tests.support.campaign_invariants import FUND, Invariants, require
 from tests.support.campaign_key_thief import Thief
@@ -76,7 +77,8 @@ class Campaign(ModelledNetwork):
             Chain(*deploy(chain, commit, (ETH_USD, USDC, LTC)), block_s, final_s)
             for chain, block_s, final_s in ((1, Fraction(12), 780), (2, Fraction(1, 4), 30))
         ]
-        self.coins = Coins(self) if "coins" in self.attacks else None
+        mining_delay_s = partial(self.random.choice, [0, HOUR, 3 * HOUR])
+        self.coins = Coins(self, HOLDERS, mining_delay_s) if "coins" in self.attacks else None
         super().__init__(chains, rule_set)
         self.invariants, self.lenders = Invariants(self), Lenders(self, LEAVE_S)
         self.thief, self.attackers = Thief(self), Attackers(self)
@@ -172,7 +174,7 @@ class Campaign(ModelledNetwork):
         }
         attacks: dict[str, dict[Move, float]] = {
             "bond": {attackers.bond: 1},
-            "coins": {self.coins.move: 8} if self.coins else {},
+            "coins": {self.move_coins: 8},
             "dust": {attackers.dust: 2},
             "flood": {attackers.flood: 4},
             "halt": {self._halt: 1},
@@ -191,6 +193,11 @@ class Campaign(ModelledNetwork):
     def _move_price(self, at: int, actor: str) -> None:
         most = self.random.choice([2, 9, 40])
         self.price = max(200, self.price * (100 + self.random.randint(-most, most)) // 100)
+
+    def move_coins(self, at: int, actor: str) -> None:
+        """Let the holders of coins deposit or withdraw."""
+        assert self.coins
+        self.coins.move(self.random)
 
     def _halt(self, at: int, actor: str) -> None:
         self.chains[at].halted_until = self.now + self.random.randint(60, 2 * HOUR)

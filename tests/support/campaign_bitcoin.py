@@ -1,6 +1,8 @@
 """The campaign's Bitcoin-family ledger: holders deposit and withdraw, and mining is slow."""
 
 from collections import Counter
+from collections.abc import Callable, Sequence
+from random import Random
 from typing import TYPE_CHECKING
 
 from keeper.chain.bitcoin.ledger import (
@@ -23,14 +25,14 @@ from keeper.devnet.litecoind import UNITS_PER_COIN, ledger_spec
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.settlement.bitcoin import NAME, payments_of
 from tests.support.bitcoin_model import outsider
-from tests.support.campaign_chains import HOUR
 from tests.support.campaign_committee import group_key
 from tests.support.campaign_invariants import require
 
 if TYPE_CHECKING:
-    from tests.support.campaign import Campaign
+    from tests.support.campaign_network import ModelledNetwork
 
 HOLDERS = ("kai", "lea", "max")
+RECEIVER = b"\x99" * 20
 
 
 def _x_only(number: int) -> bytes:
@@ -38,9 +40,13 @@ def _x_only(number: int) -> bytes:
 
 
 class Coins:
-    """One final block per view. A payment is mined up to three hours after it was decided."""
+    """One final block per view. `delay_s` gives the time until a decided payment is mined."""
 
-    def __init__(self, run: "Campaign") -> None:
+    def __init__(
+        self, run: "ModelledNetwork", holders: Sequence[str], delay_s: Callable[[], int]
+    ) -> None:
+        self.holders = holders
+        self._delay_s = delay_s
         self.run, self.spec = run, ledger_spec()
         self.network, self.token = NETWORKS[self.spec.ledger], self.spec.tokens[0].address
         self.ledger = BitcoinLedger(
@@ -49,24 +55,28 @@ class Coins:
         self.table: Table = FOLDING
         self.blocks: list[tuple[CutBlock, Table]] = []
         self.height, self.epoch, self.nonce = 0, 0, 0
-        owners = (NewOwner(run.id(actor), _x_only(1_000 + at)) for at, actor in enumerate(HOLDERS))
+        owners = (NewOwner(run.id(actor), _x_only(1_000 + at)) for at, actor in enumerate(holders))
         self.asked: list[HubEvent] = list(owners)
         self.deposits: list[tuple[bytes, int]] = []
         self.mined_at: dict[bytes, int] = {}
         self.deposited: dict[int, Counter[bytes]] = {}
         """Block height → account → the sum of its deposits in that block."""
+        self.withdrawn = Counter[bytes]()
+        """Account → the sum of its mined withdrawals."""
 
-    def move(self, at: int, actor: str) -> None:
+    def move(self, draw: Random) -> None:
         """Let each holder deposit, or ask for a part of its coins."""
-        draw = self.run.random
-        for account in map(self.run.id, HOLDERS):
+        for account in map(self.run.id, self.holders):
             amount_held = balance(self.spec, self.table, account, self.token)
             if amount_held < UNITS_PER_COIN or draw.random() < 0.2:
                 self.deposits.append((account, draw.randint(1, 10) * UNITS_PER_COIN))
             else:
-                self.nonce += 1
-                amount = amount_held * draw.randint(1, 100) // 100
-                self.asked.append(WithdrawalRequest(account, amount, b"\x99" * 20, self.nonce))
+                self.request(account, amount_held * draw.randint(1, 100) // 100)
+
+    def request(self, account: bytes, amount: int) -> None:
+        """Request a withdrawal."""
+        self.nonce += 1
+        self.asked.append(WithdrawalRequest(account, amount, RECEIVER, self.nonce))
 
     def go_on(self, now: int) -> None:
         """Add a block. Deposits go to the newest key, in blocks that bring no new key."""
@@ -101,13 +111,15 @@ class Coins:
         state = self.run.snapshot.state.rules.get(NAME, b"")
         waiting, mined = {}, []
         for payment in payments_of(state).get(self.spec.id, ()):
-            delay = self.run.random.choice([0, HOUR, 3 * HOUR])
+            delay = self._delay_s()
             due = self.mined_at.get(payment.leaf, now + delay)
             if due > now:
                 waiting[payment.leaf] = due
             else:
                 mined += [spend.transaction for spend in spends(self.network, payment)]
                 self.run.counts["coin payments"] += 1
+                if payment.payout and RECEIVER in payment.payout.locking:
+                    self.withdrawn[payment.account] += payment.payout.value
         self.mined_at = waiting
         return mined
 
@@ -129,7 +141,7 @@ class Coins:
 
     def check(self) -> None:
         """Every holder's mature coins count for it, less the fee reserves, and no others do."""
-        for actor in HOLDERS:
+        for actor in self.holders:
             account = self.run.id(actor)
             coins = decode_coins(self.table.get(self.spec.vault, COINS_TOPIC, account) or b"")
             amount_held = sum(coin.value for coin in coins)

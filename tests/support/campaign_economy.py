@@ -14,8 +14,8 @@ execute every task. Amounts and prices are dollars. Each name is a person with o
 """
 
 from collections import defaultdict
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from copy import deepcopy
 from dataclasses import replace
 from fractions import Fraction
@@ -47,6 +47,7 @@ from tests.support.campaign_chains import FEEDS, HOUR, USDC, Chain, Terms, deplo
 from tests.support.campaign_committee import FOUNDERS
 from tests.support.campaign_network import ModelledNetwork
 from tests.support.contracts import BTC_USD, E8, ETH_USD, NETWORK, USD, Reverted
+from tests.support.revm_chain import Swift
 
 HUB, SMALL, LARGE = CHAINS = range(3)
 SLOW_S, FAST_S = 960, 2
@@ -99,7 +100,7 @@ class Economy(ModelledNetwork):
         self._closed: set[bytes] = set()
         """The tasks that were executed, which keepers see before that is final."""
         self._listed: dict[DueCall, int] = {}
-        deployed = [deploy(at + 1, "", (ETH_USD, BTC_USD, USDC), terms) for at in CHAINS]
+        deployed = [self._deploy(at, terms) for at in CHAINS]
         deployed = [(env, self._described(at, spec)) for at, (env, spec) in enumerate(deployed)]
         super().__init__([Chain(*one, Fraction(1), final_s) for one in deployed], rule_set)
         if insurance:
@@ -107,6 +108,10 @@ class Economy(ModelledNetwork):
         for at, chain in enumerate(self.chains):
             self.fund(at, self.id("saver"), SAVINGS * USD)
             chain.close()
+
+    def _deploy(self, at: int, terms: Terms) -> tuple[Swift, ChainSpec]:
+        """Return a chain with its contracts."""
+        return deploy(at + 1, "", (ETH_USD, BTC_USD, USDC), terms)
 
     def _described(self, at: int, spec: ChainSpec) -> ChainSpec:
         """Return a chain's entry in the descriptor."""
@@ -154,6 +159,22 @@ class Economy(ModelledNetwork):
             self._upkeep(at)
         board = breakers.decode(self.snapshot.state.rules["breakers"]).board
         self.trips |= {trip.rule.name for trip in board}
+
+    @contextmanager
+    def reverted(self, at: int) -> Iterator[None]:
+        """At the end, replace a chain's blocks since now by empty ones."""
+        chain, ordered, paid_in = self.chains[at], set(self.ordered), self.paid_in.copy()
+        fork_point, first = chain.env.fork_point(), chain.env.block
+        before = chain.table, list(chain.recent), set(chain.voted)
+        yield
+        assert chain.final(self.now).number < first, "a final block cannot be reverted"
+        chain.env.revert_to(fork_point)
+        chain.table, chain.recent, chain.voted = before
+        chain.blocks = [entry for entry in chain.blocks if entry[0].number < first]
+        chain.blocks.append(chain._block(first, chain.env.now - chain.env.block + first, before[0]))
+        self.ordered |= ordered
+        if at == HUB:
+            self.paid_in = paid_in
 
     def _publish(self, at: int) -> None:
         marks = {seen.market: seen.price_e8 for seen in self._readings(at)}

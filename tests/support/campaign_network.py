@@ -7,6 +7,7 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import cache
 
 from keeper.chain.index.observation import ObservationBody, SeenCommitment, SeenHead, SeenPrice
 from keeper.chain.index.table import Table
@@ -119,6 +120,7 @@ class ModelledNetwork(ABC):
         return [*self.chains]
 
     @staticmethod
+    @cache
     def id(who: str) -> bytes:
         """Return a person's account, which is the same on every chain."""
         return account_id(address_of(ContractEnv.key(who)))

@@ -10,6 +10,7 @@ from keeper.snapshot.competition.order_state import OrderAward
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_committee import FOUNDERS
 from tests.support.campaign_invariants import require
+from tests.support.campaign_network import ModelledNetwork
 from tests.support.contracts import NETWORK, USD
 
 if TYPE_CHECKING:
@@ -19,6 +20,42 @@ USER = "ordering user"
 PAID_S = 3 * HOUR
 """Deadline of a rebate while no breaker or halt holds it back."""
 ENDINGS = ("deliver", "deliver", "miss", "outsider")
+
+
+def open_order(
+    run: ModelledNetwork, at: int, to: int, user: str, output_amount: int, *, spread: int
+) -> tuple[bytes, bytes]:
+    """Open an order from one chain to another; return its id and origin data."""
+    input_amount = output_amount + spread
+    env, other = run.chains[at].env, run.chains[to].env
+    run.send(at, "DevToken", "mint", env.actor(user), input_amount)
+    run.send(at, "DevToken", "approve", env.at["Intents"], input_amount, sender=user)
+    output = (
+        word(other.at["DevToken"]),
+        output_amount,
+        word(other.actor("recipient")),
+        bytes(32),
+    )
+    order = OrderTerms(
+        env.at["DevToken"], input_amount, *output, other.chain, word(other.at["Intents"])
+    )
+    call = OnchainOrder(env.now + 6 * HOUR, order.encode())
+    nonce = env.call("Intents", "nonces", env.actor(user)).value
+    place = (NETWORK, env.chain, env.at["Intents"])
+    resolved = resolve(*place, user=env.actor(user), nonce=nonce, order=call)
+    struct = (call.fill_deadline, call.order_data_type, call.order_data)
+    assert not run.send(at, "Intents", "open", struct, sender=user)
+    return resolved.order_id, resolved.fill_instructions[0].origin_data
+
+
+def fill_order(
+    run: ModelledNetwork, at: int, filler: str, order: bytes, data: bytes, amount: int
+) -> str:
+    """Fill an order with new dollars; return why that failed, or an empty string."""
+    env = run.chains[at].env
+    run.send(at, "DevToken", "mint", env.actor(filler), amount)
+    run.send(at, "DevToken", "approve", env.at["Intents"], amount, sender=filler)
+    return run.send(at, "Intents", "fill", order, data, word(env.actor(filler)), sender=filler)
 
 
 class Orders:
@@ -64,7 +101,7 @@ class Orders:
         for name in () if self.funded else FOUNDERS:
             run.fund(draw.randrange(2), run.id(name), 2_000 * USD)
         self.funded, output_amount = True, draw.randint(100, 3_000) * USD
-        order, data = self._open(at, output_amount)
+        order, data = open_order(run, at, 1 - at, USER, output_amount, spread=30 * USD)
         run.let_pass(24)
         run.let_pass(max(chain.final_s for chain in run.chains) + 24)
         bids = {name: draw.randint(1, 20) * USD for name in draw.sample(FOUNDERS, 3)}
@@ -80,12 +117,7 @@ class Orders:
             if award is None:
                 return
         name = "passer-by" if ending == "outsider" else run.council.bonded[award.keeper]
-        there = run.chains[1 - at].env
-        run.send(1 - at, "DevToken", "mint", there.actor(name), output_amount)
-        run.send(1 - at, "DevToken", "approve", there.at["Intents"], output_amount, sender=name)
-        refused = run.send(
-            1 - at, "Intents", "fill", order, data, word(there.actor(name)), sender=name
-        )
+        refused = fill_order(run, 1 - at, name, order, data, output_amount)
         require(not refused, "service", f"the fill of an awarded order was refused: {refused}")
         if ending != "outsider" or self._from_input:
             rebate = award.ranks[award.turn].rebate
@@ -95,29 +127,6 @@ class Orders:
             self.rebates[order] = rebate
         while self._award(order) is not None and run.now <= award.until:
             run.let_pass(8)  # without views in the window, the winner would be excused anyway
-
-    def _open(self, at: int, output_amount: int) -> tuple[bytes, bytes]:
-        """Open an order with a spread of 30 dollars; return its id and origin data."""
-        run, input_amount = self.run, output_amount + 30 * USD
-        env, other = run.chains[at].env, run.chains[1 - at].env
-        run.send(at, "DevToken", "mint", env.actor(USER), input_amount)
-        run.send(at, "DevToken", "approve", env.at["Intents"], input_amount, sender=USER)
-        output = (
-            word(other.at["DevToken"]),
-            output_amount,
-            word(other.actor("recipient")),
-            bytes(32),
-        )
-        order = OrderTerms(
-            env.at["DevToken"], input_amount, *output, other.chain, word(other.at["Intents"])
-        )
-        call = OnchainOrder(env.now + 6 * HOUR, order.encode())
-        nonce = env.call("Intents", "nonces", env.actor(USER)).value
-        place = (NETWORK, env.chain, env.at["Intents"])
-        resolved = resolve(*place, user=env.actor(USER), nonce=nonce, order=call)
-        struct = (call.fill_deadline, call.order_data_type, call.order_data)
-        assert not run.send(at, "Intents", "open", struct, sender=USER)
-        return resolved.order_id, resolved.fill_instructions[0].origin_data
 
     def _auction(self, order: bytes, bids: dict[str, int]) -> OrderAward | None:
         if all(task.order != order for task in self.run.auctions.orders.tasks):

@@ -8,8 +8,7 @@
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import replace
 from random import Random
 
@@ -83,22 +82,6 @@ class ReportingEconomy(Economy):
     def limit(self, at: int, who: str) -> float:
         """Return the limit of the credit that a venue has."""
         return int(self.read(at, "credit", self.id(who))[0]) / USD
-
-    @contextmanager
-    def reverted(self, at: int) -> Iterator[None]:
-        """At the end, replace a chain's blocks since now by empty ones."""
-        chain, ordered, paid_in = self.chains[at], set(self.ordered), self.paid_in.copy()
-        fork_point, first = chain.env.fork_point(), chain.env.block
-        before = chain.table, list(chain.recent), set(chain.voted)
-        yield
-        assert chain.final(self.now).number < first, "a final block cannot be reverted"
-        chain.env.revert_to(fork_point)
-        chain.table, chain.recent, chain.voted = before
-        chain.blocks = [entry for entry in chain.blocks if entry[0].number < first]
-        chain.blocks.append(chain._block(first, chain.env.now - chain.env.block + first, before[0]))
-        self.ordered |= ordered
-        if at == HUB:
-            self.paid_in = paid_in
 
     def _reports(self) -> dict[int, bytes]:
         honest = {lag: self.report(lag) for lag in set(self.members.values()) if not callable(lag)}

@@ -1,0 +1,85 @@
+"""No two actions of an owner commit the same dollar, and the checker notices when they do."""
+
+from random import Random
+
+import pytest
+
+from tests.support.pairs.checker import (
+    AFFORDABLE_ACTIONS,
+    AFFORDABLE_SHARE,
+    TRIPLE_SHARE,
+    Move,
+    check,
+    pairs,
+    triples,
+)
+from tests.support.pairs.guards import GUARDS
+from tests.support.pairs.worlds import EVENT_VIEW, ONE_OF_EACH, WORLDS, Event
+
+USDC = WORLDS["usdc"]
+
+
+def assert_is_safe(outcome):
+    assert outcome.violations == {}
+    assert outcome.insurance_usd == 0
+
+
+@pytest.mark.parametrize(
+    ("world", "case"),
+    [
+        ("usdc", (Move("lend A", 0), Move("lose B", 2))),
+        ("forgery", (Move("withdraw USDC", 0), Move("lend A", EVENT_VIEW))),
+    ],
+    ids=["lent dollars back a credit", "forged dollars are lent"],
+)
+def test_rule_set_6_ends_a_fault_of_lending(world, case):
+    before = check(WORLDS[world], [case], rule_set=5)
+    assert before.violations == {case: pytest.approx(8_000, abs=25)}
+    assert before.insurance_usd > 7_000
+    after = check(WORLDS[world], [case])
+    assert_is_safe(after)
+    assert after.served == {case[0].action: 1}
+
+
+@pytest.mark.slow
+def test_no_two_ways_to_spend_collateral_use_the_same_dollar():
+    outcome = check(USDC, pairs(USDC, ONE_OF_EACH))
+    assert_is_safe(outcome)
+    assert set(outcome.served) == set(ONE_OF_EACH)
+
+
+@pytest.mark.slow
+def test_both_actions_of_an_affordable_pair_are_served():
+    outcome = check(USDC, pairs(USDC, AFFORDABLE_ACTIONS), share=AFFORDABLE_SHARE)
+    assert_is_safe(outcome)
+    assert not outcome.unserved
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("world", WORLDS.values(), ids=WORLDS)
+def test_a_sample_of_pairs_keeps_the_invariant(world):
+    outcome = check(world, Random(0).sample(pairs(world), 16))
+    assert_is_safe(outcome)
+    assert outcome.served
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("world", WORLDS.values(), ids=WORLDS)
+def test_all_pairs_and_a_sample_of_triples_keep_the_invariant(world):
+    outcome = check(world, pairs(world))
+    assert_is_safe(outcome)
+    assert not outcome.never_served(world)
+    assert outcome.liquidations or world.event is not Event.PRICE_FALL
+    assert_is_safe(check(world, triples(world, 96), share=TRIPLE_SHARE))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("guard", GUARDS.values(), ids=GUARDS)
+def test_control_a_removed_guard_is_noticed(guard):
+    assert guard.violations()
+
+
+def test_eight_seeds_begin_each_pair_in_each_view_around_an_event():
+    world = WORLDS["forgery"]
+    cases = {case for seed in range(8) for case in pairs(world, seed=seed)}
+    assert len(cases) == len(world.actions) ** 2 * len(world.distances) * 8
