@@ -28,7 +28,7 @@ from policies.routing import Routing, RoutingConfig, refill
 
 _Value = TypeVar("_Value", bool, int, float, str)
 _Config = TypeVar("_Config", bound=msgspec.Struct)
-_Decide = Callable[[Any, MarketView, bytes], tuple[Sequence[Decision], bytes]]
+_Decide = Callable[[Any, MarketView, bytes], object]
 
 
 class _Declared(msgspec.Struct, frozen=True):
@@ -85,9 +85,7 @@ def _with_memory(decide: _Decide) -> _Decide:
     """Make the outermost `decide` of a policy load and store its memory."""
 
     @wraps(decide)
-    def remembering(
-        policy: "_BasePolicy", view: MarketView, state: bytes
-    ) -> tuple[Sequence[Decision], bytes]:
+    def remembering(policy: "_BasePolicy", view: MarketView, state: bytes) -> object:
         if policy._idle_memory is None or policy.memory is not policy._idle_memory:
             return decide(policy, view, state)
         policy.memory, state = unpack_memory(state)

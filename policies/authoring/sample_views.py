@@ -15,6 +15,8 @@ import random
 import msgspec
 
 from policies.api import (
+    Bond,
+    BondLock,
     BridgeQuote,
     Duty,
     Gas,
@@ -38,6 +40,7 @@ DEVNET = (31501, 31502)
 OWN_ACCOUNT = b"own".ljust(32, b"\0")
 VIEWS, ACCOUNTS = 40, 60
 USD = 10**6
+LOCK_MS = 960_000
 
 
 def crash_views(
@@ -60,10 +63,21 @@ def views_of_kind(kind: Kind) -> list[MarketView]:
     past = tuple(_past_auction(view.view) for view in views)
     return [
         msgspec.structs.replace(
-            view, auctions=past[:step], orders=(*view.orders[:1], *map(_auctioned, view.orders[1:]))
+            _with_bonds(view, step),
+            auctions=past[:step],
+            orders=(*view.orders[:1], *map(_auctioned, view.orders[1:])),
         )
         for step, view in enumerate(views)
     ]
+
+
+def _with_bonds(view: MarketView, step: int) -> MarketView:
+    """Return the view with a free bond of its own, and a rival whose bond runs out."""
+    total = view.bond_free
+    lock = BondLock(amount=total * step // (VIEWS - 1), until_ms=view.now_ms + LOCK_MS)
+    rival = Bond(keeper=b"\x01" * 20, total=total, free=total - lock.amount, locks=(lock,))
+    own = Bond(keeper=OWN_ACCOUNT[:20], total=total, free=total)
+    return msgspec.structs.replace(view, bond=own, rival_bonds=(rival,), lock_ms=LOCK_MS)
 
 
 def _auctioned(order: Order) -> Order:

@@ -1,6 +1,7 @@
 """Generate the package of `keeper policy new`: a working policy that passes `keeper policy check`.
 
 NAME/pyproject.toml          entry point in `keeper.policies`
+NAME/setup.py                finds the modules to install
 NAME/NAME.py                 a policy of the requested kind
 NAME/config.json             its configuration
 NAME/test_NAME.py            a test of a decision, and one that runs the check
@@ -29,10 +30,20 @@ dependencies = []
 
 [project.entry-points."keeper.policies"]
 {name} = "{name}:{title}"
-
-[tool.setuptools]
-py-modules = ["{name}"]
 """
+
+_SETUP = '''"""Install every module and package in this folder, except the tests."""
+
+from pathlib import Path
+
+from setuptools import find_packages, setup
+
+modules = {path.stem for path in Path().glob("*.py") if not path.stem.startswith("test_")}
+setup(
+    py_modules=sorted({"NAME"} | (modules - {"setup", "conftest"})),
+    packages=find_packages(exclude=["tests", "tests.*"]),
+)
+'''
 
 _POLICY = '''"""{title}: a {kind} policy.
 
@@ -292,7 +303,7 @@ def files_of(name: str, kind: Kind) -> dict[str, str]:
     if not name.isidentifier() or keyword.iskeyword(name) or not name.islower():
         raise ValueError(f"{name!r} is not a lower-case Python name, such as half_close")
     title = "".join(part.capitalize() for part in name.split("_"))
-    if title in _IMPORTED or importlib.util.find_spec(name) is not None:
+    if title in _IMPORTED or name == "setup" or importlib.util.find_spec(name) is not None:
         raise ValueError(f"{name!r} would shadow an existing module or class; choose another name")
     substitutions = {
         "name": name,
@@ -319,11 +330,12 @@ def files_of(name: str, kind: Kind) -> dict[str, str]:
         + "\n",
         f"test_{name}.py": _TEST.format(**substitutions),
         "README.md": _README.format(**substitutions),
+        "setup.py": _SETUP.replace("NAME", name),
     }
 
 
-_RIVALS = {Kind.LIQUIDATION: "--against closer", Kind.OBSERVER: "--vs closer"}
-"""The comparison in the README. Only liquidation policies can meet in the same auctions."""
+_RIVALS = {Kind.LIQUIDATION: "--bond 1 --vs pacing", Kind.OBSERVER: "--vs closer"}
+"""The comparison in the README."""
 _BUILT_IN = {
     Kind.DELEVERAGE: "Deleverage",
     Kind.HEDGING: "Hedging",

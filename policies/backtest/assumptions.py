@@ -24,6 +24,22 @@ ONE_RIVAL = (
     "Only one rival policy bids here, but the tutorials' devnet has two keepers and the arena four."
     " More rivals take more of the ties. Repeat --against for each keeper that you will meet."
 )
+_WEAK_RIVALS = (
+    "Expect these simulated rivals to be weaker than a real network's. A backtest on a"
+    " keeper's record has the real ones."
+)
+_CAVEATS = {
+    Kind.PROTECTION: (_WEAK_RIVALS,),
+    Kind.FILLING: (
+        _WEAK_RIVALS,
+        "All orders here are final and go in one direction, and every payment is bridged back."
+        " This backtest cannot judge early fills, or a policy that nets opposite orders.",
+    ),
+    Kind.ROUTING: (
+        "These liquidations need own funds, as on a lending market. A network's need none, so this"
+        " backtest cannot judge what a routing policy earns there.",
+    ),
+}
 
 
 def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:
@@ -70,12 +86,9 @@ def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:
 
 
 def caveats_of(settings: Settings) -> tuple[str, ...]:
-    """Return why the auctions of a simulated backtest are easier than live ones."""
-    if settings.kind in (Kind.FILLING, Kind.PROTECTION):
-        return (
-            "Expect these simulated rivals to be weaker than a real network's. A backtest on a"
-            " keeper's record has the real ones.",
-        )
+    """Return how a simulated backtest differs from a network, and what it cannot judge."""
+    if settings.kind in _CAVEATS:
+        return _CAVEATS[settings.kind]
     if settings.kind is not Kind.LIQUIDATION:
         return ()
     if any(rival.target == BUILT_IN_RIVAL for rival in settings.against):

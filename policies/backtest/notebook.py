@@ -198,9 +198,17 @@ def run(
     with as_record(source, how, opening, data, accounts, path_seed) as record:
         if recorded.is_recorded(record):  # a node wrote it, so nothing is simulated
             check_recorded(name, settings, against)
+            kind = kind_of([description_of(spec, local)["kind"] for spec in specs])
+            desk = desk or DEFINITIONS[kind].label
             rerun_scores = _rerun(specs, record, desk, progress, range_ms(start, end), local)
             lacks = tuple(dict.fromkeys(text for score in rerun_scores for text in score.caveats))
-            return Results(name, None, tuple((score,) for score in rerun_scores), caveats=lacks)
+            return Results(
+                source=name,
+                settings=None,
+                scores=tuple((score,) for score in rerun_scores),
+                assumptions=recorded.assumptions_of(desk),
+                caveats=lacks,
+            )
         descriptions = [description_of(spec, local) for spec in specs]
         settings = within(record, settings, start, end)
         kind = kind_of([description["kind"] for description in descriptions])
@@ -394,8 +402,6 @@ def _rerun(
     between: tuple[float, float],
     local: LocalPolicies,
 ) -> list[Score]:
-    kind = kind_of([description_of(spec, local)["kind"] for spec in specs])
-    venue = venue or DEFINITIONS[kind].label
     views, entries = recorded.length_of(record, venue)
 
     def on_progress(name: str, done: int) -> None:

@@ -22,6 +22,7 @@ from policies.backtest.worker import PolicyCaller
 from policies.records.auction import AuctionRecord, OwnBids
 from policies.records.format import (
     KIND_OF_DESK,
+    ORDERS,
     Decided,
     Entry,
     ReceiptEntry,
@@ -38,9 +39,16 @@ from policies.sandbox.diagnosis import missing_size
 from policies.sandbox.process import PolicyFault, PolicySpec
 from policies.sandbox.session import PolicySession, open_session
 from policies.sandbox.worker import ready_of
-from policies.views import ViewFeed
+from policies.views import DEFINITIONS, ViewFeed
 
 Progress = Callable[[str, int], None]
+_NOT_REPLAYED = {
+    "": "All bonds stay as they were recorded, so a record cannot judge how a policy uses a"
+    " scarce bond. A backtest on prices with --bond can.",
+    ORDERS: "An early fill counts only if the keeper made it, so a record cannot judge a policy"
+    " that would have made more.",
+}
+"""By desk: what stays as it was recorded, whatever the policy decides."""
 
 
 def is_recorded(path: Path | str) -> bool:
@@ -98,6 +106,22 @@ def missing_views(desk: str) -> str:
             f"has no views of {desk}, because only a keeper with a {kind} policy records them;"
             f" run `keeper policy promote {kind} --to shadow --home HOME`, and restart the keeper"
         )
+    return ""
+
+
+def assumptions_of(desk: str) -> tuple[str, ...]:
+    """Return what a backtest on a desk of a node's record assumes."""
+    return (_NOT_REPLAYED[desk],) if desk in _NOT_REPLAYED else ()
+
+
+def why_not_judged(desk: str) -> str:
+    """Return why a node's record gives no profit for the policies of a desk, or an empty text."""
+    for kind in (api.Kind.ROUTING, api.Kind.HEDGING, api.Kind.DELEVERAGE):
+        if DEFINITIONS[kind].label == desk:
+            return (
+                f"A keeper's record cannot judge a {kind} policy, because other decisions would"
+                " have changed the later views. A backtest on prices simulates their effects."
+            )
     return ""
 
 
@@ -204,4 +228,8 @@ async def rerun_policy(
     accounting.sample()
     score.prints, score.decisions_hash = session.printed, digest.hexdigest()
     score.decide_p50_us, score.decide_p99_us = quantile(times, P50), quantile(times, P99)
-    return accounting.finish()
+    accounting.finish()
+    if reason := why_not_judged(venue):
+        score.is_judged = False
+        score.caveats.append(reason)
+    return score

@@ -93,6 +93,7 @@ OTHER_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
     ("drawdown", "maximum drawdown", format_usd),
 )
 """The rows for policies that do not bid."""
+ORDER_ROWS = (*OTHER_ROWS[:6], ("rebates", "of which rebates", format_usd), *OTHER_ROWS[6:])
 
 
 HEDGE_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
@@ -148,19 +149,22 @@ RECORDED_ORDER_ROWS = (
     ("paid", "rebates paid", format_usd),
     ("net", "net profit predicted", format_usd),
 )
+UNJUDGED_ROWS = (("ticks", "views answered", _count),)
 DUTY_PLOTS = (*PLOTS[:2], ("equity", "Own funds on the loans' chain, USD"))
 
 
 def _rows_of(
     settings: Settings | None, scores: Sequence[Sequence[Score]]
 ) -> tuple[tuple[str, str, Callable[[int], str]], ...]:
+    if not scores[0][0].is_judged:
+        return UNJUDGED_ROWS
     if scores[0][0].of_orders:
         return RECORDED_ORDER_ROWS
     if settings is None:
         return RECORDED_DUTY_ROWS if scores[0][0].of_duties else ROWS
     if settings.bond:
         return NETWORK_ROWS
-    rows = {Kind.HEDGING: HEDGE_ROWS, Kind.PROTECTION: DUTY_ROWS}
+    rows = {Kind.HEDGING: HEDGE_ROWS, Kind.PROTECTION: DUTY_ROWS, Kind.FILLING: ORDER_ROWS}
     bids = settings.kind in (Kind.LIQUIDATION, Kind.OBSERVER)
     return rows.get(settings.kind, ROWS if bids else OTHER_ROWS)
 
@@ -278,15 +282,13 @@ def benchmark_text(score: Score, settings: Settings | None) -> str:
     match settings.kind:
         case Kind.ROUTING:
             return f"{score.ticks:,} ticks, liquidations need funds on one chain and pay on another"
-        case Kind.FILLING:
-            return f"{score.ticks:,} ticks, an order every two minutes, rivals fill within five"
         case Kind.HEDGING:
             return f"{score.ticks:,} ticks, holdings drift for hours, three venues hedge them"
         case Kind.DELEVERAGE:
             return f"{score.ticks:,} ticks, liquidation after {settings.delay} unhealthy ticks"
         case _:
             pass
-    prize = "duty" if settings.kind is Kind.PROTECTION else "task"
+    prize = {Kind.PROTECTION: "duty", Kind.FILLING: "order"}.get(settings.kind, "task")
     rivals = f"a rival bids {settings.rival_ppm / 10_000:g} % of each {prize}'s profit"
     if settings.rivals:
         rivals = f"{len(settings.rivals)} rivals: " + ", ".join(
@@ -299,6 +301,8 @@ def benchmark_text(score: Score, settings: Settings | None) -> str:
         rivals = f"against {names}{simulated}"
     if settings.kind is Kind.PROTECTION:
         return f"{score.ticks:,} ticks, a duty is auctioned for each loan and day, {rivals}"
+    if settings.kind is Kind.FILLING:
+        return f"{score.ticks:,} ticks, an order every two minutes, {rivals}"
     if settings.bond:
         return f"{score.ticks:,} ticks, a bond of {settings.bond / bond_value(1):g} ETH, {rivals}"
     return f"{score.ticks:,} ticks, execution after {settings.delay} ticks, {rivals}"
@@ -322,6 +326,7 @@ def page(
     )
     by_rows: dict[object, Sequence[tuple[str, str]]] = {
         HEDGE_ROWS: HEDGE_PLOTS,
+        UNJUDGED_ROWS: PLOTS[:1],
         DUTY_ROWS: DUTY_PLOTS,
         RECORDED_DUTY_ROWS: PLOTS[:2],
         RECORDED_ORDER_ROWS: PLOTS[:2],

@@ -25,7 +25,7 @@ class Rival(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     Args:
         name: its name in tables.
-        share_ppm: the mean share of a liquidation's or a duty's profit that it bids.
+        share_ppm: the mean share of a liquidation's, an order's or a duty's profit that it bids.
         spread_ppm: the maximum deviation of a bid from that share.
         delay: the maximum ticks until it bids on a task; the delay is uniform from 0.
         missed_ppm: the share of tasks that it never bids on.

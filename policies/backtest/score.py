@@ -140,6 +140,8 @@ class Score:
     """The network's reward for executing awards; see rewards.py. It is not part of `net`."""
     total: int = 0
     """The net profit and the rewards."""
+    rebates: int = 0
+    """The part of `paid` that a simulated filler gave back to users."""
     bonuses: int = 0
     """With a bond: the bonuses of all keepers' liquidations."""
     collected: int = 0
@@ -164,6 +166,8 @@ class Score:
     """Whether the backtest was one of protection policies."""
     of_orders: bool = False
     """Whether the backtest was one of filling policies on a node's record."""
+    is_judged: bool = True
+    """False if the source cannot show what this kind of policy earns."""
     caveats: list[str] = field(default_factory=list)
     """What the record lacks, in sentences."""
     _peak: int = 0
@@ -174,6 +178,7 @@ class Score:
         for name in ("curves", "decide_p50_us", "decide_p99_us", "closes", "said", "prints"):
             del row[name]
         del row["_peak"], row["values"], row["of_duties"], row["of_orders"], row["caveats"]
+        del row["is_judged"]
         return row
 
     def add_values(self, at_ms: int, values: dict[str, float]) -> None:

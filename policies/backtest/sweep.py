@@ -13,10 +13,8 @@ each period on the next.
 import hashlib
 import itertools
 import json
-from bdb import BdbQuit
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 from statistics import mean
 from typing import Any
@@ -25,10 +23,10 @@ import msgspec
 
 from policies.api import Kind
 from policies.backtest import report, sweep_report
-from policies.backtest.assumptions import assumptions_of, caveats_of
 from policies.backtest.in_process import LocalPolicies
 from policies.backtest.notebook import (
     check_accounts_apply,
+    check_recorded,
     description_of,
     kind_of,
     resolve_policy,
@@ -38,23 +36,22 @@ from policies.backtest.notebook import (
 from policies.backtest.notebook import (
     run as backtest,
 )
-from policies.backtest.parallel import Run, run_local, run_on_cluster
+from policies.backtest.parallel import Run
 from policies.backtest.recorded import is_recorded
 from policies.backtest.rivals import read_rivals
-from policies.backtest.runner import count_ticks
 from policies.backtest.score import Score
 from policies.backtest.setting_ranges import MAX_RUNS, SettingRange, combinations
-from policies.backtest.time_range import Moment, within
+from policies.backtest.sweep_sources import PriceSource, RecordedSource
+from policies.backtest.time_range import Moment
 from policies.backtest.trial import Settings
 from policies.data import export
 from policies.data.export import Columns
 from policies.data.series import ReadOptions
-from policies.data.sources import Opening, as_record, notes_in
-from policies.records.format import RecordError
+from policies.data.sources import Opening, as_record
+from policies.records.format import files_in
 from policies.sandbox.discovery import fields_of, source_of
 from policies.sandbox.own_files import files_of
 from policies.sandbox.process import PolicyFault
-from policies.sandbox.session import run_blocking
 
 SCORE_COLUMNS = (
     "net", "return_ppm", "drawdown", "executed", "lost", "void", "no_shows", "win_ppm", "volume",
@@ -85,7 +82,7 @@ class Sweep:
     caveats: tuple[str, ...] = ()
     """Why the auctions may be easier than live ones."""
     goal: str = "net"
-    """The column that ranks the settings: `net`, or `total` with a bond or rival policies."""
+    """What ranks the settings: `net`, or `total` with a bond, rival policies or a node's record."""
 
     def page(self) -> str:
         """Return a page with the profit over each setting, which loads nothing."""
@@ -176,11 +173,12 @@ def sweep(
     start: Moment = None,
     end: Moment = None,
     test: Sequence[Path | str] | Path | str = (),
+    desk: str = "",
 ) -> Sweep:
     """Run a policy with many settings and return what each earned.
 
     Args:
-        source: a record of prices, a price file, or a built-in scenario such as `sample`.
+        source: a record, a price file, or a built-in scenario such as `sample`.
         policy: a name, `module:Class` or `file.py:Class`; or a class, which runs in this process.
         choices: the values of each setting.
         draw: the number of random combinations; 0: all combinations.
@@ -201,6 +199,7 @@ def sweep(
         start: the first time of the source to search on.
         end: the time at which the search stops. The best settings are then tested on the rest.
         test: other sources on which the best settings are tested, beside the built-in policy.
+        desk: a venue in a node's record; empty: the network's own tasks.
 
     Raises:
         LookupError: there is no such policy, or it has no such setting.
@@ -245,12 +244,16 @@ def sweep(
     check_accounts_apply(accounts, run_settings.kind)
     path_seed = run_settings.seed if random_path else None
     with as_record(source, how, opening, data, accounts, path_seed) as record:
+        searched: PriceSource | RecordedSource
         if is_recorded(record):
-            raise ValueError(f"{source}: a node's record can be backtested; a sweep needs prices")
-        assumed, notes = assumptions_of(record, run_settings), notes_in(record)
-        ranged, all_ticks = within(record, run_settings, start, end), count_ticks(record)
-        first, ticks = ranged.first, ranged.ticks or all_ticks - ranged.first
-        has_rest = bool(end) and first + bool(first) + ticks < all_ticks
+            check_recorded(str(source), settings or Settings(), against)
+            if on or seeds > 1:
+                raise ValueError(f"{source} is a node's record; omit --on and --seeds")
+            searched = RecordedSource(record, run_settings, (start, end), desk)
+        else:
+            searched = PriceSource(record, run_settings, (start, end), on, at_once)
+        ranged = searched.settings
+        ticks = searched.ticks
         if stretches > max(ticks, 1):
             raise ValueError(f"{source}: cannot split {ticks:,} ticks into {stretches:,} periods")
         spec = with_accounts(spec, description, record)
@@ -260,12 +263,14 @@ def sweep(
             plan_settings = msgspec.structs.replace(ranged, seed=run_settings.seed + seed)
             if stretches > 1:
                 plan_settings = msgspec.structs.replace(
-                    plan_settings, first=first + stretch * ticks_per_period, ticks=ticks_per_period
+                    plan_settings,
+                    first=ranged.first + stretch * ticks_per_period,
+                    ticks=ticks_per_period,
                 )
             row = {"run": len(plans), **config, "stretch": stretch, "seed": plan_settings.seed}
             plans.append((row, Run(replace(spec, config={**spec.config, **config}), plan_settings)))
         # A class has no file to hash, so its sweep cannot resume.
-        digest = "" if spec in local else _digest(record, spec.target, plans)
+        digest = "" if spec in local else _digest(record, spec.target, plans, desk)
         saved = _SavedRows(path if digest else None, digest)
         remaining = [at for at in range(len(plans)) if at not in saved.rows]
 
@@ -275,31 +280,18 @@ def sweep(
             progress(len(saved.rows), len(plans))
 
         progress(len(saved.rows), len(plans))
-        runs = [plans[at][1] for at in remaining]
-        if on:
-            run_on_cluster(on, runs, record, ticks_per_period, save_score)
-        elif spec in local:
-            for at, one in enumerate(runs):
-                save_score(at, _run_here(local, one, record, ticks_per_period))
-        elif runs:
-            run_blocking(
-                partial(
-                    run_local,
-                    runs,
-                    record,
-                    ticks_per_period,
-                    save_score,
-                    max_processes=at_once,
-                    closes=False,  # keep only the score, not each liquidation
-                )
-            )
+        if remaining:
+            searched.run([plans[at][1] for at in remaining], local, save_score)
     rows = tuple(saved.rows[at] for at in range(len(plans)))
     if path is not None:
         export.save(export.columns_of(rows), path)
         saved.close()
     names = tuple(choice.name for choice in ranges)
-    goal = "total" if against or run_settings.bond else "net"
-    result = Sweep(rows, names, assumed, notes, caveats=caveats_of(run_settings), goal=goal)
+    has_rewards = against or run_settings.bond or isinstance(searched, RecordedSource)
+    goal = "total" if has_rewards else "net"
+    result = Sweep(
+        rows, names, searched.assumptions, searched.notes, caveats=searched.caveats, goal=goal
+    )
     if not result.best():
         first_failure = result.failed()[0]
         values = ", ".join(f"{name}={first_failure[name]}" for name in names)
@@ -316,7 +308,7 @@ def sweep(
             scores = backtest(
                 other, policy if isinstance(policy, type) else named, built_in, config=best,
                 seeds=seeds, settings=run_settings, how=how, opening=opening, data=data,
-                accounts=accounts, random_path=random_path, start=since,
+                accounts=accounts, random_path=random_path, start=since, desk=desk,
             ).scores  # fmt: skip
         except PolicyFault as fault:  # the search's results must not be lost
             return row | {"fault": str(fault)}
@@ -326,7 +318,10 @@ def sweep(
             for column in ("net", "total")
         }
 
-    held_out = [*([tested_on(source, end)] if has_rest else []), *map(tested_on, tests)]
+    held_out = [
+        *([tested_on(source, end)] if end and searched.has_rest else []),
+        *map(tested_on, tests),
+    ]
     return replace(result, held_out=tuple(held_out))
 
 
@@ -336,24 +331,13 @@ def _columns_of(result: Score | PolicyFault) -> Row:
     return {**{name: getattr(result, name) for name in SCORE_COLUMNS}, "fault": ""}
 
 
-def _run_here(local: LocalPolicies, run: Run, record: Path, ticks: int) -> Score | PolicyFault:
-    """Return the score of a class, or its exception as a fault."""
-    try:
-        return local.run(run, record, ticks, closes=False)
-    except (RecordError, BdbQuit):
-        raise
-    except PolicyFault as fault:
-        return fault
-    except Exception as error:  # noqa: BLE001  a policy may raise anything
-        return PolicyFault("exception", f"{type(error).__name__}: {error}")
-
-
-def _digest(record: Path, target: str, plans: Sequence[tuple[Row, Run]]) -> str:
+def _digest(record: Path, target: str, plans: Sequence[tuple[Row, Run]], desk: str = "") -> str:
     """Return a hash of the record, the code and the runs, which must match to resume a sweep."""
     digest = hashlib.blake2b(digest_size=16)
-    with record.open("rb") as file:
-        while part := file.read(1 << 20):
-            digest.update(part)
+    digest.update(desk.encode())
+    for path in files_in(record):
+        with path.open("rb") as file:
+            digest.update(hashlib.file_digest(file, "blake2b").digest())
     code = sorted(Path(__file__).parents[1].rglob("*.py"))
     for one in (target, *(rival.target for rival in plans[0][1].settings.against)):
         digest.update(one.encode())

@@ -124,7 +124,14 @@ def simulator_for(
     """Return the simulator for a kind of policy."""
     match settings.kind:
         case api.Kind.ROUTING | api.Kind.FILLING:
-            return InventorySimulator(name, start, settings.kind, settings.seed, settings.costs())
+            return InventorySimulator(
+                name,
+                start,
+                settings.kind,
+                settings.seed,
+                settings.costs(),
+                settings.rival_bidders(),
+            )
         case api.Kind.DELEVERAGE:
             return DeleverageSimulator(name, start, settings.delay)
         case api.Kind.HEDGING:

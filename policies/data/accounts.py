@@ -51,6 +51,7 @@ class HoldingsFile:
     holdings: Sequence[AccountHolding]
     total_rows: Sequence[int] = ()
     """The numbers of the rows that were left out as a spreadsheet's totals."""
+    incomplete_rows: Sequence[int] = ()
 
     def __len__(self) -> int:
         return len({holding.account for holding in self.holdings})
@@ -65,6 +66,7 @@ def read_accounts(path: Path, decimal: str = "") -> HoldingsFile:
         ValueError: it has no holdings, or an invalid one. The message gives the location.
     """
     total_rows: list[int] = []
+    incomplete_rows: list[int] = []
     try:
         if path.is_dir():
             all_holdings = _recorded_holdings(path)
@@ -74,12 +76,12 @@ def read_accounts(path: Path, decimal: str = "") -> HoldingsFile:
             all_holdings = (
                 _recorded_holdings(path)
                 if magic == MAGIC
-                else read_holdings(path, decimal, total_rows.append)
+                else read_holdings(path, decimal, total_rows.append, incomplete_rows.append)
             )
         holdings = [holding for holding in all_holdings if holding.size]
         if not holdings:
             raise ValueError("holds no account")
-        holdings_file = HoldingsFile(path.name, holdings, total_rows)
+        holdings_file = HoldingsFile(path.name, holdings, total_rows, incomplete_rows)
         if len(holdings_file) > MAX_ACCOUNTS:
             raise ValueError(f"more than {MAX_ACCOUNTS:,} accounts; use a subset")
     except ValueError as error:
@@ -147,6 +149,10 @@ def view_with_accounts(
     unhealthy = {task.account for task in MarketSimulator(start).tick(at_ms, ()).tasks}
     remarks = (
         ("left out as totals: row", [str(line) for line in holdings_file.total_rows]),
+        (
+            "left out, as its amount or asset is empty: the holding in row",
+            [str(line) for line in holdings_file.incomplete_rows],
+        ),
         (f"left out, as there are no prices of {names}:", sorted(map(name_of, missing))),
         ("liquidatable at the first price:", sorted(map(name_of, unhealthy))),
     )

@@ -145,11 +145,12 @@ def decimals_of(market: bytes) -> int:
 
 
 def read_holdings(
-    path: Path, decimal: str, on_total: Callable[[int], None]
+    path: Path, decimal: str, on_total: Callable[[int], None], on_incomplete: Callable[[int], None]
 ) -> Iterator[AccountHolding]:
     """Yield the holdings that the rows of a table or a JSON file name.
 
-    A spreadsheet's row of totals is left out, and `on_total` receives its number.
+    A spreadsheet's row of totals is left out, and `on_total` receives its number. `on_incomplete`
+    receives that of a row with a holding that lacks its amount or asset.
 
     Raises:
         OSError: it cannot be read.
@@ -181,8 +182,19 @@ def read_holdings(
             try:
                 cells = {name: cell for name, cell in zip(names, row, strict=False) if cell}
                 yield from _holdings(cells, mark, path.stem)
+                if _is_incomplete(cells, names):
+                    on_incomplete(line)
             except ValueError as error:
                 raise ValueError(f"row {line}: {error}") from None
+
+
+def _is_incomplete(row: Mapping[str, str], names: Sequence[str]) -> bool:
+    """Return whether a row's non-empty cells name only one of a holding's asset and amount."""
+    pairs = (_columns_of(names, prefix) for prefix in ("collateral", "debt"))
+    if any((asset in row) != (amount in row) for asset, amount in pairs):
+        return True
+    lacks_amount = row.keys().isdisjoint(_AMOUNTS) and not _is_whole_loan(set(row))
+    return lacks_amount and not row.keys().isdisjoint(_ASSETS)
 
 
 def _holdings(

@@ -32,7 +32,7 @@ def own_modules(top: str, *, dynamic: bool) -> list[Path]:
             found[file] = None
             if len(found) > MAX_MODULES:
                 raise OSError(f"{top} imports more than {MAX_MODULES:,} files below {root}")
-            names = set() if installed else _imported_names(file, dynamic) - seen - _RELEASE
+            names = set() if installed else _imported_names(file, root, dynamic) - seen - _RELEASE
             seen |= names
             waiting += [path for name in names for path in (root / name, *root.glob(f"{name}.*"))]
     return list(found)
@@ -48,7 +48,7 @@ def _modules_in(path: Path) -> Iterator[Path]:
                 yield file
 
 
-def _imported_names(file: Path, dynamic: bool) -> set[str]:
+def _imported_names(file: Path, root: Path, dynamic: bool) -> set[str]:
     """Return the top-level modules that a file may import."""
     source = file.read_bytes()
     try:
@@ -61,6 +61,8 @@ def _imported_names(file: Path, dynamic: bool) -> set[str]:
             names |= {alias.name for alias in node.names}
         elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
             names.add(node.module)
+        elif isinstance(node, ast.ImportFrom) and node.level == len(file.relative_to(root).parts):
+            names |= {node.module} if node.module else {alias.name for alias in node.names}
     if dynamic and (b"__file__" in source or b"sys.path" in source):  # it may run a file by path
         texts = (node.value for node in ast.walk(tree) if isinstance(node, ast.Constant))
         names |= {text.lstrip("./").partition("/")[0] for text in texts if isinstance(text, str)}

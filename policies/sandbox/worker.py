@@ -90,14 +90,28 @@ def import_class(target: str) -> type[Any]:
     if location.endswith(".py"):
         from importlib import util
 
-        spec = util.spec_from_file_location("flowkeeper_policy", location)
+        # The file stands for its folder's package, so that relative imports find its neighbours.
+        folder = os.path.dirname(os.path.abspath(location))
+        spec = util.spec_from_file_location(
+            "flowkeeper_policy", location, submodule_search_locations=[folder]
+        )
+        for earlier in [one for one in sys.modules if one.startswith("flowkeeper_policy.")]:
+            del sys.modules[earlier]
         if spec is None:
             raise ImportError(f"{location} is not a Python file")
         module: ModuleType = util.module_from_spec(spec)
         sys.modules["flowkeeper_policy"] = module
         with open(location, "rb") as file:  # cached bytecode may be older than a quick edit
             code = compile(file.read(), location, "exec", dont_inherit=True)
-        exec(code, module.__dict__)  # noqa: S102  this is the import
+        try:
+            exec(code, module.__dict__)  # noqa: S102  this is the import
+        except ImportError as error:
+            if error.name != "flowkeeper_policy" and "beyond top-level" not in str(error):
+                raise
+            raise ImportError(
+                f"{error}; a policy file imports only modules in its folder, so install its"
+                " package and name the policy as package.module:Class"
+            ) from error
     else:
         module = importlib.import_module(location)
     policy_class: type[Any] | None = getattr(module, name, None)

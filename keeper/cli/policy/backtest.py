@@ -96,6 +96,14 @@ AccountsOption = Annotated[
     ),
 ]
 
+VenueOption = Annotated[
+    str,
+    typer.Option(
+        "--venue",
+        "--desk",
+        help="Third-party venue in a keeper's record; default: the network's tasks.",
+    ),
+]
 FromOption = Annotated[
     str, typer.Option("--from", help="Start at this time, such as 2024-08-05T01:30, in UTC.")
 ]
@@ -151,14 +159,7 @@ def backtest(
         int, typer.Option(min=1, help="Runs with other seeds; the mean is shown with its error.")
     ] = 1,
     funds: Annotated[int, amount_option("Own funds in USD; 0: the record's.")] = 0,
-    venue: Annotated[
-        str,
-        typer.Option(
-            "--venue",
-            "--desk",
-            help="Third-party venue in a keeper's record; default: the network's tasks.",
-        ),
-    ] = "",
+    venue: VenueOption = "",
     html: Annotated[Path | None, typer.Option(help="Write the report as one HTML page.")] = None,
     export: Annotated[
         Path | None,
@@ -266,7 +267,7 @@ def sweep(
         typer.Option("--set", help="NAME=1,2,3 or NAME=FROM..TO..STEP; repeat."),
     ],
     record: Annotated[
-        Path | None, typer.Argument(help="A record of `convert`, or any price file.")
+        Path | None, typer.Argument(help="A record of a keeper or of `convert`, or any price file.")
     ] = None,
     policy: Annotated[str, typer.Option(help="Policy whose settings are tried.")] = "closer",
     scenario: ScenarioOption = "",
@@ -302,6 +303,7 @@ def sweep(
     ] = 1,
     jobs: Annotated[int, typer.Option("--jobs", min=0, help="Processes; 0: one per core.")] = 0,
     on: ClusterOption = "",
+    venue: VenueOption = "",
     out: Annotated[
         Path | None,
         typer.Option(help="Write a row per run, .csv or .parquet; a sweep with it can be resumed."),
@@ -347,6 +349,7 @@ def sweep(
                 start=start,
                 end=end,
                 test=test or (),
+                desk=venue,
             ),
         )
         if html is not None:

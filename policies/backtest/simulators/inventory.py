@@ -5,7 +5,8 @@ delivers users' cross-chain orders, in competition with simulated rivals.
 
     routing   As prices fall, liquidations spend USDC on `CHAIN` and earn 1 %. The collateral is
               sold on `OTHER_CHAIN`, so the funds must be bridged back, with a fee and a delay.
-    filling   Orders ask for USDC on `CHAIN`, and pay a little more on `OTHER_CHAIN`.
+    filling   Orders ask for USDC on `CHAIN`, and pay a little more on `OTHER_CHAIN`. The highest
+              rebate wins, and pays the second-highest. The tested policy wins a tie.
 
 A liquidation that lacks funds counts as missed. The result is the funds' earnings, less all fees. A
 policy that does nothing runs out of funds.
@@ -24,6 +25,7 @@ import msgspec
 from keeper.common.units import PPM, ceil_div
 from policies.api import Act, BridgeQuote, Decision, Holding, Kind, MarketView, Order, Wide
 from policies.backtest.costs import ChainCosts, MarketConditions
+from policies.backtest.rivals import RivalBidders
 from policies.backtest.score import AwardResult, MarketScore, Score
 from policies.data.initial_state import CHAIN, USDC
 from policies.lib import sizing
@@ -75,11 +77,18 @@ class InventorySimulator:
     """
 
     def __init__(
-        self, name: str, start: MarketView, kind: Kind, seed: int, costs: ChainCosts | None = None
+        self,
+        name: str,
+        start: MarketView,
+        kind: Kind,
+        seed: int,
+        costs: ChainCosts | None = None,
+        rivals: RivalBidders | None = None,
     ) -> None:
         self._start, self._kind = start, kind
         self._conditions = None if costs is None else MarketConditions(start, costs)
         self._gas = start.gas
+        self._rivals = rivals or RivalBidders((), seed)
         self._rng = random.Random(seed)
         # Orders that are only watched must not change the latencies that a seed draws.
         self._order_rng = self._rng if kind is Kind.FILLING else random.Random(seed)
@@ -171,6 +180,7 @@ class InventorySimulator:
                 self.score.lost += fills and offered.taken_ms <= self._now
                 self._market_score.lost += fills and offered.taken_ms <= self._now
                 del self._orders[name]
+                self._rivals.forget(name)
         if self._order_rng.randrange(ORDER_EVERY_MS) >= span_ms:
             return
         asked_amount = self._order_rng.randrange(1_000, 20_000) * USD
@@ -179,7 +189,7 @@ class InventorySimulator:
         order = Order(
             name, origin=OTHER_CHAIN, destination=CHAIN, settler=b"\x0c" * 20, given=USDC,
             given_amount=Wide(asked_amount + spread), asked=USDC, asked_amount=Wide(asked_amount),
-            deadline_ms=self._now + 600_000,
+            deadline_ms=self._now + 600_000, auctioned=fills, max_rebate=spread if fills else 0,
         )  # fmt: skip
         self._orders[name] = _OfferedOrder(
             order, self._now + self._order_rng.randrange(5_000, 300_000)
@@ -228,10 +238,23 @@ class InventorySimulator:
         gas = self._gas[0]
         fee = sizing.gas_cost(250_000, gas.price_wei, gas.coin_price)
         fee += ceil_div(given_amount * REBALANCE_FEE_PPM, PPM)
+        rebate = self._rival_rebate(order, profit=given_amount - asked_amount - fee)
+        if act.price < rebate:
+            self.score.lost += 1
+            self._market_score.lost += 1
+            return
+        self.score.rebates += rebate
+        fee += rebate
         self._balances[order.destination] -= asked_amount
         paid_at_ms = self._now + PAYMENT_MS + LANES[0].p95_ms
         self._arrivals.append(_Arrival(paid_at_ms, order.destination, given_amount - fee))
         self._record_execution(asked_amount, fee, given_amount - asked_amount - fee, act)
+
+    def _rival_rebate(self, order: Order, profit: int) -> int:
+        """Return the rivals' best bid for an order, or 0."""
+        best = self._rivals.bid(order.order, profit, self.score.ticks)
+        self._rivals.forget(order.order)
+        return 0 if best is None else best[0]
 
     def _record_execution(self, volume: int, fee: int, profit: int, act: Act) -> None:
         score = self.score

@@ -177,3 +177,19 @@ def test_a_star_import_has_the_base_classes() -> None:
     names: dict[str, object] = {}
     exec("from policies.api import *", names)
     assert {"LiquidationPolicy", "setting", "Act", "USD"} <= names.keys()
+
+
+def test_a_filler_that_does_not_bridge_back_takes_a_smaller_fee():
+    class Netting(FillingPolicy):
+        def bid(self, quote, view):
+            return quote.profit
+
+    order = make_order("USDC", asked=10_000, given=10_004)
+    view = make_view({"USDC": 1}, orders=[order], inventory={(1, "USDC"): 50_000})
+    assert isinstance(decide(Netting, view)[0], Skip)
+    assert isinstance(decide(Netting, view, bridges_back=False)[0], Act)
+
+
+@pytest.mark.parametrize("market", ["ETH-USD", b"ETH-USD", api.symbol("ETH-USD")])
+def test_recent_prices_takes_a_market_by_its_name(market):
+    assert api.recent_prices(TASK_VIEW, market) == (2_000 * 10**8,)

@@ -1,6 +1,8 @@
 """The policies that `keeper policy new` generates do what their settings say."""
 
 import runpy
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -23,3 +25,12 @@ def test_max_acts_counts_acts_and_not_skips(
     decisions, _ = policy.decide(MarketView(view=1, now_ms=0, seed=0), b"")
 
     assert decisions == [skip, acts[0], Skip(b"c", "max_acts (1) is reached")]
+
+
+@pytest.mark.slow
+def test_the_package_includes_a_module_that_its_author_adds(tmp_path: Path) -> None:
+    scaffold.write(tmp_path, "my_bids", Kind.LIQUIDATION)
+    folder = tmp_path / "my_bids"
+    (folder / "signals.py").touch()
+    subprocess.run([sys.executable, "setup.py", "-q", "build_py"], cwd=folder, check=True)
+    assert {path.name for path in folder.glob("build/lib/*")} == {"my_bids.py", "signals.py"}

@@ -9,8 +9,9 @@ from typer.testing import CliRunner
 
 from keeper.cli.policy import records
 from keeper.cli.policy.app import app
-from policies.api import DEBT, Act, MarketView, legs_of
+from policies.api import DEBT, USD, Act, FillingPolicy, MarketView, legs_of, setting
 from policies.authoring.sample_views import crash_views
+from policies.backtest.notebook import run
 from policies.backtest.own_record import shadow
 from policies.backtest.recorded import is_recorded, length_of, rerun_policy
 from policies.backtest.recorded_score import score_for
@@ -36,7 +37,9 @@ from policies.records.format import (
     view_hash,
 )
 from policies.records.replay import history_of, replay
+from policies.routing import Routing
 from policies.sandbox.process import PolicySpec
+from policies.testing import make_order, make_view
 from tests.support.policy_plugins import bids
 from tests.support.policy_views import market_view, plugin
 
@@ -262,10 +265,39 @@ def test_a_report_may_have_any_file_name_and_its_path_is_checked_first(tmp_path:
     assert "the report needs the name of a file" in str(done.exception)
 
 
-def test_a_nodes_record_is_not_swept(tmp_path: Path) -> None:
-    decided(tmp_path / "record-000001.fkrec", "", market_view(1, accounts=2))
-    with pytest.raises(ValueError, match="a sweep needs prices"):
-        sweep(tmp_path, "closer", {"min_profit": [0]})
+class Rebating(FillingPolicy):
+    usd = setting(0, "The rebate.")
+
+    def bid(self, quote, view):
+        return self.usd * USD
+
+
+def test_a_sweep_tunes_a_rebate_on_a_nodes_record(tmp_path: Path) -> None:
+    """Each order pays a fee of $50, and a rival offers $20 for one and $60 for the other."""
+    with RecordWriter(tmp_path / "record-000001.fkrec", {"keeper": ME.hex()}) as record:
+        for rival_usd in (20, 60):
+            order = make_order("USDC", asked=1_000, given=1_050, name=str(rival_usd))
+            order = msgspec.structs.replace(order, auctioned=True, max_rebate=100 * USD)
+            funds = {(1, "USDC"): 5_000}
+            view = make_view({"USDC": 1}, orders=[order], inventory=funds, second=rival_usd)
+            record.append(Viewed(view, ORDERS))
+            record.append(RecordedBid(view.view, order.order, rival_usd * USD, RIVAL))
+            record.append(Awarded(view.view + 1, order.order, (RIVAL,), 0, ORDERS))
+    found = sweep(tmp_path, Rebating, {"usd": [10, 30, 70]}, stretches=2)
+    assert [row["usd"] for row in found.best()] == [30, 70, 10]
+    assert [row["paid"] // USD for row in found.rows] == [0, 0, 20, 0, 20, 60]
+    assert "early fill" in found.assumptions[0]
+    with pytest.raises(ValueError, match="omit --on and --seeds"):
+        sweep(tmp_path, Rebating, {"usd": [10]}, seeds=2)
+
+
+def test_a_record_gives_a_routing_policy_a_reason_instead_of_a_profit(tmp_path: Path) -> None:
+    path = written(tmp_path / "a.fkrec", Viewed(crash_views()[0], "funds"))
+    report = str(run(path, Routing))
+    assert "cannot judge a routing policy" in report
+    assert "net profit" not in report
+    with pytest.raises(ValueError, match="cannot judge a routing policy"):
+        sweep(path, Routing, {"floor": [0]})
 
 
 def test_a_record_is_followed_while_files_come_and_go(

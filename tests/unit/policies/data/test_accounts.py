@@ -243,3 +243,18 @@ def test_a_row_that_is_left_out_as_a_total_is_reported(tmp_path: Path) -> None:
     holdings = read_accounts(tmp_path / "it.csv")
     _, notes = view_with_accounts(holdings, {ETH: 2_000 * PRICE_UNIT}, 0, 1)
     assert "it.csv: left out as totals: row 6" in notes
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "account,asset,kind,amount\na,ETH,collateral,1\na,USDC,debt,\nb,USDC,debt,0\n",
+        "account,collateral asset,collateral amount,debt asset,debt amount\n"
+        "a,ETH,1,,\nb,ETH,1,USDC,\n",
+    ],
+)
+def test_a_holding_without_an_amount_gets_a_note(tmp_path: Path, text: str) -> None:
+    path = tmp_path / "mine.csv"
+    path.write_text(text)
+    _, notes = view_with_accounts(read_accounts(path), {ETH: 2_000 * PRICE_UNIT}, 0, 1)
+    assert notes == ["mine.csv: left out, as its amount or asset is empty: the holding in row 3"]

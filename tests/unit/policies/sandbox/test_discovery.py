@@ -10,8 +10,9 @@ from policies.backtest import sweep
 from policies.backtest.parallel import Run
 from policies.backtest.worker import PolicyCaller
 from policies.sandbox.audit import AuditHook
-from policies.sandbox.discovery import source_of
-from policies.sandbox.process import MAX_DETAIL, PolicySpec, _cause_and_detail
+from policies.sandbox.discovery import describe, source_of
+from policies.sandbox.own_files import files_of
+from policies.sandbox.process import MAX_DETAIL, PolicyFault, PolicySpec, _cause_and_detail
 from tests.support.policy_plugins import Bloating, Config, Crowding, Flooding, Honest
 from tests.support.policy_views import market_view
 
@@ -79,3 +80,16 @@ def test_an_unknown_fault_cause_from_the_child_is_replaced() -> None:
     assert _cause_and_detail(Fault("memory", "all of it"), "protocol") == ("memory", "all of it")
     cause, detail = _cause_and_detail(Fault("x" * 1_000_000, "y" * 1_000_000), "protocol")
     assert (cause, len(detail)) == ("protocol", MAX_DETAIL)
+
+
+@pytest.mark.slow
+def test_a_policy_file_imports_its_neighbours_relatively(tmp_path: Path) -> None:
+    (tmp_path / "limits.py").write_text("from policies.closer import Closer")
+    (tmp_path / "shared.py").write_text("from . import limits\nBase = limits.Closer")
+    (tmp_path / "mine.py").write_text("from .shared import Base\nclass Mine(Base): pass")
+    target = f"{tmp_path}/mine.py:Mine"
+    assert describe(target)["kind"] == "liquidation"
+    assert sorted(files_of(target)) == ["limits.py", "mine.py", "shared.py"]
+    (tmp_path / "limits.py").write_text("from ..above import Closer")
+    with pytest.raises(PolicyFault, match="install its package"):
+        describe(target)

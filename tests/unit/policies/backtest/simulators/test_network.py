@@ -1,0 +1,166 @@
+"""Backtests with a bond lock it as a network does."""
+
+import json
+from dataclasses import asdict
+
+import pytest
+from typer.testing import CliRunner
+
+import policies
+from keeper.cli.policy.app import app
+from keeper.margin.latency import latency_haircut, time_to_act
+from keeper.network.deploy.margin_terms import with_margin_terms
+from keeper.snapshot.competition import bids, close_plan
+from policies.api import COLLATERAL, PERP, USD, LiquidationPolicy
+from policies.backtest import network_terms
+from policies.backtest.assumptions import UNLIMITED_BOND
+from policies.backtest.network_terms import TERMS, bond_value
+from policies.backtest.trial import Settings
+from policies.data.accounts import HoldingsFile
+from policies.data.convert import write_ticks
+from policies.data.holdings import AccountHolding
+from policies.data.initial_state import ETH, PRICE_UNIT, USDC
+from policies.records.format import RecordedMarket
+from tests.support.slow_finality import main_parameters
+
+LOW = "closer@bid_share_ppm=100000"
+HIGH = "closer@bid_share_ppm=990000"
+STEP_MS = 20_000
+
+
+def record_of(path, traders, prices):
+    """Each trader has $10,000 and 20 ETH, as in docs/explanation/margin.md."""
+    holdings = []
+    for number in range(traders):
+        account = number.to_bytes(32, "big")
+        holdings.append(AccountHolding(account, USDC, COLLATERAL, 10_000 * USD))
+        holdings.append(AccountHolding(account, ETH, PERP, 20 * 10**18))
+    ticks = (
+        RecordedMarket(at * STEP_MS, ((ETH, price * PRICE_UNIT), (USDC, PRICE_UNIT)))
+        for at, price in enumerate(prices)
+    )
+    write_ticks(ticks, path, HoldingsFile("traders", holdings), {"seed": 1})
+    return path
+
+
+@pytest.fixture
+def crash(tmp_path):
+    return record_of(tmp_path / "crash.fkrec", 30, [2_000, 1_820, *[1_650] * 60])
+
+
+def scores_of(record, *names, ether=1, against=(), **settings):
+    settings = Settings(bond=bond_value(ether), **settings)
+    results = policies.run(record, *names, settings=settings, against=against, in_process=True)
+    return [score for (score,) in results.scores]
+
+
+def watched(record, **settings):
+    """Return the score and the views of a policy that bids its whole profit."""
+    views = []
+
+    class Watching(LiquidationPolicy):
+        def decide(self, view, state):
+            views.append(view)
+            return super().decide(view, state)
+
+        def bid(self, quote, view):
+            return quote.profit
+
+    (score,) = scores_of(record, Watching, **settings)
+    return score, views
+
+
+def test_the_terms_are_those_of_a_new_network():
+    planned = main_parameters(network_terms.FINALITY_S)
+    parameters = with_margin_terms(planned, planned.margin.chain_of)
+    governed = asdict(parameters.liquidation) | asdict(parameters.competition)
+    assert asdict(TERMS).items() <= governed.items()
+    margin = parameters.margin
+    latency_s = time_to_act(margin.chains[0], 0)
+    for symbol, ratio_ppm in network_terms.MAINTENANCE_PPM.items():
+        market = margin.market_of[symbol]
+        haircut = latency_haircut(
+            margin.latency, margin.underlying_of[market.underlying], latency_s
+        )
+        assert ratio_ppm == round(market.maintenance_ppm + haircut, -2)
+    assert network_terms.MAX_BIDS == bids.MAX_BIDS
+    assert network_terms.MIN_CAPPED_BONUS == close_plan.MIN_HEDGE_BONUS
+    assert network_terms.MIN_CAPPED_BONUS_PPM == close_plan.MIN_HEDGE_BONUS_PPM
+
+
+def test_a_win_locks_its_price_and_its_account_until_finality(tmp_path):
+    record = record_of(tmp_path / "one.fkrec", 1, [2_000, 1_820, *[1_650] * 4])
+    score, views = watched(record, finality_s=60)
+    first, second = score.closes
+    assert first.volume == pytest.approx(5_803 * USD, rel=0.005)
+    assert first.profit + first.price == pytest.approx(83 * USD, rel=0.005)
+    assert second.at_ms == first.at_ms + 60_000
+    locked = [2_500 * USD - view.bond_free for view in views]
+    assert locked == [0, 0, first.price, first.price, 0, second.price]
+    assert views[2].bond.locks[0].until_ms == second.at_ms
+    assert score.rewards == score.paid * 15 // 100 + 2 * score.gas
+
+
+def test_tasks_wait_while_every_bond_is_locked(crash):
+    score, views = watched(crash, ether=0.1, rival_bond=bond_value(0.2))
+    assert score.wait_ms > 0
+    assert [rival.total for rival in views[0].rival_bonds] == [500 * USD] * 2
+    for view in views:
+        for bond in (view.bond, *view.rival_bonds):
+            assert bond.free + sum(lock.amount for lock in bond.locks) == bond.total
+
+
+def test_missed_awards_cost_at_most_the_bond(crash):
+    score, views = watched(crash, no_show_ppm=1_000_000)
+    assert views[-1].bond.total == 2_500 * USD + score.net
+    assert 0 <= views[-1].bond.total < 100 * USD
+
+
+def test_the_best_bid_depends_on_the_bond_and_pacing_follows_it(crash):
+    low, high, paced = scores_of(crash, LOW, HIGH, "pacing")
+    assert min(low.total, paced.total) > 3 * high.total
+    low, high, paced = scores_of(crash, LOW, HIGH, "pacing", ether=16)
+    assert paced.total >= high.total > low.total == 0
+
+
+def test_tasks_wait_no_longer_when_every_keeper_paces(crash):
+    (paced,) = scores_of(crash, "pacing", against=["pacing"] * 2)
+    (usual,) = scores_of(crash, "closer")
+    assert paced.wait_ms < usual.wait_ms
+
+
+@pytest.mark.parametrize(
+    ("options", "policies_against", "simulated"),
+    [
+        ("", 0, 0),
+        ("--bond 1", 2, 0),
+        ("--bond 1 --rivals crowd", 0, 3),
+        ("--bond 0.5 --finality 2m --rival-ppm 80%", 0, 1),
+    ],
+)
+def test_with_a_bond_only_named_rivals_are_simulated(crash, options, policies_against, simulated):
+    line = ["backtest", str(crash), "--in-process", "--json", *options.split()]
+    report = json.loads(CliRunner().invoke(app, line).stdout)
+    assert len(report["settings"]["against"]) == policies_against
+    assert len(report["settings"]["rivals"]) == simulated
+    assert (UNLIMITED_BOND in report["assumptions"]) == (not options)
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("--finality 16m", "add --bond"),
+        ("--bond 1 --policy filling", "not for filling policies"),
+        ("--bond 1 --delay 5", "omit --funds and --delay"),
+    ],
+)
+def test_an_option_without_effect_is_refused(crash, options, message):
+    done = CliRunner().invoke(app, ["backtest", str(crash), "--in-process", *options.split()])
+    assert message in str(done.exception)
+
+
+@pytest.mark.slow
+def test_a_sweep_takes_the_bond_and_the_rivals_of_a_backtest(crash):
+    line = f"sweep {crash} --bond 1 --set bid_share_ppm=990000,100000 --jobs 1 --json"
+    best = json.loads(CliRunner().invoke(app, line.split()).stdout)["best"]
+    assert [row["total"] for row in best] == [one.total for one in scores_of(crash, LOW, HIGH)]
