@@ -1,0 +1,132 @@
+"""Backtest `pacing` against fixed bids, and measure the bonuses that the network collects.
+
+A run covers the three hours around a day's worst fall, with random accounts. The two rivals run
+`closer`, and all keepers have the same bond. The defaults of `pacing` come from `TUNING_DAYS` and
+the scenario `sample`. Running this module prints the figures for `TUNING_DAYS`.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import numpy as np
+
+from policies.api import USD, LiquidationPolicy, MarketView, TaskQuote, setting
+from policies.backtest.in_process import LocalPolicies
+from policies.backtest.network_terms import FINALITY_S, bond_value
+from policies.backtest.notebook import NETWORK_RIVALS
+from policies.backtest.parallel import Run
+from policies.backtest.rival_policies import RivalPolicy
+from policies.backtest.score import Score
+from policies.backtest.trial import Settings
+from policies.closer import Closer
+from policies.data import convert, series
+from policies.pacing import Pacing
+from scripts.benches._figure import at_least, figure
+from tests.support.shared_data import shared_path
+
+TUNING_DAYS = (
+    "binanceus_BTC_USD_2021-05-19.json.xz",
+    "binanceus_BTC_USD_2022-06-13.json.xz",
+    "univ3-usdc-weth-polygon-2023-08-17.minute.csv.xz",
+    "coinbase_ETH_USD_2024-04-13.jsonl.xz",
+)
+TEST_DAYS = (
+    "coinbase_ETH_USD_2024-08-05.jsonl.xz",
+    "kraken_ETH_USD_2025-02-03.jsonl.xz",
+    "coinbase_ETH_USD_2025-10-10.jsonl.xz",
+    "kraken_ETH_USD_2026-01-31.jsonl.xz",
+)
+BONDS_ETHER = (1, 4, 16)
+BIDS_PERCENT = (10, 30, 50, 70, 90, 99)
+ACCOUNTS = (200, 1_000)
+"""The defaults for a price file and for a named day. Half of the accounts have a perp."""
+ACCOUNTS_SEED = 2
+"""The tuning used seed 1."""
+MINUTES_BEFORE = 120
+MINUTES_AFTER = 60
+STEP_MS = 10_000
+GOAL_PERCENT = 90
+PACING_RIVALS = (RivalPolicy(name="pacing", target="policies.pacing:Pacing"),) * 2
+
+
+class FixedBid(LiquidationPolicy):
+    """The baseline."""
+
+    percent = setting(99, "Share of the profit to bid.")
+
+    def bid(self, quote: TaskQuote, view: MarketView) -> int:
+        """Return a fixed share of the profit."""
+        return quote.profit * self.percent // 100
+
+
+def score_of(
+    record: Path,
+    policy: type[object],
+    bond_ether: int,
+    rivals: tuple[RivalPolicy, ...] = NETWORK_RIVALS,
+    **config: int,
+) -> Score:
+    """Return the score of one backtest in this process."""
+    local = LocalPolicies()
+    spec = replace(local.add_class(policy), config=config)
+    settings = Settings(rival_ppm=0, against=rivals, bond=bond_value(bond_ether))
+    return local.run(Run(spec, settings), record, ticks=convert.MAX_TICKS, closes=False)
+
+
+def _crash_record(day: str, accounts: int, folder: Path) -> Path:
+    (prices,) = series.read(shared_path(f"data/{day}"), series.ReadOptions())
+    _, opens, lows, _, _ = prices.rows.T
+    span = FINALITY_S // 60
+    worst = span + int(np.argmin(lows[span:] / opens[:-span]))
+    rows = prices.rows[max(0, worst - MINUTES_BEFORE) : worst + MINUTES_AFTER]
+    record = folder / f"{day}.fkrec"
+    convert.write([replace(prices, rows=rows)], record, accounts, ACCOUNTS_SEED, STEP_MS, day)
+    return record
+
+
+def _profits(records: Sequence[Path], bond: int, label: str) -> None:
+    """Compare `pacing` with the fixed bid that was best on each single day."""
+    paced = [score_of(record, Pacing, bond).total for record in records]
+    fixed = [
+        [score_of(record, FixedBid, bond, percent=percent).total for percent in BIDS_PERCENT]
+        for record in records
+    ]
+    best = [max(day) for day in fixed]
+    worst_day = min(own / other for own, other in zip(paced, best, strict=True) if other)
+    one_bid = max(map(sum, zip(*fixed, strict=True)))
+    highest_bid = sum(day[-1] for day in fixed)
+    figure(f"{label}: profit of each day's best fixed bid", sum(best) / USD, "USD")
+    at_least(f"{label}: pacing, of that", 100 * sum(paced) / sum(best), "%", GOAL_PERCENT)
+    figure(f"{label}: pacing on its worst day", 100 * worst_day, "%")
+    figure(f"{label}: the best single bid for all days", 100 * one_bid / sum(best), "%")
+    figure(f"{label}: a bid of {BIDS_PERCENT[-1]} %", 100 * highest_bid / sum(best), "%")
+
+
+def _network_results(records: Sequence[Path], bond: int, label: str) -> None:
+    for policy, rivals in ((Closer, NETWORK_RIVALS), (Pacing, PACING_RIVALS)):
+        scores = [score_of(record, policy, bond, rivals) for record in records]
+        name = f"{label}, all run {rivals[0].name}"
+        collected = sum(score.collected for score in scores)
+        bonuses = sum(score.bonuses for score in scores)
+        waited_ms = sum(score.wait_ms * score.tasks for score in scores)
+        tasks = sum(score.tasks for score in scores)
+        figure(f"{name}: bonuses that the network collects", 100 * collected / bonuses, "%")
+        figure(f"{name}: mean wait for a bid", waited_ms / tasks / 1000, "s")
+        figure(f"{name}: bad debt", sum(score.bad_debt for score in scores) / USD, "USD")
+
+
+def run(days: Sequence[str] = TEST_DAYS) -> None:
+    """Print the figures for each number of accounts and each bond."""
+    for accounts in ACCOUNTS:
+        with TemporaryDirectory() as folder:
+            records = [_crash_record(day, accounts, Path(folder)) for day in days]
+            for bond in BONDS_ETHER:
+                label = f"{accounts} accounts, {bond} ETH"
+                _profits(records, bond, label)
+                _network_results(records, bond, label)
+
+
+if __name__ == "__main__":
+    run(TUNING_DAYS)

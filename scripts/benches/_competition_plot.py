@@ -1,0 +1,76 @@
+"""Draw the profit of each fixed bid and of `pacing`, for each bond, on the scenario `sample`.
+
+python -m scripts.benches._competition_plot > docs/images/bids.svg
+"""
+
+import sys
+from collections.abc import Iterator, Sequence
+
+from policies.api import USD
+from policies.data.sources import as_record
+from policies.pacing import Pacing
+from scripts.benches._competition_pacing import BIDS_PERCENT, BONDS_ETHER, FixedBid, score_of
+
+PANEL_WIDTH = 240
+AXIS_WIDTH = 200
+LEFT = 65
+TOP = 60
+BOTTOM = 240
+GRID_USD = 2_000
+FIXED_COLOUR = "#1f6feb"
+PACING_COLOUR = "#bc4c00"
+
+
+def _text(x: float, y: float, text: str, anchor: str = "middle", colour: str = "#333") -> str:
+    return f'<text x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}" fill="{colour}">{text}</text>'
+
+
+def _panel(left: int, bond: int, fixed: Sequence[int], paced: int, top_usd: int) -> Iterator[str]:
+    def x_of(percent: int) -> int:
+        return left + AXIS_WIDTH * percent // 100
+
+    def y_of(usd: int) -> int:
+        return BOTTOM - (BOTTOM - TOP) * usd // top_usd
+
+    yield _text(x_of(50), TOP - 12, f"Bonds of {bond} ETH")
+    for usd in range(0, top_usd + 1, GRID_USD):
+        yield f'<path d="M{left} {y_of(usd)}h{AXIS_WIDTH}" stroke="#ddd"/>'
+        if left == LEFT:
+            yield _text(left - 6, y_of(usd) + 4, f"${usd:,}", anchor="end")
+    points = []
+    for percent, usd in zip(BIDS_PERCENT, fixed, strict=True):
+        points.append(f"{x_of(percent)},{y_of(usd)}")
+        yield f'<circle cx="{x_of(percent)}" cy="{y_of(usd)}" r="3" fill="{FIXED_COLOUR}"/>'
+        yield _text(x_of(percent), BOTTOM + 18, str(percent))
+    yield f'<polyline points="{" ".join(points)}" fill="none" stroke="{FIXED_COLOUR}"/>'
+    yield _text(x_of(50), BOTTOM + 38, "fixed bid, % of the profit", colour=FIXED_COLOUR)
+    line = f"M{left} {y_of(paced)}h{AXIS_WIDTH}"
+    yield f'<path d="{line}" stroke="{PACING_COLOUR}" stroke-dasharray="5 3"/>'
+    yield _text(x_of(100), y_of(paced) - 7, "pacing", anchor="end", colour=PACING_COLOUR)
+
+
+def plot() -> Iterator[str]:
+    """Yield the lines of the SVG file."""
+    fixed = {}
+    paced = {}
+    with as_record("sample") as record:
+        for bond in BONDS_ETHER:
+            scores = (score_of(record, FixedBid, bond, percent=bid) for bid in BIDS_PERCENT)
+            fixed[bond] = [score.total // USD for score in scores]
+            paced[bond] = score_of(record, Pacing, bond).total // USD
+    highest = max(max(paced[bond], *fixed[bond]) for bond in BONDS_ETHER)
+    top_usd = (highest // GRID_USD + 1) * GRID_USD
+    width = LEFT + PANEL_WIDTH * len(BONDS_ETHER)
+    yield (
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {BOTTOM + 50}"'
+        ' font-family="sans-serif" font-size="12">'
+    )
+    yield '<rect width="100%" height="100%" fill="#fff"/>'
+    yield _text(width / 2, 20, "Profit with rewards on the day sample, against two closers")
+    for at, bond in enumerate(BONDS_ETHER):
+        yield from _panel(LEFT + at * PANEL_WIDTH, bond, fixed[bond], paced[bond], top_usd)
+    yield "</svg>"
+
+
+if __name__ == "__main__":
+    sys.stdout.writelines(f"{line}\n" for line in plot())
