@@ -22,6 +22,7 @@ FIELD_VALUES = {
     "limit": "15000",
     "amount": "5000",
     "chain": "42161",
+    "following": "6",
     "group.id.hex()": "12" * 32,
     "trip.rule": "negative",
     "quote(name)": "ETH-USD",
@@ -70,6 +71,7 @@ def parse(line: str) -> None:
 @pytest.mark.parametrize("command", suggested_commands())
 def test_a_suggested_command_parses(command):
     line = re.sub(r"\{(.*?)\}", lambda field: FIELD_VALUES[field[1]], command)
+    line = line.replace("DATE", "2027-03-01")
     if line.endswith(" --help"):
         with pytest.raises(typer.Exit):
             parse(line)
