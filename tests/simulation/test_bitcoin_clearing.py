@@ -174,9 +174,9 @@ def test_a_loss_on_another_chain_is_paid_in_coins_and_the_rest_is_withdrawn() ->
     moved = [decision for decision in decisions if decision.kind == "Transfer"]
     assert {decision.chain for decision in moved} == {CHAIN}
     env.views(4)
-    # 6,000 dollars at a price of 80, less the 10 % haircut on the collateral that pays the loss
+    # 6,000 dollars at a price of 80, less the 1 % discount on the collateral that pays the loss
     paid = sum(fields(decision)[3] for decision in moved)
-    assert paid == -(-6_000 * UNITS_PER_COIN * 10 // (80 * 9))
+    assert paid == -(-6_000 * UNITS_PER_COIN * 100 // (80 * 99))
     assert env.held(HOUSE) == paid
     ledger = decode_ledger(env.snapshot.state.rules[LEDGER_STATE])
     settled = {account: value for (_, _, account), value in ledger.settled.items()}

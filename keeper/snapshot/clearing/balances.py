@@ -3,11 +3,11 @@
 Traders' losses and profits are paid from the vaults' balances. A settlement asset is one that
 governance values at one dollar (par).
 
-    settlement assets at par ─▶ other assets at the agreed price, less their haircut
+    settlement assets at par ─▶ other assets at the agreed price, less a discount
     the venue's own chain    ─▶ other chains
 
 Amounts paid are rounded up and their values down, so rounding is against the payer. A winner is
-paid at the price without haircut, so the haircut that a loser paid stays with the liquidity pool.
+paid at the price without it, so the discount that a loser gave stays with the liquidity pool.
 """
 
 from collections import Counter
@@ -17,6 +17,8 @@ from dataclasses import dataclass, replace
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ceil_div
 from keeper.contracts.records.vault import balance
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
+from keeper.settings.parameters.margin import AssetParameters
+from keeper.settings.rules import Rules
 from keeper.snapshot.bitcoin import min_payment, stranded_balance
 from keeper.snapshot.bounds import MAX_PER_ACCOUNT
 from keeper.snapshot.clearing.outstanding import Holding, reserved_fee
@@ -24,6 +26,8 @@ from keeper.snapshot.decision_fields import payment_of
 from keeper.snapshot.decisions import Context
 
 PAR_E8 = 10**PRICE_DECIMALS
+MAX_DISCOUNT_PPM = 10_000
+"""It pays a pool for the price risk of the tokens that it takes. Margins keep the whole haircut."""
 CARRIED_LOSS = 10 * PPM
 """Ten dollars: a tenth of an account's minimum capital, and 500 times a transfer's gas on a rollup.
 It does not apply to a network without minimums for gas, such as a devnet."""
@@ -43,7 +47,7 @@ class VaultBalance:
         amount: in the token's smallest unit.
         divisor: amount · price / divisor is µUSD.
         price_e8: 10**-8 USD; par for a settlement asset.
-        haircut_ppm: taken off when a loser pays.
+        discount_ppm: taken off when a loser pays.
         minimum: amount below which a payment is not worth its fee.
         fee: amount held back for each payment's transaction fee on a Bitcoin-family chain.
         slots: the number of payments that it may make in this view, or None without a limit.
@@ -57,7 +61,7 @@ class VaultBalance:
     amount: int
     divisor: int
     price_e8: int
-    haircut_ppm: int
+    discount_ppm: int
     minimum: int = 0
     fee: int = 0
     slots: int | None = None
@@ -121,6 +125,13 @@ class VaultBalances:
             self._remaining[key] = 0
 
 
+def payment_discount(asset: AssetParameters, rules: Rules) -> int:
+    """Return the ppm by which a token that pays a loss counts less than its agreed price."""
+    if rules.caps_payment_discount:
+        return min(asset.haircut_ppm, MAX_DISCOUNT_PPM)
+    return asset.haircut_ppm
+
+
 def min_transfer(context: Context, chain: ChainId) -> int:
     """Return the smallest transfer that committee members deliver to a chain's vault, µUSD."""
     if not context.rules.chain_transfer_minimums:
@@ -174,7 +185,7 @@ def available_balances(context: Context, reserved: Mapping[Holding, int]) -> Vau
                 if remaining <= 0:
                     continue
                 divisor = 10 ** (token.decimals + PRICE_DECIMALS - QUOTE_DECIMALS)
-                rank, price, haircut = order.get(token.asset, -1), PAR_E8, 0
+                rank, price, discount = order.get(token.asset, -1), PAR_E8, 0
                 if rank < 0:
                     mark, asset = context.prices.get(token.asset), assets.get(token.asset)
                     if mark is None or asset is None or mark.stale or mark.price_e8 <= 0:
@@ -182,11 +193,12 @@ def available_balances(context: Context, reserved: Mapping[Holding, int]) -> Vau
                     if context.is_disputed(token.asset):
                         continue
                     rank = len(order) + asset.haircut_ppm
-                    price, haircut = mark.price_e8, asset.haircut_ppm
+                    price = mark.price_e8
+                    discount = payment_discount(asset, context.rules)
                 minimum = max(min_payment(spec), min_transfer(context, spec.id) * divisor // price)
                 fee = reserved_fee(context, spec.id)
                 yield VaultBalance(
-                    *holding, rank, remaining, divisor, price, haircut, minimum, fee, slots
+                    *holding, rank, remaining, divisor, price, discount, minimum, fee, slots
                 )
 
     return VaultBalances(find)
@@ -203,11 +215,11 @@ def paying_amount(source: VaultBalance, value: int, *, to_owner: bool = False) -
     Args:
         source: the balance that pays.
         value: µUSD to clear.
-        to_owner: a profit is paid out: no haircut, and tokens are rounded down.
+        to_owner: a profit is paid out: no discount, and tokens are rounded down.
     """
     price, unit = source.price_e8, source.divisor
     if not to_owner:
-        price, unit = price * (PPM - source.haircut_ppm), unit * PPM
+        price, unit = price * (PPM - source.discount_ppm), unit * PPM
     if price <= 0:
         return 0, 0
     if to_owner:

@@ -26,7 +26,7 @@ from keeper.margin.marks import Marks
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import Rules
-from keeper.snapshot.clearing.balances import PAR_E8
+from keeper.snapshot.clearing.balances import PAR_E8, payment_discount
 from keeper.snapshot.decisions import Context
 
 STALE_HOLDBACK_MULTIPLE = 3
@@ -140,7 +140,7 @@ def deficits(
 
     From rule set 3 on, settlement assets count at par. Transfers take them without a haircut, so a
     lender of its whole balance can pay. From rule set 4 on, other assets count as transfers take
-    them too: after their own haircut, and without the latency haircut.
+    them too: after the discount of a payment, and without the latency haircut.
     """
     assets = parameters.clearing.settlement_assets if rules.counts_unpayable_debt else ()
 
@@ -148,7 +148,7 @@ def deficits(
         rate = book.marks.rate(leg)
         if leg.market in assets:
             return leg.size * int(PAR_E8) // rate.divisor
-        weight = PPM - parameters.margin.asset_of[leg.market].haircut_ppm
+        weight = PPM - payment_discount(parameters.margin.asset_of[leg.market], rules)
         return leg.size * rate.price * weight // (rate.divisor * PPM)
 
     def is_revalued(kind: int, asset: bytes) -> bool:

@@ -59,12 +59,24 @@ def test_a_winner_gets_tokens_without_a_haircut_rounded_down(won, tokens, settle
     assert paying_amount(COINS, won, to_owner=True) == (tokens, settled)
 
 
+@pytest.mark.parametrize(
+    ("rule_set", "haircut_ppm", "settled"),
+    [(5, 50_000, 1_900), (6, 50_000, 1_980), (6, 4_000, 1_992)],
+)
+def test_ether_pays_at_a_discount_of_at_most_one_percent(scene, rule_set, haircut_ppm, settled):
+    scene.rule_set = rule_set
+    assets = scene.context().parameters.margin.assets
+    scene.tune("margin", assets=tuple(replace(row, haircut_ppm=haircut_ppm) for row in assets))
+    scene.hold(ALICE, ETHER, WETH)
+    assert paying_amount(*spendable(scene), 5_000 * USD) == (ETHER, settled * USD)
+
+
 def test_a_whole_balance_is_valued_rounded_down():
     assert paying_value(COINS) == 353
 
 
 def test_only_a_worthless_token_pays_nothing():
-    assert paying_amount(replace(COINS, haircut_ppm=PPM), 10) == (0, 0)
+    assert paying_amount(replace(COINS, discount_ppm=PPM), 10) == (0, 0)
     assert paying_amount(replace(COINS, price_e8=1), 1, to_owner=True) == (100, 1)
 
 

@@ -169,5 +169,5 @@ def test_a_pools_credit_counts_a_debtors_ether_as_transfers_take_it():
         issued = (fields(decision) for decision in env.sealed if decision.kind == "Credit")
         return next(limit for account, limit, *_ in issued if account == pool)
 
-    assert pool_credit(10**18, "WETH") == pool_credit(1_900 * USD, "USDC")
+    assert pool_credit(10**18, "WETH") == pool_credit(1_980 * USD, "USDC")
     assert pool_credit(10**18, "WETH") > pool_credit(1_890 * USD, "USDC")

@@ -148,7 +148,7 @@ def test_profit_is_paid_from_the_pools_balance(rule_set, while_insolvent) -> Non
     assert env.balance(ALICE, A) + env.balance(ALICE, B) == 1_000 * USD + profit
 
 
-def test_stable_asset_pays_first_then_the_other_less_its_haircut() -> None:
+def test_stable_asset_pays_first_then_the_other_at_a_discount() -> None:
     env = ClearingEnv()
     env.deposit(ALICE, A, 100 * USD)
     env.deposit(ALICE, A, 10**18, WETH)
@@ -158,7 +158,7 @@ def test_stable_asset_pays_first_then_the_other_less_its_haircut() -> None:
     settle(env)
     assert env.balance(ALICE, A) == 0
     paid = 10**18 - env.balance(ALICE, A, WETH)
-    assert paid == -(-200 * 10**18 * 10**6 // (2_000 * 950_000))
+    assert paid == -(-200 * 10**18 * 10**6 // (2_000 * 990_000))
     assert env.balance(HOUSE, A, WETH) == paid
 
 

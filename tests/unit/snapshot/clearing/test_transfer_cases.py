@@ -71,16 +71,16 @@ def test_results_are_netted_once_in_four_ticks(scene, window, expected):
     assert amounts(scene, tick=403) == expected
 
 
-def test_a_loss_takes_dollars_and_then_other_tokens_after_their_haircut(scene):
+def test_a_loss_takes_dollars_and_then_other_tokens_at_a_discount(scene):
     scene.hold(ALICE, 30 * USD)
     scene.hold(ALICE, 70 * USD, chain=scene.other)
     scene.hold(ALICE, ETHER, WETH)
-    scene.realise(ALICE, -290 * USD)
+    scene.realise(ALICE, -298 * USD)
     transfers, ledger = clear(scene)
     assert transfers == [
         (ALICE, scene.pool, amount) for amount in (30 * USD, 70 * USD, ETHER // 10)
     ]
-    assert ledger.in_flight() == {scene.key(ALICE): -290 * USD, scene.key(scene.pool): 290 * USD}
+    assert ledger.in_flight() == {scene.key(ALICE): -298 * USD, scene.key(scene.pool): 298 * USD}
 
 
 def test_the_same_tokens_do_not_pay_two_venues(scene):
