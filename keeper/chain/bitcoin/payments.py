@@ -11,7 +11,7 @@ The remark is the OP_RETURN data.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from keeper.chain.bitcoin.encoding import op_return_script
@@ -47,6 +47,7 @@ class BitcoinPayment:
         raised: the number of fee bumps so far.
         since: the block height at which the latest version was decided.
         rule_set: the rule set under which it was decided; it keeps that for all its versions.
+        bumped_rates: from rule set 6 on, the rate of each fee bump.
     """
 
     leaf: bytes
@@ -60,6 +61,7 @@ class BitcoinPayment:
     raised: int
     since: int
     rule_set: OmitDefault[int] = 1  # not encoded while it is 1
+    bumped_rates: OmitDefault[tuple[int, ...]] = ()
 
     @property
     def lock_time(self) -> int:
@@ -115,22 +117,36 @@ def bumped_fee_rate(network: BitcoinNetwork, initial_rate: int, bumps: int, rule
     return rate
 
 
+def fee_rates(network: BitcoinNetwork, payment: BitcoinPayment) -> tuple[int, ...]:
+    """Return a payment's initial fee rate, and its rate after each bump."""
+    if payment.bumped_rates:
+        return (payment.rate, *payment.bumped_rates)
+    return tuple(
+        bumped_fee_rate(network, payment.rate, bumps, payment.rule_set)
+        for bumps in range(payment.raised + 1)
+    )
+
+
+def with_fee_rate(
+    network: BitcoinNetwork, payment: BitcoinPayment, rate: int
+) -> BitcoinPayment | None:
+    """Return a payment after one more bump, or None if its coins cannot pay that rate."""
+    earlier = fee_rates(network, payment)[1:]
+    bumped = replace(payment, raised=payment.raised + 1, bumped_rates=(*earlier, rate))
+    transactions = 1 if network.supports_rbf else 1 + bumped.raised
+    return bumped if len(spends(network, bumped)) == transactions else None
+
+
 def spends(network: BitcoinNetwork, payment: BitcoinPayment) -> tuple[Spend, ...]:
     """Return a payment's chain of transactions, or none if it cannot pay its fee."""
-    replacements = payment.raised if network.supports_rbf else 0
-    first = _payment(
-        network, payment, bumped_fee_rate(network, payment.rate, replacements, payment.rule_set)
-    )
+    rates = fee_rates(network, payment)
+    first_rate, *child_rates = rates[-1:] if network.supports_rbf else rates
+    first = _payment(network, payment, first_rate)
     if first is None:
         return ()
     package = [first]
-    for bumps in range(1, payment.raised - replacements + 1):
-        child = _child(
-            network,
-            payment,
-            package,
-            bumped_fee_rate(network, payment.rate, bumps, payment.rule_set),
-        )
+    for rate in child_rates:
+        child = _child(network, payment, package, rate)
         if child is None:
             break
         package.append(child)

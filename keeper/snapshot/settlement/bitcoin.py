@@ -33,11 +33,14 @@ from keeper.chain.bitcoin.payments import (
     MAX_FEE_BUMPS,
     MAX_INPUTS,
     BitcoinPayment,
+    bumped_fee_rate,
     encode_remark,
+    fee_rates,
     is_economical,
     move_id,
     select_inputs,
     spends,
+    with_fee_rate,
 )
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Outpoint
 from keeper.chain.bitcoin.vault import NO_EXIT_KEY, vault_address
@@ -181,10 +184,24 @@ class _LedgerPayments:
         max_blocks = 2 * self.spec.finality_depth + _SPARE_BLOCKS
         if self.height < payment.since + max_blocks or payment.raised >= MAX_FEE_BUMPS:
             return payment
+        if self.context.rules.bumps_to_agreed_rate:
+            return replace(self._at_agreed_rate(payment), since=self.height)
         bumped = replace(payment, raised=payment.raised + 1, since=self.height)
         if self.context.rules.checks_fee_bumps and not spends(self.network, bumped):
             return replace(payment, since=self.height)  # members keep sending the last version
         return bumped
+
+    def _at_agreed_rate(self, payment: BitcoinPayment) -> BitcoinPayment:
+        """Raise the fee by half, or to the agreed rate if that is more and the coins can pay it."""
+        last = fee_rates(self.network, payment)[-1]
+        least = bumped_fee_rate(self.network, last, 1, self.context.rule_set)
+        if least == last:  # it has reached the highest rate
+            return payment
+        return (
+            with_fee_rate(self.network, payment, max(least, self.fee_rate))
+            or with_fee_rate(self.network, payment, least)
+            or payment
+        )
 
     def _new_payments(self, served: set[bytes]) -> Iterator[BitcoinPayment]:
         """Yield payments that have no coins yet, decisions first."""

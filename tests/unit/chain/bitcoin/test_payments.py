@@ -8,11 +8,12 @@ import pytest
 
 from keeper.chain.bitcoin.encoding import pay_to_key_hash
 from keeper.chain.bitcoin.ledger import NewKey
-from keeper.chain.bitcoin.payments import MAX_FEE_BUMPS, MAX_INPUTS
+from keeper.chain.bitcoin.payments import MAX_INPUTS, fee_rates
 from keeper.chain.bitcoin.transactions import Transaction
 from keeper.common.store import Store
 from keeper.snapshot.settlement.bitcoin import MOVE_AFTER_S
 from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
+from tests.support.bitcoin_fee_rise import blocks_until_mined
 from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS, CoinEnv
 
 PAYEE = b"\x99" * 20
@@ -76,10 +77,49 @@ def test_an_unmined_payment_is_fee_bumped_and_pays_once(name: str) -> None:
         fees.append(sum(tx_input.fee for tx_input in attempts))
         env.block()
     assert fees == sorted(fees)
-    assert payment.raised == MAX_FEE_BUMPS
+    assert fee_rates(env.network, payment)[-1] == 1_000 * env.network.stress_rate
     # Bitcoin nodes accept replace-by-fee. Litecoin nodes do not, so a child pays the fee.
     assert len(versions) == (11 if name == "bitcoin" else 1)
     assert fees[-1] > 10 * fees[0]
+
+
+@pytest.mark.parametrize("name", ["bitcoin", "litecoin"])
+def test_the_first_bump_answers_a_rise_from_2_to_40_satoshis(name: str) -> None:
+    assert blocks_until_mined(name, rule_set=6) == 15
+
+
+@pytest.mark.parametrize("name", ["bitcoin", "litecoin"])
+@pytest.mark.parametrize(
+    ("spare", "bumps"), [(COIN // 2, (40_000,)), (7_000, (7_500,)), (1_100, ())]
+)
+def test_a_payment_that_cannot_afford_the_agreed_rate_rises_by_half_or_stays(name, spare, bumps):
+    env = CoinEnv(name)
+    env.block(env.pay((0, COIN)))
+    env.decide(LEAF, "Release", 0, COIN - spare, PAYEE)
+    env.view()
+    env.rate = 40_000
+    for _ in range(8):
+        env.block()
+    (payment,) = env.view()
+    assert fee_rates(env.network, payment) == (5_000, *bumps)
+    assert paid(env.spends(payment)[0].transaction) == COIN - spare
+
+
+def test_a_payment_keeps_its_signed_transactions_when_rule_set_6_begins() -> None:
+    env = CoinEnv("litecoin", rule_set=5)
+    env.block(env.pay((0, COIN)))
+    env.decide(LEAF, "Release", 0, COIN // 2, PAYEE)
+    env.view()
+    env.rate = 40_000
+    packages = []
+    for rule_set in (5, 6):
+        env.rule_set = rule_set
+        for _ in range(8):
+            env.block()
+        (payment,) = env.view()
+        packages.append(env.spends(payment))
+    assert fee_rates(env.network, payment) == (5_000, 7_500, 40_000)
+    assert packages[1][:-1] == packages[0]
 
 
 def test_utxos_move_before_the_exit_timelock_expires() -> None:
