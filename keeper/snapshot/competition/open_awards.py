@@ -27,9 +27,10 @@ from keeper.snapshot.bitcoin import age_s
 from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.competition.decisions import cancellation_decision
+from keeper.snapshot.competition.outvoted import with_view
 from keeper.snapshot.competition.penalties import DELIVERY_BLOCKS, Penalties
 from keeper.snapshot.competition.state import Charge, OpenAward
-from keeper.snapshot.competition.task import LiquidationTask
+from keeper.snapshot.competition.task import LiquidationTask, final_size
 from keeper.snapshot.decisions import Context, Decision
 from keeper.snapshot.reports.answers import reported_size
 
@@ -41,6 +42,13 @@ def max_bonus_ppm(context: Context, task: LiquidationTask) -> int:
     if context.network.contracts.award_names_bonus:
         return task.bonus_ppm
     return context.parameters.liquidation.bonus_max_ppm
+
+
+def with_prices(context: Context, award: OpenAward) -> OpenAward:
+    """Return an award at an outvoted feed with this view's prices, unless it has expired."""
+    if award.outvoted is None or clock.now_on(context, award.task.target.chain) > award.last:
+        return award
+    return replace(award, outvoted=with_view(context, award.task.target, award.outvoted))
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +106,7 @@ class OpenAwards:
                 if market.at_cut > award.last:  # its expiry
                     self._on_expired(award)
                 else:
-                    remaining.append(self._updated(award, market))
+                    remaining.append(self._updated(with_prices(self.context, award), market))
         return remaining
 
     def _market(self, chain: ChainId, symbol: bytes) -> _Market | None:
@@ -192,7 +200,7 @@ class OpenAwards:
         target, rules = award.task.target, self.context.parameters
         price, market = self.context.prices[target.market], rules.margin.market_of[target.market]
         unit: int = 10 ** (market.decimals + 2)
-        position = self._position_size(award)
+        position = final_size(self.context, award.task.target)
         value = min(abs(position), award.task.left_to_close(position)) * price.price_e8 // unit
         return value * max_bonus_ppm(self.context, award.task) // PPM
 
@@ -206,7 +214,7 @@ class OpenAwards:
 
     def _healthy(self, award: OpenAward) -> bool:
         if award.task.pool:  # deleveraging closes the positions of healthy accounts too
-            return not self._position_size(award)
+            return not final_size(self.context, award.task.target)
         return award.task.target.account not in self._unhealthy
 
     def _is_answered(self, award: OpenAward) -> bool:
@@ -232,16 +240,7 @@ class OpenAwards:
         if not self._owes_price:
             return True
         now = clock.now_on(self.context, award.task.target.chain)
-        return now <= award.start + award.exclusive or not self._position_size(award)
-
-    def _position_size(self, award: OpenAward) -> int:
-        """Return the signed size of an award's position at the cut."""
-        target = award.task.target
-        return sum(
-            leg.size
-            for leg in self.context.legs.get(target.account, ())
-            if (leg.chain, leg.venue, leg.market) == (target.chain, target.venue, target.market)
-        )
+        return now <= award.turn_end or not final_size(self.context, award.task.target)
 
     def _updated(self, award: OpenAward, market: _Market) -> OpenAward:
         """Return an open award after this view, and void it if the account has become healthy."""

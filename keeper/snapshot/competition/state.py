@@ -19,6 +19,7 @@ from keeper.common.units import ChainId
 from keeper.snapshot.competition.duty_state import StandbyState
 from keeper.snapshot.competition.missed_turns import MissedTurns
 from keeper.snapshot.competition.order_state import NO_ORDERS, OrderAuctions
+from keeper.snapshot.competition.outvoted import OutvotedFeed
 from keeper.snapshot.competition.task import AwardedRates, LiquidationTask
 
 MAX_CHARGES = 1024
@@ -77,6 +78,7 @@ class OpenAward:
         void_until: the expiry of a pending decision that voids the award because the account has
             recovered, or 0 if there is none.
         is_backed: whether members have enough ranks to execute it in the winner's place (turns.py).
+        outvoted: the prices by which the owner is charged, if the venue's feed favoured it.
     """
 
     task: LiquidationTask
@@ -92,6 +94,7 @@ class OpenAward:
     liable: Annotated[bool, Grouped("liability")] = True
     void_until: Annotated[int, Grouped("liability")] = 0
     is_backed: OmitDefault[bool] = False
+    outvoted: OmitDefault[OutvotedFeed | None] = None
 
     @property
     def turn_end(self) -> int:

@@ -169,6 +169,15 @@ def task_id(network: bytes, epoch: int, view: int, subject: bytes, kind: int = L
     return abi_hash(types, (_TASK, network, epoch, view, subject, kind))
 
 
+def final_size(context: Context, target: Target) -> int:
+    """Return the signed size of a position at the cut."""
+    return sum(
+        leg.size
+        for leg in context.legs.get(target.account, ())
+        if (leg.chain, leg.venue, leg.market) == (target.chain, target.venue, target.market)
+    )
+
+
 def bond_lock(value: int, price: int, parameters: Parameters) -> int:
     """Return the bond to lock for closing `value` at `price` µUSD, in the bond's smallest unit."""
     return lock_for(value, price, parameters.competition)

@@ -1,5 +1,6 @@
 """List the liquidation tasks of a view, sized for the keepers' bonds and the rate limit."""
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property
@@ -12,6 +13,7 @@ from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import slowed
 from keeper.snapshot.competition.bond import FreeBonds
 from keeper.snapshot.competition.deleveraging import Deleveraging, awaits_feed, lagging_markets
+from keeper.snapshot.competition.outvoted import expected_advantage
 from keeper.snapshot.competition.pending_awards import pending_tasks
 from keeper.snapshot.competition.state import AwardState, BrokenHedges, OpenAward
 from keeper.snapshot.competition.task import (
@@ -26,7 +28,7 @@ from keeper.snapshot.competition.task import (
 )
 from keeper.snapshot.competition.turns import HeldAwards
 from keeper.snapshot.decisions import Context
-from keeper.snapshot.reports.answers import reported_size, with_answers
+from keeper.snapshot.reports.answers import Charges, reported_size, with_answers
 
 HALVING_VIEWS, MAX_HALVINGS = 8, 7
 """A task's limit halves after the views of a slow round. It starts again after the last halving, so
@@ -59,12 +61,29 @@ def _liquidated(context: Context, awards: Sequence[OpenAward]) -> Iterator[bytes
                 yield target.account
 
 
+def _expected_charges(context: Context, awards: Sequence[OpenAward]) -> Charges:
+    """Return what owners will owe for the reported executions at an outvoted feed."""
+    by_position: dict[Position, int] = {}  # two awards of one position do not add up
+    for award in awards:
+        if award.outvoted is None:
+            continue
+        position = award.task.target.position
+        size = reported_size(context, position)
+        if size is not None and not award.task.left_to_close(size):
+            by_position[position] = expected_advantage(context, award.task, award.outvoted)
+    charges = Counter[tuple[ChainId, bytes]]()
+    for (chain, account, _, _), uusd in by_position.items():
+        charges[chain, account] += uusd
+    return charges
+
+
 class TaskSizer:
     """Sizes the tasks of one view. `window_usage` counts awards against the rate limit."""
 
     def __init__(self, context: Context, before: AwardState) -> None:
         self.context, self.before = context, before
-        self.judged = with_answers(context, _liquidated(context, before.awards))
+        charges = _expected_charges(context, before.awards)
+        self.judged = with_answers(context, _liquidated(context, before.awards), charges)
         """The inputs with the reported deposits and reductions, which size liquidations."""
         self.rules = context.parameters.competition
         self._queues = Queues(context, "Award", 1)

@@ -10,9 +10,10 @@ An answer can only lessen a liquidation:
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from keeper.chain.index.table import Table
 from keeper.common.abi import word
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
@@ -26,6 +27,9 @@ from keeper.margin.positions import Legs
 from keeper.snapshot.clearing.outstanding import asset_of
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.reports.facts import NO_FACT, Fact, FactKey, FactKind
+
+Charges = Mapping[tuple[ChainId, bytes], int]
+"""(chain, account) → the µUSD of a reported result that the account will owe once it is final."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +98,9 @@ def _improved(book: Book, answered: Legs) -> Book:
     return Book(book.marks, {**after.legs, **worse}, after, worse.keys()) if worse else after
 
 
-def with_answers(context: Context, skipped: Iterable[bytes] = ()) -> Context:
+def with_answers(
+    context: Context, skipped: Iterable[bytes] = (), charges: Charges | None = None
+) -> Context:
     """Return the inputs by which liquidations are judged and sized. No payment may read them."""
     facts, book = context.unfinalized.facts, context.book
     unhealthy = set(book.select(book.columns.unhealthy) if facts else ()).difference(skipped)
@@ -105,23 +111,26 @@ def with_answers(context: Context, skipped: Iterable[bytes] = ()) -> Context:
     if not keys:
         return context
     book = _improved(
-        book, {account: _answered(context, account, keys[account]) for account in keys}
+        book,
+        {account: _answered(context, account, keys[account], charges or {}) for account in keys},
     )
     return replace(context, legs=book.legs, book=book)
 
 
-def _answered(context: Context, account: bytes, keys: Iterable[FactKey]) -> tuple[Leg, ...]:
+def _answered(
+    context: Context, account: bytes, keys: Iterable[FactKey], charges: Charges
+) -> tuple[Leg, ...]:
     facts, deposits, trades = context.unfinalized.facts, {}, []
     # A deposit can also be reported as confirmed. The larger sum comes last, and counts.
     for key in sorted(keys, key=lambda key: facts[key].level):
         if key[0] is FactKind.TRADES:
-            trades.append(_venue_change(context, key, facts[key]))
+            trades.append(_venue_change(context, key, facts[key], charges))
         else:
             deposits[key[1:]] = deposit_leg(context, key, facts[key].level)
     return answered_legs(context.book.marks, context.legs[account], deposits.values(), trades)
 
 
-def _venue_change(context: Context, key: FactKey, fact: Fact) -> VenueChange:
+def _venue_change(context: Context, key: FactKey, fact: Fact, charges: Charges) -> VenueChange:
     _, chain, account, _, _ = key
     spec = context.network.chain(chain)
     venue, final = spec.contract("Perps"), perps.realised_of(spec, context.tables[chain], account)
@@ -129,13 +138,19 @@ def _venue_change(context: Context, key: FactKey, fact: Fact) -> VenueChange:
         Leg(chain, venue or b"", market, LegKind.PERP, size, quote, funding)
         for market, size, quote, funding in fact.positions
     ]
-    return VenueChange(positions, fact.realised[0] - final if fact.realised else 0)
+    realised = fact.realised[0] - final if fact.realised else 0
+    return VenueChange(positions, realised - charges.get((chain, account), 0))
 
 
 def final_deposits(context: Context, key: FactKey) -> int:
     """Return the sum of an account's deposits of one token in one vault at the cut."""
+    return deposits_in(context.tables, key)
+
+
+def deposits_in(tables: Mapping[ChainId, Table], key: FactKey) -> int:
+    """Return the same sum from the tables of a cut."""
     _, chain, account, vault, token = key
-    data = context.tables[chain].get(vault, DEPOSITED_TOPIC, account, word(token))
+    data = tables[chain].get(vault, DEPOSITED_TOPIC, account, word(token))
     return unsigned(data or b"", 0)
 
 

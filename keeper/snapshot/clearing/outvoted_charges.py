@@ -1,0 +1,52 @@
+"""Charge an owner its advantage from a liquidation at an outvoted feed (competition/outvoted.py).
+
+The owner owes it to the venue's pool by an entry in the ledger, and pays it like any other loss.
+"""
+
+from collections.abc import Iterator
+
+from keeper.contracts.records.awards import executions
+from keeper.contracts.records.ledger import Key
+from keeper.contracts.records.positions import pool_account
+from keeper.snapshot.competition.open_awards import with_prices
+from keeper.snapshot.competition.outvoted import advantage
+from keeper.snapshot.competition.state import OpenAward, decode
+from keeper.snapshot.decisions import Context
+
+
+def charge_entries(context: Context) -> Iterator[tuple[Key, int]]:
+    """Yield the ledger entries for the executions that this view's cut is the first to show."""
+    executed = {decision.leaf for decision in context.executed if decision.kind == "Award"}
+    if not executed:
+        return
+    # The key has the chain, because a forged award can repeat a task's id on another one.
+    awards = {
+        (award.task.target.chain, award.task.id): with_prices(context, award)
+        for award in _outvoted_awards(context)
+        if award.leaf in executed
+    }
+    for spec, records in context.chains_at_cut() if awards else ():
+        for execution in executions(spec, records):
+            award = awards.get((spec.id, execution.task))
+            if award is None or award.outvoted is None:
+                continue
+            if owed := advantage(context, award.task, award.outvoted, execution):
+                venue = award.task.target.venue
+                yield (spec.id, venue, execution.account), owed
+                yield (spec.id, venue, pool_account(context.network, spec.id)), -owed
+
+
+def chargeable_accounts(context: Context) -> set[bytes]:
+    """Return the accounts with an open award at an outvoted feed.
+
+    They may have no credit. The venue deducts only the losses that it knows from a credit, so the
+    owner could open a position on the collateral that it owes.
+    """
+    return {award.task.target.account for award in _outvoted_awards(context)}
+
+
+def _outvoted_awards(context: Context) -> list[OpenAward]:
+    state = context.previous_states.get("award")
+    if not state or not context.rules.reprices_outvoted_awards:
+        return []
+    return [award for award in decode(state).awards if award.outvoted]

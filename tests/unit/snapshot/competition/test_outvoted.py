@@ -1,0 +1,109 @@
+"""Exact cases of an owner's advantage. It is liquidated for $1,000 at an agreed price of $100."""
+
+from dataclasses import replace
+
+import pytest
+
+from keeper.contracts.records.awards import Execution
+from keeper.margin.feeds import FeedGap
+from keeper.snapshot.competition.open_awards import with_prices
+from keeper.snapshot.competition.outvoted import advantage, outvoted_feed
+from keeper.snapshot.competition.state import AwardState
+from keeper.snapshot.competition.task_size import TaskSizer
+from tests.support.auction_cases import (
+    NETWORK,
+    NOW,
+    OWNER,
+    WINNER,
+    award_of,
+    cash,
+    perp,
+    price,
+    reported,
+    task_of,
+    usd,
+    view_of,
+)
+from tests.support.clearing_model import E8, ETH, A, B
+
+TASK = task_of(1_000, seen_size=usd(2_000))
+
+
+def view(agreed=100, answer=None, side=1, chain=B, other=0, **fields):
+    gaps = (FeedGap(chain, answer * E8, 0, 0, NOW),) if answer else ()
+    prices = [price(agreed, gaps=gaps, other_e8=other * E8)]
+    return view_of(cash(50), perp(side * 2_000), prices=prices, **fields)
+
+
+def followed(first, *later):
+    award = award_of(TASK, outvoted=outvoted_feed(first, TASK))
+    for context in later:
+        award = with_prices(context, award)
+    return award
+
+
+def owed(*views, bonus, closed=1_000):
+    execution = Execution(B, TASK.id, OWNER, WINNER, 0, ETH, usd(closed), usd(bonus), 0)
+    return advantage(views[-1], TASK, followed(*views).outvoted, execution) / usd(1)
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        {},
+        {"answer": 99},
+        {"answer": 101, "side": -1},
+        {"answer": 110, "chain": A},
+        {"answer": 110, "other": 110},
+        {"answer": 110, "rule_set": 5},
+    ],
+    ids=str,
+)
+def test_only_an_outvoted_feed_that_favours_the_owner_is_recorded(case):
+    assert outvoted_feed(view(**case), TASK) is None
+
+
+def test_the_advantage_includes_the_difference_of_the_bonus():
+    assert owed(view(answer=110), bonus=11) == 99
+    assert owed(view(answer=90, side=-1), bonus=9) == 101
+
+
+def test_only_the_closed_size_is_charged():
+    assert owed(view(answer=110), bonus=5.5, closed=500) == 49.5
+    assert owed(view(answer=110), bonus=0, closed=0) == 0
+
+
+@pytest.mark.parametrize(("bonus", "expected"), [(11, 99), (10.05, 0), (10.5, 0), (12, 0)])
+def test_the_bonus_shows_whether_the_execution_preceded_the_feeds_resumption(bonus, expected):
+    assert owed(view(answer=110), view(), bonus=bonus) == expected
+
+
+def test_a_right_round_that_members_have_not_read_yet_costs_nothing():
+    assert owed(view(answer=110), bonus=10.1) == 0
+
+
+def test_a_wrong_feed_that_moves_counts_with_the_answer_that_the_venue_used():
+    assert owed(view(answer=110), view(answer=130), bonus=12) == 198
+
+
+@pytest.mark.parametrize(
+    ("agreed", "after_s", "expected"), [(105, 74, 49.5), (105, 75, 99), (95, 1, 99), (120, 1, 0)]
+)
+def test_the_owner_keeps_a_rebound_until_the_award_expires(agreed, after_s, expected):
+    assert owed(view(answer=110), view(agreed, 110, now=NOW + after_s), bonus=11) == expected
+
+
+@pytest.mark.parametrize("network", [NETWORK, replace(NETWORK, generation=1)], ids=["capped", "v1"])
+def test_a_bonus_at_another_rate_is_not_taken_for_a_price(network):
+    frozen = view(answer=90, side=-1, network=network)
+    resumed = view(side=-1, network=network)
+    assert owed(frozen, bonus=4.5) == 100.5
+    assert owed(frozen, resumed, frozen, bonus=4.5) == 0
+
+
+@pytest.mark.parametrize(("later_answer", "equity"), [(110, 40), (None, 139)])
+def test_a_reported_execution_counts_without_a_certain_advantage(later_answer, equity):
+    award = followed(view(answer=110), view(answer=later_answer))
+    context = view(answer=110, unfinalized=reported(perp(1_000, gain=89)))
+    judged = TaskSizer(context, AwardState(awards=(award,))).judged
+    assert judged.book.equity(OWNER) == usd(equity)
