@@ -19,8 +19,8 @@ DIGEST_BYTES = 32
 PART_BYTES = 1 << 20
 """The maximum bytes of a state in one response, which holds 14,000 accounts."""
 MAX_PARTS = 128
-"""The parts of one state. 100,000 accounts take 15, and full queues of decisions 70 more. This
-bounds the memory that a Byzantine peer can use.
+"""The parts of one state. 100,000 accounts take 15, full queues of decisions 70, and answers to
+margin calls up to 35. This bounds the memory that a Byzantine peer can use.
 """
 TIMEOUT_S = 2.0
 """The timeout for a whole state, and the time that each received part adds to `PARTS_TIMEOUT_S`."""

@@ -8,13 +8,31 @@ from keeper.common.formatting import chain_name, truncated_dollars
 from keeper.common.units import ChainId
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.node.monitoring.node_checks import chain_error_text
-from keeper.snapshot.reports.facts import agreed_in
+from keeper.settings.rules import rules_of
+from keeper.snapshot.reports.facts import FactKind, agreed_in, max_answers
+from keeper.snapshot.state import SnapshotState
 
 
 def head_logs_condition(chain: ChainId, logs: HeadLogs) -> Condition:
     """Return whether a member can read the logs from which it reports and fills orders."""
     step = Remedy("Add a second provider, and check the endpoints:", "keeper doctor")
     return check("head_logs", str(chain), chain_error_text(chain, logs.problem), step)
+
+
+def answers_condition(state: SnapshotState) -> Condition:
+    """Return whether the agreed state has room for a further answer to a margin call."""
+    rules = rules_of(state.rule_set)
+    answers = sum(key[0] is not FactKind.CONFIRMED for key in agreed_in(state.rules).facts)
+    if answers < max_answers(rules):
+        return ok("answers_full")
+    cause = (
+        f"the agreed state holds {answers:,} unfinalized deposits and trades, which is its limit."
+        " The smallest accounts can be liquidated although they have answered their margin calls"
+    )
+    advice = "Tell traders near liquidation to reduce their positions instead of depositing."
+    if not rules.keeps_more_answers:
+        advice += " Ask the governor to adopt the newest rule set, which has a higher limit."
+    return bad("answers_full", "", cause, Remedy(advice))
 
 
 def advance_conditions(states: Mapping[str, bytes]) -> Iterator[Condition]:

@@ -351,6 +351,13 @@ _NETWORK = {
         " chain's allowance, so other deposits may wait for finality.",
         "Ask the governor to review the chain's `confirmations`, and to change its `allowance`.",
     ),
+    "answers_full": AlertKind(
+        SOON, NOTE, "answers_full", "Answers to margin calls are left out.",
+        "All answers count again",
+        "The agreed state has no room for further unfinalized deposits and trades. The smallest"
+        " accounts can be liquidated although they have answered their margin calls.",
+        "Tell traders near liquidation to reduce their positions instead of depositing.",
+    ),
     "head_logs": AlertKind(
         SOON, NOTE, "head_logs", "New logs cannot be read.", "New logs are read again",
         "This member cannot read a chain's unfinalized logs. It fills no new orders there, and"

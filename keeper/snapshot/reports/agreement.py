@@ -23,7 +23,6 @@ from keeper.snapshot.decisions import Context
 from keeper.snapshot.reports.advances import next_advances, with_advances
 from keeper.snapshot.reports.answers import final_deposits
 from keeper.snapshot.reports.facts import (
-    MAX_ANSWERS,
     MAX_CONFIRMED,
     NO_FACT,
     STATE_KEY,
@@ -37,6 +36,7 @@ from keeper.snapshot.reports.facts import (
     agreed_in,
     decode_report,
     encode_agreed,
+    max_answers,
 )
 
 DOUBT_S = 20
@@ -136,7 +136,7 @@ def _agreed_facts(
             facts[key] = old
             if since is not None:
                 doubted[key] = since
-    for key in _beyond_limits(context.book, facts, before):
+    for key in _beyond_limits(context, facts, before):
         del facts[key]
         doubted.pop(key, None)
     return replace(before, facts=facts, doubted=doubted)
@@ -160,12 +160,13 @@ def _final_level(context: Context, key: FactKey) -> int:
     return context.cut[key[1]].number if key[0] is FactKind.TRADES else final_deposits(context, key)
 
 
-def _beyond_limits(book: Book, facts: Facts, before: AgreedReports) -> list[FactKey]:
+def _beyond_limits(context: Context, facts: Facts, before: AgreedReports) -> list[FactKey]:
     """Return the least urgent answers and the newest confirmed deposits, if there are too many."""
     confirmed = [key for key in facts if key[0] is FactKind.CONFIRMED]
     confirmed.sort(key=lambda key: (key not in before.advances, key not in before.facts, key))
-    if len(facts) - len(confirmed) <= MAX_ANSWERS:
+    places = max_answers(context.rules)
+    if len(facts) - len(confirmed) <= places:
         return confirmed[MAX_CONFIRMED:]
-    ranks = {account: rank for rank, account in enumerate(endangered(book))}
+    ranks = {account: rank for rank, account in enumerate(endangered(context.book))}
     answers = sorted(facts.keys() - confirmed, key=lambda key: (ranks.get(key[2], len(ranks)), key))
-    return confirmed[MAX_CONFIRMED:] + answers[MAX_ANSWERS:]
+    return confirmed[MAX_CONFIRMED:] + answers[places:]

@@ -9,13 +9,21 @@ from keeper.common.codec import BigInt, Codec, Inline, OmitDefault
 from keeper.common.legs import Leg
 from keeper.common.units import ChainId
 from keeper.contracts.records.perps import CreditRequest
+from keeper.settings.rules import Rules
 
 STATE_KEY = "reports"
 """The key of the agreed reports among a snapshot's rule states."""
-MAX_ANSWERS = 2_048
-"""Agreed facts of endangered accounts: eight times the open tasks, in about 250 KB."""
+MAX_ANSWERS = 16_384
+"""Agreed facts of endangered accounts, which take about 2 MB. Every view reads all of them."""
+EARLIER_MAX_ANSWERS = 2_048
+"""The same limit under rule set 5."""
 MAX_CONFIRMED = 512
 """Agreed confirmed deposits, and advances. Further deposits wait for a place or for finality."""
+
+
+def max_answers(rules: Rules) -> int:
+    """Return how many facts of endangered accounts the agreed state holds."""
+    return MAX_ANSWERS if rules.keeps_more_answers else EARLIER_MAX_ANSWERS
 
 
 class FactKind(IntEnum):

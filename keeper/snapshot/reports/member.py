@@ -3,21 +3,24 @@
 A report has room for about 50 entries, so it lists only what the agreed state lacks: requests for
 credit, corrections of agreed facts, and new facts. Every member uses the same order, so
 that f + 1 of them name the same entries when not all fit.
+
+Deposits are left out until they add about a dollar, because anyone can deposit for any account.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice, zip_longest
 
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.settings.rules import rules_of
+from keeper.snapshot import dust
 from keeper.snapshot.clearing.credit import credits_in_flight, is_answerable
 from keeper.snapshot.decision_fields import AwardFields, fields_of
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.reports.agreement import endangered, reported_chains
+from keeper.snapshot.reports.answers import deposits_in
 from keeper.snapshot.reports.events import RecentEvents
 from keeper.snapshot.reports.facts import (
-    MAX_ANSWERS,
     MAX_CONFIRMED,
     NO_FACT,
     REPORT_CODEC,
@@ -28,6 +31,7 @@ from keeper.snapshot.reports.facts import (
     MemberReport,
     SeenRequest,
     agreed_in,
+    max_answers,
 )
 
 MAX_REPORT_BYTES, COMMITTEE_BYTES = 6 * 1024, 96 * 1024
@@ -40,6 +44,7 @@ MAX_LIMIT = 2**64
 
 _Entries = list[tuple[FactKey, Fact]]
 _Chains = Mapping[ChainId, RecentEvents]
+_DustTest = Callable[[FactKey, Fact], bool]
 
 
 def member_report(
@@ -67,7 +72,10 @@ def member_report(
     confirmed = _confirmed(setting, snapshot, chains)
     waiting = _open_requests(setting, snapshot, chains, {key[2] for key in confirmed})
     requests = _chosen_requests(waiting, limit // BYTES_PER_REQUEST, tick)
-    corrections = sorted(_corrections(agreed, chains, confirmed))
+    is_dust = _dust_test(setting, snapshot)
+    corrections = sorted(
+        entry for entry in _corrections(agreed, chains, confirmed) if not is_dust(*entry)
+    )
     places = MAX_CONFIRMED - sum(key[0] is FactKind.CONFIRMED for key in agreed)
     asking = {account for _, account, _, _ in waiting}
     deposits = [
@@ -75,8 +83,8 @@ def member_report(
         for key in sorted(confirmed, key=lambda key: (key[2] not in asking, key))
         if key not in agreed and _can_back_credit(setting, snapshot, key, confirmed[key])
     ]
-    # Corrections alternate with new answers, because anyone can cause either with tiny deposits.
-    turns = zip_longest(corrections, _new_answers(snapshot, chains))
+    # Corrections alternate with new answers, because anyone can cause either with small deposits.
+    turns = zip_longest(corrections, _new_answers(setting, snapshot, chains, is_dust))
     entries = [entry for turn in turns for entry in turn if entry]
     entries += [(key, confirmed[key]) for key in deposits[:places]]
     view = snapshot.header.view
@@ -148,7 +156,30 @@ def _corrections(
                 yield key, seen
 
 
-def _new_answers(snapshot: Snapshot, chains: _Chains) -> _Entries:
+def _dust_test(setting: EpochSetting, snapshot: Snapshot) -> _DustTest:
+    """Return a test of whether a sum of deposits adds only dust to the agreed or the final one."""
+    agreed = agreed_in(snapshot.state.rules).facts
+    by_asset = dust.decode(snapshot.state.rules.get(dust.STATE_KEY, b"")).tokens
+    thresholds = {
+        (spec.id, token.address): by_asset.get(token.asset, 0)
+        for spec in setting.network.chains
+        for token in spec.tokens
+    }
+
+    def is_dust(key: FactKey, fact: Fact) -> bool:
+        kind, chain, _, _, token = key
+        if kind is not FactKind.DEPOSITS or snapshot.cache is None:
+            return False
+        known = agreed.get(key)
+        counted = known.level if known else deposits_in(snapshot.cache.sources.tables, key)
+        return 0 <= fact.level - counted < thresholds.get((chain, token), 0)
+
+    return is_dust
+
+
+def _new_answers(
+    setting: EpochSetting, snapshot: Snapshot, chains: _Chains, is_dust: _DustTest
+) -> _Entries:
     """Return the endangered accounts' facts that are not agreed yet, the most urgent first."""
     active = set[bytes]().union(*(recent.by_account for recent in chains.values()))
     seen = (
@@ -158,7 +189,9 @@ def _new_answers(snapshot: Snapshot, chains: _Chains) -> _Entries:
         for entry in chains[chain].facts_of(account).items()
     )
     agreed = agreed_in(snapshot.state.rules).facts
-    new = [(key, fact) for key, fact in islice(seen, MAX_ANSWERS) if key not in agreed]
+    answers = (entry for entry in seen if entry[0] in agreed or not is_dust(*entry))
+    places = max_answers(rules_of(setting.rule_set))
+    new = [(key, fact) for key, fact in islice(answers, places) if key not in agreed]
     # In a crash, most trades are executed awards, which the rules count already.
     awarded = {
         fields_of(decision, AwardFields).account

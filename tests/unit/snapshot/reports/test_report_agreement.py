@@ -4,7 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.snapshot.reports import agreement, member
+from keeper.common.condition import State
+from keeper.network.epoch.state_transfer import PART_BYTES
+from keeper.network.status.report_checks import answers_condition
+from keeper.snapshot.reports import agreement, facts
 from keeper.snapshot.reports.agreement import DOUBT_S, MAX_LAG_VIEWS
 from keeper.snapshot.reports.events import RecentEvents
 from keeper.snapshot.reports.facts import (
@@ -103,8 +106,7 @@ def test_a_fact_outlasts_its_support_by_20_seconds(votes, later):
 
 
 def test_a_flood_of_answers_is_reported_once_and_the_largest_accounts_get_the_places(monkeypatch):
-    for module in (member, agreement):
-        monkeypatch.setattr(module, "MAX_ANSWERS", 150)
+    monkeypatch.setattr(facts, "MAX_ANSWERS", 150)
     net = Members()
     net.open_longs(200, at_risk=200)
     net.settle_in()
@@ -118,6 +120,31 @@ def test_a_flood_of_answers_is_reported_once_and_the_largest_accounts_get_the_pl
             net.report()
     assert {key[2] for key in net.facts} == set(ranked[:150])
     assert len(net.reports[0]) < 20
+    assert "holds 150 unfinalized" in answers_condition(net.snapshot.state).cause
+    net.step(net.final_s)
+    assert answers_condition(net.snapshot.state).state is State.OK
+
+
+def test_the_widest_answers_take_35_of_the_parts_in_which_a_state_is_fetched():
+    positions = ((ETH, -(2**95), -(2**95), -(2**95)),) * 16  # a venue has at most 16 markets
+    widest = facts.AgreedReports({TRADES: Fact(2**63, positions, (2**127,))}, {TRADES: 2**32})
+    assert len(facts.encode_agreed(widest)) * facts.MAX_ANSWERS <= 35 * PART_BYTES
+
+
+def test_deposits_are_reported_whenever_they_have_added_a_dollar():
+    net = Members()
+    net.open_longs(1, at_risk=1)
+    net.deposit(trader(0), A, 10 * USD)
+    net.settle_in()
+    net.fall(5)
+    net.step()
+    agreed = []
+    for amount in (USD - 1, 1, USD - 1, 1):
+        net.deposit(trader(0), A, amount)
+        net.report()
+        net.step(DOUBT_S)
+        agreed.append(net.facts.get(DEPOSITS))
+    assert agreed == [None, Fact(11 * USD), Fact(11 * USD), Fact(12 * USD)]
 
 
 def test_refused_requests_do_not_keep_an_older_one_out_of_the_reports():
