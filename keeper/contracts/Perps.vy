@@ -415,6 +415,18 @@ def waiting(account: bytes32) -> uint256:
 
 @external
 @view
+def pending_order(account: bytes32, ahead: uint256) -> (bytes32, uint256, bool):
+    """
+    @notice The pending order with so many ahead of it.
+    @return Its market, the end of its delay (0: there is no such order), and whether a stop of the
+        market or a sequencer's outage makes it wait for a new round.
+    """
+    pending: Order = self._queued_order(account, ahead)
+    return self.ids[pending.market], pending.at, self._needs_new_round(pending)
+
+
+@external
+@view
 def markets() -> DynArray[bytes32, MAX_MARKETS]:
     """
     @notice All market ids in order.
@@ -1157,7 +1169,7 @@ def _abs(a: int256) -> uint256:
 @pure
 def _value(size: int256, price: uint256, market: Market) -> int256:
     # The signed value in µUSD, rounded down.
-    return self._mul_div(size, convert(price, int256), 10 ** (convert(market.decimals, int256) + 2))
+    return self._mul_div(size, convert(price, int256), 10 ** unsafe_add(convert(market.decimals, int256), 2))
 
 
 @internal
@@ -1191,8 +1203,8 @@ def _signed(word: uint256, above: uint256, bits: uint256) -> int256:
 @pure
 def _pack_signed(number: int256, bits: uint256) -> uint256:
     # Encodes a number as two's complement in `bits` bits.
-    half: int256 = convert(1 << unsafe_sub(bits, 1), int256)
-    self._require_fits(0 - half <= number and number < half)
+    sign: int256 = number >> unsafe_sub(bits, 1)
+    self._require_fits(sign == number >> 255)
     return convert(convert(number, bytes32), uint256) & ((1 << bits) - 1)
 
 
@@ -1465,12 +1477,12 @@ def _funding_state(i: uint256, market: Market, price: uint256) -> int256[2]:
     if elapsed == 0 or skew == 0:
         return [skew, index]
     scale: int256 = convert(market.skew_scale, int256)
-    pressure: int256 = max(0 - scale, min(scale, skew))
+    pressure: int256 = max(unsafe_sub(0, scale), min(scale, skew))
     per_unit: int256 = self._value(FUNDING_ONE, price, market)
-    rate: int256 = convert(market.max_funding_ppm, int256) * pressure
+    rate: int256 = unsafe_mul(convert(market.max_funding_ppm, int256), pressure)  # 32 and 96 bits
     return [
         skew,
-        index + self._mul_div(per_unit * rate, elapsed, scale * PPM_DAY),
+        index + self._mul_div(per_unit * rate, elapsed, unsafe_mul(scale, PPM_DAY)),  # 96 and 37 bits
     ]
 
 

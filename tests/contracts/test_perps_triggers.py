@@ -1,0 +1,190 @@
+"""A trigger closes a share of its own position, once, at a price that nobody chooses."""
+
+import pytest
+
+from keeper.common.units import PPM
+from keeper.contracts.records import compaction
+from keeper.contracts.records.perps import TRIGGER_SET_TOPIC
+from keeper.margin.breaker import BreakerLevel
+from tests.support.contracts import E8, ETH_USD
+from tests.support.two_market_venue import (
+    ABOVE,
+    BELOW,
+    BTC,
+    ETH,
+    QUIET_S,
+    Fill,
+    TwoMarketVenue,
+    terms,
+)
+
+
+@pytest.fixture
+def venue(env):
+    return TwoMarketVenue(env)
+
+
+@pytest.fixture
+def reached(venue):
+    """The venue after the feed has reached a stop loss at $1,995."""
+    venue.set_trigger(BELOW, terms(1_995))
+    venue.publish(1_990)
+    return venue
+
+
+@pytest.mark.parametrize(
+    ("side", "dollars", "rounds", "is_due"),
+    [
+        (BELOW, 1_995, [1_995], True),
+        (BELOW, 1_995, [1_995.01], False),
+        (ABOVE, 2_005, [2_005], True),
+        (ABOVE, 2_005, [2_004.99], False),
+        (ABOVE, 2_005, [2_016], True),  # two thresholds and 0.5 %
+        (ABOVE, 2_005, [2_016.01], False),
+        (ABOVE, 2_005, [2_100, 2_400], True),
+        (BELOW, 1_999, [1_600], False),
+        (BELOW, 1_900, [1_600, 2_000], False),
+        (BELOW, 1_900, [0, 1_600], False),
+        (BELOW, 1_900, [1_600, 1_597], True),
+        (BELOW, 1_900, [1_800, 1_600], True),
+    ],
+)
+def test_a_round_that_jumps_needs_a_second_one(env, venue, side, dollars, rounds, is_due):
+    venue.set_trigger(side, terms(dollars))
+    for price in rounds:
+        venue.publish(price)
+    if is_due:
+        venue.fire(side)
+    else:
+        with env.reverts("perps: not due"):
+            venue.fire(side)
+    assert venue.read("waiting") == is_due
+
+
+def test_a_stale_or_invalid_price_fires_nothing(env, reached):
+    env.mine(1, 3_601)
+    with env.reverts("perps: stale price"):
+        reached.fire()
+    reached.publish(0)
+    with env.reverts("perps: no price"):
+        reached.fire()
+
+
+def test_a_queued_trigger_does_not_touch_a_later_position(reached):
+    reached.close(10)
+    reached.open(3)
+    reached.fire()
+    assert [reached.fill(QUIET_S).size, reached.fill().size] == [-10, 3]
+    assert reached.fill() == Fill(cancelled="perps: no trigger")
+    assert reached.held() == 3
+
+
+def test_it_queues_once_behind_a_full_queue_and_closes_the_size_at_its_fill(env, reached):
+    for _ in range(8):
+        reached.open(1)
+    reached.fire()
+    with env.reverts("perps: not due"):
+        reached.fire()
+    assert [reached.fill(QUIET_S).size for _ in range(9)] == [1] * 8 + [-18]
+
+
+def test_a_partial_take_profit_fires_once_and_leaves_the_stop_loss(env, venue):
+    venue.set_trigger(ABOVE, terms(2_005, PPM // 2))
+    venue.set_trigger(BELOW, terms(1_995))
+    venue.publish(2_006)
+    venue.fire(ABOVE)
+    assert venue.fill(QUIET_S) == Fill(size=-5, price=2_002.991)
+    with env.reverts("perps: no trigger"):
+        venue.fire(ABOVE)
+    assert venue.triggers() == [terms(1_995), 0]
+
+
+def test_one_order_opens_a_short_with_both_triggers(venue):
+    venue.open(-1, BTC, below=terms(50_000), above=terms(60_100))
+    venue.fill(QUIET_S)
+    assert venue.triggers(BTC) == [terms(50_000), terms(60_100)]
+    venue.publish(60_200, BTC)
+    venue.fire(ABOVE, BTC)
+    assert venue.fill(QUIET_S) == Fill(size=1, price=60_290.3)
+    assert venue.triggers(BTC) == [0, 0]
+
+
+def test_the_owner_cannot_refuse_the_price(env, reached):
+    reached.fire()
+    reached.publish(1_950)
+    with env.reverts("perps: order pending"):
+        reached.set_trigger(BELOW, 0)
+    with env.reverts("perps: order pending"):
+        reached.open(1, below=terms(1, 1))
+    assert reached.fill() == Fill(size=-10, price=1_950)
+
+
+@pytest.mark.parametrize("limit", range(2**59 - 4, 2**59))
+def test_an_owner_cannot_use_the_price_limits_of_triggers_and_flows(env, venue, limit):
+    with env.reverts("perps: number too large"):
+        venue.as_owner("order", ETH_USD, E8, True, limit)
+
+
+@pytest.mark.parametrize(("market", "left"), [(BTC, 0), (ETH, terms(900))])
+def test_a_cancelled_opening_ends_its_triggers_unless_there_is_a_position(venue, market, left):
+    venue.open(1, market, limit=1_000, below=terms(900))
+    assert venue.fill(QUIET_S).cancelled == "perps: beyond the price limit"
+    assert venue.triggers(market) == [left, 0]
+
+
+def test_it_closes_what_a_partial_liquidation_has_left(reached):
+    reached.fire()
+    reached.liquidate(4)
+    assert reached.fill(QUIET_S).size == -6
+
+
+def test_a_full_liquidation_cancels_its_order_for_free(reached):
+    reached.fire()
+    reached.liquidate(10)
+    realised = reached.read("realised")
+    assert reached.fill(QUIET_S).cancelled == "perps: no position"
+    assert (reached.read("realised"), reached.triggers()) == (realised, [0, 0])
+
+
+def test_no_expired_credit_pause_or_stop_of_the_whole_chain_delays_it(env, reached):
+    reached.publish(1_990, after_s=100_000)
+    env.call("Breaker", "pause", bytes(32), sender="governor")
+    reached.set_level(BreakerLevel.STOP, bytes(32))
+    reached.fire()
+    assert reached.fill(QUIET_S) == Fill(size=-10, price=1_987.015)
+
+
+@pytest.mark.parametrize("cause", ["outage", "stop"])
+def test_it_gets_the_next_round_after_an_outage_or_a_stop(env, reached, cause):
+    if cause == "outage":
+        reached.restart_sequencer()
+    else:
+        reached.set_level(BreakerLevel.STOP)
+    reached.fire()
+    with env.reverts("perps: price not yet available"):
+        reached.fill(600)
+    reached.publish(1_800)
+    assert reached.fill() == Fill(size=-10, price=1_800)
+
+
+@pytest.mark.parametrize("wanted", [terms(0), terms(1_900, 0), terms(1_900, PPM + 1)])
+def test_terms_need_a_price_and_a_share_of_at_most_the_whole(env, venue, wanted):
+    with env.reverts("perps: invalid trigger"):
+        venue.set_trigger(ABOVE, wanted)
+    with env.reverts("perps: invalid trigger"):
+        venue.open(1, above=wanted)
+
+
+@pytest.mark.parametrize("market", [BTC, 16, 2**254])
+def test_a_trigger_needs_a_position(env, venue, market):
+    with env.reverts("perps: no position"):
+        venue.set_trigger(BELOW, terms(1), market)
+    with env.reverts("perps: no position"):
+        venue.fire(BELOW, market)
+
+
+def test_a_compaction_removes_only_the_record_of_a_trigger_that_has_ended(env, venue):
+    for wanted in (terms(2_100), 0):
+        ((_, topics, data),) = venue.set_trigger(ABOVE, wanted).logs
+        assert topics == (TRIGGER_SET_TOPIC, venue.account, ABOVE.to_bytes(32))
+        assert compaction.is_finished(topics[0], data, env.now) == (wanted == 0)
