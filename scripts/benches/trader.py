@@ -8,6 +8,7 @@ import json
 import subprocess
 import sys
 
+from keeper.network.deploy.creation import ORDER_DELAY_S
 from keeper.settings.rules import NEWEST_RULE_SET
 from scripts.benches import rpc
 from scripts.benches._figure import at_least, at_most, figure
@@ -28,8 +29,12 @@ def waits(members: int) -> None:
     command = [sys.executable, "-m", "scripts.benches._trader_waits", str(members)]
     seen = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
     at_most("credit on final collateral", seen["credit_s"], "s", 15)
-    at_most("order to fill on a quiet feed, with the credit", seen["fill_s"], "s", 75)
-    at_most("first deposit to fill, with an allowance", seen["first_fill_s"], "s", 120)
+    at_most(
+        "order to fill on a quiet feed, with the credit", seen["fill_s"], "s", 65 + ORDER_DELAY_S
+    )
+    at_most(
+        "first deposit to fill, with an allowance", seen["first_fill_s"], "s", 110 + ORDER_DELAY_S
+    )
     figure("close to cash", seen["cash_s"], "s")
     at_most(
         "close to cash, beyond one finality period", seen["cash_after_final_s"], "s", AFTER_FINAL_S

@@ -37,7 +37,8 @@ async def test_the_commands_of_both_guides_found_a_network(tmp_path):
                 for participant in (scenario.founder, *scenario.operators)
                 for line in participant.command_lines
             }
-            assert typed == set(commands("deploy-a-network.md"))
+            guide = commands("deploy-a-network.md")  # the scenario has only two chains
+            assert typed == {re.sub(r" --\w+ \$THIRD", "", line) for line in guide}
             assert scenario.dial_backs == {1: "fine", 2: "fine", 3: "fine"}
             assert not list(tmp_path.glob("*/home/keys/restored")), "a new key has no lost votes"
             member = scenario.operators[1]

@@ -417,8 +417,11 @@ async def test_a_network_is_deployed_from_one_file(
 
 
 @pytest.mark.long
-async def test_a_network_of_release_0_4_0_is_verified_with_what_it_lacks(anvil_binary, tmp_path):
-    file, key, old = tmp_path / "mine.toml", tmp_path / "key", keeper_of(COMMITS[4], tmp_path)
+@pytest.mark.parametrize(("version", "defect"), [(4, "early credit is unsafe"), (5, "free option")])
+async def test_an_older_network_is_verified_with_what_it_lacks(
+    anvil_binary, tmp_path, version, defect
+):
+    file, key, old = tmp_path / "mine.toml", tmp_path / "key", keeper_of(COMMITS[version], tmp_path)
     async with chain_of(anvil_binary, HUB) as hub, chain_of(anvil_binary, VENUE) as venue:
         key.write_text(hub.key(0).hex())
         chains = [f"--chain={anvil.chain}={anvil.url}" for anvil in (hub, venue)]
@@ -436,5 +439,7 @@ async def test_a_network_of_release_0_4_0_is_verified_with_what_it_lacks(anvil_b
         await trio.run_process([old, "network", "deploy", file, "--key", key])
         rows = json.loads(await invoke("verify", str(file), "--json"))
     assert (rows["deployment"], rows["unsafe_contracts"]) == ("complete", False)
-    assert rows["release"].startswith("contract version 4 (the current one is 5)")
-    assert "early credit is unsafe and stays off" in rows[f"defects on chain {VENUE}"]
+    assert rows["release"].startswith(f"contract version {version} (the current one is 6)")
+    assert defect in rows[f"defects on chain {VENUE}"]
+    assert "parameters propose" in rows["advice on breakers"]
+    assert "with 4 minimum bonds" in rows["bonds can liquidate"]

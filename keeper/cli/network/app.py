@@ -35,6 +35,7 @@ from keeper.network.deploy import (
 )
 from keeper.network.deploy.known_feeds import KNOWN_FEEDS
 from keeper.network.deploy.network_plan import NetworkPlan
+from keeper.network.verify.advice import advice_rows, bond_rows
 from keeper.network.verify.deployed import (
     SEATS,
     deployed_rows,
@@ -127,7 +128,8 @@ async def verify(
             help="Exit with status 1 for a warning about the plan, unsafe, unproven or undeployed"
             " contracts, a chain without a committee, a stale endpoint, a member with no bond left"
             " to slash, a feed without times of observation,"
-            " or a network founded with rule set 4 or later without its record.",
+            " or a network founded with rule set 4 or later without its record."
+            " Advice does not fail it.",
         ),
     ] = False,
     record: Annotated[
@@ -150,6 +152,7 @@ async def verify(
     rows |= terms_rows(plan, timings, parameters, deployed)
     rows |= await untimed_rows(session, plan, timings) | await feed_rows(session, plan)
     rows |= plan_capacity.describe(plan, timings, parameters, deployed)
+    rows |= bond_rows(plan, timings, parameters) | advice_rows(plan, parameters, deployed)
     rows |= {"deployment": "not deployed yet", "unsafe_contracts": None}
     if deployment.progress_file(path).exists():
         rows["deployment"] = "interrupted: repeat `keeper network deploy` to finish it"

@@ -104,8 +104,9 @@ def plan_digest(plan: NetworkPlan, version: int = CURRENT_VERSION) -> str:
     plan = replace(plan, chains=chains, ledgers=ledgers, folder=Path())
     rows = tuple(map(_hashed_fields, chains))
     values = dict(zip((field.name for field in fields(plan)), astuple(plan), strict=True))
-    if not plan.members:
-        del values["members"]
+    for newer in ("members", "slow_window_ppm"):
+        if not values[newer]:
+            del values[newer]
     return keccak(repr(tuple((values | {"chains": rows}).values())).encode()).hex()
 
 

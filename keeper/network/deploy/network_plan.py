@@ -41,7 +41,7 @@ DAY_S = 86_400
 MAX_POOL_USD = 10**11
 MIN_ALLOWANCE_USD = 100
 """Keepers advance no less, because it would back no credit."""
-_OPTIONAL = {"min_bond", "payout_s", "timelock_s", "native_usd", "members"}
+_OPTIONAL = {"min_bond", "payout_s", "timelock_s", "native_usd", "members", "slow_window_ppm"}
 
 TEMPLATE = """\
 # The plan of a Flowkeeper network. `keeper network verify` checks it against the chains.
@@ -69,6 +69,10 @@ hub = {hub}
 # Optional. The price of the hub's native token in dollars, at which bonds are valued. By default it
 # is read from this plan's feed for that token, such as the feed of ETH-USD or WETH.
 # native_usd = "3000"
+# Recommended. The share of the limit on liquidated value that remains while a breaker slows
+# liquidations. The sets have 250_000, which limits the harm of a wrong price, but can leave bad
+# debt in a crash.
+# slow_window_ppm = 1_000_000
 # To accept bitcoin, see docs/how-to/deposit-bitcoin.md. Add it before you deploy.
 {chains}"""
 HEARTBEAT_S = 86_400
@@ -220,6 +224,8 @@ class NetworkPlan:
     ledgers: tuple[LedgerPlan, ...] = ()
     members: tuple[bytes, ...] = ()
     """The admitted operators, sorted; empty if the plan has no list."""
+    slow_window_ppm: int = 0
+    """Replaces the set's parameter of this name, unless it is 0."""
 
     def ledger_feeds(self, chain: ChainId) -> list[Feed]:
         """Return the feeds on a chain that price the coins of the Bitcoin chains."""
@@ -344,6 +350,14 @@ def _allowance(chain: str, row: Mapping[str, Any]) -> tuple[int, int]:
     return confirmations, dollars
 
 
+def _slow_window_ppm(raw: Mapping[str, Any]) -> int:
+    if (share := raw.get("slow_window_ppm")) is None:
+        return 0
+    if type(share) is not int or not 0 < share <= PPM:
+        raise ValueError(f"slow_window_ppm {share!r} is not a number from 1 to {PPM}")
+    return share
+
+
 def read_members(listed: object, committee_size: int = 4) -> tuple[bytes, ...]:
     """Return a list of operator addresses in order, or raise ValueError."""
     if not isinstance(listed, list) or not committee_size <= len(listed) <= MAX_ROWS:
@@ -394,6 +408,7 @@ def read(path: Path) -> NetworkPlan:
             _amount(raw, "native_usd", PRICE_DECIMALS, 0),
             ledgers,
             read_members(raw["members"], int(raw["committee_size"])) if "members" in raw else (),
+            _slow_window_ppm(raw),
         )
         if 1000 * plan.payout_s < plan.tick_ms or not 1 <= plan.timelock_s <= 7 * DAY_S:
             raise ValueError(

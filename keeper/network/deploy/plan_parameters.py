@@ -66,6 +66,9 @@ def parameters(
     named = reduce(with_ledger, plan.ledgers, named)
     if has_terms:
         named = with_liquidation_limit(with_margin_terms(named, _venues(plan)), _pools(plan))
+    if plan.slow_window_ppm:
+        breakers = dataclasses.replace(named.breakers, slow_window_ppm=plan.slow_window_ppm)
+        named = dataclasses.replace(named, breakers=breakers)
     rotation = dataclasses.replace(named.rotation, admitted=plan.members or named.rotation.admitted)
     return dataclasses.replace(_with_allowances(named, plan), rotation=rotation)
 

@@ -11,7 +11,7 @@ from typing import Any
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.units import ChainId
 from keeper.contracts import artifact, releases
 from keeper.network.deploy.block_timing import BlockTiming
@@ -30,6 +30,7 @@ from keeper.network.doctor.seats import (
 from keeper.network.posted_bonds import posted_bonds
 from keeper.network.status.rule_faults import upgrade_step
 from keeper.network.verify import founder
+from keeper.network.verify.advice import BONDS_ROW, bond_rows
 from keeper.network.verify.contracts import (
     REGISTERED,
     argument_changes,
@@ -119,6 +120,17 @@ async def _committee_rows(hub: EvmChain, spec: NetworkSpec) -> dict[str, str]:
         if label == SEATS:
             rows[QUORUM] = quorum or "not known, because too many members have no bond"
     return rows
+
+
+async def _posted_bond_rows(
+    session: Session, plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming], spec: NetworkSpec
+) -> dict[str, str]:
+    try:
+        bonds = await session.read(spec.hub, partial(posted_bonds, spec=spec))
+    except FlowkeeperError as error:
+        return {BONDS_ROW: f"not known, because the bonds cannot be read: {error}"}
+    posted_wei = sum(amount for amount, _ in bonds.values())
+    return bond_rows(plan, timings, Parameters.decode(spec.parameters), posted_wei)
 
 
 async def deployed_rows(
@@ -212,6 +224,7 @@ async def deployed_rows(
     else:
         rows[UNPROVEN_ROW] = UNPROVEN
     rows |= await session.read(spec.hub, partial(_committee_rows, spec=spec))
+    rows |= await _posted_bond_rows(session, plan, timings, spec)
     for chain, chain_versions in versions.items():
         if defects := releases.defects(chain_versions):
             rows[f"defects on chain {chain}"] = releases.describe(defects)

@@ -7,11 +7,11 @@ from typing import Any
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, symbol_text
-from keeper.margin.feeds import feeds_by_asset
 from keeper.network.deploy import block_timing, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.known_feeds import KNOWN_FEEDS
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
+from keeper.network.verify.advice import asset_feeds
 from keeper.network.verify.constructors import constructor_faults
 from keeper.network.verify.deployed import MEMBERS, QUORUM, SEATS, UNTIMED_ROW, members_text
 from keeper.network.verify.feed_times import (
@@ -21,7 +21,7 @@ from keeper.network.verify.feed_times import (
     recent_rounds,
 )
 from keeper.network.verify.pins import checked_pin_text
-from keeper.network.verify.tokens import checked_tokens, planned_feeds
+from keeper.network.verify.tokens import checked_tokens
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
@@ -122,12 +122,7 @@ def _feed_prices(chain: ChainPlan, timing: BlockTiming) -> str:
 
 
 def _too_few_feeds(plan: NetworkPlan, parameters: Parameters) -> dict[str, str]:
-    listed = [
-        (chain.id, feed)
-        for chain in plan.chains
-        for feed in (*planned_feeds(chain), *plan.ledger_feeds(chain.id))
-    ]
-    assets = feeds_by_asset(listed, parameters)
+    assets = asset_feeds(plan, parameters)
     return {
         row: f"{', '.join(names)}: {risk}"
         for count, row, risk in (
