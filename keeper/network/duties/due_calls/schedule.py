@@ -18,9 +18,12 @@ BATCH_SIZE = 64
 """Calls simulated in one poll: this member's own and the least recently simulated first."""
 MAX_PAUSE_S = 900
 """A call that is not urgent waits half of its age for its next simulation, up to this long."""
-QUIET_FILL_AGES_S = range(38, 56)
-"""The seconds after its listing in which a fill becomes due on a quiet feed, with the default order
-delay. Its first member then simulates it at each poll, because heads can be sampled 8 s apart."""
+QUIET_FILL_AGES_S = range(28, 46)
+"""The seconds after its listing and its order delay in which a fill becomes due on a quiet feed.
+Its first member then simulates it at each poll, because heads can be sampled 8 s apart."""
+NEW_CALL_S = 120
+"""Urgent calls up to this age get half of a batch, because thousands of older orders can wait in a
+stopped market."""
 
 
 @dataclass(slots=True)
@@ -37,7 +40,8 @@ class _ScheduledCall:
 class CallSchedule:
     """The schedule of the member with index `me` of `size`."""
 
-    def __init__(self, kind: DueFunction, me: int, size: int) -> None:
+    def __init__(self, kind: DueFunction, me: int, size: int, order_delay_s: int = 0) -> None:
+        self._order_delay_s = order_delay_s
         self._kind, self._me, self._size = kind, me, size
         self._turns = RoundRobin[DueCall](size, doublings=kind.doublings, batch=MAX_IN_FLIGHT)
         self._entries: dict[DueCall, _ScheduledCall] = {}
@@ -60,14 +64,20 @@ class CallSchedule:
             is_left = entry.failed_check is not None and entry.failed_check == entry.call.check
             return is_left, entry.simulate_at + self._turn(entry.call) * self._turns.turn_length
 
-        waiting = (
+        waiting = [
             entry
             for call, entry in self._entries.items()
             if now >= entry.simulate_at
             and (entry.block != head or self._is_imminent(entry, now))
             and call not in self._sending
+        ]
+        new = (
+            entry
+            for entry in waiting
+            if entry.call.urgent and not entry.failed_check and now - entry.listed_at <= NEW_CALL_S
         )
-        return [entry.call for entry in nsmallest(BATCH_SIZE, waiting, rank)]
+        chosen = nsmallest(BATCH_SIZE // 2, new, rank) + nsmallest(BATCH_SIZE, waiting, rank)
+        return list(dict.fromkeys(entry.call for entry in chosen))[:BATCH_SIZE]
 
     def simulated(
         self, call: DueCall, head: object, now: float, *, succeeds: bool, passes: bool
@@ -103,7 +113,7 @@ class CallSchedule:
         return (
             entry.call.function == "fill"
             and not (entry.is_due or entry.failed_check or self._turn(entry.call))
-            and int(now - entry.listed_at) in QUIET_FILL_AGES_S
+            and int(now - entry.listed_at) - self._order_delay_s in QUIET_FILL_AGES_S
         )
 
     def _turn(self, call: DueCall) -> int:

@@ -22,6 +22,7 @@ from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.port import Call as ContractCall
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.perps import FILLED_TOPIC
+from keeper.network.deploy.creation import Arguments
 from keeper.network.duties.batches import ChainBatches
 from keeper.network.duties.due_calls import payouts, upkeep
 from keeper.network.duties.due_calls.call import KINDS, DueCall
@@ -56,6 +57,13 @@ class _ChainCalls:
     """The result of the search for each of the `unexplained_reserves`."""
     outputs: dict[DueCall, bytes] = field(default_factory=dict)
     """The last simulated result of each listed call."""
+
+
+def _order_delay_s(spec: ChainSpec) -> int:
+    try:
+        return Arguments.of(spec).order_delay_s
+    except ValueError:  # a venue without published arguments has no delay
+        return 0
 
 
 class DueCallSender:
@@ -107,7 +115,10 @@ class DueCallSender:
                     spec, watcher, trio.current_time(), is_reported=spec.id in reported
                 )
                 self.head_logs[spec.id] = orders
-                schedules = {name: CallSchedule(kind, me, size) for name, kind in KINDS.items()}
+                schedules = {
+                    name: CallSchedule(kind, me, size, _order_delay_s(spec))
+                    for name, kind in KINDS.items()
+                }
                 chain = _ChainCalls(spec, watcher, orders, schedules)
                 nursery.start_soon(self._follow, chain, nursery)
                 nursery.start_soon(self._search, chain)

@@ -6,11 +6,26 @@ from keeper.network.duties.due_calls.call import KINDS, DueCall
 from keeper.network.duties.due_calls.schedule import CallSchedule
 
 
-@pytest.mark.parametrize(("age_s", "members"), [(20, 0), (40, 1), (52, 1), (60, 0)])
-def test_one_member_simulates_a_fill_again_while_it_is_about_to_become_due(age_s, members):
+@pytest.mark.parametrize("delay_s", [10, 30])
+@pytest.mark.parametrize(("after_s", "members"), [(10, 0), (30, 1), (42, 1), (50, 0)])
+def test_one_member_simulates_a_fill_again_while_it_is_about_to_become_due(
+    delay_s, after_s, members
+):
+    age_s = delay_s + after_s
     call = DueCall(1, bytes(20), "fill", (bytes(32), bytes(32)), first=2, urgent=True)
-    schedules = [CallSchedule(KINDS["fill"], member, 4) for member in range(4)]
+    schedules = [CallSchedule(KINDS["fill"], member, 4, delay_s) for member in range(4)]
     for schedule in schedules:
         schedule.update([call], 0)
         schedule.simulated(call, "head", age_s - 2, succeeds=False, passes=True)
     assert sum(len(schedule.to_simulate("head", age_s)) for schedule in schedules) == members
+
+
+def test_orders_that_wait_in_a_stopped_market_do_not_delay_a_new_one():
+    *waiting, new = (
+        DueCall(1, bytes(20), "fill", (number.to_bytes(32), bytes(32)), urgent=True)
+        for number in range(1_000)
+    )
+    schedule = CallSchedule(KINDS["fill"], 0, 1)
+    schedule.update(waiting, 0)
+    schedule.update([*waiting, new], 600)
+    assert {new, waiting[0]} <= set(schedule.to_simulate("head", 600))
