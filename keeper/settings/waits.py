@@ -16,7 +16,7 @@ DECISION_S = 15
 """The time in which members see an event, agree on a decision and have it mined."""
 QUIET_FILL_S, FILL_S = 50, 60
 """The time from an order to its fill while the feed publishes no round: without an order delay, and
-with the default one. A round shortens it."""
+with an unknown one. A round shortens it."""
 FIRST_REPORTING_VERSION = 5
 """The first rule set, and the first contract version, with which unfinalized events count."""
 

@@ -13,8 +13,16 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError, UnreachableError
+from keeper.contracts import encode_call
 from keeper.devnet.chains import free_port
-from keeper.flows.client import Client, RefusedError, connection, final_state, protection
+from keeper.flows.client import (
+    Client,
+    RefusedError,
+    connection,
+    final_state,
+    order_queue,
+    protection,
+)
 from keeper.margin.cover import CoverLevel
 from keeper.node.api.status import StatusRoutes
 from keeper.settings.parameters import Parameters
@@ -34,6 +42,7 @@ from tests.support.trader_chains import (
     reverting,
     running_chains,
 )
+from tests.support.two_market_venue import terms as trigger_terms
 
 __all__ = ["anvil_binary"]
 pytestmark = pytest.mark.anvil
@@ -671,3 +680,86 @@ async def test_a_trader_sees_its_deleveraging_place_and_only_its_payable_gain(ne
         nursery.start_soon(server.serve, await server.listen(""))
         await trio.to_thread.run_sync(look)
         nursery.cancel_scope.cancel()
+
+
+def let_pass(client, seconds):
+    client.connection.request(VENUE, "evm_increaseTime", seconds)
+    finalize(client, VENUE)
+
+
+STALLED = f"an order in ETH-USD on chain {VENUE} waits for its feed's next round"
+
+
+def test_a_close_in_a_stopped_market_is_explained_until_it_is_cancelled(net, folder, monkeypatch):
+    client, keeper = net
+    client.order("ETH-USD", 2, chain=VENUE)
+    assert not client.preview("ETH-USD", 2, chain=VENUE, close=True).warning
+    keeper.stop_market(VENUE)
+    assert "have stopped ETH-USD" in client.preview("ETH-USD", 2, chain=VENUE, close=True).warning
+    assert "have stopped ETH-USD" in str(client.plan_position("ETH-USD", "0").notes)
+    said, shown = [], []
+
+    def publish_nothing():
+        shown.extend(client.show().warnings)
+        let_pass(client, 3 * 86_400 if STALLED in str(said) else 60)
+
+    monkeypatch.setattr(keeper, "work", publish_nothing)
+    monkeypatch.setattr(order_queue, "SELF_FILL_S", 0)
+    closer = Client(folder, KEY, state_dir=client.state_dir, timeout=60, progress=said.append)
+    with pytest.raises(RefusedError, match="cancelled the order: the market's feed gave no price"):
+        closer.order("ETH-USD", 2, chain=VENUE, close=True)
+    assert STALLED in str(shown)
+
+
+def test_protection_deposits_and_warns_while_its_close_is_stalled(net, monkeypatch):
+    client, keeper = net
+    client.order("ETH-USD", 2, chain=VENUE)
+    intent = client.plan_protection(health=9, budget=100, stop=2_900, duration="1s")
+    keeper.stop_market(VENUE)
+    publish(keeper, 2_850)
+    monkeypatch.setattr(keeper, "work", lambda: let_pass(client, 60))
+    monkeypatch.setattr(order_queue, "SELF_FILL_S", 0)
+    with pytest.raises(RefusedError, match=rf"{STALLED}.*deposited \$100"):
+        client.execute(intent)
+    assert client.show().venues[0].pending_orders == 1
+
+
+def test_a_stalled_order_does_not_prevent_a_reduction_at_another_venue(net):
+    client, keeper = net
+    client.order("ETH-USD", "0.1", chain=VENUE)
+    client.order("ETH-USD", 2, chain=OTHER_VENUE)
+    keeper.stop_market(VENUE)
+    client.order("ETH-USD", "0.1", chain=VENUE, close=True, wait=False)
+    keeper.skip_orders(VENUE)
+    let_pass(client, 60)
+    client.execute(client.plan_protection(health=12, reduce=True, duration="1s"))
+    assert sizes(client)[OTHER_VENUE] < 2 * ETH
+    assert client.show().venues[0].pending_orders == 1
+
+
+def queue_trigger(client, keeper):
+    """Open a long with a stop loss, whose order somebody else then queues."""
+    client.order("ETH-USD", 2, chain=VENUE)
+    link = client.connection
+    data = encode_call("Perps", "set_trigger", 0, 0, trigger_terms(3_000))
+    link.send(VENUE, [connection.ContractCall(link.address(link.chain(VENUE), "Perps"), data)], "")
+    keeper.fire(VENUE)
+
+
+def test_a_triggers_order_is_shown_as_a_close(net):
+    client, keeper = net
+    queue_trigger(client, keeper)
+    assert "an unfilled order to close 2 ETH-USD" in [one.text for one in client.show().in_flight]
+    keeper.work()
+    newest = client.history().entries[0]
+    assert (newest.kind, newest.size, newest.fee_uusd) == ("close", -2 * ETH, 3_100_000)
+
+
+def test_a_triggers_order_that_keepers_skip_blocks_no_withdrawal(net):
+    client, keeper = net
+    queue_trigger(client, keeper)
+    keeper.skip_orders(VENUE)
+    keeper.liquidate(VENUE, 2 * ETH)
+    keeper.publish(VENUE, 3_000)
+    assert client.withdraw("all", chain=HUB).amount > 1_900 * USD
+    assert client.history().entries[0].note == "perps: no position"

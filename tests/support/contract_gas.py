@@ -240,6 +240,13 @@ def account_rows(evm: Evm) -> Iterator[Row]:
         yield Row(f"Perps.order {name}", env.call(*order, sender="other").gas)
         republish_prices(env)
         yield Row(f"Perps.fill {name}", fill(env, "other").gas)
+    reached = 500_000 << 64 | 10**6 * E8  # half of the position, at or below $1,000,000
+    yield Row(
+        "Perps.set_trigger", env.call("Perps", "set_trigger", 0, 0, reached, sender="other").gas
+    )
+    yield Row("Perps.trigger", env.call("Perps", "trigger", credit["account"], 0).gas)
+    republish_prices(env)
+    yield Row("Perps.fill of a trigger", fill(env, "other").gas)
     for text in (b"first", b"later"):
         leaf = leaves.header_leaf(NETWORK, EPOCH, env.view + 1, keccak(text))
         sealed = env.seal(leaf, keccak(b"decision"), *FILLER)

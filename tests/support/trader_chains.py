@@ -22,6 +22,7 @@ from keeper.devnet.chains import Anvil, mnemonic_key
 from keeper.flows.client import Client
 from keeper.flows.client.account import read_venue
 from keeper.flows.client.connection import ContractCall
+from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_committee
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
@@ -146,6 +147,16 @@ class ApprovingKeeper:
         chain, self.prices[chain_id] = self.link.chain(chain_id), dollars
         self.link.request(chain_id, "evm_increaseTime", 2)
         self._send(chain, "DevFeed", chain.feeds[0].address, "set_answer", dollars * 10**8)
+
+    def stop_market(self, chain_id: ChainId) -> None:
+        """Stop openings in ETH-USD, as keepers do if its feed is frozen."""
+        change = symbol("ETH-USD"), int(RestrictedAction.INCREASE), int(BreakerLevel.STOP), 1
+        self._decide(self.link.chain(chain_id), "Breaker", leaves.BREAKER_CHANGE, *change)
+
+    def fire(self, chain_id: ChainId) -> None:
+        """Queue the order of the account's stop loss."""
+        chain = self.link.chain(chain_id)
+        self._send(chain, "Perps", self.link.address(chain, "Perps"), "trigger", self.account, 0)
 
     def liquidate(self, chain_id: ChainId, size: int) -> None:
         """Execute an award for a part of the account's position, with a bonus of 1 %."""

@@ -31,6 +31,7 @@ from keeper.flows.client.credit import Credit, set_credit
 from keeper.flows.client.execution import IntentExecution
 from keeper.flows.client.history import DEFAULT_ENTRIES, HistoryReader, TradeHistory
 from keeper.flows.client.intent import IntentStore, TraderIntent
+from keeper.flows.client.order_queue import fill_oldest
 from keeper.flows.client.pending import pending_transactions
 from keeper.flows.client.planning import Planner
 from keeper.flows.client.preview import OrderPreview, preview_order
@@ -240,7 +241,7 @@ class Client:
 
     def fill(self, *, chain: Chain | None = None) -> str:
         """Fill the account's oldest pending order, and return the transaction's hash."""
-        return perps.fill_oldest(self.connection, self._venue(chain))
+        return fill_oldest(self.connection, self._venue(chain))
 
     def withdraw(
         self, amount: Amount, token: str = USDC, *, chain: Chain, to: str = "", wait: bool = True

@@ -15,12 +15,13 @@ from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
 from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
-from keeper.flows.client.account import MarginInputs, pending_orders, read_account, read_venue
+from keeper.flows.client.account import MarginInputs, read_account, read_venue
 from keeper.flows.client.connection import Connection, ContractCall
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.final_state import FinalValues
 from keeper.flows.client.keepers_view import lagging_legs, view_of
-from keeper.flows.client.waits import fill_s, waits_on
+from keeper.flows.client.order_queue import OwnFills, wait_for_orders
+from keeper.flows.client.waits import waits_on
 from keeper.settings.network import ChainSpec
 from keeper.settings.waits import Waits
 from keeper.snapshot.clearing.outstanding import Place
@@ -200,16 +201,6 @@ def lower_credit(connection: Connection, chain: ChainSpec, limit: int) -> Credit
     return Credit(chain.id, min(limit, granted), expiry, receipt.transaction)
 
 
-def wait_for_orders(connection: Connection, chain: ChainSpec) -> None:
-    """Wait until the account has no pending order, before which a venue changes no credit."""
-    connection.wait(
-        "earlier orders to be filled",
-        lambda: None if pending_orders(connection, chain) else True,
-        "run `keeper trade account fill`",
-        expected_s=fill_s(connection, chain),
-    )
-
-
 def request_credit(
     connection: Connection, chain: ChainSpec, limit: int, expected_s: int = 0
 ) -> Credit:
@@ -218,8 +209,10 @@ def request_credit(
     call = ContractCall(venue, call_data("Perps", "request_credit", connection.index, limit))
     receipt = connection.send(chain.id, [call], f"request a credit of {dollars(limit)}")
     nonce = unsigned(receipt.log(topic("Perps", "CreditRequested")).data, 1)
+    own_fills = OwnFills(connection, chain)
 
     def granted() -> Credit | None:
+        own_fills.try_if_due()  # anyone can queue a trigger's order, which holds up the credit
         ((granted_limit, granted_nonce, expiry, _),) = read_venue(
             connection, chain, "credit", account
         )

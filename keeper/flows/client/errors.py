@@ -60,7 +60,7 @@ _CAUSES = {
     ),
     "perps: price not yet available": (
         "the feed has not published the order's price yet",
-        "try again in a minute",
+        "try again in a minute; in a stopped market, it waits for the feed's next round",
     ),
     "perps: credit reserved by a flow": (
         "an atomic flow has reserved the account's credit",
@@ -68,7 +68,10 @@ _CAUSES = {
     ),
     "perps: stale price": ("the market's price feed is out of date", "try again after its update"),
     "perps: no price": ("the market's feed has no valid price", "try again after its update"),
-    "perps: feed unavailable": ("the market's feed gave no price for the order", "order again"),
+    "perps: feed unavailable": (
+        "the market's feed gave no price in time, or before an order in another market was due",
+        "this order has not changed the position; order again",
+    ),
     "perps: number too large": ("the size or price is out of range", "check the units"),
     "vault: bad receiver": ("the vault cannot pay to this address", "choose another address"),
     "vault: no such request": (

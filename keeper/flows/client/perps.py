@@ -3,7 +3,6 @@
 order ─▶ credit too low? ─▶ request_credit ─▶ keepers grant it ─▶ order ─▶ keepers fill it
 """
 
-import time
 from dataclasses import dataclass, replace
 
 from keeper.chain.web3_contracts import call_data
@@ -16,9 +15,10 @@ from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
 from keeper.flows.client import credit
 from keeper.flows.client.account import MarginInputs, read_account, read_venue
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction
-from keeper.flows.client.errors import RefusedError, refusal
+from keeper.flows.client.errors import RefusedError, StillPendingError, refusal
 from keeper.flows.client.feed_checks import close_warning
 from keeper.flows.client.open_withdrawals import withdrawal_warning
+from keeper.flows.client.order_queue import OwnFills, stop_warning, wait_for_orders
 from keeper.flows.client.waits import fill_s
 from keeper.settings.network import ChainSpec
 
@@ -29,8 +29,6 @@ MAX_CREDIT_REQUESTS = 3
 """For one order. A request is repeated if the price has moved beyond the spare credit."""
 CREDIT_LEFT_S = 60
 """A credit must outlast the fill, and an order's price can take 40 s."""
-SELF_FILL_S = 90.0
-"""After this time the client fills its own order. Keepers skip orders that pay too little."""
 _NO_CREDIT = ("perps: credit expired", "perps: above the credit")
 
 
@@ -171,7 +169,7 @@ def check_collateral(connection: Connection, chain: ChainSpec, limit: int) -> No
 
 def _obtain_credit(connection: Connection, market: Market, size: int, *, check: bool) -> None:
     chain = market.chain
-    credit.wait_for_orders(connection, chain)
+    wait_for_orders(connection, chain)
     if not check:  # without an estimate, spare credit could exceed the collateral
         credit.request_credit(connection, chain, credit_needed(connection, market, size))
         return
@@ -210,6 +208,8 @@ def place_order(
     if is_unlimited and (warning := close_warning(connection, chain, market.name, market.price_e8)):
         remedy = "wait, or accept that price with `keeper trade account order --close --worst`"
         raise RefusedError(warning, remedy=remedy)
+    if close and (warning := stop_warning(connection, chain, market.name)):
+        connection.progress(f"warning: {warning}")
     call = order_call(connection, market, size, close=close, worst_e8=worst_e8)
     for attempt in range(MAX_CREDIT_REQUESTS):
         try:
@@ -254,35 +254,24 @@ def _credit_is_tight(connection: Connection, market: Market, size: int) -> bool:
     return bool(limit < needed or expiry < connection.clock(market.chain.id) + CREDIT_LEFT_S)
 
 
-def fill_oldest(connection: Connection, chain: ChainSpec) -> str:
-    """Fill the account's oldest order, keep the fill fee, and return the transaction's hash."""
-    data = call_data("Perps", "fill", connection.account, connection.account)
-    call = ContractCall(connection.address(chain, "Perps"), data)
-    return connection.send(chain.id, [call], "fill the oldest pending order").transaction
-
-
-def wait_for_fill(connection: Connection, trade: Trade) -> Trade:
+def wait_for_fill(connection: Connection, trade: Trade, *, until_stalled: bool = False) -> Trade:
     """Wait until an order is filled.
 
     Raises:
         RefusedError: the venue cancelled the order.
+        StillPendingError: with `until_stalled`, an order waits for its feed's next round.
     """
     if trade.state != "to be filled":
         return trade
     chain = connection.chain(trade.chain)
     venue, account = connection.address(chain, "Perps"), connection.account
     fills = connection.watch(chain.id, venue, (topic("Perps", "Filled"), account), trade.block)
-    self_fill_at = time.monotonic() + SELF_FILL_S
+    own_fills = OwnFills(connection, chain)
 
     def filled() -> bytes | None:
-        nonlocal self_fill_at
         data = next((log.data for log in fills() if unsigned(log.data, 0) == trade.number), None)
-        if data is None and time.monotonic() >= self_fill_at:
-            self_fill_at = time.monotonic() + SELF_FILL_S
-            try:
-                fill_oldest(connection, chain)
-            except RefusedError as error:
-                connection.progress(f"the order cannot be filled yet: {error.what}")
+        if data is None and (cause := own_fills.try_if_due()) and until_stalled:
+            raise StillPendingError(cause)
         return data
 
     data = connection.wait(

@@ -28,6 +28,7 @@ from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.feed_checks import close_warning
 from keeper.flows.client.intent import IntentStep, TraderIntent
+from keeper.flows.client.order_queue import stop_warning
 from keeper.flows.client.preview import step_duration_s
 from keeper.flows.client.price_exits import PriceExits
 from keeper.flows.client.protection_gas import gas_warning
@@ -316,7 +317,8 @@ class Planner:
         state, closes = inputs.state, []
         if any(venue.pending_orders for venue in state.venues):
             raise RefusedError(
-                "the account has pending orders", remedy="wait for their fills, and try again"
+                "the account has pending orders",
+                remedy="wait for their fills or run `keeper trade account fill`, and try again",
             )
         size_by_chain = {
             position.chain: position.size for position in state.positions if position.market == name
@@ -372,6 +374,8 @@ class Planner:
         venue = market.chain, market.name, market.price_e8
         if close and (warning := close_warning(self.connection, *venue)):
             self.notes.append(f"FEEDS DISAGREE: {warning}")
+        if close and (warning := stop_warning(self.connection, market.chain, market.name)):
+            self.notes.append(warning)
         if self.check and not close:
             inputs = account.read_account(self.connection)
             credit = perps.credit_for(self.connection, inputs, market, size)

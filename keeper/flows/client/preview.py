@@ -13,6 +13,7 @@ from keeper.flows.client.cover import changed_margins, with_margins
 from keeper.flows.client.errors import refusal
 from keeper.flows.client.intent import IntentStep
 from keeper.flows.client.keepers_view import view_of
+from keeper.flows.client.order_queue import stop_warning
 from keeper.flows.client.rates import TradeQuote, quote_order, read_pools
 from keeper.flows.client.standing import first_liquidation_price
 from keeper.flows.client.vault import largest_balance
@@ -31,7 +32,7 @@ class OrderPreview:
         missing_collateral_uusd: if this is positive, the client refuses the order.
         wait_s: the expected time until the fill, including any wait for credit.
         spread_uusd: what a worse price costs in addition if the feed publishes no new one in time.
-        warning: names a conflict with an open withdrawal.
+        warning: names a conflict with an open withdrawal, or a close's stopped market.
     """
 
     chain: ChainId
@@ -89,6 +90,7 @@ def preview_order(
     after = with_margins(after, changed_margins(inputs, api))
     margin, view = after.margin(), view_of(connection, after, {})
     price = first_liquidation_price(view, after.legs, name) if held.size + size else None
+    stop = stop_warning(connection, chain, market.name) if close else ""
     return OrderPreview(
         chain.id, market.name, size, market.price_e8, market.notional(size), market.fees(size),
         rates=quote,
@@ -97,7 +99,7 @@ def preview_order(
         missing_collateral_uusd=credit.missing if credit else 0,
         wait_s=fill_s(connection, chain) + (credit.wait_s if credit else 0),
         spread_uusd=ppm_ceil(market.notional(size), market.threshold_ppm),
-        warning=credit.warning if credit else "",
+        warning=credit.warning if credit else stop,
     )  # fmt: skip
 
 

@@ -20,9 +20,9 @@ from keeper.common.amounts import dollars
 from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM, ceil_div, symbol_text
+from keeper.common.units import PPM, ceil_div, symbol, symbol_text
 from keeper.flows.client import perps, vault
-from keeper.flows.client.account import MarginInputs, pending_orders, read_account, vaults
+from keeper.flows.client.account import MarginInputs, read_account, vaults
 from keeper.flows.client.account_logs import AccountLogs
 from keeper.flows.client.closing import changes_are_final, liquidation_warning
 from keeper.flows.client.connection import Connection
@@ -32,6 +32,7 @@ from keeper.flows.client.feed_checks import at_best_feeds, doubt_text
 from keeper.flows.client.intent import IntentStep
 from keeper.flows.client.keepers_view import KeepersMargin
 from keeper.flows.client.liquidation_watch import AccountLiquidations
+from keeper.flows.client.order_queue import OrderQueue, fill_if_unpaid, fill_oldest, read_queue
 from keeper.flows.client.position_watch import PositionWatch
 from keeper.flows.client.price_exits import PriceExits
 from keeper.flows.client.protection_gas import gas_warning
@@ -46,6 +47,7 @@ MAX_WARNINGS = 8
 """Warnings with different causes between two all-clears."""
 STALE_S = 120
 """The time without a current block after which a chain's prices are not trusted."""
+_PENDING = "earlier orders are still pending"
 Notification = Callable[[str, str], None]
 """Receives a title and a body. It must not block."""
 
@@ -220,12 +222,14 @@ def _exit(
             )
             for held in positions
         ]
-        queued = [market.chain for market, _ in orders if pending_orders(connection, market.chain)]
-        if is_unmined or queued:
-            problems = ["earlier orders are still pending"]
-            for chain in () if is_unmined else queued:  # keepers skip an order that pays too little
+        queues = [read_queue(connection, market.chain) for market, _ in orders]
+        # The venue cancels another market's stalled order once this close is due.
+        ahead = [one for one in queues if one.is_moving or symbol(exits.market) in one.stalled]
+        if is_unmined or ahead:
+            problems = [queue.cause for queue in ahead if queue.cause] or [_PENDING]
+            for queue in () if is_unmined else ahead:  # keepers skip an order that pays too little
                 with suppress(RefusedError):
-                    perps.fill_oldest(connection, chain)
+                    fill_oldest(connection, connection.chain(queue.chain))
         elif warning := liquidation_warning(connection, whole or inputs, orders):
             problems = [warning]
         else:
@@ -270,10 +274,17 @@ def _round(
     inputs = at_best_feeds(read_account(connection))
     health = inputs.state.health_ppm
     if health is not None and health < floor and step.terms["reduce"]:
-        if is_unmined or any(venue.pending_orders for venue in inputs.state.venues):
-            problems.append("earlier orders are still pending")
+        busy = [connection.chain(one.chain) for one in inputs.state.venues if one.pending_orders]
+        queues = [read_queue(connection, chain) for chain in busy]
+        problems += [queue.cause for queue in queues if queue.cause]
+        counts = [venue.pending_orders for venue in inputs.state.venues if venue.pending_orders]
+        # An order that was filled since the account was read counts as pending too.
+        if is_unmined or counts != [len(queue.stalled) for queue in queues]:
+            problems.append(_PENDING)
         else:
-            problems += _reduce(connection, step, inputs)
+            problems += _reduce(connection, step, inputs, queues)
+        for chain in () if is_unmined else busy:
+            fill_if_unpaid(connection, chain)
         inputs = read_account(connection)
         health = inputs.state.health_ppm
     if health is None or health >= floor:
@@ -339,13 +350,21 @@ def _has_unmined_order(connection: Connection, inputs: MarginInputs) -> bool:
     )
 
 
-def _reduce(connection: Connection, step: IntentStep, inputs: MarginInputs) -> list[str]:
-    """Execute the next step of a reduction, and return what keeps it from reaching the target."""
+def _reduce(
+    connection: Connection, step: IntentStep, inputs: MarginInputs, queues: Sequence[OrderQueue]
+) -> list[str]:
+    """Execute the next step of a reduction, and return what keeps it from reaching the target.
+
+    It leaves out the positions that have a stalled order.
+    """
+    stalled = {(queue.chain, market) for queue in queues for market in queue.stalled}
     markets = {
         leg: perps.read_market(connection, connection.chain(leg.chain), symbol_text(leg.market))
         for leg in inputs.legs
-        if leg.kind is LegKind.PERP and leg.size
+        if leg.kind is LegKind.PERP and leg.size and (leg.chain, leg.market) not in stalled
     }
+    if stalled and not markets:
+        return []
     fees = {(leg.chain, leg.market): market.fee_ppm for leg, market in markets.items()}
     reducer, target = Reducer(inputs.engine, inputs.legs, fees), step.terms["target_ppm"]
     reduction = reducer.next_step(list(markets), target, is_final=False)
@@ -374,7 +393,7 @@ def _close(connection: Connection, orders: Sequence[tuple[perps.Market, int]]) -
             problems.append(str(error))
     for trade in trades:
         try:
-            perps.wait_for_fill(connection, trade)
+            perps.wait_for_fill(connection, trade, until_stalled=True)  # deposits must continue
         except (RefusedError, StillPendingError) as error:
             problems.append(str(error))
     return problems

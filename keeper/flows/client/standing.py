@@ -23,6 +23,7 @@ from keeper.flows.client.feed_checks import doubt_text
 from keeper.flows.client.final_state import FinalValues
 from keeper.flows.client.history import DEFAULT_ENTRIES, HistoryReader
 from keeper.flows.client.keepers_view import KeepersView, lagging_legs, view_of
+from keeper.flows.client.order_queue import read_queue
 from keeper.flows.client.reader import find_token
 from keeper.flows.client.vault import amount_text
 from keeper.flows.client.waits import final_in_s, waits_on
@@ -52,8 +53,11 @@ def standing(history: HistoryReader, inputs: MarginInputs) -> MarginAccountState
             replace(state, keepers_health_unknown=str(error)),
         )
     events, unknown = list[UnfinalEvent](), []
+    busy = {venue.chain for venue in state.venues if venue.pending_orders}
     for chain in connection.chains:
         try:
+            if chain.id in busy and (cause := read_queue(connection, chain).cause):
+                state = replace(state, warnings=(*state.warnings, cause))
             events.extend(_in_flight(history, chain) if chain.vault else ())
         except FlowkeeperError as error:
             unknown.append(str(error))
