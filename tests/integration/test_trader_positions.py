@@ -719,8 +719,9 @@ def test_protection_deposits_and_warns_while_its_close_is_stalled(net, monkeypat
     publish(keeper, 2_850)
     monkeypatch.setattr(keeper, "work", lambda: let_pass(client, 60))
     monkeypatch.setattr(order_queue, "SELF_FILL_S", 0)
-    with pytest.raises(RefusedError, match=rf"{STALLED}.*deposited \$100"):
-        client.execute(intent)
+    assert client.execute(intent).state == "failed"
+    assert STALLED in intent.detail
+    assert "deposited $100.00" in intent.detail
     assert client.show().venues[0].pending_orders == 1
 
 
