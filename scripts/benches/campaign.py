@@ -42,6 +42,9 @@ def main(moves: int = MOVES, seed: int = 0, commit: str = "") -> None:
     at_least("campaign.thefts", total["thefts"], "stolen keys, all revoked", moves // 1_000)
     at_least("campaign.forged", total["forged"], "decisions", moves // 1_000)
     at_least("campaign.answered", total["answered"], "withdrawals", moves // 1_000)
+    at_least("campaign.backed", total["backed"], "accounts checked in a view", moves // 10)
+    at_least("campaign.insured", total["insured"], "payments within their bounds", moves // 1_000)
+    at_least("campaign.triggered", total["triggered"], "triggers", moves // 2_000)
     for name in ("duties", "fills", "penalties", "withdrawals", "forgeries"):
         at_least(f"campaign.standby.{name}", total[f"standby {name}"], "times", moves // 2_000)
     for name in ("written off", "flagged", "coin payments across a rotation", "dusted"):

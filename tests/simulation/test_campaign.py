@@ -10,6 +10,7 @@ from tests.support.campaign_committee import FOUNDER_BOND
 from tests.support.campaign_invariants import Violation
 from tests.support.campaign_orders import USER
 from tests.support.campaign_standby import ENDINGS
+from tests.support.contracts import E8, USD
 
 
 @pytest.mark.parametrize("seed", [1, 2])
@@ -72,11 +73,46 @@ def test_a_standby_lock_pays_its_keepers_and_only_a_miss_costs_bond() -> None:
         run.invariants.after_moves()
 
 
-@pytest.mark.long
-def test_seed_255_a_challenge_that_the_committee_decides_too_is_no_forgery() -> None:
-    run = Campaign(255)
-    run.play(500)
-    assert all(9 in chain.revoked for chain in run.chains)
+@pytest.mark.parametrize("is_sealed", [False, True])
+def test_a_challenge_that_the_committee_decides_too_revokes_no_key(monkeypatch, is_sealed) -> None:
+    run = Campaign(1, attacks=[])
+    run.send(1, "Perps", "request_credit", 0, 10 * USD, sender="ann")
+    run.leave(0, "ann")
+    run.let_pass(700)
+    if is_sealed:
+        monkeypatch.setattr(run, "_is_late", lambda: True)
+        run.let_pass(100)
+    run.thief.epoch = run.council.epoch
+    while run.chains[0].env.call("Vault", "exit_at", run.id("ann")).value:
+        run.thief.forge(0, "Stay")
+    run.let_pass(100)
+    run.let_pass(HOUR)
+    assert run.counts["forged Stay"] == (not is_sealed)
+    assert not any(chain.revoked for chain in run.chains)
+
+
+def lend_and_lose(run: Campaign) -> None:
+    """Lend everything, ask for credit just before that is final, and lose 2 % of a position."""
+    run.lenders.lend(1, "ann", sum(run.balance(at, run.id("ann")) for at in range(2)))
+    run.let_pass(run.chains[0].final_s - 12)
+    run.send(0, "Perps", "request_credit", 0, 110 * USD, sender="ann")
+    for _ in range(2):
+        run.let_pass(36)
+    run.order(0, "ann", E8)
+    run.let_pass(36)
+    run.price = run.price * 98 // 100
+    run.order(0, "ann", E8, closes=True)
+    for _ in range(8):
+        run.let_pass(900)
+
+
+def test_control_dollars_that_are_lent_and_back_a_credit_violate_two_invariants(monkeypatch):
+    lend_and_lose(Campaign(1, attacks=[]))
+    with pytest.raises(Violation, match=r"^backing: ann"):
+        lend_and_lose(Campaign(1, rule_set=5, attacks=[]))
+    monkeypatch.setattr("tests.support.campaign.check_backing", lambda run: None)
+    with pytest.raises(Violation, match=r"^insurance: .* for ann"):
+        lend_and_lose(Campaign(1, rule_set=5, attacks=[]))
 
 
 def test_seed_8_a_pause_between_views_does_not_excuse_a_miss() -> None:
@@ -86,13 +122,6 @@ def test_seed_8_a_pause_between_views_does_not_excuse_a_miss() -> None:
     run.standby.endanger(order, "never")
     run.let_pass(4 * HOUR)
     assert (run.standby.state.halts, run.counts["standby penalties"]) == ({}, 1)
-
-
-@pytest.mark.long
-def test_seed_169_a_thief_that_repeats_an_honest_decision_has_forged_nothing() -> None:
-    run = Campaign(169)
-    run.play(500)
-    assert run.counts["forged Stay"] > 0
 
 
 def test_a_final_block_is_old_only_after_a_halt() -> None:
@@ -116,19 +145,21 @@ def test_control_a_claim_for_no_fill_and_an_unpaid_fill_are_found() -> None:
         run.standby.check()
 
 
-def test_seed_15_coin_deposits_above_the_limit_of_one_block_count_as_they_mature() -> None:
-    run = Campaign(15, 2, "")
-    run.play(500)
-    coins = run.coins
-    first_limit = (coins.spec.finality_depth + 1) * 25 * UNITS_PER_COIN
-    assert any(deposits.total() > first_limit for deposits in coins.deposited.values())
+def test_coin_deposits_above_the_limit_of_one_block_count_as_they_mature() -> None:
+    run = Campaign(15, attacks=["coins"])
+    first_limit = (run.coins.spec.finality_depth + 1) * 25 * UNITS_PER_COIN
+    run.coins.deposits += [(run.id(actor), first_limit * 2 // 3) for actor in ("ann", "bea")]
+    run.let_pass(600)
+    assert run.coins.immature(run.id("ann"))
+    while run.coins.immature(run.id("ann")):
+        run.let_pass(600)  # each view checks the invariant "ownership"
 
 
 @pytest.mark.parametrize("matured", [0, 1_000 * UNITS_PER_COIN], ids=["late", "early"])
 def test_control_a_coin_deposit_that_matures_at_the_wrong_time_is_found(monkeypatch, matured):
     monkeypatch.setattr(BitcoinLedger, "_matured", lambda *_: matured)
     run = Campaign(1, attacks=["coins"])
-    run.coins.deposits.append((run.id("kai"), 200 * UNITS_PER_COIN))
+    run.coins.deposits.append((run.id("ann"), 200 * UNITS_PER_COIN))
     with pytest.raises(Violation, match=r"^ownership"):
         run.let_pass(2 * HOUR)
 
@@ -176,7 +207,7 @@ def test_control_a_vault_that_releases_too_much_is_found() -> None:
 
 def test_control_an_unanswered_lender_withdrawal_is_found() -> None:
     run = Campaign(1)
-    run.lenders.leaving[0, "ida"] = run.now
+    run.lenders.leaving[0, "ann"] = run.now
     run.now += LEAVE_S
     run.lenders.check()
     run.now += 1

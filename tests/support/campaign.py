@@ -15,19 +15,23 @@ from random import Random
 
 from keeper.common.abi import word
 from keeper.common.hashing import type_hash
+from keeper.common.units import PPM
 from keeper.contracts.order import ORDER, OrderTerms
 from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import queued_leaves
-from keeper.devnet.litecoind import with_litecoin
+from keeper.devnet.litecoind import UNITS_PER_COIN, with_litecoin
 from keeper.network.deploy.ledger_plan import LTC
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
 from tests.support.campaign_attackers import Attackers
-from tests.support.campaign_bitcoin import HOLDERS, Coins
+from tests.support.campaign_backing import check_backing
+from tests.support.campaign_bitcoin import Coins
 from tests.support.campaign_chains import CAP, HOUR, START, USDC, Chain, deploy
-from tests.support.campaign_invariants import FUND, Invariants, require
+from tests.support.campaign_committee import FOUNDERS
+from tests.support.campaign_insurance import FUND, InsuredRisks
+from tests.support.campaign_invariants import SAVED, Invariants, require
 from tests.support.campaign_key_thief import Thief
-from tests.support.campaign_lenders import LENDERS, Lenders
+from tests.support.campaign_lenders import Lenders
 from tests.support.campaign_network import ModelledNetwork
 from tests.support.campaign_orders import Orders
 from tests.support.campaign_standby import StandbyOrders
@@ -41,8 +45,9 @@ LOOK_S = HOUR // 4
 LEAVE_S = 4 * HOUR
 """A lender who leaves is paid by then: keepers may wait two hours for insurance, and a loan that
 the request follows must be priced first."""
-SAVERS = ("gil", "hal")
-"""They never trade, and withdraw now and then."""
+PEOPLE = ("ann", "bea", "cid", "dov", "eve", "fay", "gil", "hal", FOUNDERS[0])
+"""The first actors. Each can make every move, and the last is also a member."""
+COIN_USD = 80
 ATTACKS = ("bond", "coins", "dust", "flood", "halt", "liquidate", "orders", "standby", "steal")
 Move = Callable[[int, str], object]
 
@@ -56,8 +61,6 @@ class Campaign(ModelledNetwork):
         commit: the release whose contracts are deployed; empty for the working tree's.
         attacks: names from `ATTACKS`; the seed chooses them if none are given.
     """
-
-    traders = ("ann", "bea", "cid", "dov", "eve", "fay")
 
     def __init__(
         self,
@@ -78,19 +81,30 @@ class Campaign(ModelledNetwork):
             for chain, block_s, final_s in ((1, Fraction(12), 780), (2, Fraction(1, 4), 30))
         ]
         mining_delay_s = partial(self.random.choice, [0, HOUR, 3 * HOUR])
-        self.coins = Coins(self, HOLDERS, mining_delay_s) if "coins" in self.attacks else None
+        self.coins = Coins(self, PEOPLE, mining_delay_s) if "coins" in self.attacks else None
         super().__init__(chains, rule_set)
         self.invariants, self.lenders = Invariants(self), Lenders(self, LEAVE_S)
         self.thief, self.attackers = Thief(self), Attackers(self)
+        self.risks = InsuredRisks(self)
         self.orders = Orders(self)
         self.standby = StandbyOrders(self) if "standby" in self.attacks else None
         for at, chain in enumerate(self.chains):
             for account in (pool_account(self.network, chain.spec.id), self.insurance):
                 self.fund(at, account, FUND)
-            for actor in (*self.traders, *SAVERS, *LENDERS):
+            for actor in PEOPLE:
                 self.deposit(at, actor, self.random.randint(100, 5_000) * USD)
             chain.close()
         self.let_pass(1_000)
+
+    @property
+    def actors(self) -> tuple[str, ...]:
+        """Everyone who makes moves. A gambler stays after its bankruptcy."""
+        return (*PEOPLE, *self.attackers.gamblers)
+
+    def token_value(self, chain: int, amount: int) -> int:
+        """Return the µUSD of an amount of a chain's only token."""
+        is_coin = self.coins and chain == self.coins.spec.id
+        return amount * COIN_USD * USD // UNITS_PER_COIN if is_coin else amount
 
     @property
     def _followed(self) -> list[Chain | Coins]:
@@ -101,7 +115,7 @@ class Campaign(ModelledNetwork):
         return with_litecoin(parameters) if self.coins else parameters
 
     def _marks(self) -> dict[bytes, int]:
-        return {ETH_USD: self.price * E8, USDC: E8, LTC: 80 * E8}
+        return {ETH_USD: self.price * E8, USDC: E8, LTC: COIN_USD * E8}
 
     def _is_late(self) -> bool:
         return self.random.random() < 0.2
@@ -109,7 +123,8 @@ class Campaign(ModelledNetwork):
     def deposit(self, at: int, actor: str, amount: int = 0) -> None:
         """Deposit new dollars for a person; a random amount if none is given."""
         amount = amount or self.random.randint(1, 1_000) * USD
-        self.invariants.deposited[actor] += amount * self.fund(at, self.id(actor), amount)
+        if self.fund(at, self.id(actor), amount):
+            self.risks.accounts[self.id(actor)].deposited += amount
 
     def let_pass(self, seconds: int) -> None:
         """Advance time, with a view every quarter of an hour while anything has a deadline.
@@ -137,6 +152,7 @@ class Campaign(ModelledNetwork):
                 self.coins.check()
             self.attackers.each_view()
             self._view()
+            check_backing(self)
             self._keep()
             self.invariants.after_view()
             self.lenders.check()
@@ -151,7 +167,7 @@ class Campaign(ModelledNetwork):
         weights = self._moves()
         for number in range(1, steps + 1):
             (move,) = self.random.choices(list(weights), list(weights.values()))
-            move(self.random.randrange(2), self.random.choice(self.traders))
+            move(self.random.randrange(2), self.random.choice(self.actors))
             self.counts["moves"] += 1
             if number % 10 == 0 or number == steps:
                 self.invariants.after_moves()
@@ -169,7 +185,10 @@ class Campaign(ModelledNetwork):
             self.leave: 3,
             self._save: 3,
             self._open_intent: 1,
-            self.lenders.move: 5,
+            self.lenders.lend: 2,
+            self.lenders.leave: 5,
+            self._race: 8,
+            self._set_stop: 3,
             attackers.gamble: 1,
         }
         attacks: dict[str, dict[Move, float]] = {
@@ -205,26 +224,58 @@ class Campaign(ModelledNetwork):
     def _trade(self, at: int, actor: str) -> None:
         """Open or grow a position, with new credit or with what is left of the old."""
         if self.random.random() < 0.7:
-            margin = self.snapshot.margins.get(self.id(actor))
-            limit = max(0, margin.equity if margin else 0) * self.random.choice([5, 20, 50]) // 100
-            self.send(at, "Perps", "request_credit", 0, limit, sender=actor)
+            self._request_credit(at, actor)
             self.let_pass(self.chains[at].final_s + 120)
+        self._open(at, actor)
+
+    def _request_credit(self, at: int, actor: str, backing: int = 0) -> None:
+        margin = self.snapshot.margins.get(self.id(actor))
+        backing = backing or max(0, margin.equity if margin else 0)
+        limit = backing * self.random.choice([5, 10, 20, 50]) // 100
+        self.send(at, "Perps", "request_credit", 0, limit, sender=actor)
+
+    def _open(self, at: int, actor: str) -> None:
         self.order(at, actor, self.random.randint(1, 200) * E8 // 100 * self.random.choice([1, -1]))
+
+    def spend(self, at: int, actor: str, amount: int = 0) -> None:
+        """Ask to lend an amount, to withdraw it, or to let it back a credit; 0 for a random one."""
+        request = self.random.choice([self.lenders.lend, self._withdraw, self._request_credit])
+        request(at, actor, amount)
+
+    def _race(self, at: int, actor: str) -> None:
+        """Spend twice, the second time at once or just before the first request is final."""
+        self.spend(at, actor)
+        self.let_pass(self.random.choice([0, *(chain.final_s - 12 for chain in self.chains)]))
+        at = self.random.randrange(2)
+        self.spend(at, actor)
+        self.let_pass(36)
+        self._open(at, actor)
+
+    def _set_stop(self, at: int, actor: str) -> None:
+        holders = [holder for holder in self.actors if self.size(at, holder)]
+        if holders and self.network.contracts_on(self.chains[at].spec.id).has_triggers:
+            side, factor = self.random.choice([(0, 0.95), (1, 1.05)])
+            share_ppm = self.random.choice([PPM // 2, PPM])
+            self.set_trigger(at, self.random.choice(holders), side, factor * self.price, share_ppm)
 
     def _close(self, at: int, actor: str) -> None:
         """Close a position, and try to exit before the loss is cleared."""
         if self.order(at, actor, self.size(at, actor), closes=True):
             require(bool(self._exit(at, actor)), "insurance", f"{actor} left with an open position")
 
-    def _withdraw(self, at: int, actor: str) -> None:
-        self.ask(at, actor, self.balance(at, self.id(actor)) * self.random.randint(1, 100) // 100)
+    def _withdraw(self, at: int, actor: str, amount: int = 0) -> None:
+        amount = amount or self.balance(at, self.id(actor)) * self.random.randint(1, 100) // 100
+        if not self.ask(at, actor, amount):
+            self.invariants.withdrawals.pop((at, actor), None)  # this request replaces that one
 
     def _save(self, at: int, actor: str) -> None:
-        """Let a saver ask for ten dollars."""
-        actor, waiting = self.random.choice(SAVERS), self.invariants.withdrawals
-        funded = self.balance(at, self.id(actor)) >= 10 * USD
-        if funded and (at, actor) not in waiting and not self.ask(at, actor, 10 * USD):
-            waiting[at, actor] = self.now
+        """Let an actor without obligations ask for a small amount, which must be paid in time."""
+        waiting = self.invariants.withdrawals
+        for saver in (actor, *self.actors):
+            if (at, saver) not in waiting and self.invariants.can_withdraw(at, saver):
+                if not self.ask(at, saver, SAVED):
+                    waiting[at, saver] = self.now
+                return
 
     def leave(self, at: int, actor: str) -> None:
         """Begin or finish an exit without keepers, also with a position or a debt."""

@@ -73,7 +73,7 @@ class Attackers:
         """Flag every trader that breaches its credit, wait, and use the public path."""
         run = self.run
         flagged = [
-            trader for trader in run.traders if not run.send(at, "Perps", "flag", run.id(trader))
+            trader for trader in run.actors if not run.send(at, "Perps", "flag", run.id(trader))
         ]
         if not flagged:
             return

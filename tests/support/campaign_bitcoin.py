@@ -31,7 +31,6 @@ from tests.support.campaign_invariants import require
 if TYPE_CHECKING:
     from tests.support.campaign_network import ModelledNetwork
 
-HOLDERS = ("kai", "lea", "max")
 RECEIVER = b"\x99" * 20
 
 
@@ -65,8 +64,8 @@ class Coins:
         """Account → the sum of its mined withdrawals."""
 
     def move(self, draw: Random) -> None:
-        """Let each holder deposit, or ask for a part of its coins."""
-        for account in map(self.run.id, self.holders):
+        """Let three holders deposit, or ask for a part of their coins."""
+        for account in map(self.run.id, draw.sample(self.holders, 3)):
             amount_held = balance(self.spec, self.table, account, self.token)
             if amount_held < UNITS_PER_COIN or draw.random() < 0.2:
                 self.deposits.append((account, draw.randint(1, 10) * UNITS_PER_COIN))

@@ -166,6 +166,7 @@ class Economy(ModelledNetwork):
         chain, ordered, paid_in = self.chains[at], set(self.ordered), self.paid_in.copy()
         fork_point, first = chain.env.fork_point(), chain.env.block
         before = chain.table, list(chain.recent), set(chain.voted)
+        triggers = set(self.triggers)
         yield
         assert chain.final(self.now).number < first, "a final block cannot be reverted"
         chain.env.revert_to(fork_point)
@@ -173,6 +174,7 @@ class Economy(ModelledNetwork):
         chain.blocks = [entry for entry in chain.blocks if entry[0].number < first]
         chain.blocks.append(chain._block(first, chain.env.now - chain.env.block + first, before[0]))
         self.ordered |= ordered
+        self.triggers |= triggers
         if at == HUB:
             self.paid_in = paid_in
 

@@ -15,17 +15,13 @@
 | seats | A party with more than f seats has at least a tenth of the members' bonds. |
 | liquidation | The public path closes no healthy account while keepers are alive. |
 | debt | A debt without a position that is worth closing is written off. |
-| insurance | Insurance pays only for losses over all venues and for thefts. |
-| service | Withdrawals are paid in time, unless a breaker or a halt prevents it. |
+| backing | No view commits more than an account is worth (campaign_backing.py). |
+| insurance | Insurance pays only for listed risks, within their bounds (campaign_insurance.py). |
+| service | An account without obligations withdraws in time, except during a breaker or a halt. |
 """
 
-from collections import Counter
 from typing import TYPE_CHECKING, Any
 
-from keeper.common.units import PPM, ceil_div
-from keeper.contracts.records import perps
-from keeper.contracts.records.ledger import decode
-from keeper.contracts.records.positions import LEDGER_STATE, pot_account
 from keeper.contracts.records.vault import withdraw_requests
 from keeper.snapshot.clearing.conservation import imbalances
 from p2p.consensus.quorum import faults
@@ -36,11 +32,10 @@ from tests.support.contracts import E8, USD
 if TYPE_CHECKING:
     from tests.support.campaign import Campaign
 
-FUND = 2_000_000 * USD
-"""What each liquidity pool and the insurance account start with on each chain."""
+SAVED = 10 * USD
+"""The amount of a withdrawal that has a deadline."""
 ANSWER_S, RECOVER_S, DEBT_S = 2 * HOUR, 3 * HOUR, 5 * HOUR
 """Deadlines of a withdrawal, of the end of a forgery's effect, and of a write-off."""
-YEAR_S = 365 * 24 * HOUR
 
 
 class Violation(AssertionError):
@@ -62,21 +57,12 @@ class Invariants:
 
     def __init__(self, run: "Campaign") -> None:
         self.run = run
-        self.deposited, self.worst_loss, self.robbed = (
-            Counter[str](),
-            Counter[str](),
-            Counter[bytes](),
-        )
         self.withdrawals: dict[tuple[int, str], int] = {}
-        """(chain, saver) → when it asked."""
+        """(chain, actor) → when it asked."""
         self.debts: dict[bytes, int] = {}
         """Account → since when it owes money and has no position that is worth closing."""
         self.forgeries: dict[tuple[int, str, tuple[Any, ...]], int] = {}
         """(chain, kind, fields) → when it was forged, while its effect lasts."""
-        self.largest = Counter[tuple[int, bytes]]()
-        """(chain, account) → the highest value or entry cost that its position has had."""
-        self.accrued, self.rates = Counter[int](), dict[int, tuple[int, int]]()
-        """Chain → its published borrowing rates times their seconds, and the last (time, rate)."""
 
     @property
     def waiting(self) -> bool:
@@ -86,6 +72,8 @@ class Invariants:
     def forged(self, at: int, kind: str, fields: tuple[Any, ...]) -> None:
         """Record a forged leaf that a contract accepted."""
         usable_credit = kind == "Credit" and fields[0] != self.run.insurance  # that has no owner
+        if usable_credit and fields[1]:
+            self.run.risks.forged_credit(fields[0])
         if usable_credit or kind == "BreakerChange":
             self.forgeries[at, kind, fields] = self.run.now
 
@@ -99,7 +87,7 @@ class Invariants:
 
     def after_view(self) -> None:
         """Check the deadlines."""
-        self._follow_borrowing()
+        self.run.risks.after_view()
         self._withdrawals()
         self._debts()
         self._forgeries()
@@ -125,7 +113,7 @@ class Invariants:
         if run.standby:
             run.standby.check_amounts()
         self._bonds()
-        self._insurance(stolen)
+        run.risks.check_total()
 
     def _bonds(self) -> None:
         council, hub = self.run.council, self.run.chains[0].env
@@ -141,38 +129,17 @@ class Invariants:
         cheap = seats > faults(len(bonds)) and 10 * paid < total
         require(not cheap, "seats", f"{seats} of {len(bonds)} for {paid / total:.2%} of the bonds")
 
-    def _follow_borrowing(self) -> None:
-        """Bound the borrowing fees, which are losses that no venue records."""
+    def can_withdraw(self, at: int, actor: str) -> bool:
+        """Return whether an account has `SAVED` in a vault, and no reason for a refusal."""
         run = self.run
-        for chain, index in decode(run.snapshot.state.rules[LEDGER_STATE]).borrowing.items():
-            at = chain - 1
-            since, rate_ppm = self.rates.get(at, (0, 0))
-            self.accrued[at] += rate_ppm * (index.at - since)
-            self.rates[at] = index.at, index.rate_ppm
-            for account, (leg,) in perps.legs(run.chains[at].spec, run.chains[at].table).items():
-                value = max(abs(leg.size) * run.price * USD // E8, abs(leg.quote))
-                self.largest[at, account] = max(self.largest[at, account], value)
-
-    def _record_loss(self, actor: str) -> None:
-        """Remember the most that an account has lost beyond its deposits."""
-        run = self.run
-        lost = self.robbed[run.id(actor)] - self.deposited[actor]
-        for at, chain in enumerate(run.chains):
-            result = chain.env.call("Perps", "realised", run.id(actor)).value
-            lost += run.wallet(at, actor) - int(result)
-            lost += ceil_div(self.largest[at, run.id(actor)] * self.accrued[at], PPM * YEAR_S)
-        self.worst_loss[actor] = max(self.worst_loss[actor], lost)
-
-    def _insurance(self, stolen: int) -> None:
-        run = self.run
-        for actor in (*run.traders, *run.attackers.gamblers):
-            self._record_loss(actor)
-        left = sum(run.balance(at, run.insurance) for at in range(2))
-        due = stolen + sum(self.worst_loss.values()) + self.robbed[run.insurance]
-        for chain in run.chains:  # the price of a forged award: the thief owes it, and never got it
-            pot = pot_account(run.network, chain.env.at["Perps"])
-            due += chain.env.call("Perps", "realised", pot).value
-        require(2 * FUND - left <= due + 100, "insurance", f"it paid {2 * FUND - left} for {due}")
+        account = run.id(actor)
+        legs = run.snapshot.legs.get(account, ())
+        return (
+            run.balance(at, account) >= SAVED
+            and run.now > run.thief.blocked_until[account]
+            and not any(leg.quote < 0 for leg in legs)
+            and not any(chain.env.call("Perps", "engaged", account).value for chain in run.chains)
+        )
 
     def _withdrawals(self) -> None:
         run = self.run
@@ -182,17 +149,18 @@ class Invariants:
                 del self.withdrawals[at, actor]
                 run.counts["answered"] += 1
                 continue
+            if not self.can_withdraw(at, actor):
+                del self.withdrawals[at, actor]
+                continue
             waited = run.now - max(since, run.calm_since)
             require(waited <= ANSWER_S, "service", f"{actor} has waited {waited} s on chain {at}")
 
     def _debts(self) -> None:
         run, known = self.run, self.debts
         self.debts = {}
-        for actor in (*run.traders, *run.attackers.gamblers, "thief"):
+        for actor in (*run.actors, "thief"):
             account = run.id(actor)
             margin = run.snapshot.margins.get(account)
-            if margin is not None and margin.equity < 0 and actor != "thief":
-                self._record_loss(actor)  # a later deposit or gain would hide it
             if margin is None or margin.equity > -20 * USD:
                 run.counts["written off"] += account in known
             elif sum(run.size(at, actor) for at in range(2)) * run.price < 10 * E8:

@@ -4,6 +4,7 @@ It knows only the fields of each leaf. A field gets an extreme value of its type
 suits its name, so that some forgeries pass the contracts' checks.
 """
 
+from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +23,7 @@ from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.clearing.veto import STOP_TYPE_HASH
 from keeper.snapshot.competition.decisions import HEALED_TYPE_HASH
 from keeper.snapshot.decisions import Decision
+from keeper.snapshot.forgery import BLOCK_RELEASES_S
 from tests.support.campaign_chains import CAP, HOUR
 from tests.support.campaign_committee import group_key, x_of
 from tests.support.campaign_invariants import require
@@ -50,6 +52,8 @@ class Thief:
 
     def __init__(self, run: "Campaign") -> None:
         self.run, self.epoch, self._accepted = run, 0, set[bytes]()
+        self.blocked_until = Counter[bytes]()
+        """Account → until when keepers may refuse its withdrawals, because a forgery named it."""
 
     def steal(self, at: int, actor: str) -> None:
         """Use the current key for a few kinds of leaves, so that no kind hides behind another."""
@@ -61,7 +65,7 @@ class Thief:
         kinds, used, worked = draw.sample(KINDS, draw.randint(1, 4)), False, [0, 0]
         while any(self.epoch not in chain.revoked for chain in run.chains):
             at, before = draw.randrange(2), run.now
-            used |= sum(self._forge(at, draw.choice(kinds)) for _ in range(6)) > 0
+            used |= sum(self.forge(at, draw.choice(kinds)) for _ in range(6)) > 0
             if "Transfer" in kinds:
                 used |= self.cash_out(at, actor)
             if not used:
@@ -94,7 +98,8 @@ class Thief:
         run.leave(at, "thief")
         return used
 
-    def _forge(self, at: int, kind: str) -> bool:
+    def forge(self, at: int, kind: str) -> bool:
+        """Send one leaf of a kind; return whether a contract accepted a forgery."""
         if self.run.chains[at].halted:
             return False
         if kind == "Opening":
@@ -147,11 +152,13 @@ class Thief:
         if name == "venue" and draw.random() < 0.3:
             return env.at.get("FakeVenue") or env.deploy_source("FakeVenue", FAKE_VENUE)
         pools = [pool_account(run.network, chain.spec.id), run.insurance]
-        victims = [*pools, *map(run.id, run.traders)]
+        victims = [*pools, *map(run.id, run.actors)]
         choices: dict[str, list[Any]] = {
-            "account": [thief, *victims],
-            "source": victims,
-            "to": [env.actor("thief")] if kind == "Release" else [thief, thief, victims[-1]],
+            "account": [thief, *pools, *draw.sample(victims, 6)],
+            "source": [*pools, *draw.sample(victims, 6)],
+            "to": [env.actor("thief")]
+            if kind == "Release"
+            else [thief, run.id(draw.choice(run.actors))],
             "token": [env.at["DevToken"]],
             "amount": [10**21] if kind == "Penalty" else [CAP // 20, CAP // 2, 3 * CAP],
             "limit": [0, CAP, 10**15],
@@ -192,7 +199,10 @@ class Thief:
         if not self._send(at, kind, name, digest, fields):
             return False
         if kind == "Transfer":
-            run.invariants.robbed[fields[0]] += before - run.balance(at, fields[0])
+            source, receiver, _, amount, *_ = fields
+            run.risks.accounts[source].robbed += before - run.balance(at, source)
+            for accomplice in (actor for actor in run.actors if run.id(actor) == receiver):
+                run.spend(at, accomplice, amount)
         if kind == "Award":
             require(fields[2] == chain.env.at["Perps"], "theft", "a false venue reported a bonus")
         run.invariants.forged(at, kind, fields)
@@ -236,8 +246,9 @@ class Thief:
         chain, proof = run.chains[at], merkle_proof(rows, 0)
         seal = make_seal(group_key(self.epoch), self.epoch, 10**9, merkle_root(rows))
         forged = Decision(kind, chain.spec.id, chain.env.at[name], b"", leaf, fields)
+        payee = b""
         if kind == "Award":
-            payee = run.id(run.random.choice(["thief", run.random.choice(run.traders)]))
+            payee = run.id(run.random.choice(["thief", run.random.choice(run.actors)]))
             call = execute(forged, seal, proof, fields[4], payee)
         else:
             call = decision_call(forged, seal, proof)
@@ -245,6 +256,8 @@ class Thief:
         accepted = not run.submit(at, call, "thief") and leaf not in run.sealed
         if accepted:
             self._accepted.add(leaf)
+            for account in {payee, *fields}.intersection(map(run.id, run.actors)):
+                self.blocked_until[account] = run.now + BLOCK_RELEASES_S + 24 * HOUR
         run.counts["forged"] += accepted
         run.counts[f"forged {kind}"] += accepted
         return accepted

@@ -1,4 +1,4 @@
-"""A campaign's liquidity providers, which lend to both pools and withdraw from time to time.
+"""The campaign's loans: any actor lends to both pools, and withdraws from time to time.
 
 A withdrawal request must be paid in time, unless open positions need the funds, a breaker stops
 withdrawals, or a chain has halted.
@@ -15,8 +15,6 @@ from tests.support.campaign_invariants import require
 if TYPE_CHECKING:
     from tests.support.campaign import Campaign
 
-LENDERS = ("ida", "jon")
-
 
 class Lenders:
     """See the module."""
@@ -28,15 +26,20 @@ class Lenders:
         self.held_until: dict[tuple[int, str], int] = {}
         """The same → when open positions needed the money last."""
 
-    def move(self, at: int, actor: str) -> None:
-        """Let one lender deposit all or half of its funds, or request a full withdrawal."""
-        run, actor = self.run, self.run.random.choice(LENDERS)
+    def lend(self, at: int, actor: str, amount: int = 0) -> None:
+        """Lend an amount, or else half, nearly all or all of an account's dollars."""
+        run = self.run
+        balance = sum(run.balance(vault, run.id(actor)) for vault in range(2))
+        amount = amount or balance * run.random.choice([50, 95, 100]) // 100
+        if (at, actor) not in self.leaving:
+            run.counts["lent"] += not run.send(at, "House", "lend", 0, amount, sender=actor)
+
+    def leave(self, at: int, actor: str) -> None:
+        """Request to redeem all shares."""
+        run = self.run
         if (at, actor) in self.leaving:
             return
-        balance = run.balance(run.random.randrange(2), run.id(actor))
-        if amount := balance * run.random.randint(0, 2) // 2:
-            run.counts["lent"] += not run.send(at, "House", "lend", 0, amount, sender=actor)
-        elif not run.send(at, "House", "leave", 0, 10**6, sender=actor):
+        if not run.send(at, "House", "leave", 0, 10**6, sender=actor):
             self.leaving[at, actor] = run.chains[at].env.now
 
     def check(self) -> None:

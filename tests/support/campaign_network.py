@@ -16,7 +16,9 @@ from keeper.common.merkle import merkle_proof
 from keeper.contracts.calls import BY_VOTES, SealTuple, decision_call, decision_call_by_votes
 from keeper.contracts.port import Call
 from keeper.contracts.records.events import leaf_used, rows, unsigned
-from keeper.contracts.records.positions import SystemAccount, system_account
+from keeper.contracts.records.ledger import decode as decode_ledger
+from keeper.contracts.records.pool import PoolRequest
+from keeper.contracts.records.positions import LEDGER_STATE, SystemAccount, system_account
 from keeper.contracts.records.vault import queued_leaves
 from keeper.margin.breaker import BreakerLevel
 from keeper.network.deploy.block_timing import BlockTiming
@@ -40,6 +42,7 @@ from tests.support.campaign_chains import START, Chain
 from tests.support.campaign_committee import SoloCommittee
 from tests.support.campaign_invariants import Violation, require
 from tests.support.contracts import (
+    E8,
     ETH_USD,
     NETWORK,
     ContractEnv,
@@ -59,6 +62,12 @@ LATE = (
 )
 """Reasons for which a contract may refuse an honest decision that comes late."""
 NEEDS_VOTES = "seal: needs votes"
+
+
+def _committed(snapshot: Snapshot) -> set[tuple[int, PoolRequest]]:
+    """Return each (chain, request) that a pool has accepted and not priced yet."""
+    pools = decode_ledger(snapshot.state.rules[LEDGER_STATE]).pool_shares
+    return {(chain, request) for chain, pool in pools.items() for request in pool.committed}
 
 
 class ModelledNetwork(ABC):
@@ -85,9 +94,15 @@ class ModelledNetwork(ABC):
         """Leaves that the relayers have skipped once."""
         self.ordered: set[tuple[int, str]] = set()
         """(chain, trader) with orders that wait for a fill."""
+        self.triggers: set[tuple[int, str, int]] = set()
+        """(chain, trader, side) of the triggers in ETH that may still be set."""
         self.vectors: list[BidVector] = []
         self.bodies: dict[bytes, bytes] = {}
         """The revealed bids that every member reports, by their commitment."""
+        self.new_loans = Counter[bytes]()
+        """Account → the µUSD that pools accepted from it in the last view."""
+        self.lent = Counter[bytes]()
+        """The same over all views."""
         self.insurance = system_account(self.network, SystemAccount.INSURANCE)
 
     @abstractmethod
@@ -190,6 +205,14 @@ class ModelledNetwork(ABC):
         self.ordered.add((at, actor))
         return True
 
+    def set_trigger(self, at: int, actor: str, side: int, price: float, share_ppm: int) -> bool:
+        """Set a trigger below (side 0) or above a price; return whether the venue took it."""
+        terms = share_ppm << 64 | int(price * E8)
+        if self.send(at, "Perps", "set_trigger", 0, side, terms, sender=actor):
+            return False
+        self.triggers.add((at, actor, side))
+        return True
+
     def ask(self, at: int, actor: str, amount: int) -> str:
         """Request a withdrawal; return why that failed, or an empty string."""
         env = self.chains[at].env
@@ -248,6 +271,10 @@ class ModelledNetwork(ABC):
             raise Violation("derivation", repr(error)) from error
         assert not isinstance(result, MissingInputs)
         parent, self.snapshot = self.snapshot, result[0]
+        self.new_loans = Counter()
+        for _, request in _committed(self.snapshot) - _committed(parent):
+            self.new_loans += Counter({request.account: request.lend})
+        self.lent += self.new_loans
         self._check_view(parent, observed)
         for chain, ref in zip(self._followed, self.snapshot.header.cut, strict=True):
             chain.table = chain.table.prune(ref.number)
@@ -345,9 +372,15 @@ class ModelledNetwork(ABC):
         self.counts[decision.kind] += 1
 
     def _fill(self, at: int) -> None:
-        """Fill the orders that have a price by now."""
+        """Fill the orders that have a price by now, and fire the triggers that are reached."""
         for actor in [actor for order_chain, actor in sorted(self.ordered) if order_chain == at]:
             while not self.send(at, "Perps", "fill", self.id(actor), self.id("passer-by")):
                 self.counts["filled"] += 1
             if not self.chains[at].env.call("Perps", "waiting", self.id(actor)).value:
                 self.ordered.remove((at, actor))
+        for _, actor, side in sorted(entry for entry in self.triggers if entry[0] == at):
+            if not self.chains[at].env.call("Perps", "triggers", self.id(actor), side).value:
+                self.triggers.remove((at, actor, side))
+            elif not self.send(at, "Perps", "trigger", self.id(actor), side):
+                self.ordered.add((at, actor))
+                self.counts["triggered"] += 1

@@ -39,6 +39,7 @@ from tests.support.contracts import ETH_USD, USD
 RACE_PROPERTIES = ("final payments", "true reports", "no gain from races")
 VENUES, CONFIRMATIONS, INSURANCE = (SMALL, LARGE), 10, 100_000
 OWNERS = tuple(f"owner {number}" for number in range(5))
+MOVES = ("deposit", "open", "open", "open", "reduce", "withdraw", "lower", "lend", "stop")
 ROUNDING = 25
 _PAID_FIELDS = {"Release": 4, "Transfer": 4, "Penalty": 3}
 """How many of a decision's first fields name its parties and its amount."""
@@ -157,7 +158,7 @@ class RaceRun:
     def _moves(self) -> None:
         net, draw = self.net, self.draw
         who, at = draw.choice(OWNERS), draw.choice([*VENUES, LARGE])
-        for move in draw.choices(["deposit", "open", "open", "reduce", "withdraw", "lower"], k=3):
+        for move in draw.choices(MOVES, k=3):
             if move == "deposit":
                 net.put(who, draw.choice([200, 2_000, 10_000]))
             elif move == "open":
@@ -166,6 +167,12 @@ class RaceRun:
                 net.order(at, who, net.size(at, who) // draw.choice([1, 2]), closes=True)
             elif move == "withdraw":
                 net.ask(HUB, who, net.balance(HUB, net.id(who)) // draw.choice([1, 2]))
+            elif move == "lend":
+                amount = net.balance(HUB, net.id(who)) // draw.choice([1, 2])
+                net.send(at, "House", "lend", 0, amount, sender=who)
+            elif move == "stop":
+                price = net.price * (1 + self.trend / 100)
+                net.set_trigger(at, who, int(self.trend > 0), price, PPM)
             else:
                 net.send(at, "Perps", "lower_credit", 0, 0, sender=who)
             self._let_pass(draw.choice([1, CONFIRMATIONS + 1]))
@@ -229,6 +236,7 @@ class RaceRun:
             net.settle()
         results = sum(net.read(at, "realised", net.id(who)) for at in VENUES for who in OWNERS)
         held = sum(net.tokens(net.id(who)) for who in OWNERS) + net.cash(*OWNERS)
+        held += sum(net.lent[net.id(who)] for who in OWNERS) / USD
         gain = held - sum(net.paid_in[who] for who in OWNERS) - results / USD
         allowed = ROUNDING + (self.allowance if net.agreed.advances else 0)
         require(gain <= allowed, name, f"owners kept ${gain:,.0f} beyond their results")

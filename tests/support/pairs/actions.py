@@ -10,7 +10,7 @@ from functools import partial
 from keeper.common.units import PPM
 from keeper.devnet.litecoind import UNITS_PER_COIN
 from tests.support.campaign_economy import HUB
-from tests.support.contracts import E8, USD
+from tests.support.contracts import USD
 from tests.support.pairs.invariant import (
     TOLERANCE,
     lent,
@@ -71,9 +71,9 @@ class Owner:
         yield from self.open(at)
         yield from _until(lambda: net.position(at, self.who))
         held = net.position(at, self.who)
-        terms = min(PPM, size * PPM // held) << 64 | int((1 + DIP) / 2 * net.price * E8)
-        yield from _until(lambda: self._send(at, "Perps", "set_trigger", 0, terms))
-        net.stops.append((at, self.who))
+        price = (1 + DIP) / 2 * net.price
+        share_ppm = min(PPM, size * PPM // held)
+        yield from _until(lambda: net.set_trigger(at, self.who, 0, price, share_ppm))
         yield from _until(lambda: net.position(at, self.who) < held)
 
     def flow(self, at: int) -> Steps:

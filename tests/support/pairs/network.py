@@ -77,8 +77,6 @@ class PairNetwork(Economy):
         """The views whose decisions no relayer delivers."""
         self.closes: list[tuple[int, str, int]] = []
         """(venue, owner, size) to close in the next dip."""
-        self.stops: list[tuple[int, str]] = []
-        """(venue, owner) whose trigger a member fires in the next dip."""
         self.fall_losses = Counter[tuple[int, str]]()
         """(venue, owner) → the µUSD that its position lost in `fall`."""
         self.called: set[tuple[str, str]] = set()
@@ -215,7 +213,7 @@ class PairNetwork(Economy):
         view_at = self.now + STEP_S
         if self.ordered:
             self._round(self.price)
-        if self.closes or self.stops:
+        if self.closes or self.triggers:
             self._dip()
         self.let_pass(view_at - self.now)
         self.rebates.hold()
@@ -226,14 +224,10 @@ class PairNetwork(Economy):
         for at, who, size in self.closes:
             self.order(at, who, size, closes=True)
         self._round(DIP * self.price)
-        if self.stops:
-            self._round(DIP * self.price)  # a single round fires no trigger
-            for at, who in self.stops:
-                if not self.send(at, "Perps", "trigger", self.id(who), 0):
-                    self.ordered.add((at, who))
-            self._round(DIP * self.price)
         self.closes.clear()
-        self.stops.clear()
+        if self.triggers:  # the second round fires them, and the third prices their orders
+            self._round(DIP * self.price)
+            self._round(DIP * self.price)
 
     def _round(self, price: float) -> None:
         """Publish a price on the venues' chains after the order delay, and fill the orders."""
