@@ -200,7 +200,7 @@ class PairNetwork(Economy):
     def _elect_successor(self) -> None:
         at = self.hub.at
         delays = (BIG_S, EXIT_S, HAND_OVER_S)
-        arguments = (at["Snapshots"], *delays, [], [at["Perps"]], at["Vault"])
+        arguments = (at["Snapshots"], *delays, (), [at["Perps"]], at["Vault"])
         successor = self.hub.deploy("Vault", *arguments, alias="Successor")
         for member in FOUNDERS[:3]:
             self.must(HUB, "Vault", "hand_over", successor, sender=member)
