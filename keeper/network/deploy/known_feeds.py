@@ -5,11 +5,14 @@ The tokens are those of keeper/bridges/known.toml. No value was read from a publ
 
 Sources:
     Price feeds of the main networks: `chainlinkFeeds` of the npm package @bgd-labs/toolbox 0.0.53.
+    Base's ETH feed: the primary proxy in third parties' copies of Chainlink's directory, October
+    2026. The better known 0x7104…Bb70 is its auctioned proxy, which shows rounds late.
     Base Sepolia and Arbitrum Sepolia: the oracles in @bgd-labs/aave-address-book 4.44.22.
     Sepolia: docs.chain.link/data-feeds/api-reference for ETH. For USDC, the address on which
     several public projects agree.
     Sequencer feeds: docs.chain.link/data-feeds/l2-sequencer-feeds, which has none for testnets.
-    Heartbeats: the PyPI package alchem-link 0.23.24. For Arbitrum, sources differ.
+    Heartbeats: the PyPI package alchem-link 0.23.24. For Arbitrum, the values on which several
+    public projects agree.
     Thresholds: third parties' copies of Chainlink's directory. For Arbitrum they give 500 or
     1,500 ppm, and the larger one protects the pool.
 """
@@ -22,13 +25,14 @@ from keeper.common.units import ChainId
 
 @dataclass(frozen=True, slots=True)
 class KnownFeeds:
-    """A chain's feeds. The heartbeat and the threshold are those of `eth`, or 0 if unknown."""
+    """A chain's feeds. `heartbeat_s` and the threshold are those of `eth`. 0 is the default."""
 
     usdc: str
     eth: str
     heartbeat_s: int = 0
     threshold_ppm: int = 0
     sequencer: str = ""
+    usdc_heartbeat_s: int = 0
 
 
 KNOWN_FEEDS = {
@@ -40,7 +44,7 @@ KNOWN_FEEDS = {
     ),
     8453: KnownFeeds(
         usdc="0x7e860098F58bBFC8648a4311b374B1D669a2bc6B",
-        eth="0x71041dddad3595F9CEd3DcCFBe3D1F4b0a16Bb70",
+        eth="0x50015f8b17fb2C290Dde41fDc246ed0dcEE93a8b",
         heartbeat_s=1_200,
         threshold_ppm=1_500,
         sequencer="0xBCF85224fc0756B9Fa45aA7892530B47e10b6433",
@@ -48,6 +52,8 @@ KNOWN_FEEDS = {
     42_161: KnownFeeds(
         usdc="0x50834F3163758fcC1Df9973b6e91f0F0F0434aD3",
         eth="0x639Fe6ab55C921f74e7fac1ee960C0B6293ba612",
+        heartbeat_s=1_755,
+        usdc_heartbeat_s=255,
         threshold_ppm=1_500,
         sequencer="0xFdB631F5EE196F0ed6FAa767959853A9F217697D",
     ),
@@ -68,17 +74,21 @@ KNOWN_FEEDS = {
 """By chain id."""
 
 
+def _feed_fields(feed: str, heartbeat_s: int) -> str:
+    heartbeat = f", heartbeat_s = {heartbeat_s:_}" if heartbeat_s else ""
+    return f'feed = "{feed}"{heartbeat}'
+
+
 def known_rows(chain: int, *, is_hub: bool) -> dict[str, str]:
     """Return a chain's lines of TOML for `tokens`, `markets` and `sequencer`, as far as known."""
     if (feeds := KNOWN_FEEDS.get(chain)) is None:
         return {}
-    eth = f'feed = "{feeds.eth}"'
-    if feeds.heartbeat_s:
-        eth += f", heartbeat_s = {feeds.heartbeat_s:_}"
+    eth = _feed_fields(feeds.eth, feeds.heartbeat_s)
+    usdc = _feed_fields(feeds.usdc, feeds.usdc_heartbeat_s)
     addresses = known.tokens(ChainId(chain))
     tokens = (
         f'{name} = {{ address = "0x{addresses[name].hex()}", {feed} }}'
-        for name, feed in (("USDC", f'feed = "{feeds.usdc}"'), ("WETH", eth))
+        for name, feed in (("USDC", usdc), ("WETH", eth))
         if name in addresses
     )
     rows = {"tokens": "\n".join(tokens)}

@@ -13,12 +13,14 @@ from keeper.network.verify.feed_times import contradiction
 MAIN, TESTNETS = [1, 8453, 42_161], [11_155_111, 84_532, 421_614]
 
 
-@pytest.mark.parametrize(("chains", "tokens"), [(MAIN, ["USDC", "WETH"]), (TESTNETS, ["USDC"])])
-def test_the_template_needs_no_edit(tmp_path, chains, tokens):
+@pytest.mark.parametrize("chains", [MAIN, TESTNETS])
+def test_the_template_needs_no_edit_and_has_three_feeds_of_each_asset(tmp_path, chains):
     endpoints = [(chain, "http://127.0.0.1:1") for chain in chains]
     (path := tmp_path / "mine.toml").write_text(network_plan.template("mine", chains[0], endpoints))
     for chain in network_plan.read(path).chains:
-        assert [token.symbol for token in chain.tokens] == tokens
+        assert [token.symbol for token in chain.tokens] == ["USDC", "WETH"]
+        if chain.id == 42_161:
+            assert [token.heartbeat_s for token in chain.tokens] == [255, 1_755]
         assert len(chain.markets) == (chain.id != chains[0])
         assert any(chain.sequencer) == (chain.id in MAIN[1:])
     assert "\nUSDC" not in network_plan.template("mine", chains[0], endpoints, empty=True)
