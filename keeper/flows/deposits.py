@@ -49,9 +49,9 @@ def deposit_address(state: CertifiedState, spec: ChainSpec, account: bytes) -> D
         raise ConfigError(
             f"the keepers have no exit key of this account's owner on {spec.ledger} yet",
             where="0x" + account.hex(),
-            remedy="run `keeper trade bitcoin register` unless you have, then wait for a few"
-            " blocks: "
-            "an earlier deposit would not be credited",
+            remedy="run `keeper trade bitcoin register` unless you have, then wait until the hub"
+            f" has finalized it and about {spec.finality_depth + 1} {spec.ledger} blocks are mined:"
+            " an earlier deposit would not be credited",
         )
     hub, epoch = state.spec.chain(state.spec.hub), int.from_bytes(committee_key[32:], "big")
     if epoch in revoked(hub, state.tables.get(hub.id, EMPTY_TABLE)):
