@@ -77,6 +77,13 @@ class TooFewAnswers(RemoteFault):
         self.refusals = refusals
 
 
+def was_refused(outcome: object, refusal: EndpointRefusal) -> bool:
+    """Return whether an outcome is a fault to which an endpoint's refusal of this kind has led."""
+    if isinstance(outcome, TooFewAnswers):
+        return refusal in outcome.refusals
+    return isinstance(outcome, RpcError) and outcome.refusal is refusal
+
+
 @dataclass(slots=True)
 class EndpointHealth:
     """One endpoint (`rpc`) with its measurements. Times are on trio's clock.

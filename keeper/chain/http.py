@@ -91,6 +91,9 @@ class HttpRpc:
         """Return the JSON of a response. A body that is not JSON is classified by its status."""
         if answer.status == 200 or answer.body.startswith((b"{", b"[")):
             return rpc.decode(self.name, answer.body)
+        if answer.status == 403 and answer.body.startswith(b"invalid host specified"):
+            detail = ": invalid host specified; add the URL's host name to geth's --http.vhosts"
+            raise rpc.HttpStatusError(self.name, answer.status, detail)
         rpc_error = rpc.redacted_error(
             self.name, answer.status, "HTTP status", None, self._context(answer)
         )

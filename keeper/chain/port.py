@@ -20,6 +20,10 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
 
+RECENT_STATES = 128
+"""The newest blocks whose state a default geth keeps: half a minute on Arbitrum. A rollup's final
+block is older, so a keeper reads state at the head, and only headers and logs of final blocks."""
+
 
 class Level(StrEnum):
     """The confirmation level of a head: JSON-RPC's `latest` (UNSAFE), `safe` or `finalized`."""
@@ -249,6 +253,18 @@ class BlockNotDue(RemoteFault):
         self.readable = readable
 
 
+class IncompleteReceipts(RemoteFault):
+    """The endpoints are still indexing transactions, as geth does for hours after a sync.
+
+    `receipts` has those that they found. A transaction without one may be mined nevertheless,
+    unless its nonce is unused or another transaction with that nonce has a receipt.
+    """
+
+    def __init__(self, receipts: tuple[Receipt | None, ...], detail: str) -> None:
+        super().__init__("endpoints", Reason.NO_QUORUM, detail)
+        self.receipts = receipts
+
+
 class Chain(Protocol):
     """One chain, seen by one keeper.
 
@@ -377,7 +393,11 @@ class Chain(Protocol):
         ...
 
     async def receipts(self, transactions: Sequence[bytes]) -> tuple[Receipt | None, ...]:
-        """Return each transaction's receipt on the current chain, or None."""
+        """Return each transaction's receipt on the current chain, or None.
+
+        Raises:
+            IncompleteReceipts: the endpoints cannot tell for some of them.
+        """
         ...
 
     async def receipt(self, transaction: bytes) -> Receipt | None:

@@ -25,6 +25,7 @@ class EndpointRefusal(StrEnum):
     PROOF_WINDOW = "it proves only newer blocks"
     PRUNED = "it no longer has that state"
     NO_BLOCK = "it does not have that block yet"
+    INDEXING = "it has not indexed all transactions yet"
     METHOD = "it does not offer that method"
 
 
@@ -47,6 +48,7 @@ _CODES = {
 }
 """By HTTP status, which some providers repeat as the code; -32005 is EIP-1474's limit exceeded."""
 _MESSAGE_PATTERNS = (
+    (EndpointRefusal.INDEXING, r"transaction indexing is in progress"),
     (EndpointRefusal.PROOF_WINDOW, r"proof window"),
     (
         EndpointRefusal.BATCH,
@@ -71,7 +73,7 @@ _MESSAGE_PATTERNS = (
     (
         EndpointRefusal.PRUNED,
         r"missing trie node|prun|archive|historical (state|balance)|state histories|BlockOutOfRange"
-        r"|state (is )?(not |un)available|first available state|no state available",
+        r"|state (0x\w+ )?(is )?(not |un)available|first available state|no state available",
     ),
     (
         EndpointRefusal.METHOD,

@@ -36,7 +36,8 @@ _EVM_FAILURE = re.compile(
     re.IGNORECASE,
 )
 """Messages of a call that failed inside the EVM. The contract is at fault, not the endpoint."""
-_UNSUPPORTED_CODES = (-32601, -32602, -32701)
+_INVALID_PARAMETERS = -32602
+_UNSUPPORTED_CODES = (-32601, _INVALID_PARAMETERS, -32701)
 """An unknown method, invalid parameters, and PublicNode's code for a query without an address."""
 _NEVER_SERVED = {EndpointRefusal.METHOD, EndpointRefusal.PROOF_WINDOW, *NEEDS_SMALLER_RANGE}
 
@@ -80,6 +81,8 @@ def _failure_of(code: int, refusal: EndpointRefusal | None) -> Failure:
         return Failure.PAUSED
     if refusal is EndpointRefusal.NO_BLOCK:
         return Failure.BEHIND
+    if refusal is EndpointRefusal.PRUNED and code == _INVALID_PARAMETERS:  # as anvil reports it
+        return Failure.REFUSED
     if refusal in _NEVER_SERVED or code in _UNSUPPORTED_CODES:
         return Failure.UNSUPPORTED
     return Failure.REFUSED if refusal else Failure.FAILED
@@ -246,6 +249,8 @@ def outcomes(
     """
     if isinstance(answers, dict):
         result(endpoint, answers, context)
+    elif isinstance(answers, list) and len(answers) == 1 < count:
+        result(endpoint, answers[0], context)  # geth refuses a batch with a list of one error
     if not isinstance(answers, list) or len(answers) != count:
         raise malformed(endpoint, "the batch's answers do not match its requests")
     by_id: dict[int, Any] = {}

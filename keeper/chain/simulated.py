@@ -11,6 +11,7 @@ import trio
 from keeper.chain.evm import mpt
 from keeper.chain.finality import DepthFinality, LightClientFinality
 from keeper.chain.port import (
+    RECENT_STATES,
     AccountProof,
     BlockRef,
     Call,
@@ -23,6 +24,7 @@ from keeper.chain.port import (
     Simulation,
     Stalled,
 )
+from keeper.chain.rpc import RpcError
 from keeper.chain.simulated_node import (
     CallFrame,
     ChainState,
@@ -38,6 +40,9 @@ from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Wei
 
 __all__ = ["CallFrame", "ChainState", "Contract", "Reverted", "SimulatedChain"]
+
+PRUNED_STATE = f"historical state {'00' * 32} is not available"
+"""geth's error for a block before the `RECENT_STATES`, with zeros for the state root."""
 
 
 class SimulatedChain(SimulatedNode):
@@ -210,8 +215,14 @@ class SimulatedChain(SimulatedNode):
         await self._begin_request()
         return tuple([self._simulated(call, at) for call in calls])
 
+    def _state_at(self, at: BlockRef | None) -> ChainState:
+        block = self._at(at)
+        if len(self._blocks) - block.header.ref.number > RECENT_STATES:
+            raise RpcError("simulated", -32000, PRUNED_STATE)
+        return block.state
+
     def _simulated(self, call: Call, at: BlockRef | None) -> Simulation:
-        ok, output, gas, _ = self._execute(self._at(at).state.copy(), call)
+        ok, output, gas, _ = self._execute(self._state_at(at).copy(), call)
         return Simulation(
             ok, output, gas=gas if ok else 0, reason="" if ok else "execution reverted"
         )
@@ -231,7 +242,7 @@ class SimulatedChain(SimulatedNode):
     async def proof(self, address: bytes, slots: Sequence[int], at: Header) -> AccountProof:
         """Return an account with slots; the simulated state needs no proof."""
         await self._begin_request()
-        state = self._at(at.ref).state
+        state = self._state_at(at.ref)
         return AccountProof(
             at.ref,
             address,
@@ -250,14 +261,14 @@ class SimulatedChain(SimulatedNode):
     async def nonce(self, account: bytes, at: BlockRef | None = None) -> int:
         """Return how many transactions of the account are mined."""
         await self._begin_request()
-        return self._at(at).state.nonces.get(account, 0)
+        return self._state_at(at).nonces.get(account, 0)
 
     async def balances(
         self, accounts: Sequence[bytes], at: BlockRef | None = None
     ) -> tuple[Wei, ...]:
         """Return each account's native token balance at a block, by default the head."""
         await self._begin_request()
-        balances = self._at(at).state.balances
+        balances = self._state_at(at).balances
         return tuple([Wei(balances.get(account, 0)) for account in accounts])
 
     async def submit(self, raw: bytes) -> bytes:

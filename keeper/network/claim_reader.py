@@ -5,14 +5,17 @@ agreed state says how much of a keeper's bonuses and rewards is paid. That comes
 last final view, and the vaults' logs give the payments since.
 """
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import closing
 from itertools import product
-from typing import Any
+from typing import Any, TypeVar
 
 from keeper.bridges.quotes import amount_text
 from keeper.bridges.shipment_store import ShipmentStore
-from keeper.chain.port import Call, Header, Log
+from keeper.chain.endpoints import was_refused
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.port import BlockRef, Call, Header, Log
+from keeper.chain.provider_limits import EndpointRefusal
 from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import utc_time
@@ -52,6 +55,7 @@ from policies.records.income import IncomeKind
 DOLLAR = WalletToken(b"", "USD", 6)
 MAX_ORDER_AGE_S = 37 * 86_400
 """The longest time for which an order can be open and claimed."""
+T = TypeVar("T")
 MAX_LOG_AGE_S = 3 * 86_400
 """Older logs are not read, because that takes a fast chain hundreds of requests."""
 _LATER_FUNCTIONS = {"successor", "queued", "owed"}
@@ -100,6 +104,22 @@ class _Reader:
         self._standby_earned = dict.fromkeys(self._standby_orders, 0)
         self._is_outdated = False
 
+    async def _at_head(
+        self, chain: ChainId, read: Callable[[EvmChain, BlockRef], Awaitable[T]]
+    ) -> T:
+        """Read at the chain's noted head, or at a new one if that state is pruned by now."""
+
+        async def attempt(client: EvmChain) -> T:
+            try:
+                return await read(client, self._heads[chain].ref)
+            except RemoteFault as fault:
+                if not was_refused(fault, EndpointRefusal.PRUNED):
+                    raise
+            self._heads[chain] = await client.head()
+            return await read(client, self._heads[chain].ref)
+
+        return await self._session.read(chain, attempt)
+
     async def _views(
         self, chain: ChainSpec, function: str, calls: Sequence[Sequence[object]], to: bytes = b""
     ) -> list[tuple[Any, ...]]:
@@ -108,8 +128,7 @@ class _Reader:
         if not (contract := to or chain.contract(name)):
             return [()] * len(calls)
         reads = [Call(contract, encode_call(name, function, *arguments)) for arguments in calls]
-        block = self._heads[chain.id].ref
-        replies = await self._session.read(chain.id, lambda client: outputs(client, reads, block))
+        replies = await self._at_head(chain.id, lambda client, at: outputs(client, reads, at))
         if not all(replies) and function not in _LATER_FUNCTIONS:
             raise RemoteFault(f"chain {chain.id}", Reason.MALFORMED, f"{name}.{function} failed")
         return [decode_result(name, function, reply) if reply else () for reply in replies]
@@ -198,8 +217,8 @@ class _Reader:
         if request is None or request.units > balance:
             return None
         cancel = Call(vault, encode_call("Vault", "cancel_withdraw", 0, token), self._operator)
+        result = await self._at_head(chain.id, lambda client, at: client.simulate(cancel, at))
         block = self._heads[chain.id].ref
-        result = await self._session.read(chain.id, lambda client: client.simulate(cancel, block))
         return request if result.ok or block.number < request.block else None
 
     async def _queued(self, chain: ChainSpec, vaults: list[bytes]) -> AsyncIterator[KeeperClaim]:

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Mapping, Sequence
 
-from keeper.chain.port import Call, Chain, Fees, Header, Level, Receipt
+from keeper.chain.port import Call, Chain, Fees, Header, IncompleteReceipts, Level, Receipt
 from keeper.chain.preflight import RelayingChain
 from keeper.common.observed import Observed
 from keeper.common.units import Wei
@@ -34,6 +34,10 @@ class SenderObserver:
         """Task → its receipt in the last round."""
         self._nonce_used_at: dict[bytes, Header] = {}
         """Task → the head at which its nonce was first found used by another transaction."""
+        self._unindexed: dict[bytes, IncompleteReceipts] = {}
+        """The transactions of this round for which the endpoints could not rule out a receipt."""
+        self.undecided: dict[bytes, IncompleteReceipts] = {}
+        """The tasks whose nonce is used, perhaps by such a transaction. They are not observed."""
 
     def mined_receipt(self, key: bytes) -> Receipt | None:
         """Return a task's receipt, if the last round had it."""
@@ -60,6 +64,8 @@ class SenderObserver:
             final: the final block.
             accepted: transactions whose last broadcast succeeded.
         """
+        self._unindexed = {}
+        self.undecided = {}
         if not tasks:
             return []
         chain = self._chain
@@ -83,6 +89,12 @@ class SenderObserver:
         if unmined and not is_crowded:
             nonce = await chain.nonce(self._address, head.ref)
         used = [task.request.key for task in unmined if (task.nonce or 0) < nonce]
+        self.undecided = {
+            task.request.key: self._unindexed[attempt.hash]
+            for task in unmined
+            for attempt in task.attempts
+            if attempt.hash in self._unindexed and task.request.key in used
+        }
         displaced = await self._displaced_tasks(used, head, final)
         # A missing receipt is one observation, so the transactions must be unknown too.
         for task in unmined:
@@ -130,7 +142,7 @@ class SenderObserver:
                 ),
             )
             for task, receipt in zip(tasks, receipts, strict=True)
-            if not _awaits_finality(task, receipt, final)
+            if task.request.key not in self.undecided and not _awaits_finality(task, receipt, final)
         ]
 
     async def _read_receipts(
@@ -156,7 +168,12 @@ class SenderObserver:
         }
 
     async def _receipts(self, hashes: Sequence[bytes]) -> dict[bytes, Receipt | None]:
-        return dict(zip(hashes, await self._chain.receipts(hashes), strict=True))
+        try:
+            return dict(zip(hashes, await self._chain.receipts(hashes), strict=True))
+        except IncompleteReceipts as fault:
+            found = dict(zip(hashes, fault.receipts, strict=True))
+            self._unindexed |= {one: fault for one in hashes if found[one] is None}
+            return found
 
     async def _revert_reasons(
         self, relayed: Sequence[LedgerTask], nonce: int, head: Header

@@ -13,9 +13,11 @@ from typing import Any, TypeVar
 import trio
 from eth_utils.address import to_checksum_address
 
+from keeper.chain.endpoints import was_refused
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.identity import WrongChain, served_chain
 from keeper.chain.port import Receipt
+from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Request, Rpc
 from keeper.common.background import background_tasks
 from keeper.common.errors import ConfigError, RemoteFault
@@ -87,7 +89,7 @@ class Session:
         """Return a chain as one endpoint, on which each request is a step. It only reads.
 
         With `block`, a request for the latest state reads that block. A node that lacks it then
-        fails, and does not answer from an older state.
+        fails, and does not answer from an older state. Once its state is pruned, the head is read.
         """
         return _StepRpc(self, chain, block)
 
@@ -156,18 +158,42 @@ class SharedSession(Session):
 class _StepRpc:
     def __init__(self, session: Session, chain: ChainId, block: int | None) -> None:
         self._session, self._chain, self.name = session, chain, chain_name(chain)
-        self._latest = "latest" if block is None else hex(block)
+        self._block = block
 
     def _pinned(self, params: Sequence[Any]) -> list[Any]:
-        return [self._latest if one == "latest" else one for one in params]
+        latest = "latest" if self._block is None else hex(self._block)
+        return [latest if one == "latest" else one for one in params]
+
+    async def _moves_on(self, client: EvmChain, outcomes: Sequence[object]) -> bool:
+        """Pin the head if the pinned block's state is pruned, and return whether it was."""
+        is_pruned = any(was_refused(outcome, EndpointRefusal.PRUNED) for outcome in outcomes)
+        if self._block is None or not is_pruned:
+            return False
+        self._block = max(self._block, (await client.head()).ref.number)
+        return True
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
-        pinned = self._pinned(params)
-        return await self._session.read(self._chain, lambda on: on.endpoints.call(method, pinned))
+        async def ask(client: EvmChain) -> Any:
+            try:
+                return await client.endpoints.call(method, self._pinned(params))
+            except RemoteFault as fault:
+                if not await self._moves_on(client, [fault]):
+                    raise
+            return await client.endpoints.call(method, self._pinned(params))
+
+        return await self._session.read(self._chain, ask)
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
-        pinned = [(method, self._pinned(params)) for method, params in requests]
-        return await self._session.read(self._chain, lambda on: on.endpoints.batch(pinned))
+        def pinned() -> list[Request]:
+            return [(method, self._pinned(params)) for method, params in requests]
+
+        async def ask(client: EvmChain) -> list[Any]:
+            outcomes = await client.endpoints.batch(pinned())
+            if await self._moves_on(client, outcomes):
+                return await client.endpoints.batch(pinned())
+            return outcomes
+
+        return await self._session.read(self._chain, ask)
 
     async def run(self) -> None:
         """Do nothing, because the session owns the connections."""

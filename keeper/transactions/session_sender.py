@@ -23,7 +23,7 @@ from typing import TypeVar
 import trio
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.port import Call, Header, Receipt, Simulation
+from keeper.chain.port import Call, Header, IncompleteReceipts, Receipt, Simulation
 from keeper.chain.rejections import Rejection, rejection_of
 from keeper.common import formatting
 from keeper.common.chain_facts import FACTS
@@ -394,11 +394,25 @@ class SessionSender:
     # The wait for receipts
 
     async def _receipts(self, calls: Sequence[NotedCall]) -> dict[str, Receipt]:
-        """Return the receipts of the calls that are mined."""
+        """Return the receipts of the calls that are mined.
+
+        Raises:
+            IncompleteReceipts: a call's nonce is used, perhaps by an attempt that is not indexed.
+        """
         names = [noted.name for noted in calls for _ in noted.raws]
         hashes = [one for noted in calls for one in noted.hashes]
-        found = zip(names, await self.chain.receipts(hashes), strict=True)
-        return {name: receipt for name, receipt in found if receipt is not None}
+
+        def by_name(receipts: Sequence[Receipt | None]) -> dict[str, Receipt]:
+            return {name: one for name, one in zip(names, receipts, strict=True) if one}
+
+        try:
+            return by_name(await self.chain.receipts(hashes))
+        except IncompleteReceipts as fault:
+            found = by_name(fault.receipts)
+            used = await self.chain.nonce(self.signer.address)
+            if any(noted.newest.nonce < used for noted in calls if noted.name not in found):
+                raise
+            return found
 
     async def _confirm(self, calls: Sequence[NotedCall]) -> dict[str, Receipt]:
         """Wait until the calls are mined; if one reverted, drop all notes and raise."""

@@ -159,6 +159,8 @@ class SenderWorker:
         complete = len(signed) == len(tasks)
         if not complete:
             complete = await self._planned.simulate_and_start(await self._open_tasks(), head)
+        if self.observer.undecided:  # the other tasks have had their turn
+            raise next(iter(self.observer.undecided.values()))
         if any(observation.would_revert for _, observation in observations):
             self.wake.set()  # a nonce that no task has taken may have to be cancelled
         elif complete and not self.progress.has_faulted:

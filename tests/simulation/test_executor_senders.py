@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 from keeper.chain.evm import rlp
 from keeper.chain.finality import DepthFinality
 from keeper.chain.gas_estimates import CallKind
-from keeper.chain.port import BlockRef, Call, Fees, Level, Receipt, Simulation
+from keeper.chain.port import BlockRef, Call, Fees, IncompleteReceipts, Level, Receipt, Simulation
 from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
@@ -752,3 +752,52 @@ async def test_a_task_whose_simulation_keeps_failing_is_logged_and_dropped_with_
         assert outcome.reason is Reason.PAST_DEADLINE
         assert "no estimate" in outcome.detail
         assert [entry["event"] for entry in logs].count("lane_waits") == 1
+
+
+def start_indexing(at: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the chain fail where it would answer that a transaction has no receipt."""
+    told = at.chain.receipts
+
+    async def receipts(hashes: Sequence[bytes]) -> tuple[Receipt | None, ...]:
+        if not all(found := await told(hashes)):
+            raise IncompleteReceipts(found, "transaction indexing is in progress")
+        return found
+
+    async def known(hashes: Sequence[bytes]) -> tuple[bool, ...]:
+        return tuple(map(bool, await told(hashes)))
+
+    monkeypatch.setattr(at.chain, "receipts", receipts)
+    monkeypatch.setattr(at.chain, "known", known)
+
+
+async def test_a_fee_is_raised_while_the_node_indexes_transactions(monkeypatch) -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        start_indexing(at, monkeypatch)
+        request = make_request(1)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
+            await at.settle()
+        at.chain.base_fee *= 10
+        while at.state(request) is not TaskState.FINAL:
+            await at.block()
+        assert (await at.executor.wait(request.key)).succeeded
+        assert len(at.ledger.task(request.key).attempts) > 1
+
+
+async def test_an_incomplete_index_proves_no_displacement_and_stops_no_other_task(monkeypatch):
+    async with rig() as at, trio.open_nursery() as nursery:
+        request, following = make_request(1), make_request(2)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
+            await at.settle()
+        with monkeypatch.context() as patch:
+            start_indexing(at, patch)
+            await outsider_takes_the_nonce(at)
+            nursery.start_soon(at.executor.submit, following)
+            while at.state(following) is not TaskState.FINAL:
+                await at.block()
+            await at.block(8)
+            assert at.state(request) is TaskState.SENT
+        while at.state(request) is TaskState.SENT:
+            await at.block()
+        assert (await at.executor.wait(request.key)).reason is Reason.NONCE_TAKEN

@@ -1,16 +1,19 @@
 """Look up transactions by hash: their receipts, and the public keys that signed them."""
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
-from keeper.chain.endpoints import Endpoints
+from keeper.chain.endpoints import Endpoints, was_refused
 from keeper.chain.evm import codec
 from keeper.chain.evm.decoding import decoded, result_or_raise
 from keeper.chain.evm.sender_recovery import signer_key
 from keeper.chain.port import (
     Header,
+    IncompleteReceipts,
     Receipt,
 )
+from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Rpc
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -26,7 +29,11 @@ class TransactionReader:
         self._chain, self._endpoints, self._final_at = chain, endpoints, final_at
 
     async def receipts(self, transactions: Sequence[bytes]) -> tuple[Receipt | None, ...]:
-        """Return each transaction's receipt according to a quorum, or None if it is not mined."""
+        """Return each transaction's receipt according to a quorum, or None if it is not mined.
+
+        Raises:
+            IncompleteReceipts: too many endpoints are still indexing transactions.
+        """
         if not transactions:
             return ()
         requests = [
@@ -34,13 +41,21 @@ class TransactionReader:
             for transaction in transactions
         ]
 
-        async def fetch(rpc: Rpc) -> tuple[Receipt | None, ...]:
-            results = [result_or_raise(answer) for answer in await rpc.batch(requests)]
+        async def fetch(read: Callable[[Any], Any], rpc: Rpc) -> tuple[Receipt | None, ...]:
+            results = [read(answer) for answer in await rpc.batch(requests)]
             return tuple(
                 [self._receipt(rpc, *pair) for pair in zip(transactions, results, strict=True)]
             )
 
-        return await self._endpoints.agree(fetch)
+        try:
+            return await self._endpoints.agree(partial(fetch, result_or_raise))
+        except RemoteFault as fault:
+            if not was_refused(fault, EndpointRefusal.INDEXING):
+                raise
+            found = await self._endpoints.agree(partial(fetch, _result_if_indexed))
+            if all(found):
+                return found
+            raise IncompleteReceipts(found, fault.detail) from fault
 
     def _receipt(self, rpc: Rpc, transaction: bytes, result: Any) -> Receipt | None:
         if result is None or (isinstance(result, dict) and result.get("blockHash") is None):
@@ -72,3 +87,7 @@ class TransactionReader:
         answers = await self._endpoints.all_answers(fetch)
         columns = zip(*[keys for _, keys in answers], strict=True)
         return tuple([next((key for key in column if key), None) for column in columns])
+
+
+def _result_if_indexed(answer: Any) -> Any:
+    return None if was_refused(answer, EndpointRefusal.INDEXING) else result_or_raise(answer)

@@ -123,7 +123,9 @@ class _ChainVaults:
         before = (await self.session.read(self.id, lambda on: on.head())).ref
 
         async def can_vote(chain: EvmChain) -> bool:
-            (block,) = await chain.by_number([before.number])  # a reorg may have replaced it
+            # A lagging node's head could precede the vote, and an older state may be pruned.
+            newest = max(before.number, (await chain.head()).ref.number)
+            (block,) = await chain.by_number([newest])
             return (await chain.simulate(again, block.ref)).ok
 
         (mined,) = await self.session.send(self.id, key, [call])

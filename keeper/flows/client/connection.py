@@ -9,9 +9,11 @@ from typing import Any, TypeVar
 
 from eth_utils.address import to_checksum_address
 
+from keeper.chain.endpoints import was_refused
 from keeper.chain.evm import codec
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Log
+from keeper.chain.provider_limits import EndpointRefusal
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.hashing import keccak
@@ -331,9 +333,18 @@ class Connection(NetworkReader):
                 chain, "eth_getTransactionReceipt", name, decode=partial(decode, name)
             )
 
+        def read_any() -> tuple[int, MinedTransaction] | None:
+            try:
+                return read(transaction) or next(map(read, replacements()), None)
+            except UnreachableError as error:
+                is_indexing = was_refused(error.__cause__, EndpointRefusal.INDEXING)
+                if is_indexing and (found := next(map(read, replacements()), None)):
+                    return found
+                raise
+
         status, mined = self.wait(
             f"transaction {transaction} to be mined",
-            lambda: read(transaction) or next(map(read, replacements()), None),
+            read_any,
             "check the transaction before you try again",
             extra_s=_MINING_S,
             backoff=0.5,  # each poll can take three calls

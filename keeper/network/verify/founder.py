@@ -93,7 +93,7 @@ def shared_pools(spec: NetworkSpec) -> Iterator[str]:
 async def planted_in_breaker(client: EvmChain, rpc: Rpc, chain: ChainSpec) -> list[str]:
     """Return the breaker's guards that are no vaults, and its holdings that no vault has.
 
-    Either lets more leave a vault than the outflow limit says.
+    Either lets more leave a vault than the outflow limit says. `rpc` is pinned to one block.
     """
 
     async def call(method: str, *params: object) -> Any:
@@ -103,7 +103,7 @@ async def planted_in_breaker(client: EvmChain, rpc: Rpc, chain: ChainSpec) -> li
     while await has_code(call, successor := await genuine_successor(call, chain, vaults[-1])):
         vaults.append(successor)
     breaker, head = chain.contract("Breaker") or b"", (await client.head()).ref
-    read = partial(view, rpc, block=head.number)
+    read = partial(view, rpc)
     start, event = BlockNumber(chain.start_block), topic("Breaker", "GuardSet")
     logs = await client.history([breaker], start, head, [event])
     if not logs and await read("Breaker", breaker, "guards", chain.vault):

@@ -18,12 +18,13 @@ import trio
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.known import chain_name
+from keeper.chain.endpoints import was_refused
 from keeper.chain.evm import codec
 from keeper.chain.evm.headers import UNVERIFIED
 from keeper.chain.evm.latest import LAG_S
 from keeper.chain.head_age import HeadClock
 from keeper.chain.identity import WrongChain
-from keeper.chain.provider_limits import NEEDS_COOLDOWN
+from keeper.chain.provider_limits import NEEDS_COOLDOWN, EndpointRefusal
 from keeper.chain.rpc import RpcError
 from keeper.common.chain_facts import BEACON_CHAINS
 from keeper.common.endpoint_url import redact_url
@@ -212,7 +213,7 @@ async def check_finality_and_forks(
     *,
     must_verify: bool,
 ) -> list[Finding]:
-    """Check the next fork, block finality, and state proofs."""
+    """Check the next fork, block finality, state proofs and receipts."""
     findings = []
     for endpoint in responding:
         name = redact_url(endpoint.url)
@@ -230,12 +231,25 @@ async def check_finality_and_forks(
             await rpc(endpoint.url, "eth_getProof", ("0x" + "00" * 20, [], "latest"))
         except RemoteFault as fault:
             findings.append(_no_state_proofs(chain, name, str(fault)))
+        findings += await check_transaction_index(chain, endpoint.url, rpc)
     head = await rpc(responding[0].url, "eth_getBlockByNumber", ("latest", False))
     try:
         config = await rpc(responding[0].url, "eth_config", ())
     except RemoteFault:
         config = None  # older nodes lack eth_config (EIP-7910)
     return [*findings, *grade_forks(chain, head, config, gloas_epoch_missing, must_verify)]
+
+
+async def check_transaction_index(chain: ChainId, url: str, rpc: RpcCall) -> list[Finding]:
+    """Report a node that cannot yet tell that a transaction is not mined."""
+    try:
+        await rpc(url, "eth_getTransactionReceipt", ("0x" + "00" * 31 + "01",))
+    except RemoteFault as fault:
+        text = f"{redact_url(url)} cannot look up every receipt: {fault.detail}"
+        is_indexing = was_refused(fault, EndpointRefusal.INDEXING)
+        remedy = "wait until it has finished, or " if is_indexing else ""
+        return [warning(f"chain_{chain}_receipts", text, remedy + "use another endpoint")]
+    return []
 
 
 def grade_finality(chain: ChainId, name: str, lag_s: int, max_state_age_s: int) -> Finding:

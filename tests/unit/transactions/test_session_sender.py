@@ -13,7 +13,7 @@ import pytest
 import trio.testing
 
 from keeper.chain.evm import rlp
-from keeper.chain.port import BlockRef, Call, Fees, Header, Receipt, Simulation
+from keeper.chain.port import BlockRef, Call, Fees, Header, IncompleteReceipts, Receipt, Simulation
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -556,3 +556,20 @@ async def test_a_note_whose_nonce_the_repeated_command_has_used_is_signed_anew(
         (0, APPROVE.data),
         (1, DEPOSIT.data),
     ]
+
+
+@pytest.mark.parametrize("is_nonce_used", [False, True])
+async def test_an_indexing_node_allows_a_higher_fee_but_proves_no_displacement(
+    owner, ledger, autojump_clock, is_nonce_used
+):
+    async def receipts(hashes):
+        ledger.base_fee = 1_000
+        raise IncompleteReceipts((None,) * len(hashes), "transaction indexing is in progress")
+
+    ledger.receipts = receipts
+    ledger.lookups = [None] * 99 * is_nonce_used
+    ledger.mined_nonce = int(is_nonce_used)
+    with pytest.raises(LocalError, match="not mined"):
+        await owner.send([DEPOSIT])
+    assert (len(ledger.pool) == 1) is is_nonce_used
+    assert len(owner.notes.calls()) == len(ledger.pool)

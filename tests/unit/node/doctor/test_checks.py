@@ -375,6 +375,7 @@ class Endpoint:
             "eth_chainId": hex(A),
             "eth_getBlockByNumber": execution_block(32, bytes(32), 100),
             "eth_getProof": {},
+            "eth_getTransactionReceipt": None,
             "pinned call": "0x",
             "eth_getLogs": [],
             "eth_config": {"next": None},
