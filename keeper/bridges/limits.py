@@ -47,7 +47,7 @@ class QuotedLane:
     Args:
         bridge, crossing: identify the lane.
         lane: observed fee and latency, capacity, and whether it is cursed (halted).
-        terms: the bridge's fee and capacity, read at final blocks.
+        terms: the bridge's fee and capacity, read at the chains' heads.
         native_cost: gas and the bridge's native fee, in the asset's unit; None if unknown.
         known_problem: a problem that one of the keeper's transfers revealed, or empty.
     """

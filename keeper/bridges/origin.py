@@ -31,7 +31,7 @@ class OriginWatch:
         addresses, topics: the log filter: contract addresses and first topics.
         keepers: the number of signers, which take turns to deliver.
         frame_size, frame_prefix: the size in bytes and the first bytes of every frame.
-        checks: calls made at the last block whose logs were read, to verify that none is missing.
+        checks: calls made at a recent block, to verify that no log up to it is missing.
     """
 
     chain: ChainId
@@ -75,9 +75,11 @@ class Origin(Protocol):
         ...
 
     def process_logs(
-        self, logs: Sequence[Log], answers: Sequence[bytes]
+        self, logs: Sequence[Log], answers: Sequence[bytes], unfinal: Sequence[Log] = ()
     ) -> tuple[SignedMessage, ...]:
         """Process the logs of new final blocks, and the results (`answers`) of `watch.checks`.
+
+        `unfinal` has the later logs up to the block of the checks. They are never signed.
 
         Raises:
             ValueError: logs are missing or forged. The state is reset and must be read again.

@@ -1,12 +1,12 @@
 """The interface of every bridge: its terms, how to send, and how to detect arrival.
 
-    quote_reads ─▶ results at final blocks ─▶ LaneTerms (fee, capacity, fault) ─▶ Lane, for routing
+    quote_reads ─▶ results at the heads ─▶ LaneTerms (fee, capacity, fault) ─▶ Lane, for routing
     sends ─▶ BridgeCalls ─▶ receipt logs ─▶ sent ─▶ Transfer (its ID, amount and recipient)
     arrival_reads(transfer) ─▶ results ─▶ Stage              logs of a final block ─▶ delivery
 
-An adapter is pure: it lists the reads (`eth_call`s) and interprets their results. A stage read at a
-final block is never reverted. If a bridge's contracts differ from the configuration, its terms have
-a `fault` (an error text), and it is not used.
+An adapter is pure: it lists the reads (`eth_call`s) and interprets their results. A stage is final
+once the block that showed it is. If a bridge's contracts differ from the configuration, its terms
+have a `fault` (an error text), and it is not used.
 """
 
 from collections.abc import Iterable, Sequence

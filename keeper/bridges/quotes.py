@@ -26,7 +26,7 @@ from keeper.bridges.port import (
     LaneTerms,
     amount_after_fees,
 )
-from keeper.bridges.reader import read_all, read_heads
+from keeper.bridges.reader import ChainFaults, read_all, read_heads
 from keeper.bridges.services import Fetch, QuotingBridge, ServiceQuote, fetch_json
 from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import BlockRef, Call, Chain
@@ -200,12 +200,17 @@ async def check_routes(
         chain for _, crossing, _ in routes for chain in (crossing.origin, crossing.destination)
     }
     clients = {chain: client for chain, client in chains.items() if chain in route_chains}
-    heads = await read_heads(clients) if heads is None else heads
+    faults: ChainFaults = {}
+    heads = await read_heads(clients, faults) if heads is None else heads
     funds = await read_gas(clients, account, estimates) if gas is None else gas
     reads = [_reads(bridge, crossing, account) for bridge, crossing, _ in routes]
-    replies = iter(await read_all(clients, [read for group in reads for read in group], heads))
+    replies = iter(
+        await read_all(clients, [read for group in reads for read in group], heads, faults)
+    )
     quotes = [
-        _quote_from_contracts(bridge, crossing, account, [(read, next(replies)) for read in group])
+        _quote_from_contracts(
+            bridge, crossing, account, [(read, next(replies)) for read in group], faults
+        )
         for (bridge, crossing, _), group in zip(routes, reads, strict=True)
     ]
 
@@ -237,12 +242,16 @@ def _quote_from_contracts(
     crossing: Crossing,
     account: bytes,
     replies: Sequence[tuple[BridgeRead, bytes | None]],
+    faults: ChainFaults,
 ) -> RouteQuote:
     quote = RouteQuote(bridge, crossing, account, LaneTerms(), ceil_div(bridge.timing.p95_ms, 1000))
     outputs = []
     for read, output in replies:
         if output is None:
-            return quote.unusable(f"no RPC endpoint of {known.chain_name(read.chain)} answers")
+            cause = f": {faults[read.chain]}" if read.chain in faults else ""
+            return quote.unusable(
+                f"no RPC endpoint of {known.chain_name(read.chain)} answers{cause}"
+            )
         outputs.append(output)
     balance, allowance, decimals, destination_decimals = (
         int.from_bytes(output[:32], "big") for output in outputs[:4]

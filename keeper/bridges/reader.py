@@ -1,7 +1,7 @@
 """Read Uniswap v3 pools and bridge lanes from chains, for the route planner's graph.
 
     slot0, liquidity, spacing, fee ─▶ tick bitmap words around the price ─▶ ticks ─▶ TickState
-    a bridge's reads for a crossing ─▶ each at its chain's newest final block ─▶ LaneTerms ─▶ Lane
+    a bridge's reads for a crossing ─▶ each at its chain's head ─▶ LaneTerms ─▶ Lane
 
 All reads of a pool are pinned to one block hash, and the result is checked to be a valid pool
 state. Only a window of ticks is read, so a quoted sale stops at the window's edge.
@@ -11,8 +11,6 @@ A tick is Uniswap's price step.
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-
-import structlog
 
 from keeper.bridges.port import Bridge, BridgeRead, Crossing, LaneTerms, build_lane
 from keeper.chain.concurrent import gather
@@ -25,8 +23,6 @@ from keeper.route.congestion import LaneHistory, with_observations
 from keeper.route.graph import Lane
 from keeper.route.ticks import MAX_INITIALIZED_TICKS, MAX_TICK, MIN_TICK, TickState
 
-log = structlog.get_logger(__name__)
-
 TICK_WINDOW = 13_864
 """Ticks to read on either side of the price: 1.0001**13,864 is a factor of four in price."""
 _TICKS_PER_WORD = 256
@@ -38,6 +34,9 @@ _POOL_READS = (
     ("fee()", ("uint24",)),
 )
 _TICK_INFO_TYPES = ("uint128", "int128", "uint256", "uint256", "int56", "uint160", "uint32", "bool")
+
+ChainFaults = dict[ChainId, RemoteFault]
+"""Why chains could not be read. A reader that continues without a chain adds it here."""
 
 
 async def read_ticks(
@@ -90,8 +89,16 @@ async def read_ticks(
         raise RemoteFault(source, Reason.REVERTED, f"no Uniswap v3 pool: {error}") from error
 
 
+def causes_of(faults: ChainFaults) -> str:
+    """Return the faults as one text."""
+    return "; ".join(map(str, faults.values())) or "no endpoint is configured"
+
+
 async def read_all(
-    chains: Mapping[ChainId, Chain], reads: Sequence[BridgeRead], heads: Mapping[ChainId, BlockRef]
+    chains: Mapping[ChainId, Chain],
+    reads: Sequence[BridgeRead],
+    heads: Mapping[ChainId, BlockRef],
+    faults: ChainFaults,
 ) -> list[bytes | None]:
     """Return the results in order, with one batch per chain at its head.
 
@@ -107,7 +114,7 @@ async def read_all(
                 chains[chain], [reads[index].call for index in indices], heads[chain]
             )
         except RemoteFault as fault:
-            log.debug("chain_not_read", chain=chain, error=str(fault))
+            faults[chain] = fault
             return
         for index, reply in zip(indices, replies, strict=True):
             results[index] = reply
@@ -118,18 +125,20 @@ async def read_all(
 
 
 async def read_heads(
-    chains: Mapping[ChainId, Chain], level: Level = Level.UNSAFE
+    chains: Mapping[ChainId, Chain], faults: ChainFaults, level: Level = Level.UNSAFE
 ) -> dict[ChainId, BlockRef]:
     """Return the head of each chain that answers; `Level.UNSAFE` is JSON-RPC's `latest`."""
     heads: dict[ChainId, BlockRef] = {}
 
     async def read_head(chain: ChainId) -> None:
-        for _ in range(2):  # after a timeout, an endpoint that has become slow gets more time
+        # After a timeout, an endpoint that has become slow gets more time.
+        for is_last in (False, True):
             try:
                 heads[chain] = (await chains[chain].head(level)).ref
                 return
             except RemoteFault as fault:
-                log.debug("chain_not_read", chain=chain, error=str(fault))
+                if is_last:
+                    faults[chain] = fault
 
     await gather([partial(read_head, chain) for chain in sorted(chains)])
     return dict(sorted(heads.items()))
@@ -139,10 +148,13 @@ async def read_terms(
     chains: Mapping[ChainId, Chain],
     routes: Sequence[tuple[Bridge, Crossing]],
     heads: Mapping[ChainId, BlockRef],
+    faults: ChainFaults,
 ) -> list[LaneTerms | None]:
     """Return the terms of crossings at these heads, or None where a chain cannot be asked."""
     reads = [bridge.quote_reads(crossing) for bridge, crossing in routes]
-    replies = await read_all(chains, [read for lane_reads in reads for read in lane_reads], heads)
+    replies = await read_all(
+        chains, [read for lane_reads in reads for read in lane_reads], heads, faults
+    )
     terms: list[LaneTerms | None] = []
     for (bridge, crossing), lane_reads in zip(routes, reads, strict=True):
         lane_replies, replies = replies[: len(lane_reads)], replies[len(lane_reads) :]
@@ -158,7 +170,7 @@ async def read_lanes(
     bridges: Sequence[Bridge],
     history: Mapping[tuple[bytes, Crossing], LaneHistory] | None = None,
 ) -> tuple[tuple[Lane, LaneTerms], ...]:
-    """Return every lane of some bridges with its terms, read at the newest final blocks.
+    """Return every lane of some bridges with its terms, read at the chains' heads.
 
     Args:
         chains: all chains that the bridges connect.
@@ -169,16 +181,16 @@ async def read_lanes(
         RemoteFault: a chain cannot be read.
     """
     routes = [(bridge, crossing) for bridge in bridges for crossing in bridge.crossings()]
-    heads = {chain: (await client.head(Level.FINAL)).ref for chain, client in chains.items()}
+    heads = {chain: (await client.head()).ref for chain, client in chains.items()}
+    faults: ChainFaults = {}
     lanes = []
     for (bridge, crossing), terms in zip(
-        routes, await read_terms(chains, routes, heads), strict=True
+        routes, await read_terms(chains, routes, heads, faults), strict=True
     ):
         if terms is None:
             source = f"chains {crossing.origin} and {crossing.destination}"
-            raise RemoteFault(
-                source, Reason.ENDPOINT_DOWN, f"cannot read {bridge.name}'s contracts"
-            )
+            detail = f"cannot read {bridge.name}'s contracts: {causes_of(faults)}"
+            raise RemoteFault(source, Reason.ENDPOINT_DOWN, detail)
         lane = build_lane(bridge, crossing, terms)
         lane_history = (history or {}).get((lane.bridge, crossing), LaneHistory())
         lanes.append((with_observations(lane, lane_history), terms))

@@ -13,7 +13,7 @@ An origin's `watch` holds its log filter, its frame format and its `checks`: con
 verify that no log is missing.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 
 import structlog
 import trio
@@ -21,8 +21,10 @@ import trio
 from keeper.bridges.origin import Origin, ReadyDelivery, SignedMessage
 from keeper.bridges.origins import FRAME_SIZES
 from keeper.bridges.port import BridgeCall, Crossing, Stage
-from keeper.chain.port import Chain, Header, Level
+from keeper.chain.port import BlockRef, Chain, Header, Level
+from keeper.common.condition import Condition, Remedy, bad, ok, unknown
 from keeper.common.errors import RemoteFault
+from keeper.common.formatting import chain_name
 from keeper.common.reasons import Reason
 from keeper.common.round_robin import RoundRobin
 from keeper.common.schedule import Schedule
@@ -39,6 +41,9 @@ DELIVERY_TIMEOUT_S = 60.0
 """The limit on one poll's deliveries to one chain, so that a halted chain does not delay the rest.
 Nothing is mined or expires on a halted chain, so the transaction stays pending after the timeout.
 """
+CHECK_DEPTH = 16
+"""An origin's checks run at most this far below the head, where every node has the state. At the
+head itself, a reorg or a lagging log index would often make the relayer read all logs again."""
 
 
 class OriginRelayer:
@@ -47,6 +52,7 @@ class OriginRelayer:
     Attributes:
         next_block: the origin's first unread block.
         sent_at: the block timestamps of the undelivered messages.
+        problems: chain → why its last read failed, or an empty string.
     """
 
     def __init__(
@@ -60,29 +66,50 @@ class OriginRelayer:
     ) -> None:
         self.origin, self.chain, self.next_block = origin, origin.watch.chain, origin.watch.start
         self.sent_at: dict[bytes, int] = {}
+        self.problems: dict[ChainId, str] = {}
         self._chains, self._broadcast, self._on_delivery = dict(chains), broadcast, on_delivery
         self._send_transaction, self._broadcasts = send_transaction, Schedule()
         self._turns = RoundRobin[bytes](origin.watch.keepers, turn_s, MAX_DOUBLINGS)
 
     async def follow(self) -> None:
         """Sign newly final messages, and broadcast the frames of undelivered ones."""
-        watch, chain = self.origin.watch, self._chains[self.chain]
-        head = await chain.head(Level.FINAL)
-        if head.ref.number < self.next_block:
-            return
-        logs = await chain.history(watch.addresses, self.next_block, head.ref, watch.topics)
-        answers = [await chain.call(check.to, check.data, head.ref) for check in watch.checks]
         try:
-            signed = self.origin.process_logs(logs, answers)
+            await self._sign_final()
+        except RemoteFault as fault:
+            self.problems[self.chain] = str(fault)
+            raise
+        self.problems[self.chain] = ""
+
+    async def _sign_final(self) -> None:
+        watch, chain = self.origin.watch, self._chains[self.chain]
+        final = (await chain.head(Level.FINAL)).ref
+        if final.number < self.next_block:
+            return
+        last = await self._recent_block(final) if watch.checks else final
+        # The calls come first, because the state may be pruned while a long history is read.
+        answers = [await chain.call(check.to, check.data, last) for check in watch.checks]
+        logs = await chain.history(watch.addresses, self.next_block, last, watch.topics)
+        final_logs = [event for event in logs if event.block.number <= final.number]
+        try:
+            signed = self.origin.process_logs(final_logs, answers, logs[len(final_logs) :])
         except ValueError as error:
             self.next_block = watch.start
             raise RemoteFault(f"chain {self.chain}", Reason.ENDPOINT_LIED, str(error)) from error
-        self.next_block = BlockNumber(head.ref.number + 1)
+        self.next_block = BlockNumber(final.number + 1)
         undelivered = await self.undelivered()
         pending = [message for message in signed if message.id in undelivered]
         for message in pending:
             self._broadcast(message.frame)
         await self._record_send_times(pending)
+
+    async def _recent_block(self, final: BlockRef) -> BlockRef:
+        """Return the block at `CHECK_DEPTH`, or the final one if that is newer."""
+        chain = self._chains[self.chain]
+        number = (await chain.head()).ref.number - CHECK_DEPTH
+        if number <= final.number:
+            return final
+        (header,) = await chain.by_number([number])
+        return header.ref
 
     async def _record_send_times(self, pending: Sequence[SignedMessage]) -> None:
         """Record the block timestamps of undelivered messages."""
@@ -155,7 +182,9 @@ class OriginRelayer:
                 answer = await self._chains[read.chain].call(call.to, call.data, head.ref)
             except RemoteFault as fault:
                 log.warning("bridge", chain=read.chain, fault=str(fault))
+                self.problems[read.chain] = str(fault)
                 continue
+            self.problems[read.chain] = ""
             if bridge.stage(transfer, [answer]) is not Stage.ARRIVED:
                 undelivered.add(transfer.id)
                 continue
@@ -218,6 +247,17 @@ class BridgeRelayer:
         served = [one.origin for one in self.origins if one.origin.watch.matches(frame)]
         reasons = [origin.receive(frame) for origin in served]
         return None if not reasons or None in reasons else reasons[0]
+
+    def conditions(self) -> Iterator[Condition]:
+        """Yield for each chain whether the bridges' contracts there can be read."""
+        step = Remedy("Check the endpoints:", "keeper doctor")
+        for chain in sorted({at for one in self.origins for at in (one.chain, *one.problems)}):
+            results = [one.problems[chain] for one in self.origins if chain in one.problems]
+            if problem := next(filter(None, results), ""):
+                cause = f"{chain_name(chain)}: bridge messages are not relayed: {problem}"
+                yield bad("bridge_unread", str(chain), cause, step)
+            else:
+                yield (ok if results else unknown)("bridge_unread", str(chain))
 
     async def run(self) -> None:
         """Serve every origin until cancelled; return at once if there is none."""

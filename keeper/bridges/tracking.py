@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from keeper.bridges.port import AttestedBridge, Bridge, BridgeCall, Crossing, Stage, Transfer
-from keeper.bridges.reader import read_all, read_heads
+from keeper.bridges.reader import ChainFaults, causes_of, read_all, read_heads
 from keeper.bridges.services import Fetch, fetch_json, fetch_proof
 from keeper.chain.port import Chain, Receipt
 from keeper.common.errors import RemoteFault
@@ -95,10 +95,12 @@ class TrackedTransfer:
         if self.transfer is None or self.delay:
             return Stage.SENT
         clients, reads = {destination.id: destination}, bridge.arrival_reads(self.transfer)
-        replies = await read_all(clients, reads, await read_heads(clients))
+        faults: ChainFaults = {}
+        replies = await read_all(clients, reads, await read_heads(clients, faults), faults)
         stage = stage_of(bridge, self.transfer, replies)
         if stage is None:
             self.delay = "the destination does not answer"
+            self.delay += f": {causes_of(faults)}" if faults else ""
         return stage or Stage.SENT
 
     async def advance(

@@ -3,18 +3,22 @@
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
-from keeper.chain.port import BlockRef
+from keeper.chain.index.accounts import AccountIndex
+from keeper.chain.port import BlockRef, Simulation
+from keeper.common.condition import State
 from keeper.common.errors import RemoteFault
-from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.contracts.records import positions, vault
 from keeper.network.status.invariants import ConservationMonitor
+from keeper.network.status.vault_balances import MAX_AGE_S, READ_S
 from keeper.snapshot.clearing.conservation import LegSums, clearing_sums
 from tests.support.clearing_model import ETH, HOUSE, INSURANCE, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support.manual_clock import ManualClock
 
 ALICE = trader(1)
 
@@ -24,16 +28,62 @@ class Tokens:
     """Fake token contracts that report vault balances, reduced by `stolen`."""
 
     env: ClearingEnv
+    chain: int
     stolen: int = 0
     down: bool = False
+    reverting: bytes = b""
+    orphaned: bool = False
+    reads: int = 0
 
-    async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
-        assert data[:4] == keccak(b"balanceOf(address)")[:4]
-        assert self.env.chains[at.chain].heads[at.number][0] == at.hash
+    async def head(self):
+        model = self.env.chains[self.chain]
+        block_hash = b"orphan" if self.orphaned else model.heads[model.number][0]
+        return SimpleNamespace(ref=BlockRef(self.chain, model.number, block_hash))
+
+    async def calls(self, calls, at: BlockRef):
+        assert at == (await self.head()).ref, "only the head has a state"
+        self.reads += 1
         if self.down:
-            raise RemoteFault(str(at.chain), Reason.MISSING_BLOCK)
-        held = self.env.moved.get((at.chain, to), 0)
-        return max(0, held - self.stolen).to_bytes(32, "big")
+            raise RemoteFault("endpoint", Reason.RPC_ERROR, "refused")
+        held = {call.to: self.env.moved.get((at.chain, call.to), 0) for call in calls}
+        return [
+            Simulation(token != self.reverting, max(0, amount - self.stolen).to_bytes(32))
+            for token, amount in held.items()
+        ]
+
+
+class Monitored:
+    """A monitor of the model's chains. `tokens` are those of chain A."""
+
+    def __init__(self, net: ClearingEnv, **broken: object) -> None:
+        self.net = net
+        self.clock = ManualClock()
+        self.metrics = Metrics()
+        self.watchers = {
+            chain: SimpleNamespace(chain=Tokens(net, chain, **broken), index=AccountIndex(chain))
+            for chain in (A, B)
+        }
+        self.tokens = self.watchers[A].chain
+        self.monitor = ConservationMonitor(
+            net.setting.network, self.watchers, self.metrics, self.clock
+        )
+
+    async def check(self, times: int = 2, pause_s: float = 20) -> tuple[str, ...]:
+        """Check the newest view. A second check compares the balances that the first has read."""
+        tables = {}
+        for chain, watcher in self.watchers.items():
+            watcher.index = AccountIndex(chain)
+            for number, (block_hash, table) in self.net.chains[chain].heads.items():
+                if number <= self.net.snapshot.cut[chain].number:
+                    watcher.index.begin(number, block_hash, 0, table)
+                    tables[chain] = table
+        for _ in range(times):
+            self.clock.elapsed_s += pause_s
+            faults = await self.monitor.check(self.net.snapshot, tables)
+        return faults
+
+    def condition(self, kind: str):
+        return next(one for one in self.monitor.conditions() if one.kind == kind)
 
 
 def env() -> ClearingEnv:
@@ -52,12 +102,8 @@ def env() -> ClearingEnv:
 
 
 async def checked(net: ClearingEnv, **broken: object) -> tuple[tuple[str, ...], str]:
-    metrics = Metrics()
-    tokens = Tokens(net, **broken)  # type: ignore[arg-type]  # the fields of Tokens
-    work = ConservationMonitor(net.setting.network, {A: tokens, B: tokens}, metrics)
-    tables = {chain: model.table for chain, model in net.chains.items()}
-    faults = await work.check(net.snapshot, tables)
-    return faults, metrics.exposition().decode()
+    work = Monitored(net, **broken)
+    return await work.check(), work.metrics.exposition().decode()
 
 
 async def test_the_check_passes_and_is_exported_as_metrics() -> None:
@@ -106,22 +152,55 @@ async def test_an_unreachable_chain_is_counted_and_the_other_sums_are_checked() 
     net = env()
     faults, shown = await checked(net, down=True)
     assert faults == ()
-    assert 'keeper_clearing_unread_total{chain="31501"} 2.0' in shown
+    assert 'keeper_clearing_unread_total{chain="31501"} 4.0' in shown
+    assert "keeper_clearing_checked_view 0.0" in shown
     net.chains[B].add_realised(ALICE, 1)
     net.view()
     faults, _ = await checked(net, down=True)
     assert faults
 
 
-async def test_balances_are_read_again_only_at_a_new_cut():
+async def test_a_balance_is_compared_with_its_own_block_once_that_is_agreed():
     net = env()
-    tokens = Tokens(net)
-    work = ConservationMonitor(net.setting.network, {A: tokens, B: tokens}, Metrics())
-    tables = {chain: model.table for chain, model in net.chains.items()}
-    assert await work.check(net.snapshot, tables) == ()
-    tokens.stolen = 1
-    assert await work.check(net.view(mine=False), tables) == ()
-    assert await work.check(net.view(), tables) != ()
+    work = Monitored(net)
+    net.chains[A].mine()
+    assert await work.check(times=4, pause_s=READ_S / 4) == ()
+    assert (work.tokens.reads, work.condition("conservation").state) == (1, State.UNKNOWN)
+    net.deposit(ALICE, A, USD)
+    net.view()
+    assert await work.check(times=1) == (), "the later deposit is not missing from the reading"
+    assert work.condition("conservation").state is State.OK
+    work.clock.elapsed_s += 600
+    assert work.condition("conservation").state is State.UNKNOWN
+
+
+@pytest.mark.parametrize(("stolen", "result"), [(0, State.UNKNOWN), (1, State.BAD)])
+async def test_an_unreadable_vault_is_reported_and_never_passes(stolen, result):
+    work = Monitored(env(), stolen=stolen)
+    await work.check()
+    work.tokens.down = True
+    await work.check()
+    assert work.condition("conservation").state is result
+    assert "refused" in work.condition("vault_unchecked").cause
+    work.tokens.down = False
+    work.tokens.stolen = 0
+    await work.check()
+    assert {one.state for one in work.monitor.conditions()} == {State.OK}
+
+
+async def test_a_token_that_reverts_is_named_and_the_others_are_checked():
+    net = env()
+    (other,) = {token.address for token in net.setting.network.chain(A).tokens} - {net.token(A)}
+    work = Monitored(net, stolen=1, reverting=other)
+    assert len(await work.check()) == 1
+    assert "balanceOf fails for" in work.condition("vault_unchecked").cause
+
+
+async def test_readings_of_orphaned_blocks_prove_nothing_and_end_in_an_alert():
+    work = Monitored(env(), stolen=1, orphaned=True)
+    assert await work.check(pause_s=MAX_AGE_S / 2) == ()
+    assert work.condition("conservation").state is State.UNKNOWN
+    assert "for 60 minutes" in work.condition("vault_unchecked").cause
 
 
 def tables_of(net: ClearingEnv):
@@ -145,8 +224,8 @@ async def test_a_later_check_reads_only_changed_accounts_and_keeps_reporting_a_w
     monkeypatch,
 ):
     net, read = env(), set()
-    work = ConservationMonitor(net.setting.network, dict.fromkeys((A, B), Tokens(net)), Metrics())
-    assert await work.check(net.snapshot, tables_of(net)) == ()
+    work = Monitored(net)
+    assert await work.check() == ()
 
     def wrong_legs(spec, records):
         legs = vault.legs(spec, records)
@@ -157,6 +236,6 @@ async def test_a_later_check_reads_only_changed_accounts_and_keeps_reporting_a_w
     net.view()
     monkeypatch.setattr(positions, "READERS", (wrong_legs,))
     for _ in range(2):
-        (fault,) = await work.check(net.snapshot, tables_of(net))
+        (fault,) = await work.check()
         assert "accounts hold" in fault
     assert read == {trader(2)}

@@ -19,13 +19,16 @@ import trio.lowlevel
 from msgspec import structs
 from typer.testing import CliRunner
 
+from keeper.bridges.port import Stage
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.bridges.statistics import LaneTraffic
+from keeper.chain.finality import DepthFinality
 from keeper.chain.port import Chain, Level
 from keeper.chain.simulated import Reverted
 from keeper.cli.route.app import app
 from keeper.common.abi import calldata
+from keeper.common.condition import State
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
@@ -546,3 +549,66 @@ async def test_limits_are_enforced_whatever_the_policy_decides(tmp_path: Path) -
         assert node.policy.acts == 3
         assert node.shipments == ()
         assert node.router.status()["refused"] == 1
+
+
+SLOW_BLOCKS = 200
+"""A depth of finality at which the final block's state is pruned."""
+
+
+def slow_destination() -> WarpEnv:
+    env = short()
+    env.chains[AWAY].finality = DepthFinality(SLOW_BLOCKS)
+    env.chains[AWAY].mine(SLOW_BLOCKS)
+    return env
+
+
+async def test_an_arrival_becomes_final_without_the_final_blocks_state(tmp_path: Path) -> None:
+    env, clock = slow_destination(), Clock()
+    async with node_process(env, tmp_path, clock) as node:
+        for _ in range(10):
+            await node.round(clock, deliver=True)
+        assert (env.held(AWAY, ME), node.shipments[0].state) == (FLOOR, ShipmentState.SENT)
+    env.chains[AWAY].mine(SLOW_BLOCKS)
+    async with node_process(env, tmp_path, clock) as node:
+        await node.round(clock)
+        assert node.shipments[0].state is ShipmentState.ARRIVED
+
+
+@pytest.mark.parametrize("reorgs", [0, 1])
+async def test_an_expiry_is_final_with_the_block_that_showed_it(tmp_path, monkeypatch, reorgs):
+    env, clock = slow_destination(), Clock()
+    async with node_process(env, tmp_path, clock) as node:
+        for _ in range(6):
+            await node.round(clock)
+        monkeypatch.setattr(type(env.route), "stage", lambda *_: Stage.RETURNED)
+        await node.round(clock)
+        if reorgs:
+            env.chains[AWAY].reorg(1)
+        for _ in range(1 + reorgs):
+            await node.round(clock)
+            assert node.shipments[0].state is ShipmentState.SENT
+            env.chains[AWAY].mine(SLOW_BLOCKS)
+            await node.round(clock)
+        assert node.shipments[0].state is ShipmentState.RETURNED
+
+
+async def test_an_unreadable_or_unusable_lane_is_reported_with_its_cause(tmp_path, monkeypatch):
+    async def refuse(*_):
+        raise RemoteFault("endpoint", Reason.RPC_ERROR, "calls are disabled")
+
+    def states():
+        return {one.state for one in node.router.conditions()}
+
+    env, clock = short(0), Clock()
+    async with node_process(env, tmp_path, clock) as node:
+        assert states() == {State.UNKNOWN}
+        with monkeypatch.context() as patch:
+            patch.setattr(env.chains[AWAY], "calls", refuse)
+            await node.round(clock)
+        (failed,) = (one for one in node.router.conditions() if one.state is State.BAD)
+        assert (failed.subject, "calls are disabled" in failed.cause) == (str(AWAY), True)
+        await node.round(clock)
+        assert states() == {State.OK}
+        env.fault = True
+        await node.round(clock)
+        assert states() == {State.BAD}

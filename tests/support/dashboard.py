@@ -16,6 +16,7 @@ import trio
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.index.accounts import IndexedBlock
 from keeper.common.clock import Clock, Instant
+from keeper.common.condition import ok
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
@@ -125,9 +126,11 @@ class DashboardFixture:
             )
             for m in members[1:]
         ]
-        self.work = Mock(spec=MemberWork, due_calls=Mock(head_logs={}))
+        self.work = Mock(spec=MemberWork, due_calls=Mock(head_logs={}), routing=None)
+        self.work.bridge_relayers = SimpleNamespace(conditions=tuple)
+        conservation = SimpleNamespace(conditions=lambda: [ok("conservation")])
         self.work.risk, self.work.hedger = (
-            SimpleNamespace(tick=None, report=None, imbalances=()),
+            SimpleNamespace(tick=None, report=None, conservation=conservation),
             None,
         )
         self.work.session = SimpleNamespace(missing_votes=dict, lost_logs=(), last_error="")
@@ -236,7 +239,8 @@ class DashboardFixture:
         """Make the risk report of the newest view."""
         tick = tick_of(self.parts.network, self.parts.parameters, self.env.snapshot)
         risk_report = report.report(tick.book, tick.marks, tick.parameters.breakers, engine="numpy")
-        self.work.risk = SimpleNamespace(tick=tick, report=risk_report, imbalances=())
+        self.work.risk.tick = tick
+        self.work.risk.report = risk_report
 
     def liquidate(self) -> None:
         """Drop the price until one account is liquidatable, and let this keeper close it."""

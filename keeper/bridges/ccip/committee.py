@@ -80,10 +80,10 @@ class MessageSigner:
         self._arrived: dict[bytes, None] = {}
 
     def process_logs(
-        self, logs: Sequence[Log], answers: Sequence[bytes]
+        self, logs: Sequence[Log], answers: Sequence[bytes], unfinal: Sequence[Log] = ()
     ) -> tuple[SignedMessage, ...]:
         """Sign the transfers in the logs of final blocks. CCIP needs no other call results."""
-        del answers
+        del answers, unfinal
         return tuple(
             SignedMessage(transfer.id, self._sign(token, transfer), log.block)
             for log in logs

@@ -9,6 +9,7 @@ number for a chain.
 """
 
 from collections.abc import Sequence
+from copy import deepcopy
 
 from keeper.bridges.hyperlane.lane import DISPATCH_TOPIC, INSERTED_TOPIC, Hyperlane, process
 from keeper.bridges.hyperlane.multisig import HYPERLANE_FRAME, ProvenMessage, Validator
@@ -52,21 +53,29 @@ class WarpOrigin:
         )  # fmt: skip
 
     def process_logs(
-        self, logs: Sequence[Log], answers: Sequence[bytes]
+        self, logs: Sequence[Log], answers: Sequence[bytes], unfinal: Sequence[Log] = ()
     ) -> tuple[SignedMessage, ...]:
-        """Process the logs of new final blocks, and the hook's root after them.
+        """Process the logs of new final blocks, and the hook's root after the `unfinal` ones.
 
         Raises:
             ValueError: a log is malformed, or a leaf is missing or forged.
         """
         try:
             signed = [message for log in logs for message in self._process_log(log)]
-            if [self._validator.tree.root] != list(answers):
+            if [self._root_after(unfinal)] != list(answers):
                 raise ValueError("the leaves read do not give the hook's root")
         except ValueError:
             self._validator = self._new_validator()
             raise
         return tuple(signed)
+
+    def _root_after(self, unfinal: Sequence[Log]) -> bytes:
+        tree = deepcopy(self._validator.tree)
+        for log in unfinal:
+            if (log.address, log.topics[:1]) == (self._deployment.hook, (INSERTED_TOPIC,)):
+                message_id, _ = decode_output(("bytes32", "uint32"), log.data)
+                tree.insert(message_id)
+        return tree.root
 
     def _process_log(self, log: Log) -> list[SignedMessage]:
         deployment, kind = self._deployment, log.topics[:1]

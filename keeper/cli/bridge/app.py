@@ -8,7 +8,7 @@ import typer
 from keeper.bridges import known
 from keeper.bridges.port import Bridge
 from keeper.bridges.quotes import RouteQuote, amount_text, check_routes
-from keeper.bridges.reader import read_heads, read_terms
+from keeper.bridges.reader import ChainFaults, causes_of, read_heads, read_terms
 from keeper.bridges.settings import bridges_of
 from keeper.cli.bridge import shipments
 from keeper.cli.bridge.transfer import configured_routes, send_test_transfer
@@ -118,15 +118,16 @@ async def _check_contracts(settings: config.Config, bridge: Bridge) -> None:
 
     session = session_of(settings)
     clients = session.chains(crossing.origin for _, crossing in routes)
+    faults: ChainFaults = {}
 
     async def read() -> Any:
-        return await read_terms(clients, routes, await read_heads(clients))
+        return await read_terms(clients, routes, await read_heads(clients, faults), faults)
 
     # `terms` are a route's fees and limits, and `terms.fault` is the reason why it is unusable.
     for (_, crossing), terms in zip(routes, await session.step(read), strict=True):
         if terms is None or terms.fault:
             raise ConfigError(
-                terms.fault if terms else "an RPC endpoint does not answer",
+                terms.fault if terms else f"an RPC endpoint does not answer: {causes_of(faults)}",
                 where=f"{bridge.name} from {known.chain_name(crossing.origin)} to"
                 f" {known.chain_name(crossing.destination)}",
                 remedy="nothing was written; `keeper doctor` checks the endpoints",

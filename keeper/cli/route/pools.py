@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 
 from keeper.bridges.reader import read_ticks
-from keeper.chain.port import BlockRef, Chain, Level
+from keeper.chain.port import BlockRef, Chain
 from keeper.cli.common.amounts import with_chain_ids
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import session_of
@@ -38,7 +38,7 @@ async def pools(
     latency_s: Annotated[int, duration_option("Time until a swap is final.", "--latency")] = 15,
     as_json: JsonFlag = False,
 ) -> None:
-    """Read Uniswap v3 pools at a final block; their tokens must be the network's.
+    """Read Uniswap v3 pools at the newest block; their tokens must be the network's.
 
     With --json this is a graph file for `keeper route quote --graph`.
     """
@@ -91,18 +91,18 @@ async def read_pools(
     pool_addresses: Sequence[tuple[ChainSpec, bytes]],
     latency_ms: int,
 ) -> tuple[TickSwap, ...]:
-    """Read pools at the latest finalized block of each chain.
+    """Read pools at the newest block of each chain.
 
     Raises:
         ConfigError: a pool trades a token that is not in the network descriptor.
         RemoteFault: a chain cannot be read, or the address is not a Uniswap v3 pool.
     """
-    final_blocks: dict[ChainId, BlockRef] = {}
+    heads: dict[ChainId, BlockRef] = {}
     for chain_id, chain in chains.items():
-        final_blocks[chain_id] = (await chain.head(Level.FINAL)).ref
+        heads[chain_id] = (await chain.head()).ref
     swaps = []
     for spec, pool in pool_addresses:
-        chain, block = chains[spec.id], final_blocks[spec.id]
+        chain, block = chains[spec.id], heads[spec.id]
         ticks = await read_ticks(chain, pool, block)
         first, second = [
             await _asset(chain, spec, pool, name, block) for name in ("token0", "token1")

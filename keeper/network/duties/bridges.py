@@ -9,7 +9,7 @@ The signers of a bridge sign its messages on the origin chain, exchange the sign
 per bridge and direction.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import structlog
 
@@ -18,6 +18,7 @@ from keeper.bridges.port import BridgeCall
 from keeper.bridges.relayer import BridgeRelayer
 from keeper.bridges.settings import bridges_of
 from keeper.bridges.statistics import LaneTraffic
+from keeper.common.condition import Condition
 from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -95,6 +96,10 @@ class BridgeRelayers:
             # The peer is not penalized, because only other keepers may have configured the signer.
             return Ignore(reason)
         return ACCEPT if reason is None else verdict_of(reason)
+
+    def conditions(self) -> Iterator[Condition]:
+        """Yield the relayer's conditions."""
+        return self._relayer.conditions()
 
     async def run(self) -> None:
         """Serve until cancelled, or return at once if there is nothing to serve."""

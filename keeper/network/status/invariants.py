@@ -1,54 +1,56 @@
 """Check at runtime that the latest snapshot conserves every token.
 
 latest finalized snapshot ─▶ clearing sums ─┐
-balanceOf(vault) at the cut's blocks ───────┴─▶ faults ─▶ gauges, log lines, an alert
-
-A surplus is not a fault, because any account can send tokens to a vault.
+the vaults' tokens (vault_balances.py) ─────┴─▶ faults ─▶ gauges, log lines, an alert
 
 The clearing sums compare the accounts' balances with those that the vaults, the contracts that hold
 the collateral, have on each chain.
 """
 
-from collections.abc import Mapping
-from typing import Protocol
+from collections.abc import Iterator, Mapping
 
 import structlog
 import trio
 
 from keeper.chain.index.table import Table
-from keeper.chain.port import BlockRef
-from keeper.common.abi import balance_of
-from keeper.common.errors import RemoteFault
+from keeper.chain.index.watcher import Watcher
+from keeper.common.clock import CLOCK, NEVER, Clock
+from keeper.common.condition import Condition, Remedy, bad, check, ok, unknown
+from keeper.common.formatting import chain_name
 from keeper.common.metrics import Metrics
-from keeper.common.units import BlockNumber, ChainId
-from keeper.contracts.records.vault import vaults
+from keeper.common.units import ChainId
+from keeper.network.status.vault_balances import VaultBalances
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing.conservation import LegSums, clearing_sums, violations
 from keeper.snapshot.derive import Snapshot
 
 log = structlog.get_logger(__name__)
 
-VaultTotals = dict[tuple[ChainId, bytes], int]
-"""(chain, token) → the token contract's total balance of the chain's vaults."""
-
-
-class CallableChain(Protocol):
-    """A chain that answers calls at a block."""
-
-    async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
-        """Return the result of a contract call, or raise `RemoteFault`."""
-        ...
+CURRENT_S = 300.0
+"""A check of the sums counts for this long, which is five times the longest pause between two."""
 
 
 class ConservationMonitor:
     """Checks the clearing sums of snapshots."""
 
     def __init__(
-        self, network: NetworkSpec, chains: Mapping[ChainId, CallableChain], metrics: Metrics
+        self,
+        network: NetworkSpec,
+        watchers: Mapping[ChainId, Watcher],
+        metrics: Metrics,
+        clock: Clock = CLOCK,
     ) -> None:
-        self._network, self._chains, self._legs = network, chains, LegSums()
-        self._read: dict[tuple[ChainId, bytes], tuple[BlockRef, int]] = {}
-        """The last balance read of each token, with its block. A cut may stay for many minutes."""
+        self._network = network
+        self._watchers = watchers
+        self._clock = clock
+        self._legs = LegSums()
+        self._vaults = {
+            spec.id: VaultBalances(spec, watchers[spec.id].chain, clock)
+            for spec in network.chains
+            if spec.tokens and spec.contract("Vault") and not spec.ledger
+        }
+        self._violations: tuple[str, ...] = ()
+        self._checked_at = NEVER
         self._faults = metrics.gauge(
             "keeper_clearing_faults", "Failed accounting checks in the newest checked view."
         )
@@ -68,41 +70,41 @@ class ConservationMonitor:
         """
         inputs = self._network, tables, snapshot.state.rules, self._legs
         sums = await trio.to_thread.run_sync(clearing_sums, *inputs)
-        # `held` is the amount that the vaults must hold by the records. `min` ignores a surplus.
-        token_balances = {
-            chain_token: min(amount, sums.held.get(chain_token, 0))
-            for chain_token, amount in (await self._vault_balances(snapshot, tables)).items()
-        }
-        faults = violations(self._network, sums, token_balances)
+        faults = violations(self._network, sums)
+        for chain, vaults in self._vaults.items():
+            if agreed := snapshot.cut.get(chain):
+                await vaults.check(self._watchers[chain].index, agreed.number, tables[chain])
+            faults += tuple(vaults.shortfalls.values())
+            if vaults.read_problem:
+                self._unread.labels(str(chain)).inc(len(self._network.chain(chain).tokens))
         for text in faults:
             log.error("not_conserved", view=snapshot.header.view, what=text)
+        self._violations = faults
+        self._checked_at = self._clock.now()
         self._faults.set(len(faults))
-        self._view.set(snapshot.header.view)
+        if self._is_complete:
+            self._view.set(snapshot.header.view)
         return faults
 
-    async def _vault_balances(
-        self, snapshot: Snapshot, tables: Mapping[ChainId, Table]
-    ) -> VaultTotals:
-        """Return the vaults' balances at the cut. An unreadable token is counted and skipped."""
-        totals: VaultTotals = {}
-        for chain, ref in snapshot.cut.items():
-            spec = self._network.chain(chain)
-            owners = [vault.vault for vault in vaults(spec, tables[chain])]
-            block = BlockRef(chain, BlockNumber(ref.number), ref.hash)
-            for token in spec.tokens if owners else ():
-                cached = self._read.get((chain, token.address))
-                if cached is not None and cached[0] == block:
-                    totals[chain, token.address] = cached[1]
-                    continue
-                calls = [(token.address, balance_of(vault), block) for vault in owners]
-                try:
-                    answers = [await self._chains[chain].call(*call) for call in calls]
-                except RemoteFault:
-                    self._unread.labels(str(chain)).inc()
-                    continue
-                total = sum(int.from_bytes(answer[:32], "big") for answer in answers)
-                totals[chain, token.address], self._read[chain, token.address] = (
-                    total,
-                    (block, total),
-                )
-        return totals
+    @property
+    def _is_complete(self) -> bool:
+        is_current = self._clock.age_s(self._checked_at) < CURRENT_S
+        return is_current and all(vaults.is_checked for vaults in self._vaults.values())
+
+    def conditions(self) -> Iterator[Condition]:
+        """Yield the result, which is unknown unless every part has run, and each vault's state."""
+        step = Remedy(
+            "Warn the other operators and governance. Rule out a faulty endpoint with:",
+            "keeper doctor",
+        )
+        if self._violations or self._is_complete:
+            yield check("conservation", "", "; ".join(self._violations), step)
+        else:
+            yield unknown("conservation")
+        step = Remedy("Check the endpoints:", "keeper doctor")
+        for chain, vaults in self._vaults.items():
+            if vaults.problem:
+                cause = f"{chain_name(chain)}: the vault's tokens are not checked: {vaults.problem}"
+                yield bad("vault_unchecked", str(chain), cause, step)
+            else:
+                yield (ok if vaults.is_read else unknown)("vault_unchecked", str(chain))

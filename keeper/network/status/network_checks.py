@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from keeper.chain.evm.client import EvmChain
 from keeper.common.clock import CLOCK, Clock
-from keeper.common.condition import Condition, Remedy, State, bad, check, ok, unknown
+from keeper.common.condition import Condition, Remedy, Reporter, State, bad, check, ok, unknown
 from keeper.common.formatting import chain_name
 from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId
@@ -33,6 +33,8 @@ MAX_LATENCY_S, RECOVERED_LATENCY_S = 2.0, 1.5
 minute. The alert then lasts until the latency is below the second."""
 COINS_CHECK_S = 60.0
 """The interval between checks of a Bitcoin vault, each of which reads all its coins."""
+_CONTRACT_READS = "vault_unchecked", "lane", "bridge_unread"
+"""The kinds that report a failed read of contracts. Their subject is a chain."""
 
 
 class NetworkConditions:
@@ -159,14 +161,13 @@ class NetworkConditions:
     def _work(self) -> Iterator[Condition]:
         work = self._epochs.work
         if work is None:
-            yield from (unknown("conservation"), unknown("uncertified"))
+            yield from map(unknown, ("conservation", "uncertified", *_CONTRACT_READS))
             return
-        if isinstance(work, MemberWork):  # only a member checks that every token is conserved
-            step = Remedy(
-                "Warn the other operators and governance. Rule out a faulty endpoint with:",
-                "keeper doctor",
-            )
-            yield check("conservation", "", "; ".join(work.risk.imbalances), step)
+        reporters: list[Reporter] = [work.routing] if work.routing else []
+        if isinstance(work, MemberWork):
+            reporters += [work.risk.conservation, work.bridge_relayers]
+        for reporter in reporters:
+            yield from map(self._unless_chain_fails, reporter.conditions())
         missed = work.auction.recent.count(False)
         cause = (
             f"{missed} of its last {len(work.auction.recent)} commitments were not certified,"
@@ -174,6 +175,13 @@ class NetworkConditions:
         )
         step = Remedy("Check the machine's load and the round trips:", "keeper network peers")
         yield check("uncertified", "", cause * (missed >= MISSED_BIDS_THRESHOLD), step)
+
+    def _unless_chain_fails(self, found: Condition) -> Condition:
+        """Leave a failed read without a result while its whole chain has an alert."""
+        is_failed_read = found.kind in _CONTRACT_READS and found.state is State.BAD
+        if is_failed_read and self._status.last_error(ChainId(int(found.subject))):
+            return unknown(found.kind, found.subject)
+        return found
 
     def _agreed_state(self, newest: Snapshot) -> Iterator[Condition]:
         rotation = rotation_of(newest.state)

@@ -48,11 +48,8 @@ class RiskReporter:
 
     def __init__(self, parts: NodeComponents, newest: Callable[[], Snapshot | None]) -> None:
         self._parts, self._newest = parts, newest
-        chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
-        self._conservation = ConservationMonitor(parts.network, chains, parts.metrics)
+        self.conservation = ConservationMonitor(parts.network, parts.watchers, parts.metrics)
         self._seen, self._skipping = 0, False
-        self.imbalances: tuple[str, ...] = ()
-        """The conservation checks that failed in the latest checked view."""
         self._governance_state = b""
         self.tick: TickFile | None = None
         """The latest reported tick; `report` is its report."""
@@ -82,7 +79,7 @@ class RiskReporter:
         self._seen, self._skipping = snapshot.header.view, False
         if snapshot.legs:  # a snapshot that was fetched from a peer has none
             await trio.to_thread.run_sync(self._report, snapshot)
-        self.imbalances = await self._conservation.check(snapshot, tables)
+        await self.conservation.check(snapshot, tables)
 
     def _log_parameters(self, snapshot: Snapshot) -> None:
         """Log the outcome of a governance proposal once."""

@@ -86,7 +86,7 @@ class Messages:
         self.lies = False
 
     def process_logs(
-        self, logs: Sequence[Log], answers: Sequence[bytes]
+        self, logs: Sequence[Log], answers: Sequence[bytes], unfinal: Sequence[Log] = ()
     ) -> tuple[SignedMessage, ...]:
         if self.lies:
             self.held = {}
@@ -155,7 +155,7 @@ async def test_checks_use_the_last_block_read_and_a_mismatch_rereads_all_logs(
         return reads
 
     def all_of(first: int, last: int) -> list[object]:
-        return [(home.addresses, first, last, home.topics), (CHECK.to, CHECK.data, last)]
+        return [(CHECK.to, CHECK.data, last), (home.addresses, first, last, home.topics)]
 
     await env.run(1.5)
     assert asked() == all_of(1, 3)

@@ -185,7 +185,8 @@ async def find_openings(
     calls: dict[bytes, DueCall | None] = dict.fromkeys(last)
     for account, one in last.items():
         if one.leg.deposit and one.leg.token not in listed:  # an abort would call that token
-            outcome = await chain.call(address, encode_call("Escrow", "outcome", one.flow), final)
+            head = (await chain.head()).ref  # the flow is decided, and an outcome never changes
+            outcome = await chain.call(address, encode_call("Escrow", "outcome", one.flow), head)
             if int.from_bytes(outcome) != COMMIT:
                 continue
         calls[account] = replace(_pay_once(one), occasion=1)

@@ -1,6 +1,6 @@
 """Run the routing policy, which moves this keeper's funds over the configured bridges.
 
-    [bridges.*] ─▶ lanes at finalized blocks ─┐
+    [bridges.*] ─▶ lanes at the newest blocks ┐
     own tokens and transfers in transit ──────┴▶ MarketView ─▶ policy process ─▶ Act
     Act ─▶ limits ─▶ shipment on disk ─▶ token approval ─▶ transfer ─▶ tracked until it is final
 
@@ -11,7 +11,7 @@ last, so that a decision reflects all earlier ones.
 only), dry (simulate) or live.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 
 import msgspec
@@ -27,7 +27,7 @@ from keeper.bridges.limits import (
     max_sendable,
 )
 from keeper.bridges.port import Bridge, Crossing
-from keeper.bridges.reader import read_terms
+from keeper.bridges.reader import ChainFaults, read_terms
 from keeper.bridges.settings import bridges_of
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import ChainAsset, Shipment, busy_chains, inventories
@@ -35,7 +35,9 @@ from keeper.bridges.statistics import LaneTraffic, current_lane, lane_history
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call, Chain
 from keeper.common.clock import CLOCK
+from keeper.common.condition import Condition, Remedy, bad, ok, unknown
 from keeper.common.errors import RemoteFault
+from keeper.common.formatting import chain_name
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId
@@ -132,6 +134,9 @@ class RoutingRunner(PolicyLoop):
         """The lanes of the latest round. The filler prices the return of its funds with them."""
         self.duties: Callable[[], tuple[api.Duty, ...]] = tuple
         """Returns this keeper's duties for standby orders."""
+        self._last_poll: PollResult | None = None
+        self._lane_problems: dict[ChainId, str] = {}
+        """Why the latest round could not read a chain's lanes, or found one of them unusable."""
         self._refused_tasks: set[bytes] = set()
         self._unsent: set[bytes] = set()
         self._refused = metrics.counter(
@@ -144,6 +149,7 @@ class RoutingRunner(PolicyLoop):
     async def _track(self, now_ms: int, nursery: trio.Nursery) -> PollResult:
         """Read the open shipments and the balances, and start the deliveries that are due."""
         poll = await self.tracker.poll(now_ms)
+        self._last_poll = poll
         self.tracker.deliver(poll, nursery)
         return poll
 
@@ -151,6 +157,7 @@ class RoutingRunner(PolicyLoop):
         now_ms = int(self._clock() * 1000)
         poll = await self._track(now_ms, nursery)
         if self._executor.mode is Mode.OFF:
+            self._lane_problems = {}
             return
         snapshot = self._newest or snapshot  # a newer view may have stopped a lane meanwhile
         base_view = self._build_view(snapshot)
@@ -195,12 +202,17 @@ class RoutingRunner(PolicyLoop):
         by_lane: dict[tuple[bytes, Crossing], list[Shipment]] = {}
         for shipment in self.tracker.shipments:
             by_lane.setdefault((shipment.bridge, shipment.crossing), []).append(shipment)
-        # `poll.finals` are the chains' finalized blocks. Terms are a lane's fees and limits, and
-        # `terms.value` is its fee in the native token.
-        all_terms = await read_terms(self._chains, self._lanes, poll.finals)
+        # Terms are a lane's fees and limits, and `terms.value` is its fee in the native token.
+        faults: ChainFaults = {}
+        all_terms = await read_terms(self._chains, self._lanes, poll.heads, faults)
+        self._lane_problems = {chain: str(fault) for chain, fault in faults.items()}
         for (bridge, crossing), terms in zip(self._lanes, all_terms, strict=True):
-            if terms is None:
+            # The search for a delivery starts at the destination's final block.
+            if terms is None or crossing.destination not in poll.finals:
                 continue
+            if terms.fault:
+                lane_name = f"{bridge.name} to {chain_name(crossing.destination)}"
+                self._lane_problems.setdefault(crossing.origin, f"{lane_name}: {terms.fault}")
             address, other_latencies = (
                 bridge.address(crossing),
                 self._traffic.latencies_of(bridge.name, crossing),
@@ -291,6 +303,19 @@ class RoutingRunner(PolicyLoop):
         except ValueError as error:
             return f"its steps are not a valid plan: {error}"
         return approve_shipment(state, act.task, steps, act.ttl_ms, act.why)
+
+    def conditions(self) -> Iterator[Condition]:
+        """Yield for each chain whether its lanes, funds and transfers can be read."""
+        poll = self._last_poll
+        step = Remedy("Check the endpoints and the lanes:", "keeper route lanes")
+        for chain in sorted({chain for chain, _ in self._tokens}):
+            if poll is None:
+                yield unknown("lane", str(chain))
+            elif problem := poll.faults.get(chain) or self._lane_problems.get(chain):
+                cause = f"{chain_name(chain)}: routing cannot use a lane: {problem}"
+                yield bad("lane", str(chain), cause, step)
+            else:
+                yield ok("lane", str(chain))
 
     def status(self) -> Json[RoutingStatus]:
         """Return the routing section of the status."""

@@ -2,7 +2,7 @@
 
     executor's tasks ─▶ receipts ─▶ the bridges' send events ──┐
     latest heads ─▶ balances, stages ──────────────────────────┼─▶ observation ─▶ advance ─▶ disk
-    finalized blocks ─▶ stages ─▶ logs that prove the delivery ┘
+    finalized blocks ─▶ logs that prove the delivery ──────────┘
 
 Balances and stages are read at the same blocks, so funds never count both as held and as in
 transit.
@@ -22,7 +22,7 @@ import structlog
 import trio
 
 from keeper.bridges.port import AttestedBridge, Bridge, BridgeRead, Delivery, Stage, Transfer
-from keeper.bridges.reader import read_all, read_heads
+from keeper.bridges.reader import ChainFaults, read_all, read_heads
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import (
     NO_OBSERVATION,
@@ -36,7 +36,7 @@ from keeper.bridges.shipments import (
     transfer_of,
 )
 from keeper.bridges.tracking import TrackedTransfer, stage_of
-from keeper.chain.port import BlockRef, Call, Chain, Level, Receipt
+from keeper.chain.port import BlockRef, Call, Chain, IncompleteReceipts, Level, Receipt
 from keeper.common.abi import balance_of
 from keeper.common.errors import RemoteFault
 from keeper.common.json_object import Json
@@ -45,6 +45,7 @@ from keeper.common.units import BlockNumber, ChainId, symbol_text
 from keeper.network.objects import ShipmentRow
 from keeper.network.runners.routing import inventory
 from keeper.network.runners.routing.deliveries import ShipmentDeliveries
+from keeper.network.runners.routing.final_stages import FinalStages
 from keeper.settings.sections import RoutingLimits
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask
@@ -72,12 +73,14 @@ class PollResult:
         heads, finals: the latest and the latest finalized block of each responding chain.
         balances: of own tokens at the heads.
         observations: of open shipments, by id.
+        faults: why a chain could not be read.
     """
 
     heads: Mapping[ChainId, BlockRef]
     finals: Mapping[ChainId, BlockRef]
     balances: Mapping[ChainAsset, int]
     observations: Mapping[bytes, ShipmentObservation]
+    faults: Mapping[ChainId, RemoteFault]
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,6 +132,8 @@ class ShipmentTracker:
         self._written_off = False
         self._effects: dict[bytes, tuple[int, int]] | None = None
         self._proofs: dict[bytes, Delivery] = {}
+        self._final_stages = FinalStages()
+        self._faults: ChainFaults = {}
         self._searches: dict[bytes, tuple[int, int]] = {}
         self._errors: dict[bytes, str] = {}
         self._ended = metrics.counter(
@@ -224,35 +229,26 @@ class ShipmentTracker:
 
     async def poll(self, now_ms: int) -> PollResult:
         """Poll all shipments once, and store their changes."""
-        heads = await read_heads(self._chains)
-        finals = await read_heads(self._chains, Level.FINAL)
+        self._faults = {}
+        heads = await read_heads(self._chains, self._faults)
+        finals = await read_heads(self._chains, self._faults, Level.FINAL)
         open_shipments = [shipment for shipment in self._shipments.values() if shipment.open]
         mined = {shipment.id: await self._mined(shipment) for shipment in open_shipments}
         transfers = {
             shipment.id: self._transfer(shipment, mined[shipment.id].receipt)
             for shipment in open_shipments
         }
-        newest, balances = await self._read_at(heads, open_shipments, transfers, self._tokens)
-        final, _ = await self._read_at(finals, open_shipments, transfers, {})
+        newest, balances = await self._read_at(heads, open_shipments, transfers)
         observations = {}
         for shipment in open_shipments:
             sent, destination = transfers[shipment.id], shipment.crossing.destination
             observation = self._observe(shipment, mined[shipment.id], heads, now_ms)
-            observation = replace(
-                observation, head_stage=newest[shipment.id], final_stage=final[shipment.id]
-            )
-            if observation.head_stage is Stage.ARRIVED:
-                proven = await self._is_delivery_proven(
-                    shipment, sent, heads.get(destination), now_ms
+            stage = newest[shipment.id]
+            observation = replace(observation, head_stage=stage)
+            if sent is not None and stage in (Stage.ARRIVED, Stage.RETURNED):
+                observation = await self._with_outcome(
+                    shipment, sent, observation, heads[destination], finals.get(destination), now_ms
                 )
-                observation = replace(
-                    observation, head_stage=Stage.ARRIVED if proven else Stage.SENT
-                )
-            if observation.final_stage is Stage.ARRIVED:
-                paid = await self._is_delivery_proven(
-                    shipment, sent, finals.get(destination), now_ms
-                )
-                observation = replace(observation, paid=paid)
             observations[shipment.id] = observation
         await self._apply(open_shipments, observations, transfers, now_ms)
         for shipment in open_shipments:
@@ -261,7 +257,36 @@ class ShipmentTracker:
             if has_left and (block := receipt.block if receipt else heads.get(chain)):
                 table, row = self._executor.reservations, self._reservation(shipment)
                 table.record_payment(TokenUse.TRANSFER, chain, row, block.number)
-        return PollResult(heads, finals, balances, observations)
+        return PollResult(heads, finals, balances, observations, self._faults)
+
+    async def _with_outcome(
+        self,
+        shipment: Shipment,
+        transfer: Transfer,
+        observation: ShipmentObservation,
+        head: BlockRef,
+        final: BlockRef | None,
+        now_ms: int,
+    ) -> ShipmentObservation:
+        """Add whether the arrival or expiry that the destination's head shows is final."""
+        stage = observation.head_stage
+        self._final_stages.record(shipment.id, transfer, stage, head)
+        paid = None
+        if stage is Stage.ARRIVED:
+            paid = await self._is_delivery_proven(shipment, transfer, head, now_ms)
+            observation = replace(observation, head_stage=stage if paid else Stage.SENT)
+        if final is None:
+            return observation
+        if paid:
+            is_final = await self._is_delivery_proven(shipment, transfer, final, now_ms)
+        else:
+            try:
+                chain = self._chains[final.chain]
+                is_final = await self._final_stages.is_final(shipment.id, chain, final)
+            except RemoteFault as fault:
+                self._faults[final.chain] = fault
+                return observation
+        return replace(observation, final_stage=stage, paid=paid) if is_final else observation
 
     async def _mined(self, shipment: Shipment) -> _MinedShipment:
         """Get the executor's task and, until the transfer is known, the origin's receipt."""
@@ -271,7 +296,11 @@ class ShipmentTracker:
         hashes = [attempt.hash for attempt in task.attempts if not attempt.cancels]
         try:
             receipts = await self._chains[shipment.crossing.origin].receipts(hashes)
-        except (RemoteFault, KeyError):  # unreachable, or no longer in the network
+        except RemoteFault as fault:
+            receipts = fault.receipts if isinstance(fault, IncompleteReceipts) else ()
+            if not any(receipts):
+                self._faults[shipment.crossing.origin] = fault
+        except KeyError:  # the chain is no longer in the network
             return _MinedShipment(task, None)
         return _MinedShipment(
             task, next((receipt for receipt in receipts if receipt is not None), None)
@@ -314,12 +343,11 @@ class ShipmentTracker:
         heads: Mapping[ChainId, BlockRef],
         open_shipments: Sequence[Shipment],
         transfers: Mapping[bytes, Transfer | None],
-        tokens: Mapping[ChainAsset, bytes],
     ) -> tuple[dict[bytes, Stage], dict[ChainAsset, int]]:
         """Return stages and balances at the given blocks, with one batch of reads per chain."""
-        places = sorted(tokens)
+        places = sorted(self._tokens)
         balance_call = balance_of(self._account)
-        reads = [BridgeRead(place[0], Call(tokens[place], balance_call)) for place in places]
+        reads = [BridgeRead(place[0], Call(self._tokens[place], balance_call)) for place in places]
         queries: list[tuple[Shipment, Bridge, Transfer, int]] = []
         for shipment in open_shipments:
             bridge, transfer = self._bridge(shipment), transfers[shipment.id]
@@ -327,7 +355,7 @@ class ShipmentTracker:
                 arrival_reads = bridge.arrival_reads(transfer)
                 queries.append((shipment, bridge, transfer, len(arrival_reads)))
                 reads += arrival_reads
-        replies = await read_all(self._chains, reads, heads)
+        replies = await read_all(self._chains, reads, heads, self._faults)
         balances = {
             place: int.from_bytes(reply, "big")
             for place, reply in zip(places, replies, strict=False)
@@ -341,7 +369,7 @@ class ShipmentTracker:
         return stages, balances
 
     async def _is_delivery_proven(
-        self, shipment: Shipment, transfer: Transfer | None, last: BlockRef | None, now_ms: int
+        self, shipment: Shipment, transfer: Transfer, last: BlockRef, now_ms: int
     ) -> bool | None:
         """Return whether the logs up to a block prove a delivery; None if that is unknown.
 
@@ -349,7 +377,7 @@ class ShipmentTracker:
         found delivery is rechecked only in its block. A missing one is searched with backoff.
         """
         bridge = self._bridge(shipment)
-        if bridge is None or transfer is None or last is None:
+        if bridge is None:
             return None
         proof = self._proofs.get(shipment.id)
         block = None if proof is None else proof.block.number
@@ -367,7 +395,7 @@ class ShipmentTracker:
             if delivery is not None:
                 receipt = await chain.receipt(delivery.transaction)
         except RemoteFault as fault:
-            log.debug("chain_not_read", chain=last.chain, error=str(fault))
+            self._faults[last.chain] = fault
             return None
         token = last.chain, bridge.tokens(shipment.crossing)[1]
         received = net_flows([receipt] if receipt else [], self._account).get(token, 0)
@@ -433,6 +461,7 @@ class ShipmentTracker:
         for ids in (self._sent_by_this_run, self._sending):
             ids.discard(shipment.id)
         self._proofs.pop(shipment.id, None)
+        self._final_stages.forget(shipment.id)
         self._searches.pop(shipment.id, None)
         self._tracked.pop(shipment.id, None)
         self._ended.labels(shipment.state.value).inc()

@@ -183,7 +183,7 @@ class Env:
     ) -> list[Log]:
         self.asked.append(first)
         assert (addresses, topics) == ((HERE.on_ramp,), (MESSAGE_SENT,))
-        return self.logs
+        return [replace(log, block=replace(log.block, number=last.number)) for log in self.logs]
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
         return told("uint8", 2 if self.arrived else 3)

@@ -29,8 +29,9 @@ from keeper.bridges.port import (
     step_calls,
 )
 from keeper.bridges.relayer import BridgeRelayer
-from keeper.chain.port import BlockRef, Header, Level, Log
+from keeper.chain.port import RECENT_STATES, BlockRef, Header, Level, Log
 from keeper.common.abi import word
+from keeper.common.condition import State
 from keeper.common.ecdsa import CURVE_ORDER, sign, signer_of
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
@@ -298,6 +299,40 @@ async def test_no_frame_is_broadcast_if_the_leaves_do_not_match_the_hooks_root()
     assert relayer.receive_frame(b"\0\0\0\x09" + broadcasts[0][4:]) is None
     assert relayer.receive_frame(broadcasts[0]) is Reason.DUPLICATE
     await trio.lowlevel.checkpoint()
+
+
+class Rollup(DishonestChain):
+    """Its head is block 1,000, and its final block is 5."""
+
+    async def head(self, level: Level = Level.UNSAFE) -> Header:
+        return (await self.by_number([5 if level is Level.FINAL else 1_000]))[0]
+
+    async def by_number(self, numbers: Sequence[int]) -> list[Header]:
+        header = await super().head()
+        return [replace(header, ref=replace(header.ref, number=number)) for number in numbers]
+
+    async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
+        assert 1_000 - at.number < RECENT_STATES
+        return await super().call(to, data, at)
+
+
+async def test_a_recent_root_verifies_the_leaves_and_only_final_ones_are_signed() -> None:
+    tree = MessageTree()
+    for nonce in range(3):
+        tree.insert(message(nonce).id)
+    unfinal = [replace(log, block=replace(log.block, number=900)) for log in logs_of(3)[4:]]
+    home = Rollup(logs_of(1) + unfinal, tree.root)
+    chains: Any = {HOME: home, AWAY: DishonestChain([], MessageTree().root)}
+    broadcasts: list[bytes] = []
+    relayer = BridgeRelayer(origins_of([route()], KEYS[0])[:1], chains, broadcasts.append, None)
+    with pytest.raises(RemoteFault):
+        await relayer.origins[0].follow()
+    (failed,) = relayer.conditions()
+    assert "do not give the hook's root" in failed.cause
+    home.logs = logs_of(2) + unfinal
+    await relayer.origins[0].follow()
+    assert [frame[8:40] for frame in broadcasts] == [message(0).id, message(1).id]
+    assert {one.state for one in relayer.conditions()} == {State.OK}
 
 
 async def test_the_latency_of_other_senders_messages_is_observed() -> None:

@@ -9,6 +9,7 @@ import trio
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Level
+from keeper.common.condition import bad
 from keeper.contracts.records.committee import committee_of
 from keeper.margin.breaker import DESCRIPTIONS, TripRule
 from keeper.network.epoch.waits import Wait
@@ -136,9 +137,20 @@ def test_a_halt_names_the_members_whose_votes_are_missing(tmp_path: Path) -> Non
 
 def test_a_vault_that_holds_too_little_raises_an_alert(tmp_path: Path) -> None:
     page = DashboardFixture(tmp_path)
-    page.work.risk.imbalances = ("chain 1: the vault holds 4 of 0xaa, accounts 5",)
+    cause = "chain 1: the vault holds 4 of 0xaa, accounts 5"
+    page.work.risk.conservation.conditions = lambda: [bad("conservation", "", cause)]
     (alert,) = alerts(page.monitor)
-    assert (alert.kind, alert.cause) == ("conservation", page.work.risk.imbalances[0])
+    assert (alert.kind, alert.cause) == ("conservation", cause)
+
+
+def test_unreadable_vaults_lanes_and_bridges_raise_alerts_with_their_cause(tmp_path: Path) -> None:
+    page = DashboardFixture(tmp_path)
+    page.work.risk.conservation.conditions = lambda: [bad("vault_unchecked", str(A), "refused")]
+    page.work.routing = Mock(conditions=lambda: [bad("lane", str(A), "refused")])
+    page.work.bridge_relayers.conditions = lambda: [bad("bridge_unread", str(A), "refused")]
+    expected = dict.fromkeys(("vault_unchecked", "lane", "bridge_unread"), "refused")
+    assert {alert.kind: alert.cause for alert in alerts(page.monitor)} == expected
+    assert expected.items() <= dict(page.monitor.health().notes).items()
 
 
 @pytest.mark.parametrize("phase", ["starting", "waiting", "ceremony", "registering"])

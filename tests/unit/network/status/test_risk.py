@@ -1,6 +1,7 @@
 """Risk reports leave most of the time to consensus."""
 
 from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
 import trio
@@ -19,7 +20,7 @@ async def test_the_pause_after_a_report_grows_with_its_duration(autojump_clock, 
             starts.append(trio.current_time())
             await trio.sleep(takes_s)
 
-    parts = SimpleNamespace(watchers={}, network=env.network, metrics=Metrics())
+    parts = SimpleNamespace(watchers=MagicMock(), network=env.network, metrics=Metrics())
     with trio.move_on_after(100):
         await SlowReporter(parts, env.view).run()
     assert starts[1] - starts[0] == takes_s + pause_s
