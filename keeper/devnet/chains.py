@@ -4,8 +4,8 @@
     run_anvil(binary, spec) ─▶ process on a free port ─▶ block 1 mined ─▶ ready
 
 Anvil's genesis state root is always the empty root, so storage proofs against block 0 would fail.
-Block 1 is therefore mined before anything is read. History is pruned, because it would fill the
-home directory. `finalized` is head − 2 · `AnvilSpec.slots_in_an_epoch`, which is a depth rule and
+Block 1 is therefore mined before anything is read. A chain keeps as many states as a default geth
+does. `finalized` is head − 2 · `AnvilSpec.slots_in_an_epoch`, which is a depth rule and
 not real finality.
 
 Anvil's own fees are unlike a real chain's: it suggests a tip of 1 gwei, and lets the base fee decay
@@ -13,8 +13,8 @@ to nothing. A chain with `AnvilSpec.like` is therefore mined from here, at the r
 time and base fee, with another sender's transactions that show the real tip.
 
 When anvil mines at intervals of up to 2 s, it keeps a copy of the whole state for each of 1,500
-blocks, whatever `--prune-history` says. That is about 1 GB on a small devnet. A chain with a
-shorter history than the default is therefore mined from here too.
+blocks, whatever `--prune-history` says. All blocks at intervals are therefore mined from here. Use
+`Anvil.block_s` and `Anvil.is_paused` instead of `evm_setIntervalMining`.
 
 A fork deadlocks when several requests read past blocks at once: one holds the lock of the old
 states while it waits for the original chain, and the others block the threads that would fetch the
@@ -42,6 +42,7 @@ import trio
 from eth_account.hdaccount import key_from_seed, seed_from_mnemonic
 
 from keeper.chain.http import HttpRpc
+from keeper.chain.port import RECENT_STATES
 from keeper.common.chain_facts import FACTS, ChainTraits
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.units import ChainId
@@ -78,7 +79,6 @@ _STOP_S = 3.0
 _STATE_S = 600.0
 """The timeout for saving or loading a chain, which takes longer as the chain grows."""
 _NEVER_S = 10**9
-_DEFAULT_HISTORY = 256
 _OTHER_SENDER = "0x" + "07" * 20
 _OTHER_SENDER_BLOCKS = 3
 """That account sends in every third block, so that each fee history of five blocks has its tip."""
@@ -177,7 +177,7 @@ class AnvilSpec:
     extra: tuple[str, ...] = ()
     manual_clock: bool = False
     like: ChainTraits | None = None
-    history: int = _DEFAULT_HISTORY
+    history: int = RECENT_STATES
     fork_of: str | None = None
     state: Path | None = None
 
@@ -190,8 +190,7 @@ class AnvilSpec:
         """The interval at which this process mines the blocks, or 0 if it does not."""
         if self.like is not None:
             return self.like.block_s
-        is_regular = not (self.no_mining or self.manual_clock)
-        return (self.block_time_s or 0) if is_regular and self.history < _DEFAULT_HISTORY else 0
+        return 0 if self.no_mining else self.block_time_s or 0
 
 
 @dataclass(slots=True)
@@ -204,6 +203,8 @@ class Anvil:
     rpc: HttpRpc
     base_fee: int = 0
     """With `AnvilSpec.like`, the base fee of the next blocks; set it for a crash."""
+    block_s: float = 0
+    """With `AnvilSpec.own_block_s`, the interval between the regular blocks."""
     is_paused: bool = False
     """With `AnvilSpec.own_block_s`, whether the regular blocks are suspended."""
     _keys: list[bytes] = field(default_factory=list)
@@ -267,9 +268,10 @@ def free_port() -> int:
 
 
 def _command(binary: Path, spec: AnvilSpec, port: int) -> list[str]:
+    past_states = spec.history - 1  # anvil does not count the head's
     command = [
         str(binary), "--silent", "--host", "127.0.0.1", "--port", str(port),
-        "--chain-id", str(spec.chain), "--prune-history", str(spec.history),
+        "--chain-id", str(spec.chain), "--prune-history", str(past_states),
         "--slots-in-an-epoch", str(spec.slots_in_an_epoch), "--hardfork", "prague",
         "--accounts", str(spec.accounts), "--balance", str(spec.balance_eth),
         "--mnemonic", spec.mnemonic, "--no-request-size-limit",
@@ -278,8 +280,6 @@ def _command(binary: Path, spec: AnvilSpec, port: int) -> list[str]:
         command += ["--no-mining", "--base-fee", str(spec.like.calm_fee)]
     elif spec.no_mining or spec.own_block_s:
         command.append("--no-mining")
-    elif spec.block_time_s is not None:
-        command += ["--block-time", str(spec.block_time_s)]
     if spec.timestamp is not None:
         command += ["--timestamp", str(spec.timestamp)]
     if spec.fork_of is not None:
@@ -314,7 +314,7 @@ async def run_anvil(
     )
     url = f"http://127.0.0.1:{port}"
     rpc = HttpRpc(url) if spec.fork_of is None else HttpRpc(url, connections=1)
-    anvil = Anvil(spec, port, process, rpc)
+    anvil = Anvil(spec, port, process, rpc, block_s=spec.own_block_s)
     try:
         if register_child is not None:
             await register_child(process.pid)
@@ -331,9 +331,6 @@ async def run_anvil(
             yield anvil
     finally:
         with trio.CancelScope(shield=True):
-            if spec.state is not None:  # a block that is mined during the save would be lost
-                with suppress(RemoteFault):
-                    await anvil.rpc.call("evm_setIntervalMining", [0])
             await anvil.rpc.aclose()
             await anvil.stop()
 
@@ -359,7 +356,7 @@ async def _mined_here(anvil: Anvil) -> AsyncIterator[None]:
     async def mine() -> None:
         due = trio.current_time()
         for block in count():
-            due = max(due + anvil.spec.own_block_s, trio.current_time())
+            due = max(due + anvil.block_s, trio.current_time())
             await trio.sleep_until(due)
             if anvil.is_paused:
                 continue

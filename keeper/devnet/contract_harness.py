@@ -189,15 +189,11 @@ class ContractHarness:
 async def automining(anvil: Anvil) -> AsyncIterator[None]:
     """Mine one block per transaction inside the context, then restore interval mining."""
     anvil.is_paused = True
-    await anvil.rpc.call("evm_setIntervalMining", [0])
     await anvil.rpc.call("evm_setAutomine", [True])
     try:
         yield
     finally:
         with trio.CancelScope(shield=True, deadline=trio.current_time() + RECEIPT_TIMEOUT_S):
-            if anvil.spec.own_block_s:
+            if anvil.spec.own_block_s or anvil.spec.no_mining:
                 await anvil.rpc.call("evm_setAutomine", [False])
-            elif anvil.spec.block_time_s is not None:
-                await anvil.rpc.call("evm_setAutomine", [False])
-                await anvil.rpc.call("evm_setIntervalMining", [anvil.spec.block_time_s])
         anvil.is_paused = False

@@ -24,6 +24,7 @@ from typing import Any
 import trio
 
 from keeper.chain.concurrent import gather
+from keeper.chain.port import RECENT_STATES
 from keeper.common.encrypted_file import TEST_KDF_COST
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
@@ -106,7 +107,7 @@ async def run_cluster(
     loans: Mapping[str, int] | None = None,
     strategies: Sequence[Strategy] = (),
     adjust: Callable[[Parameters], Parameters] | None = None,
-    history: int = 256,
+    history: int = RECENT_STATES,
     saves: bool = False,
     finality_s: int = 0,
 ) -> AsyncIterator[Cluster]:

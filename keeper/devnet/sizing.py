@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from keeper.chain.port import RECENT_STATES
 from keeper.common.units import ChainId, ceil_div, symbol
 from keeper.devnet.batch_sender import RECEIPT_TIMEOUT_S
 from keeper.devnet.chains import AnvilSpec
@@ -90,7 +91,7 @@ class DevnetSize:
         return 2 * max(1, ceil_div(self.finality_s, 2 * self.block_s))
 
     def chain(self, chain: ChainId, history: int) -> AnvilSpec:
-        """Return a chain that keeps the states of at least `history` blocks, unless it is large."""
+        """Return a chain that keeps at most `history` states, and never more than geth does."""
         needed = self.final_blocks + _SPARE_HISTORY
         is_large = self.factor > 1
         return AnvilSpec(
@@ -98,7 +99,7 @@ class DevnetSize:
             block_time_s=self.block_s,
             slots_in_an_epoch=self.final_blocks // 2,
             accounts=(KEYED_TRADERS if is_large else self.traders) + SPARE_ACCOUNTS,
-            history=min(needed, _LARGE_HISTORY) if is_large else max(needed, history),
+            history=min(needed, _LARGE_HISTORY) if is_large else min(history, RECENT_STATES),
         )
 
     def parameters(self, chains: Sequence[ChainId]) -> Parameters:

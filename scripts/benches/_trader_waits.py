@@ -236,7 +236,7 @@ async def main(members: int) -> None:
     async with AsyncExitStack() as stack:
         anvils = {}
         for chain in (HUB, VENUE):
-            spec = AnvilSpec(chain, block_time_s=BLOCK_S, history=FINAL_S // BLOCK_S + 32)
+            spec = AnvilSpec(chain, block_time_s=BLOCK_S)
             anvils[chain] = await stack.enter_async_context(run_anvil(pinned_anvil(), spec))
         journey = Journey(anvils)
         await journey.deploy(members)

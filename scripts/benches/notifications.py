@@ -242,8 +242,11 @@ def _chain_faults(first: Anvil, other: Anvil, urgent: str) -> list[Fault]:
     async def thaw() -> None:
         suspension.__exit__(None, None, None)
 
-    def mining(seconds: int) -> Act:
-        return partial(other.rpc.call, "evm_setIntervalMining", [seconds])
+    async def halt() -> None:
+        other.is_paused = True
+
+    async def resume() -> None:
+        other.is_paused = False
 
     def holds(wei: int) -> Act:
         return partial(first.rpc.call, "anvil_setBalance", [urgent, hex(wei)])
@@ -251,7 +254,7 @@ def _chain_faults(first: Anvil, other: Anvil, urgent: str) -> list[Fault]:
     silent = "A chain cannot be read", "The chain is read again"
     return [
         Fault("endpoint", *silent, freeze, thaw),
-        Fault("chain", *silent, mining(0), mining(1)),
+        Fault("chain", *silent, halt, resume),
         Fault("gas", "Your keeper lacks gas", "There is gas again", holds(0), holds(100 * ETHER)),
     ]
 

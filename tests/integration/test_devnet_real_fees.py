@@ -4,9 +4,10 @@ import pytest
 import trio
 
 from keeper.chain.evm.client import EvmChain
+from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.reads import read
 from keeper.common.chain_facts import BASE
-from keeper.common.errors import RemoteFault
+from keeper.common.errors import Failure
 from keeper.devnet.flaky_rpc.lagging_node import LaggingNode
 from tests.support.anvil import anvil_binary, chain_of  # noqa: F401
 
@@ -35,14 +36,17 @@ async def test_a_chain_like_base_has_its_fees_and_can_be_read_with_a_lag(anvil_b
         assert reading.number <= (await chain.head()).ref.number - 7
 
 
-async def test_a_chain_with_a_short_history_keeps_no_older_states(anvil_binary):  # noqa: F811
-    async with chain_of(anvil_binary, block_time_s=1, history=4) as anvil:
-        await anvil.mine(20)
-        mined = int(await anvil.rpc.call("eth_blockNumber"), 16)
-        while int(await anvil.rpc.call("eth_blockNumber"), 16) == mined:  # noqa: ASYNC110
-            await trio.sleep(0.05)
-        with pytest.raises(RemoteFault):
-            await anvil.rpc.call("eth_getBalance", ["0x" + "01" * 20, hex(5)])
+@pytest.mark.parametrize("block_time_s", [None, 1])
+async def test_a_chain_keeps_the_newest_128_states(anvil_binary, block_time_s):  # noqa: F811
+    async with chain_of(anvil_binary, block_time_s=block_time_s) as anvil:
+        anvil.is_paused = True
+        await anvil.mine(150)
+        head = int(await anvil.rpc.call("eth_blockNumber"), 16)
+        account = "0x" + "01" * 20
+        reads = [("eth_getBalance", [account, hex(head - age)]) for age in (127, 128)]
+        kept, pruned = await anvil.rpc.batch(reads)
+    assert kept == "0x0"
+    assert (pruned.refusal, pruned.failure) == (EndpointRefusal.PRUNED, Failure.REFUSED)
 
 
 async def test_a_chain_makes_blocks_until_a_cancelled_devnet_has_stopped(anvil_binary):  # noqa: F811

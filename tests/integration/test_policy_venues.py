@@ -21,6 +21,7 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts.port import Call
 from keeper.devnet.chains import Anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess, scaled_timeout
+from keeper.devnet.contract_harness import automining
 from keeper.devnet.drill.aave import DrillTarget, drill, target_of
 from keeper.devnet.drill.report import Drill
 from keeper.devnet.launch import run_cluster
@@ -311,16 +312,6 @@ async def repeats_on_a_slow_machine(
 # the whole node
 
 
-@asynccontextmanager
-async def mining_at_once(anvil: Anvil) -> AsyncIterator[None]:
-    """Let a devnet's chain mine a block per transaction for the length of the block."""
-    await anvil.rpc.call("evm_setIntervalMining", [0])
-    await anvil.rpc.call("evm_setAutomine", [True])
-    yield
-    await anvil.rpc.call("evm_setAutomine", [False])
-    await anvil.rpc.call("evm_setIntervalMining", [1])
-
-
 async def perpetual(harness: EvmHarness, usdc: Contract, keeper: str) -> Perpetual:
     """Deploy Perpetual Protocol v2 with a trader who is long, and a keeper with collateral."""
     perp = await deploy_perpetual(harness, usdc, 2000)
@@ -428,7 +419,7 @@ async def works_on_venues(cluster: Cluster) -> None:
     me = to_checksum_address(role_address(keeper.keys.operator, SenderRole.URGENT))
     anvil = cluster.chains[max(cluster.chains)]
     harness = EvmHarness(anvil)
-    async with mining_at_once(anvil):
+    async with automining(anvil):
         deployment = await lending(harness)
         user = harness.accounts[5]
         await borrow(deployment, user, 15_000)
@@ -447,7 +438,7 @@ async def works_on_venues(cluster: Cluster) -> None:
     await keeper.stop()
     with (keeper.home / "keeper.toml").open("a") as file:
         file.write(toml({"aave": deployment.section(), "perp": perps}))
-    async with mining_at_once(anvil):
+    async with automining(anvil):
         await deployment.feed.tx("updateAnswer", 1_750 * 10**8)
         await fall(harness, perp)
     await keeper.start()

@@ -229,12 +229,15 @@ async def _slow_and_halt_chain(
     cluster: Cluster, chain: ChainId, sampler: PositionSampler, announce: Announce
 ) -> None:
     """Slow a chain down, then halt it for a while."""
-    rpc = cluster.chains[chain].rpc
-    for seconds, block_s, condition in ((SLOW_S, 6, "slow"), (HALT_S, 0, "halted")):
-        announce(f"chain {chain} is {condition} for {seconds} s")
-        sampler.stopped = block_s == 0
-        await rpc.call("evm_setIntervalMining", [block_s])
-        await trio.sleep(seconds)
-    await rpc.call("evm_setIntervalMining", [1])
+    anvil = cluster.chains[chain]
+    announce(f"chain {chain} is slow for {SLOW_S} s")
+    anvil.block_s = 6
+    await trio.sleep(SLOW_S)
+    announce(f"chain {chain} is halted for {HALT_S} s")
+    sampler.stopped = True
+    anvil.is_paused = True
+    anvil.block_s = anvil.spec.own_block_s
+    await trio.sleep(HALT_S)
+    anvil.is_paused = False
     await trio.sleep(SETTLED_S)
     sampler.stopped = False

@@ -133,7 +133,7 @@ class OrdersScenario:
         """
         chain = self.cluster.chains[self.destination]
         await self._row(order, lambda _: True, "the task")
-        await chain.rpc.call("evm_setIntervalMining", [0])
+        chain.is_paused = True
         try:
             row = await self._row(order, lambda row: row["state"] != "open", "the award")
             if (row["state"], row["winner"]) != ("awarded", self.custom.address):
@@ -142,7 +142,7 @@ class OrdersScenario:
             self.custom.kill()
             return int(row["lock"])
         finally:
-            await chain.rpc.call("evm_setIntervalMining", [chain.spec.block_time_s])
+            chain.is_paused = False
 
     async def until_custom_wins(self, *, kill: bool) -> Row:
         """Order deliveries until the custom keeper wins one, and return the last one's row."""

@@ -195,9 +195,9 @@ async def _hand_over(cluster: Cluster, announce: Announce) -> dict[ChainId, byte
     await until("balances that move", partial(_balance_fell, cluster, hub, hub_balance), 60)
     halted = cluster.chains[cluster.contracts[-1].id]
     announce(f"balances of the hub move, and chain {halted.chain} is halted")
-    await halted.rpc.call("evm_setIntervalMining", [0])
+    halted.is_paused = True
     await trio.sleep(HALT_S)
-    await halted.rpc.call("evm_setIntervalMining", [halted.spec.block_time_s])
+    halted.is_paused = False
     return new_vaults
 
 

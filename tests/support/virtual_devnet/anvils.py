@@ -1,8 +1,9 @@
 """Let anvil mine on virtual time. Its requests block the event loop, so no time passes in them."""
 
 import json
-import math
+import re
 import select
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
@@ -10,6 +11,7 @@ from unittest.mock import patch
 
 import trio
 
+from keeper.chain.simulated import PRUNED_STATE
 from tests.support.faults import clock
 from tests.support.faults.anvil_client import AnvilClient
 from tests.support.faults.transport import Connection, HttpReply, HttpRequest, json_reply
@@ -17,58 +19,53 @@ from tests.support.finality_steps import FinalitySteps
 
 LATENCY_S = 0.001
 """A loop that asks without a pause would otherwise stop the clock."""
+_ANVIL_PRUNED = re.compile(rb'"code":-32602,"message":"BlockOutOfRangeError\D*(\d+)\D*(\d+)"')
+
+
+def _as_geth(error: re.Match[bytes]) -> bytes:
+    head, requested = map(int, error.groups())
+    text = "header not found" if requested > head else PRUNED_STATE
+    return b'"code":-32000,"message":"%s"' % text.encode()
 
 
 class _VirtualAnvil:
-    """An anvil that mines only on request, and the mining mode that its clients have set."""
+    """An anvil whose blocks have the virtual time, and which refuses old state in geth's words."""
 
     def __init__(
-        self,
-        client: AnvilClient,
-        interval_s: float,
-        steps: FinalitySteps | None,
-        *,
-        automines: bool,
+        self, client: AnvilClient, steps: FinalitySteps | None, *, automines: bool
     ) -> None:
+        self._client = client
         self._steps = steps
-        self._client, self._automines, self._timestamp = client, automines, 0
-        self._set_interval(interval_s)
+        self._automines = automines
+        self._timestamp = 0
+        self._final_s = 0
+        self._final_block = 0
         client.call("anvil_setBlockTimestampInterval", 0)
 
     def answer(self, request: HttpRequest) -> HttpReply:
-        while self._next_block_at <= clock.now():
-            self._set_time(self._next_block_at)
-            self._client.call("evm_mine")
-            self._next_block_at += self._interval_s
+        assert b"evm_setIntervalMining" not in request.body, "use `Anvil.is_paused` or `block_s`"
         self._set_time(clock.now())
-        if b'"evm_set' in request.body and self._sets_mode(call := json.loads(request.body)):
+        if b'"evm_setAutomine"' in request.body:
+            call = json.loads(request.body)
+            (self._automines,) = call["params"]
             return json_reply({"jsonrpc": "2.0", "id": call["id"], "result": None})
-        reply = HttpReply(self._client.post(self._with_final_block(request.body)))
+        body = self._client.post(self._with_final_block(request.body))
         if self._automines and b'"eth_send' in request.body:
             self._client.call("evm_mine")
-        return reply
+        return HttpReply(_ANVIL_PRUNED.sub(_as_geth, body))
 
     def _with_final_block(self, body: bytes) -> bytes:
         if self._steps is None or b'"finalized"' not in body:
             return body
-        head_s = self._next_block_at - self._interval_s
-        depth = math.ceil(self._steps.age_s(head_s) / self._interval_s)
-        number = max(0, int(self._client.call("eth_blockNumber"), 16) - depth)
-        return body.replace(b'"finalized"', b'"0x%x"' % number)
+        final_s = self._timestamp - int(self._steps.age_s(self._timestamp))
+        if final_s != self._final_s:
+            blocks = range(int(self._client.call("eth_blockNumber"), 16) + 1)
+            self._final_s = final_s
+            self._final_block = max(0, bisect_right(blocks, final_s, key=self._time_of) - 1)
+        return body.replace(b'"finalized"', b'"0x%x"' % self._final_block)
 
-    def _sets_mode(self, call: Any) -> bool:
-        match call:
-            case {"method": "evm_setAutomine", "params": [automines]}:
-                self._automines = automines
-            case {"method": "evm_setIntervalMining", "params": [seconds]}:
-                self._automines = False
-                self._set_interval(seconds)
-            case _:
-                return False
-        return True
-
-    def _set_interval(self, seconds: float) -> None:
-        self._interval_s, self._next_block_at = seconds, clock.now() + (seconds or math.inf)
+    def _time_of(self, number: int) -> int:
+        return int(self._client.call("eth_getBlockByNumber", hex(number), False)["timestamp"], 16)
 
     def _set_time(self, moment: float) -> None:
         if int(moment) > self._timestamp:
@@ -89,9 +86,9 @@ def _connect(process: trio.Process, port: int) -> AnvilClient:
 def virtual_anvils(
     steps: FinalitySteps | None = None, latency_s: float = LATENCY_S
 ) -> Iterator[None]:
-    """Take over the mining and the connections of every anvil that starts inside the context.
+    """Take over the clock and the connections of every anvil that starts inside the context.
 
-    `steps` replaces the finality of chains that mine at intervals.
+    `steps` replaces the chains' finality.
     """
     anvils = dict[int, _VirtualAnvil]()
     open_process, open_stream = trio.lowlevel.open_process, trio.open_tcp_stream
@@ -99,16 +96,11 @@ def virtual_anvils(
     async def start(command: Sequence[str], **options: Any) -> trio.Process:
         if "--chain-id" not in command:
             return await open_process(command, **options)
-        words, interval_s = [word for word in command if word != "--no-mining"], 0.0
-        if "--block-time" in words:
-            interval_s = float(words.pop(words.index("--block-time") + 1))
-            words.remove("--block-time")
+        words = [word for word in command if word != "--no-mining"]
         words += "--no-mining", "--timestamp", str(int(clock.now()))
         process, port = await open_process(words, **options), int(words[words.index("--port") + 1])
-        automines = not interval_s and "--no-mining" not in command
-        anvils[port] = _VirtualAnvil(
-            _connect(process, port), interval_s, steps, automines=automines
-        )
+        automines = "--no-mining" not in command
+        anvils[port] = _VirtualAnvil(_connect(process, port), steps, automines=automines)
         return process
 
     async def connect(host: str, port: int, **options: Any) -> trio.abc.Stream:

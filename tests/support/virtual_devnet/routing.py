@@ -1,0 +1,97 @@
+"""Run a member that moves its funds, on chains whose final block has no state any more.
+
+The arguments are the seconds to finality and a folder.
+"""
+
+# ruff: noqa: E402
+from tests.support.faults import clock
+
+clock.install()
+
+import sys
+from pathlib import Path
+
+import trio
+
+from keeper.chain.rpc import RpcError
+from keeper.chain.simulated import PRUNED_STATE
+from keeper.common.abi import calldata
+from keeper.devnet import playground
+from keeper.devnet.cluster import Cluster, keeper_command
+from keeper.devnet.feeds import publishing_prices
+from keeper.devnet.launch import FIRST_CHAIN, run_cluster
+from keeper.network.deploy.contract_calls import view
+from tests.support.anvil import CACHE
+from tests.support.faults.inline_policy import instant_policies
+from tests.support.virtual_devnet.anvils import virtual_anvils
+from tests.support.virtual_devnet.keepers import keepers_as_tasks
+from tests.support.virtual_devnet.socket_clock import SocketClock
+
+POLICY = f"""from policies.api import RoutingPolicy
+
+class Refill(RoutingPolicy):
+    max_security = 3
+
+    def targets(self, view):
+        return {{({FIRST_CHAIN + 1}, "USDC"): 110_000 * 10**6}}
+"""
+
+
+async def take_from_vault(cluster: Cluster) -> None:
+    """Move all of a token out of the hub's vault, without any event of the vault."""
+    hub = cluster.spec.chain(cluster.spec.hub)
+    rpc = cluster.hub.rpc
+    token = hub.tokens[0].address
+    vault = "0x" + hub.vault.hex()
+    held = await view(rpc, "DevToken", token, "balanceOf", hub.vault)
+    data = calldata("transfer(address,uint256)", b"\x66" * 20, held)
+    await rpc.call("anvil_impersonateAccount", [vault])
+    await rpc.call("anvil_setBalance", [vault, hex(10**18)])
+    transfer = {"from": vault, "to": "0x" + token.hex(), "data": "0x" + data.hex()}
+    await rpc.call("eth_sendTransaction", [transfer])
+
+
+async def play(cluster: Cluster, finality_s: int) -> None:
+    (member,) = cluster.keepers
+    await playground.fund(cluster)
+    (answer,) = await cluster.hub.rpc.batch([("eth_getBalance", ["0x" + "00" * 20, "finalized"])])
+    assert isinstance(answer, RpcError)
+    assert answer.message == PRUNED_STATE
+    await trio.sleep(finality_s + 30)
+    health = await member.ready()
+    assert health is not None
+    assert (health["reasons"], health["notes"]) == ([], []), health
+
+    await take_from_vault(cluster)
+    await trio.sleep(finality_s + 150)
+    status = await member.status() or {}
+    shipments = status["routing"]["shipments"]
+    assert [row["state"] for row in shipments] == ["arrived"], shipments
+    assert "the vault holds 0 of" in str(status["health"]["reasons"]), status["health"]
+    lanes = await trio.run_process(
+        [*keeper_command(), "route", "lanes", "--home", str(member.home)]
+    )
+    assert lanes.returncode == 0, lanes.stderr
+
+
+async def main(finality_s: int, folder: Path) -> None:
+    await trio.Path(folder / "refill.py").write_text(POLICY)
+    running = run_cluster(
+        folder,
+        CACHE,
+        keepers=1,
+        chains=2,
+        tick_ms=4_000,
+        announce=lambda _: None,
+        playground=True,
+        policies={"routing": f"{folder}/refill.py:Refill"},
+        finality_s=finality_s,
+    )
+    async with running as cluster, publishing_prices(cluster):
+        await play(cluster, finality_s)
+
+
+if __name__ == "__main__":
+    with virtual_anvils(), keepers_as_tasks(), instant_policies():
+        virtual = clock.go_virtual(clock.now(), SocketClock())
+        trio.run(main, int(sys.argv[1]), Path(sys.argv[2]), clock=virtual)
