@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call
+from keeper.chain.reads import head_since
 from keeper.common.units import BlockNumber
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records.bonds import PEER_TOPIC, BondStatus
@@ -22,7 +23,8 @@ async def posted_bonds(client: EvmChain, spec: NetworkSpec) -> Bonds:
     keepers = sorted({log.topics[1][12:] for log in logs})
     queries = [(name, keeper) for keeper in keepers for name in ("stake", "peer")]
     calls = [Call(contract, encode_call("Bonds", name, keeper)) for name, keeper in queries]
-    answers = zip(queries, await client.calls(calls, head), strict=True)
+    newest = await head_since(client, head.number)  # a long search outlasts the state of `head`
+    answers = zip(queries, await client.calls(calls, newest.ref), strict=True)
     results = {
         query: decode_result("Bonds", query[0], answer.output)[0] for query, answer in answers
     }
