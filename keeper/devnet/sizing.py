@@ -29,10 +29,9 @@ together, the latter exceeds half of the largest position.
 """
 NEGATIVE_GATE_S = 30
 """How long withdrawals stop after bad debt that insurance cannot pay, as after a price shock."""
-_TRADERS_PER_BLOCK_S, _LARGE_HISTORY, _SPARE_HISTORY = 5_000, 96, 24
+_TRADERS_PER_BLOCK_S, _LARGE_HISTORY, _LEAST_HISTORY = 5_000, 96, 26
 """Anvil hashes and copies its whole state for each block, and answers no call meanwhile. For 5,000
-traders, that takes a sixth of a second and 8 MB. It keeps the states back to a little before the
-final block, up to a limit."""
+traders, that takes a sixth of a second and 8 MB. A large devnet therefore keeps fewer states."""
 _WINNER_BLOCKS, _RUNNER_UP_BLOCKS = 5, 2
 """The shortest turns at an award. The rules' own minimum does not suffice, because the blocks that
 the set-up mines ahead lower their estimate of the block time."""
@@ -91,15 +90,20 @@ class DevnetSize:
         return 2 * max(1, ceil_div(self.finality_s, 2 * self.block_s))
 
     def chain(self, chain: ChainId, history: int) -> AnvilSpec:
-        """Return a chain that keeps at most `history` states, and never more than geth does."""
-        needed = self.final_blocks + _SPARE_HISTORY
+        """Return a chain that keeps at most `history` states, and never more than geth does.
+
+        With slow finality, the final block has no state, as on a rollup.
+        """
         is_large = self.factor > 1
+        history = min(history, _LARGE_HISTORY if is_large else RECENT_STATES)
+        if is_large or self.final_blocks >= _LEAST_HISTORY:
+            history = min(history, max(self.final_blocks, _LEAST_HISTORY))
         return AnvilSpec(
             chain,
             block_time_s=self.block_s,
             slots_in_an_epoch=self.final_blocks // 2,
             accounts=(KEYED_TRADERS if is_large else self.traders) + SPARE_ACCOUNTS,
-            history=min(needed, _LARGE_HISTORY) if is_large else min(history, RECENT_STATES),
+            history=history,
         )
 
     def parameters(self, chains: Sequence[ChainId]) -> Parameters:

@@ -75,7 +75,7 @@ async def test_a_crowd_takes_its_positions_without_waiting_for_finality(
     async with AsyncExitStack() as stack:
         anvils = {}
         for chain in map(ChainId, (launch.FIRST_CHAIN, launch.FIRST_CHAIN + 1)):
-            running = run_anvil(anvil_binary, size.chain(chain, history=0))
+            running = run_anvil(anvil_binary, size.chain(chain, history=128))
             anvils[chain] = await stack.enter_async_context(running)
         cluster = await launch.deploy(tmp_path, anvils, 4, size)
         traders = [

@@ -11,7 +11,7 @@ from tests.support.shared_data import ROOT
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 
 
-@pytest.mark.parametrize("finality_s", ["140", pytest.param("960", marks=pytest.mark.long)])
+@pytest.mark.parametrize("finality_s", ["60", pytest.param("960", marks=pytest.mark.long)])
 def test_the_exposure_is_capped_and_a_reverted_order_is_a_loss(finality_s, tmp_path):
     pinned_anvil()
     program = sys.executable, "-m", "tests.support.virtual_devnet.early_fills"

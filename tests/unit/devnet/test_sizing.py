@@ -61,3 +61,8 @@ def test_every_trader_gets_credit_and_the_fall_makes_the_same_ones_unhealthy(fin
     usual = list(unhealthy_after_fall(Parameters.devnet(CHAINS)))
     assert list(unhealthy_after_fall(slow)) == usual
     assert 20 < sum(usual) < 40
+
+
+@pytest.mark.parametrize(("finality_s", "states"), [(0, 128), (40, 40), (120, 120), (600, 128)])
+def test_a_chain_keeps_no_more_states_than_geth_and_none_of_a_late_final_block(finality_s, states):
+    assert DevnetSize(60, finality_s).chain(1, history=256).history == states
