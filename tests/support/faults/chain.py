@@ -18,6 +18,8 @@ from unittest.mock import patch
 
 from keeper.chain.evm import rlp
 from keeper.chain.evm.codec import header_rlp
+from keeper.chain.port import RECENT_STATES
+from keeper.chain.simulated import PRUNED_STATE
 from keeper.common.abi import calldata
 from keeper.common.ecdsa import signer_of
 from keeper.common.hashing import keccak
@@ -58,7 +60,7 @@ ARBITRUM_RULES = ChainRules(250, 1_080, GWEI // 50, 2_120_000_000, 0, has_pool=F
 
 
 def unpruned_anvils() -> AbstractContextManager[Any]:
-    """Let every anvil that is started keep all its states.
+    """Let every anvil that is started keep all its states. `WorldChain` refuses the old ones.
 
     Blocks that a case has mined count against anvil's limit even after they are reverted. Later
     cases would find the story's own blocks pruned, and get errors where a lagging node answers.
@@ -427,6 +429,8 @@ class WorldChain:
         at = _BLOCK_PARAMETER[method]
         tag = params[at] if len(params) > at else "latest"
         number = self._number(tag, head)
+        if head - number >= RECENT_STATES:
+            raise NodeError(PRUNED_STATE)
         block = self.blocks[number]
         params[at : at + 1] = [hex(block.source)]
         if method in ("eth_call", "eth_estimateGas"):
