@@ -26,6 +26,8 @@ TRIPLE_SHARE = 0.45
 """An account can afford any one action of a pair, and any two of a triple, but not all."""
 AFFORDABLE_SHARE = 0.4
 AFFORDABLE_ACTIONS = ("credit A", "credit B", "lend A", "lend B", "withdraw USDC")
+BATCH_SIZE = 24
+"""The cases that share a network. A report holds 48 requests, so more would delay each other."""
 SETTLING_VIEWS = 8
 """The views after the last start, in which its decision is made, executed and final."""
 REORG_VIEWS = 2
@@ -97,11 +99,11 @@ def check(
     world: World, cases: Sequence[Case], rule_set: int = NEWEST_RULE_SET, share: float = PAIR_SHARE
 ) -> Outcome:
     """Play each case with an account of its own."""
-    prepared = PairNetwork(world, rule_set, owners=min(len(cases), world.accounts))
+    prepared = PairNetwork(world, rule_set, owners=min(len(cases), BATCH_SIZE))
     outcome = Outcome()
     by_length = sorted(cases, key=lambda case: case[-1].view)
-    for first in range(0, len(cases), world.accounts):
-        _Batch(prepared.copy(), by_length[first : first + world.accounts], share, outcome).play()
+    for first in range(0, len(cases), BATCH_SIZE):
+        _Batch(prepared.copy(), by_length[first : first + BATCH_SIZE], share, outcome).play()
     return outcome
 
 

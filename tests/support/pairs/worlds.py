@@ -54,7 +54,6 @@ class World:
         outage: the first views, whose decisions are never delivered.
         netting: the views from one netting to the next.
         queues_payments: whether each payment exceeds the hourly limit, and waits in the vault.
-        accounts: the cases that share a network. More would fill a view's places for decisions.
         impossible: the actions that can never have their effect here.
     """
 
@@ -71,7 +70,6 @@ class World:
     outage: int = 0
     netting: int = 1
     queues_payments: bool = False
-    accounts: int = 96
     impossible: tuple[str, ...] = ()
 
     @property
@@ -105,7 +103,7 @@ WORLDS = {
         start=Start.POOL_SHARES,
         queues_payments=True,
     ),
-    "rebates": World(actions=(*ONE_OF_EACH, "rebate"), start=Start.ORDERS, accounts=32),
+    "rebates": World(actions=(*ONE_OF_EACH, "rebate"), start=Start.ORDERS),
     "bitcoin": World(actions=(*ONE_OF_EACH, "withdraw coins"), coins_usd=5_000),
     "hub-reorg": World(actions=(*ONE_OF_EACH, "deposit"), event=Event.HUB_REORG),
     "venue-reorg": World(actions=(*ONE_OF_EACH, "stop A"), event=Event.VENUE_REORG),
