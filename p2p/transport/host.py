@@ -65,7 +65,7 @@ from p2p.transport.hardening import (
 from p2p.transport.links import RELAYING_PROTOCOL, Link, LinkDown, serve_link
 from p2p.transport.multiaddrs import endpoint, read_address, resolve
 from p2p.transport.relaying import Relaying
-from p2p.transport.request_response import RequestServer, send_request
+from p2p.transport.request_response import RequestServer, protocol_proposal, send_request
 from p2p.transport.yamux import Muxer
 
 log = structlog.get_logger(__name__)
@@ -493,8 +493,11 @@ class Libp2pNetwork:
         return await self._open(peer, RELAYING_PROTOCOL, StreamProtocol.CONSENSUS)
 
     async def _open(self, peer: bytes, *protocols: str) -> INetStream:
+        """Open a stream, and negotiate one of the protocols, if any are given."""
         if self._host is None or not self.is_connected(peer):
             raise LinkDown("not connected")
+        if not protocols:
+            return await self._host.get_network().new_stream(ID(peer))
         return await self._host.new_stream(
             ID(peer), [TProtocol(protocol) for protocol in protocols]
         )
@@ -530,12 +533,14 @@ class Libp2pNetwork:
         Raises:
             RemoteFault: the peer refused, violated the protocol, or disconnected.
         """
+        # Every release serves SYNC, and a follower's bid waits for the response.
+        proposal = protocol_proposal(protocol) if protocol is StreamProtocol.SYNC else b""
         try:
-            stream = await self._open(peer, protocol)
+            stream = await (self._open(peer) if proposal else self._open(peer, protocol))
         except (LinkDown, *NETWORK_FAULTS) as error:
             raise RemoteFault(peer_id_text(peer), Reason.UNREACHABLE, repr(error)) from error
         try:
-            return await send_request(stream, peer, frame, self.limits.response_bytes)
+            return await send_request(stream, peer, frame, self.limits.response_bytes, proposal)
         except RemoteFault as fault:
             if fault.reason is Reason.OVERSIZE:
                 self.gate.report(peer, Reject(fault.reason))

@@ -13,6 +13,8 @@ from collections import Counter
 
 import trio
 from libp2p.abc import INetStream
+from libp2p.protocol_muxer.multiselect_client import MULTISELECT_PROTOCOL_ID
+from libp2p.utils import encode_delim
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -53,15 +55,27 @@ async def read_sized(stream: INetStream, buffer: bytearray, limit: int, culprit:
     return await read_exactly(stream, buffer, size)
 
 
-async def send_request(stream: INetStream, peer: bytes, frame: bytes, limit: int) -> bytes:
+def protocol_proposal(protocol: StreamProtocol) -> bytes:
+    """Return the messages of multistream-select that propose a protocol, and that accept it."""
+    return encode_delim(MULTISELECT_PROTOCOL_ID.encode()) + encode_delim(protocol.encode())
+
+
+async def send_request(
+    stream: INetStream, peer: bytes, frame: bytes, limit: int, proposal: bytes = b""
+) -> bytes:
     """Send a request on a new stream and return the response.
+
+    A stream without a protocol needs a `proposal`. Sending it with the request saves the two round
+    trips of a negotiation.
 
     Raises:
         RemoteFault: refused, too large, or the peer went away.
     """
     buffer = bytearray()
     try:
-        await stream.write(len(frame).to_bytes(4, "big") + frame)
+        await stream.write(proposal + len(frame).to_bytes(4, "big") + frame)
+        if await read_exactly(stream, buffer, len(proposal)) != proposal:
+            raise RemoteFault(peer_id_text(peer), Reason.REFUSED, "unsupported protocol")
         status = await read_exactly(stream, buffer, 1)
         answer = await read_sized(stream, buffer, limit, peer)
     except (EOFError, *NETWORK_FAULTS) as error:
