@@ -10,13 +10,14 @@ rule `Tag` trusts the endpoints' `finalized` tag.
 
 The follower polls when the next block is due, judging by recent block times. The further the final
 block lags behind the head, the less often it is read. The follower starts at the final block if the
-window reaches it.
+window reaches it. `require_final` ends any pause, because a bid may wait for that block.
 
 After `allow_sampling`, a chain whose final block lies below the window, such as a rollup, is only
 sampled: the head is read every few seconds, and the blocks between are not fetched. `Advance` then
 has gaps and there is no `Retract`, which suits consumers that act on final blocks only.
 """
 
+import math
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
@@ -53,6 +54,8 @@ UNANSWERED_S = 10.0
 """The chain counts as unreachable after this long without a response, whatever its block time."""
 _FINAL_READS_PER_LAG = 16
 """The final block is read again after its lag behind the head divided by this number."""
+_FIRST_FINAL_RETRY_S = 0.25
+"""The pause while the endpoints lack a required final block. It doubles up to the usual one."""
 MAX_FINALITY_LAG_S = 3600
 """All known chains finalize within an hour, so an older final block needs the operator's attention.
 """
@@ -120,6 +123,9 @@ class ChainFollower:
         self._rollback_candidate = b"", 0
         """The hash of an older head, and the number of polls in a row that returned it."""
         self._final_read_due_at = 0.0
+        self._required_final = -1
+        self._final_retry_s = math.inf
+        self._pause = trio.CancelScope()
         self._finality_checks = Schedule()
         """A check fails if no recent block is final."""
 
@@ -136,6 +142,23 @@ class ChainFollower:
         final = self.tracker.final
         if final is not None and final.ref.number < number:
             self._final_read_due_at = 0.0
+
+    def require_final(self, number: int) -> None:
+        """Read the final block now if ours is below `number`, which is known to be final.
+
+        While the endpoints lack an earlier required block, a later one causes no further read.
+        """
+        was_lacking = self._lacks_required_final
+        self._required_final = max(self._required_final, number)
+        if self._lacks_required_final and not was_lacking:
+            self._final_read_due_at = 0.0
+            self._final_retry_s = _FIRST_FINAL_RETRY_S
+            self._pause.cancel()
+
+    @property
+    def _lacks_required_final(self) -> bool:
+        final = self.tracker.final
+        return final is not None and final.ref.number < self._required_final
 
     @property
     def block_s(self) -> float:
@@ -168,6 +191,7 @@ class ChainFollower:
         reported = ""  # the kind of stall that the last event described
         while True:
             self._poked, began = trio.Event(), trio.current_time()
+            self._pause = trio.CancelScope()
             try:
                 before = self.tracker.head
                 if await self._step(emit):
@@ -190,12 +214,20 @@ class ChainFollower:
                 await emit(
                     Stalled(self._chain, int(idle_s), reason) if stall else Resumed(self._chain)
                 )
-            if self.sample_s and not polls.failures:
-                await trio.sleep(self.sample_s)
-                continue
-            with trio.move_on_after(max(self._poll_delay(), polls.retry_s)):
-                await self._poked.wait()
-                await trio.sleep_until(began + _MIN_POLL_S)
+            if self._lacks_required_final and not polls.failures:
+                self._pause.deadline = trio.current_time() + self._final_retry_s
+                self._final_read_due_at = min(self._final_read_due_at, self._pause.deadline)
+                self._final_retry_s *= 2
+            with self._pause:
+                await self._wait_for_poll(polls, began)
+
+    async def _wait_for_poll(self, polls: Schedule, last_poll_at: float) -> None:
+        if self.sample_s and not polls.failures:
+            await trio.sleep(self.sample_s)
+            return
+        with trio.move_on_after(max(self._poll_delay(), polls.retry_s)):
+            await self._poked.wait()
+            await trio.sleep_until(last_poll_at + _MIN_POLL_S)
 
     def _record_block_time(self, before: Header | None) -> None:
         """Update the block time estimate from a new head.

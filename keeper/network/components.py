@@ -1,7 +1,7 @@
 """The long-lived components of a started node, from which each epoch's work is built."""
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import BinaryIO
@@ -19,6 +19,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing.breakers import is_cursed
+from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.derive import Snapshot
 from keeper.transactions.executor import Executor
 from p2p.consensus.voting import Evidence
@@ -67,6 +68,11 @@ class NodeComponents:
     random_bytes: Callable[[int], bytes] = os.urandom
     restarter: Restarter = field(default_factory=Restarter)
     decided_flows: DecidedFlows = field(default_factory=DecidedFlows)
+
+    def require_cut(self, cut: Sequence[CutBlock]) -> None:
+        """Let each watcher read its block of a final view's cut, which a derivation lacks."""
+        for ref in cut:
+            self.watchers[ref.chain].require_block(ref.number)
 
     def announce_cut(self, snapshot: Snapshot) -> None:
         """Tell each watcher which of its blocks is in the cut of a finalized snapshot."""

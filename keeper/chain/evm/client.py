@@ -205,6 +205,10 @@ class EvmChain:
         """Record a hint that a block is final; the next poll checks it."""
         self._follower.expect_final(number)
 
+    def require_final(self, number: int) -> None:
+        """Read the final block now, unless it has reached a block that is known to be final."""
+        self._follower.require_final(number)
+
     def warnings(self) -> list[str]:
         """Return one sentence for each problem that does not stop the chain from being read."""
         return [

@@ -15,7 +15,7 @@ header.
 """
 
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from itertools import islice
 
@@ -64,6 +64,8 @@ class AccountIndex:
         """What observations report while the chain contradicts the index or the agreed cut."""
         self.missing_hashes: set[int] = set()
         """Blocks whose hash a caller needed. Any thread may add to it."""
+        self.on_missing_hash: Callable[[], None] = lambda: None
+        """Is called, in the caller's thread, when `missing_hashes` gets a new block."""
         self._initial_table = initial_table(folds=folds)
         self._blocks: OrderedDict[int, IndexedBlock] = OrderedDict()
         self._agreed = -1
@@ -124,7 +126,9 @@ class AccountIndex:
     def _find(self, number: int) -> IndexedBlock | None:
         block = self.block(number)
         if block is not None and not block.hash:
-            self.missing_hashes.add(number)
+            if number not in self.missing_hashes:
+                self.missing_hashes.add(number)
+                self.on_missing_hash()
             return None
         return block
 

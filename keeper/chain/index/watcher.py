@@ -17,12 +17,15 @@ not archived before a shutdown can then still be derived, without any endpoint i
 that cut are on disk.
 """
 
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Protocol, runtime_checkable
 
 import structlog
 import trio
 
+from keeper.chain.concurrent import gather
 from keeper.chain.health import ChainHealth
 from keeper.chain.index.accounts import RETAINED_S, AccountIndex, IndexedBlock
 from keeper.chain.index.audit_loop import AuditLoop
@@ -83,6 +86,20 @@ class PolledChain(Protocol):
         """Record a hint that a block is final."""
         ...
 
+    def require_final(self, number: int) -> None:
+        """Read the final block now, unless it has reached a block that is known to be final."""
+        ...
+
+
+def _set_headers(index: AccountIndex, headers: Sequence[Header]) -> None:
+    for header in headers:
+        index.set_header(header.ref.number, header.ref.hash, header.timestamp)
+
+
+def _set_from_any_thread(token: trio.lowlevel.TrioToken, event: trio.Event) -> None:
+    with suppress(trio.RunFinishedError):
+        token.run_sync_soon(event.set)
+
 
 class Watcher:
     """Keeps the index of one chain and reads its feeds.
@@ -122,6 +139,8 @@ class Watcher:
         self._writing = trio.Lock()
         self._health = ChainHealth(chain, self._on_event)
         self._finalized, self._sampling_began = trio.Event(), trio.Event()
+        self._required = -1
+        """The last block that a derivation has waited for."""
         self._feeds = PriceFeeds(spec, chain, self._health)
         self._audit_error = self._finality_error = ""
         self._indexing, self._history_progress = Schedule(_INDEXING), ""
@@ -351,11 +370,12 @@ class Watcher:
             if isinstance(self.chain, SampledChain) and self.chain.is_sampled:
                 self._sampling_began.set()
                 while 2 * HEADS_PER_CHAIN < ref.number - newest.number <= skip_from:
-                    (current,) = await self.chain.by_number([newest.number])
+                    current, *required = await self._headers_for_step(newest, ref)
                     if current.ref.hash != newest.hash:
                         self._handle_finality_violation(newest, current)
                         return True
                     newest = await self._logs.append_without_headers(self.index, newest, ref)
+                    _set_headers(self.index, required)
             if ref.number - newest.number > skip_from:
                 newest = await self._logs.skip_ahead(self.index, newest, ref)
             if ref.number > newest.number:
@@ -381,17 +401,36 @@ class Watcher:
         self._history_progress = ""
         return True
 
+    async def _headers_for_step(self, newest: IndexedBlock, final: BlockRef) -> Sequence[Header]:
+        """Return the header at the index's height, and that of a required block which it skips.
+
+        The last headers are read in the same round trip, and the client keeps them for the step.
+        """
+        first_named = final.number - HEADS_PER_CHAIN + 1
+        required = [self._required] if newest.number < self._required < first_named else []
+        headers, _ = await gather(
+            [
+                partial(self.chain.by_number, [newest.number, *required]),
+                partial(self.chain.ancestors, final, first_named),
+            ]
+        )
+        return headers
+
     async def _fetch_missing_headers(self) -> None:
         """Fetch the headers of indexed blocks that other members have named."""
         await self._sampling_began.wait()
+        token = trio.lowlevel.current_trio_token()
         while True:
-            await trio.sleep(self._indexing.retry_s)
             index = self.index
+            asked = trio.Event()
+            index.on_missing_hash = partial(_set_from_any_thread, token, asked)
             if numbers := sorted(index.missing_hashes.copy(), reverse=True)[:_HEADERS_PER_REQUEST]:
                 with suppress(RemoteFault):  # a later round requests them again
-                    for header in await self.chain.by_number(numbers):
-                        index.set_header(header.ref.number, header.ref.hash, header.timestamp)
+                    _set_headers(index, await self.chain.by_number(numbers))
                     self._notify()
+            # A vote waits for the header, and shortens the time for the next round's bids.
+            with trio.move_on_after(self._indexing.retry_s):
+                await asked.wait()
 
     def table_at(self, agreed: SeenHead) -> Table | None:
         """Return the table after a block of a cut, or None. Any thread may call this."""
@@ -419,6 +458,12 @@ class Watcher:
         """Read the final block at the next poll, unless it has reached a number."""
         if self._polled is not None:
             self._polled.expect_final(number)
+
+    def require_block(self, number: int) -> None:
+        """Index a block now, because the derivation of a final view waits for it."""
+        self._required = number
+        if self._polled is not None:
+            self._polled.require_final(number)
 
     def mark_agreed(self, number: int) -> None:
         """Record that an agreed state includes a block of this chain."""

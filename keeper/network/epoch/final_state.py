@@ -2,7 +2,7 @@
 
     Finalized ─▶ adopted already? ─▶ snapshot ─▶ archive ─▶ on_final
                      │ no: this node's chains lag, or it was offline
-                     └─▶ missing ─▶ retry at every new block ─▶ still missing: fetch from peers
+                     └─▶ missing ─▶ read its cut, and retry ─▶ still missing: fetch from peers
 
 A finalized block's header commits to the hash of the state, so any peer may supply the
 state. Members and followers both use this module.
@@ -24,6 +24,7 @@ from keeper.common.schedule import Schedule
 from keeper.network.epoch.state_transfer import StateServer, request_parts, request_whole
 from keeper.snapshot.application import MissingState, SnapshotApplication
 from keeper.snapshot.archive import Archive
+from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.derive import NO_BOOK, Snapshot
 from keeper.snapshot.rotation import is_closed
 from p2p.consensus.application import Candidate
@@ -90,6 +91,7 @@ class FinalState:
         sources: Callable[[], Sequence[bytes]],
         on_final: Callable[[Snapshot], None],
         on_seal: Callable[[int], None],
+        on_missing: Callable[[Sequence[CutBlock]], None] = lambda cut: None,
     ) -> None:
         """Store the dependencies and register the state protocols.
 
@@ -100,7 +102,9 @@ class FinalState:
             sources: returns the peers to ask for a state, best first.
             on_final: receives every finalized snapshot once, in order.
             on_seal: receives the view of every seal once its snapshot is archived.
+            on_missing: receives the cut of a finalized block after each failed derivation.
         """
+        self._on_missing = on_missing
         self.application, self._archive, self._network = application, archive, network
         self._sources, self._on_final, self._on_seal = sources, on_final, on_seal
         self._pending: dict[int, Finalized] = {}
@@ -167,6 +171,8 @@ class FinalState:
             self._pending[block.view] = block
             if len(self._pending) > MAX_PENDING:
                 del self._pending[min(self._pending)]
+            if missing := self.application.missing.get(block.digest):
+                self._on_missing(missing.header.cut)
         else:
             self._finish(block, snapshot)
 

@@ -1,6 +1,7 @@
 """A follower polls when the next block is due, so few polls are wasted or late."""
 
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -117,3 +118,58 @@ async def test_an_outage_at_the_start_is_not_taken_for_the_block_time(autojump_c
         await follower.run(emit)
     assert follower.tracker.head == chain.at(BEFORE + 5)
     assert follower.block_s == pytest.approx(chain.block_s, abs=0.5)
+
+
+class SlowFinality(Blocks):
+    """A chain whose final block is 16 minutes old."""
+
+    final_reads = 0
+
+    def final_number(self) -> int:
+        return BEFORE + int(trio.current_time() / self.block_s)
+
+    async def head(self, level: Level = Level.UNSAFE) -> Header:
+        await trio.sleep(0.02)
+        if level is Level.FINAL:
+            self.final_reads += 1
+            return self.at(self.final_number())
+        return self.at(self.final_number() + int(960 / self.block_s))
+
+
+async def following(chain: SlowFinality, nursery: trio.Nursery) -> ChainFollower:
+    follower = ChainFollower(CHAIN, chain, Tag())
+    follower.allow_sampling()
+    nursery.start_soon(follower.run, AsyncMock())
+    await trio.sleep(110)
+    chain.final_reads = 0
+    return follower
+
+
+@pytest.mark.parametrize("block_s", [1, 2, 12])
+async def test_a_required_final_block_is_read_at_once(autojump_clock, nursery, block_s):
+    chain = SlowFinality(block_s)
+    follower = await following(chain, nursery)
+    follower.require_final(follower.tracker.final.ref.number)
+    await trio.sleep(0.1)
+    assert chain.final_reads == 0
+    follower.require_final(chain.final_number())
+    await trio.sleep(0.1)
+    assert (follower.tracker.final.ref.number, chain.final_reads) == (chain.final_number(), 1)
+
+
+async def test_a_required_block_is_read_again_while_the_endpoint_lags(autojump_clock, nursery):
+    chain = SlowFinality(1)
+    follower = await following(chain, nursery)
+    required = chain.final_number() + 1
+    follower.require_final(required)
+    await trio.sleep(2)
+    assert follower.tracker.final.ref.number == required
+
+
+async def test_an_endpoint_that_always_lags_causes_few_more_reads(autojump_clock, nursery):
+    chain = SlowFinality(2)
+    follower = await following(chain, nursery)
+    for _ in range(1_200):
+        follower.require_final(chain.final_number() + 100)
+        await trio.sleep(1)
+    assert chain.final_reads <= 1_200 / 60 + 8

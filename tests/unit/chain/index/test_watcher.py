@@ -391,9 +391,14 @@ async def test_a_sampled_chain_gives_the_same_index_with_few_headers(
         named = expected.index.hash_at(50), expected.index._find(50).root
         moved = watcher.moved
         assert watcher.index.at(50, *named) is None, "its header was skipped"
-        await moved.wait()
+        with trio.fail_after(0.01):
+            await moved.wait()
         assert watcher.index.at(50, *named).root == named[1]
         assert watcher.index.at(50, bytes(32), named[1]) is None
+        watcher.require_block(150)
+        sparse.mine(100)
+        await trio.sleep(1)
+        assert watcher.index.hash_at(150), "a required block is indexed with its header"
         sparse.reorg(5, blocks=100)
         await trio.sleep(1)
         assert "broke its finality" in watcher.last_error
