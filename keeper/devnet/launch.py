@@ -54,7 +54,7 @@ from keeper.network.deploy.contracts import (
     deploy_chain,
     install_committee,
 )
-from keeper.network.deploy.creation import HOURLY_LIMIT_UUSD
+from keeper.network.deploy.creation import HOURLY_LIMIT_UUSD, MIN_BOND_WEI
 from keeper.network.deploy.ledger_plan import LTC
 from keeper.network.live import policy_names
 from keeper.settings import home as home_folder
@@ -72,6 +72,11 @@ FIRST_CHAIN = 31501
 ORDER_DELAY_S = 1
 TICK_MS = 500
 BOND_WEI = 100 * 10**18
+SMALLEST_BOND_WEI = 10**16
+"""The minimum of a devnet with a chosen bond. Its tasks and its locks are far smaller and shorter
+than on real chains, so only a small bond is scarce."""
+BOND_FILE = "bond-wei"
+"""Holds a chosen bond, which joining keepers post too."""
 PASSWORD = "devnet"
 LIGHT_CLIENTS = "light-clients.toml"
 """The settings with which every keeper of a devnet follows its simulated beacon chains."""
@@ -110,6 +115,7 @@ async def run_cluster(
     history: int = RECENT_STATES,
     saves: bool = False,
     finality_s: int = 0,
+    bond_wei: int | None = None,
 ) -> AsyncIterator[Cluster]:
     """Run a local network inside the context.
 
@@ -136,6 +142,7 @@ async def run_cluster(
         history: the number of recent blocks whose state a chain keeps.
         saves: the chains are saved when they stop, so that saved.py can continue them.
         finality_s: the time until a block is final, without `providers`; 0 for two blocks.
+        bond_wei: each keeper's bond; by default, one that the traders cannot exhaust.
     """
     announce("starting chains (the first time, anvil is fetched)")
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
@@ -162,7 +169,10 @@ async def run_cluster(
         cluster = await deploy(
             folder, anvils, keepers, size, depths=[profile.final_blocks for profile in providers],
             tick_ms=tick_ms, coins=daemons, hourly=hourly, previous=previous, adjust=adjust,
+            min_bond=SMALLEST_BOND_WEI if bond_wei else MIN_BOND_WEI,
         )  # fmt: skip
+        if bond_wei:
+            await trio.Path(folder / BOND_FILE).write_text(f"{bond_wei}\n")
         for anvil, profile in zip(anvils.values(), providers, strict=False):
             served = serve_provider(profile, anvil.rpc)
             cluster.providers[anvil.chain] = await stack.enter_async_context(served)
@@ -184,7 +194,7 @@ async def run_cluster(
             await trio.Path(folder / LIGHT_CLIENTS).write_text(_light_client_sections(cluster))
         stack.push_async_callback(stop_keepers, cluster)
         announce(f"creating {keepers} keepers and posting their bonds")
-        await _make_keepers(cluster, keepers, BOND_WEI * size.factor)
+        await _make_keepers(cluster, keepers, bond_wei or BOND_WEI * size.factor)
         await cluster.skip_finality()
         async with trio.open_nursery() as nursery:
             for keeper in cluster.keepers:
@@ -223,6 +233,7 @@ async def deploy(
     hourly: int = HOURLY_LIMIT_UUSD,
     previous: previous_release.PreviousRelease | None = None,
     adjust: Callable[[Parameters], Parameters] | None = None,
+    min_bond: int = MIN_BOND_WEI,
 ) -> Cluster:
     """Deploy a network's contracts and write its descriptor; see `run_cluster` for the options.
 
@@ -259,6 +270,7 @@ async def deploy(
             assets=[("USDC", 10**8)],
             finality_depth=depth,
             hourly=hourly * size.factor,
+            min_bond=min_bond,
             order_delay_s=ORDER_DELAY_S,
             version=previous.contract_version if previous else CURRENT_VERSION,
         )

@@ -4,7 +4,7 @@ from keeper.chain.http import HttpRpc
 from keeper.devnet import control, playground
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import mnemonic_key
-from keeper.devnet.launch import KEEPER_FUNDS_WEI, SENDER_FUNDS_WEI
+from keeper.devnet.launch import BOND_FILE, BOND_WEI, KEEPER_FUNDS_WEI, SENDER_FUNDS_WEI
 from keeper.settings import network
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.key_derivation import role_address
@@ -14,7 +14,15 @@ FUNDER = 1
 """Index of the devnet account that funds joining keepers. Account 0 is busy publishing prices."""
 
 
-async def fund_newcomer(running: control.Control, operator: bytes, admin: bytes) -> None:
+def usual_bond_wei(running: control.Control) -> int:
+    """Return the bond that the devnet was started with, or the default."""
+    path = running.folder / BOND_FILE
+    return int(path.read_text()) if path.exists() else BOND_WEI
+
+
+async def fund_newcomer(
+    running: control.Control, operator: bytes, admin: bytes, bond_wei: int = BOND_WEI
+) -> None:
     """Fund the accounts of an operator's key, of which URGENT posts the bond, and its admin."""
     spec = network.load(running.folder / "network.json")
     for chain in [chain for chain in spec.chains if not chain.ledger]:
@@ -33,5 +41,9 @@ async def fund_newcomer(running: control.Control, operator: bytes, admin: bytes)
         sends += playground.keeper_calls(spec, chain, funder.address, operator)
         try:
             await funder.send(*sends)
+            if chain.id == spec.hub and bond_wei > BOND_WEI:  # the funder's ether would not last
+                bonded = "0x" + role_address(operator, SenderRole.URGENT).hex()
+                await rpc.call("anvil_setBalance", [bonded, hex(KEEPER_FUNDS_WEI + bond_wei)])
+                await rpc.call("evm_mine")
         finally:
             await rpc.aclose()

@@ -18,7 +18,7 @@ import trio
 import typer
 from rich.markup import escape
 
-from keeper.cli.common.options import PERCENT, duration_option
+from keeper.cli.common.options import AMOUNT, PERCENT, duration_option
 from keeper.cli.common.output import (
     JsonFlag,
     console,
@@ -27,6 +27,7 @@ from keeper.cli.common.output import (
 )
 from keeper.cli.devnet import coins as devnet_coins
 from keeper.cli.devnet import running
+from keeper.cli.devnet.bond import parse_bond
 from keeper.cli.devnet.chains import only_chains
 from keeper.cli.devnet.control import advance, down, fund, parse_price_change_ppm, shock, status
 from keeper.cli.devnet.lifetime import CACHE as CACHE
@@ -183,6 +184,14 @@ def up(
             maximum=MAX_FINALITY_S,
         ),
     ] = 0,
+    bond: Annotated[
+        str,
+        typer.Option(
+            metavar=AMOUNT,
+            help="Each keeper's bond in ETH, such as 0.05. A win locks its price until finality."
+            " The default of 100 never runs out.",
+        ),
+    ] = "",
     tick: Annotated[
         float,
         duration_option(
@@ -264,6 +273,9 @@ def up(
         raise ConfigError(f"the scenario {scenario} has no Litecoin chain", where="--coins")
     if aave and scenario in (*STANDALONE, "standby", "upgrade"):
         raise ConfigError(f"the scenario {scenario} does not support --aave", where="--aave")
+    if bond and scenario in (*STANDALONE, "upgrade"):
+        raise ConfigError(f"the scenario {scenario} does not support --bond", where="--bond")
+    bond_wei = parse_bond(bond) if bond else None
     if keep and scenario == "standby":
         raise ConfigError(
             "the scenario standby ends by stopping its keepers",
@@ -359,6 +371,7 @@ def up(
                     hourly=upgrade.HOURLY_LIMIT if scenario == "upgrade" else HOURLY_LIMIT_UUSD,
                     playground=keep or is_arena or scenario == "orders",
                     previous=previous,
+                    bond_wei=bond_wei,
                     loans=standby.LOANS if scenario == "standby" else loans, saves=saves,
                 )  # fmt: skip
                 if is_arena:

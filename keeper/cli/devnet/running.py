@@ -21,7 +21,7 @@ from keeper.devnet.scenarios.arena import Arena, Start
 
 FIXED_OPTIONS = (
     *("scenario", "keepers", "chains", "traders", "seed", "tick", "shock"),
-    *("aave", "coins", "light_client", "rpc_profile", "finality"),
+    *("aave", "coins", "light_client", "rpc_profile", "finality", "bond"),
 )
 """The options that a continued devnet takes from its first start."""
 

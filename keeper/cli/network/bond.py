@@ -47,8 +47,6 @@ KEEP_RUNNING = (
     "This keeper is still in the committee, which needs its votes until a successor takes over."
     " Keep it running until `keeper status` no longer shows the phase `member`."
 )
-DEVNET_BOND = "100"
-"""The bond of a devnet keeper, in native tokens."""
 
 
 def parse_wei(text: str, option: str = "--amount") -> int:

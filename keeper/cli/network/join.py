@@ -25,9 +25,9 @@ from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import read_secret, session_of
 from keeper.cli.common.options import AMOUNT
 from keeper.cli.common.output import print_rows
+from keeper.cli.devnet.bond import ether_text, parse_bond
 from keeper.cli.init import Address, parse_endpoints
 from keeper.cli.network.bond import (
-    DEVNET_BOND,
     check_funds,
     check_posted,
     fund_senders,
@@ -44,7 +44,7 @@ from keeper.devnet.chains import free_port
 from keeper.devnet.launch import LIGHT_CLIENTS, PASSWORD
 from keeper.devnet.lending import VENUES
 from keeper.devnet.litecoind import CHAIN
-from keeper.devnet.newcomer import fund_newcomer
+from keeper.devnet.newcomer import fund_newcomer, usual_bond_wei
 from keeper.node import supervisor
 from keeper.node.doctor import home as home_checks
 from keeper.node.doctor.finding import Grade
@@ -88,7 +88,9 @@ def join(
     bond: Annotated[
         str,
         typer.Option(
-            metavar=AMOUNT, help="Bond in the hub's native token, like 2.5: post it, then run."
+            metavar=AMOUNT,
+            help="Bond in the hub's native token, like 2.5: post it, then run."
+            " On a devnet, the default is its own --bond, or 100.",
         ),
     ] = "",
     admin: Annotated[
@@ -116,7 +118,8 @@ def join(
     With --home and without --bond, a standalone home is enrolled in the network and nothing is
     sent.
     """
-    if bool(bond) != bool(admin) or (gas and not bond) or (bond and existing_home is None):
+    is_devnet = existing_home is None and folder.is_dir()
+    if (admin or gas or (bond and not is_devnet)) and not (bond and admin and existing_home):
         raise ConfigError(
             "--bond, --admin and --home are needed together, and --gas needs all three",
             remedy="keeper network join network.json --home HOME --bond 2 --admin ADDRESS",
@@ -153,6 +156,7 @@ def join(
     running = control.read(folder)
     running.refuse_if_standalone("keeper network join")
     running.require_keepers()
+    bond_wei = parse_bond(bond) if bond else None
     home = folder / name
     if (home / "keeper.toml").exists():
         if chains or peers or address:
@@ -166,7 +170,7 @@ def join(
         )
     for policy_name in policy or ():
         _set_live(home, policy_name)
-    run_async(_post_devnet_bond, running, home)
+    run_async(_post_devnet_bond, running, home, bond_wei)
     if len(running.keepers) < MIN_MEMBERS_FOR_SEAT:
         typer.echo(
             "This keeper bids, but gets no seat: a committee of fewer than"
@@ -249,14 +253,17 @@ def _check_can_start(settings: config.Config) -> None:
             )
 
 
-async def _post_devnet_bond(running: control.Control, home: Path) -> None:
+async def _post_devnet_bond(running: control.Control, home: Path, bond_wei: int | None) -> None:
     if not await has_bond(home):  # an earlier attempt may have stopped before bonding
         keys = load(home / "keys", PASSWORD)
         admin_address = _devnet_admin(home)
-        await fund_newcomer(running, keys.operator, admin_address)
-        await join_bond(home, to_checksum_address(admin_address), DEVNET_BOND)
+        bond_wei = bond_wei or usual_bond_wei(running)
+        await fund_newcomer(running, keys.operator, admin_address, bond_wei)
+        await join_bond(home, to_checksum_address(admin_address), ether_text(bond_wei))
         bonded = to_checksum_address(keys.address)
         typer.echo(f"{bonded} is bonded; the admin's key is in {home / ADMIN_KEY}", err=True)
+    elif bond_wei:
+        await check_posted(home, to_checksum_address(_devnet_admin(home)), ether_text(bond_wei))
 
 
 async def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) -> None:

@@ -67,13 +67,30 @@ async def run(
         return await crash.report()
 
 
+def full_longs(cluster: Cluster, options: liquidation.Options, price: int) -> list[Trader]:
+    """Return traders whose longs use nearly all the leverage that the network allows."""
+    parameters = cluster.parameters
+    chain = venue_chain(cluster).id
+    age_s = usual_age_s(parameters.margin.chain_of[chain]) + DECISION_S
+    full_ppm = max_leverage_ppm(
+        parameters, {MARKET: price}, chain, MARKET, age_s=age_s, fee_ppm=FEE_PPM
+    )
+    deposit, draw = EXAMPLE_USD * USD, Random(options.seed)
+    credit = deposit * full_ppm * parameters.margin.market_of[MARKET].credit_ppm // PPM**2
+    leverages = [full_ppm * draw.randint(*USED_PPM) // PPM for _ in range(options.traders)]
+    return [
+        replace(make_trader(cluster, number, deposit, leverage_ppm, price), credit=credit)
+        for number, leverage_ppm in enumerate(leverages)
+    ]
+
+
 class _Crash:
     """The traders, their true accounts, and the steps of the scenario."""
 
     def __init__(self, cluster: Cluster, feeds: Feeds, options: liquidation.Options) -> None:
         self._cluster, self._feeds, self._options = cluster, feeds, options
         self._venue, self._first_price = venue_chain(cluster), feeds.prices[symbol_text(MARKET)]
-        traders = self._traders = self._make_traders()
+        traders = self._traders = full_longs(cluster, options, self._first_price)
         self._passive, self._depositing, self._reducing = (traders[kind::3] for kind in range(3))
         self._accounts = TrueAccounts(
             cluster.parameters.margin,
@@ -84,22 +101,6 @@ class _Crash:
         self._unread = {chain.id: chain for chain in cluster.contracts}
         self._reading = trio.Lock()
         self._answering, self._answered = set[bytes](), set[bytes]()
-
-    def _make_traders(self) -> list[Trader]:
-        parameters, chain, price = self._cluster.parameters, self._venue.id, self._first_price
-        age_s = usual_age_s(parameters.margin.chain_of[chain]) + DECISION_S
-        full_ppm = max_leverage_ppm(
-            parameters, {MARKET: price}, chain, MARKET, age_s=age_s, fee_ppm=FEE_PPM
-        )
-        deposit, draw = EXAMPLE_USD * USD, Random(self._options.seed)
-        credit = deposit * full_ppm * parameters.margin.market_of[MARKET].credit_ppm // PPM**2
-        leverages = [
-            full_ppm * draw.randint(*USED_PPM) // PPM for _ in range(self._options.traders)
-        ]
-        return [
-            replace(make_trader(self._cluster, number, deposit, leverage_ppm, price), credit=credit)
-            for number, leverage_ppm in enumerate(leverages)
-        ]
 
     async def open_positions(self) -> None:
         """Request credit once the collateral is final, and make the positions final too."""
