@@ -16,13 +16,15 @@ from keeper.network.auction_record import auctions_of
 from keeper.network.live.income import liquidation_entry
 from keeper.node.income.ledger import IncomeLedger
 from keeper.policy_runtime.recorder import Recorder
+from keeper.snapshot.application import decode_payload
 from keeper.snapshot.archive import Archive
+from keeper.snapshot.competition.bids import decode_reveal
 from keeper.snapshot.competition.state import OpenAward
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.header import HEADER_CODEC
 from keeper.transactions.request import TaskOutcome
 from policies.records.auction import AuctionRecord
-from policies.records.format import KIND_OF_DESK, ReceiptEntry, Sealed, Sent
+from policies.records.format import KIND_OF_DESK, ORDERS, ReceiptEntry, Sealed, Sent
 from policies.records.income import OWN, Booked, IncomeEntry, IncomeKind
 
 log = structlog.get_logger(__name__)
@@ -50,6 +52,10 @@ class CompetitionRecorder(Recorder):
         """The latest auctions since the node's start, oldest first."""
         self.on_auctions: Callable[[Snapshot, Sequence[AuctionRecord]], None] = lambda *_: None
         """Receives every final view, with the auctions that it awarded."""
+        self.on_payees: Callable[[Mapping[bytes, bytes]], None] = lambda _: None
+        """Receives the address that each bidder for an awarded order is paid at."""
+        self.on_lost_race: Callable[[], None] = lambda: None
+        """Is called when another filler has delivered an early order ahead of this keeper."""
         self.mode_of: Callable[[str], str] = lambda _: ""
         """Returns the mode of this keeper's policy of a kind."""
         stored = archive.state()
@@ -73,6 +79,8 @@ class CompetitionRecorder(Recorder):
         for auction in auctions:
             self.auctions.append(auction)
             self.put(replace(auction, mode=self.mode_of(KIND_OF_DESK[auction.desk])))
+        if any(auction.desk == ORDERS for auction in auctions):
+            self.on_payees(_payees_in(payloads))
         self.on_auctions(snapshot, auctions)
         self._record_income()
 
@@ -85,6 +93,18 @@ class CompetitionRecorder(Recorder):
         own = [entry for entry in valued if entry.keeper == OWN]
         if logged := [entry for entry in own if entry.kind is not IncomeKind.GAS]:
             _log_income(logged, self.income.net())
+
+    async def on_award_mined(self, award: OpenAward, rank: int, outcome: TaskOutcome) -> None:
+        """Book an execution's income. The scoreboard cancels it if a reorg removes it."""
+        receipt = await self._receipt(award, outcome)
+        if receipt is not None and receipt.succeeded:
+            self.income.book(_income_of(award, rank, receipt))
+
+    async def _receipt(self, award: OpenAward, outcome: TaskOutcome) -> Receipt | None:
+        try:
+            return await self._chains[award.task.target.chain].receipt(outcome.transaction)
+        except RemoteFault:
+            return None  # the scoreboard books the income once it is final
 
     async def on_award_run(
         self, award: OpenAward, rank: int, outcome: TaskOutcome, native_price: int, predicted: int
@@ -101,10 +121,7 @@ class CompetitionRecorder(Recorder):
         if not outcome.transaction:
             return
         target = award.task.target
-        try:
-            receipt = await self._chains[target.chain].receipt(outcome.transaction)
-        except RemoteFault:
-            receipt = None
+        receipt = await self._receipt(award, outcome)
         place = (target.subject, "execute", int(target.chain), outcome.transaction)
         self.put(Sent(*place))
         if receipt is not None and receipt.succeeded:
@@ -121,6 +138,13 @@ class CompetitionRecorder(Recorder):
                 earned(award, rank, receipt, native_price),
             )
         )
+
+
+def _payees_in(payloads: Sequence[bytes]) -> dict[bytes, bytes]:
+    """Return the payee of each keeper whose bids for orders these blocks reveal."""
+    blocks = filter(None, map(decode_payload, payloads))
+    vectors = (decode_reveal(body) for _, _, bodies in blocks for body in bodies)
+    return {vector.bidder: vector.payee for vector in vectors if vector and vector.payee}
 
 
 def _log_income(entries: Sequence[IncomeEntry], last_net: int) -> None:

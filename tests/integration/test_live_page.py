@@ -21,6 +21,8 @@ from keeper.network.live.objects import (
     AuctionSubject,
     LiveAuction,
     LiveBid,
+    LiveBond,
+    LiveLock,
     LiveNode,
     LivePeer,
     LiveRanking,
@@ -172,9 +174,21 @@ class ScriptedNode:
             for stage in AuctionStage
         ]  # fmt: skip
         view = LiveView(1, ViewOutcome.FINAL, keepers[0], keepers[:21], keepers, 1, 80, 150)
+        bond = LiveBond(amount, 25 * 10**6, [LiveLock(amount, 90_000).json()]).json()
         scores = [
             LiveScore(
-                one, MARKUP, 12_345, amount, 10**20, amount, amount, [0, -amount], 10**21
+                one,
+                MARKUP,
+                12_345,
+                amount,
+                10**20,
+                amount,
+                amount,
+                [0, -amount],
+                10**21,
+                bond,
+                1_234,
+                56,
             ).json()
             for one in keepers
         ]
@@ -219,6 +233,9 @@ async def test_the_page_keeps_text_as_text_and_is_live_only_with_fresh_views(tmp
             assert browser.text("#voting").startswith("30")
             assert MARKUP in browser.text("#auctions")
             assert MARKUP in browser.text("#ranking .policy")
+            assert browser.text("#ranking .bond") == "$25.00 free, more in 30 s"
+            assert browser.text("#ranking .direct") == "+1,234 filled"
+            assert browser.text("#ranking .races") == "56 lost"
             until_present(browser, "#ranking polyline", 8)
             until_present(browser, "img", 0)
             pointer = "new PointerEvent('pointerdown', { bubbles: true })"

@@ -47,6 +47,11 @@ def _sentence(event: Mapping[str, Any]) -> str:
             own, best = event["bid_usd"], event["winning_bid_usd"]
             bids = f" with ${own} against ${best}" if own and best else ""
             return f"Lost {_SUBJECTS.get(kind, kind)} {task}{bids}. {LOSS_LABELS[Loss(cause)]}."
+        case {"event": "race_lost", "order": order, "status": status}:
+            cost = ", and paid gas for a reverted fill" if status == "reverted" else ""
+            return f"Lost the race for early order {order[:12]}{cost}."
+        case {"event": "early_fills_off", "why": why, "remedy": remedy}:
+            return f"{sentence(why)} {sentence(remedy)}"
         case {"event": "income_booked"}:
             return f"{_income_text(event)} Net so far: {truncated_dollars(event['net_uusd'])}."
         case {"event": name, "status": status, "detail": detail} if name in _ATTEMPTS:

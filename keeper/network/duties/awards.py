@@ -112,7 +112,10 @@ class AwardRunner:
         address: bytes,
         metrics: Metrics,
         on_outcome: Callable[[OpenAward, int, TaskOutcome], Awaitable[None]],
+        on_mined: Callable[[OpenAward, int, TaskOutcome], Awaitable[None]],
     ) -> None:
+        """`on_mined` receives an execution as soon as it is mined, and `on_outcome` its end."""
+        self._on_mined = on_mined
         self._authorizations, self._executor = authorizations, executor
         self._watchers, self._address = watchers, address
         self._clock = network.clock
@@ -227,6 +230,8 @@ class AwardRunner:
                 log.debug("award_retried", detail=outcome.detail)
                 self._queue(award.task.id)
                 return
+        if outcome.succeeded:
+            await self._on_mined(award, rank, outcome)
         if outcome.status in _REVERSIBLE_STATUSES:
             outcome = await self._executor.wait(outcome.key)
         self._ended.labels(str(rank), outcome.status.value).inc()

@@ -86,6 +86,7 @@ class FollowerWork:
             self._sources,
             self._on_final,
             self._on_seal,
+            on_missing=parts.require_cut,
         )
         self._gauges = ViewGauges(parts.metrics)
         self._log = StoreLog(parts.store)
@@ -126,6 +127,7 @@ class FollowerWork:
             parts.keys.address,
             parts.metrics,
             self.auction.on_award_run,
+            parts.recorder.on_award_mined,
         )
 
     async def _compete(self) -> None:

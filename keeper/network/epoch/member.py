@@ -225,6 +225,7 @@ class MemberWork:
             parts.keys.address,
             parts.metrics,
             self.auction.on_award_run,
+            parts.recorder.on_award_mined,
         )
 
         group_key = int.from_bytes(share.group.x_only, "big")

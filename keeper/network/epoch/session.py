@@ -184,7 +184,7 @@ class ConsensusSession:
             lambda: [m.peer_id for m in committee.members if m.address != parts.keys.address],
             listeners.on_final,
             listeners.on_seal,
-            parts.require_cut,
+            on_missing=parts.require_cut,
         )
         self._log = StoreLog(parts.store)
         self._clock = MemberClock(lambda: max(watcher.time for watcher in parts.watchers.values()))

@@ -115,6 +115,21 @@ class LiveAuction(ApiObject):
     paid_view: int | None  # the view that showed that payment
 
 
+class LiveLock(ApiObject):
+    """A part of a bond that liquidation awards lock until their executions are final."""
+
+    uusd: int  # its value
+    until_ms: int  # its expected end
+
+
+class LiveBond(ApiObject):
+    """A bond at the value that the auctions give it."""
+
+    total_uusd: int  # the whole bond
+    free_uusd: int  # what is left after all locks and unpaid penalties
+    locks: list[Json[LiveLock]]  # the earliest end first
+
+
 class LiveScore(ApiObject):
     """One keeper's results in the views that this node has seen."""
 
@@ -127,6 +142,9 @@ class LiveScore(ApiObject):
     net_uusd: int  # `earned_uusd` less the penalties and the gas of its liquidations
     curve_uusd: list[int]  # `net_uusd` at each of `curve_ms`, for the leaders and this keeper
     bond_wei: int  # its bond
+    bond: Json[LiveBond] | None  # null if it does not compete
+    direct_fills: int  # its paid deliveries without an award, such as early fills
+    lost_races: int | None  # early orders that a rival delivered first; null for other keepers
 
 
 class LiveRanking(ApiObject):

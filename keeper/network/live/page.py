@@ -9,6 +9,7 @@ from keeper.common.clock import CLOCK
 from keeper.common.json_object import Json
 from keeper.common.schedule import Schedule
 from keeper.contracts.records import bonds
+from keeper.network.bond_use import bonds_at
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.manager import EpochManager
 from keeper.network.epoch.member import MemberWork
@@ -23,6 +24,8 @@ from keeper.node.api.status import json_response
 from keeper.policy_runtime.control import control_of
 from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.derive import Snapshot
+from keeper.transactions.accounts import account_of
+from keeper.transactions.request import SenderRole
 from keeper.web.assets import static_file_route
 from keeper.web.server import Route, Send, StreamingResponse
 from p2p.consensus.wal import StoreLog
@@ -70,6 +73,10 @@ class LivePage:
         self._latest: dict[str, Any] = {}
         self._readings = Schedule()
         parts.recorder.on_auctions = self._on_auctions
+        parts.recorder.on_lost_race = self._scoreboard.on_lost_race
+        name_payees = self._scoreboard.state.direct_fills.name_payees
+        name_payees({parts.keys.address: account_of(parts.keys, SenderRole.SETTLEMENT)})
+        parts.recorder.on_payees = name_payees
 
     def _on_auctions(self, snapshot: Snapshot, recorded: Sequence[AuctionRecord]) -> None:
         update = partial(self._scoreboard.on_final, recorded=recorded)
@@ -93,13 +100,16 @@ class LivePage:
         if self._results is None or self._results[0] != scoreboard.revision:
             self._results = scoreboard.revision, auctions.awarded_rows(scoreboard.state)
         opened = []
+        competing = {}
         if snapshots is not None and snapshots.newest is not None:
             opened = auctions.open_rows(award_state.decode(snapshots.newest.state.rules["award"]))
+            parameters = snapshots.newest.parameters(snapshots.setting)
+            competing = bonds_at(self._parts.network, parameters, snapshots.newest, self._bonds)
         return {
             "node": self._node(),
             "views": list(self._views.rows.values()),
             "auctions": [*opened, *self._results[1]],
-            "ranking": scoreboard.ranking(self._bonds, self._policies.known()),
+            "ranking": scoreboard.ranking(self._bonds, self._policies.known(), competing),
         }
 
     async def _stream(self, send: Send) -> None:

@@ -6,8 +6,9 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from keeper.common.json_object import Json
-from keeper.network.live.objects import LiveScore
+from keeper.network.live.objects import LiveBond, LiveLock, LiveScore
 from keeper.node.income.ledger import IncomeTotal
+from policies.api import Bond
 from policies.records.income import IncomeKind
 
 MAX_SAMPLES = 64
@@ -38,6 +39,9 @@ def scores(
     history: NetHistory,
     *,
     wins: Mapping[bytes, int],
+    direct_fills: Mapping[bytes, int],
+    lost_races: int,
+    competing: Mapping[bytes, Bond],
     slashed: Mapping[bytes, int],
     bonds: Mapping[bytes, int],
     policies: Mapping[bytes, str],
@@ -62,9 +66,17 @@ def scores(
             net_uusd=net[keeper],
             curve_uusd=[sums.get(keeper, 0) for _, sums in history.samples if keeper in plotted],
             bond_wei=bonds.get(keeper, 0),
+            bond=_live_bond(competing[keeper]) if keeper in competing else None,
+            direct_fills=direct_fills.get(keeper, 0),
+            lost_races=lost_races if keeper == me else None,
         ).json()
         for keeper in keepers
     ]
+
+
+def _live_bond(bond: Bond) -> Json[LiveBond]:
+    locks = [LiveLock(uusd=lock.amount, until_ms=lock.until_ms).json() for lock in bond.locks]
+    return LiveBond(total_uusd=bond.total, free_uusd=bond.free, locks=locks).json()
 
 
 def _sums(totals: Iterable[IncomeTotal]) -> Counter[bytes]:

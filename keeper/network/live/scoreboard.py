@@ -24,6 +24,7 @@ from keeper.contracts.records.awards import VOIDED_TOPIC, Execution, executions,
 from keeper.contracts.records.events import leaf_used
 from keeper.contracts.records.intents import find_order
 from keeper.contracts.records.positions import LEDGER_STATE, unsettled
+from keeper.network.live.direct_fills import DirectFills, paid_deliveries
 from keeper.network.live.income import (
     IncomeProgress,
     OlderPayout,
@@ -41,7 +42,7 @@ from keeper.snapshot.competition.order_state import AwardOutcome, OrderAuctions
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.derive import Snapshot
-from policies.api import Kind
+from policies.api import Bond, Kind
 from policies.records.auction import AuctionRecord
 from policies.records.format import DUTIES, ORDERS
 from policies.records.income import IncomeEntry, IncomeKind
@@ -95,11 +96,12 @@ class FollowedAuction(msgspec.Struct):
 
 
 class KeeperResults(msgspec.Struct):
-    """One keeper's wins. Releases up to 0.4.0 also summed its µUSD and its slashed wei here."""
+    """One keeper's counts. Releases up to 0.4.0 also summed its µUSD and its slashed wei here."""
 
     wins: int = 0
     earned: int = 0
     slashed: int = 0
+    direct_fills: int = 0
 
 
 class StoredScoreboard(msgspec.Struct):
@@ -113,6 +115,8 @@ class StoredScoreboard(msgspec.Struct):
     rewards: list[OlderPayout] = []
     income: IncomeProgress = msgspec.field(default_factory=IncomeProgress)
     history: NetHistory = msgspec.field(default_factory=NetHistory)
+    direct_fills: DirectFills = msgspec.field(default_factory=DirectFills)
+    lost_races: int = 0
 
 
 class LiveScoreboard:
@@ -147,6 +151,7 @@ class LiveScoreboard:
         )
         self.revision = 0
         """Counts the changes of `state`'s auctions and results."""
+        self._has_unsaved_race = False
         self._income = PublicIncome(network, self._ledger, me, self.state.income)
         if self.state.hub_block >= 0:
             self._book_older_sums()
@@ -164,14 +169,20 @@ class LiveScoreboard:
         state.income.blocks[hub], state.hub_block = state.hub_block, -1
 
     def ranking(
-        self, records: Mapping[bytes, bonds.BondRecord], policies: Mapping[bytes, str]
+        self,
+        records: Mapping[bytes, bonds.BondRecord],
+        policies: Mapping[bytes, str],
+        competing: Mapping[bytes, Bond],
     ) -> Json[LiveRanking]:
-        """Return the ranking, given the keepers' bonds and the known names of their policies."""
+        """Return the ranking, given the keepers' bonds, their policies' names and their locks."""
         state, hub = self.state, self._network.hub
         keepers = scores(
             self._ledger.totals(public=True),
             state.history,
             wins={keeper: results.wins for keeper, results in state.results.items()},
+            direct_fills={keeper: one.direct_fills for keeper, one in state.results.items()},
+            lost_races=state.lost_races,
+            competing=competing,
             slashed=state.income.slashed,
             bonds={keeper: bond.amount for keeper, bond in records.items() if bond.amount},
             policies=policies,
@@ -180,6 +191,11 @@ class LiveScoreboard:
         times = [at_ms for at_ms, _ in state.history.samples]
         token = CHAINS[hub][1] if hub in CHAINS else ""
         return LiveRanking(state.since_view, token, keepers, times).json()
+
+    def on_lost_race(self) -> None:
+        """Count an early order that another filler has delivered ahead of this keeper."""
+        self.state.lost_races += 1
+        self._has_unsaved_race = True
 
     def on_final(self, snapshot: Snapshot, recorded: Iterable[AuctionRecord]) -> None:
         """Apply a final view, with the auctions that the record has taken from it."""
@@ -199,6 +215,7 @@ class LiveScoreboard:
                 self._add(auction, tables)
         self._follow_liquidations(snapshot, awards, tables)
         self._follow_orders(awards.orders, tables)
+        self._add_direct_fills(snapshot, tables)
         if self.state.rewards and tables:
             self._income.add_older_payouts(self.state.rewards, tables)
             self.state.rewards = []
@@ -206,8 +223,9 @@ class LiveScoreboard:
         now_ms = self._network.genesis_time_ms + snapshot.header.tick * self._network.tick_ms
         if state.history.is_due(now_ms):
             state.history.add(now_ms, self._ledger.totals(public=True))
-        if self.revision != revision:
+        if self.revision != revision or self._has_unsaved_race:
             self._save()
+            self._has_unsaved_race = False
 
     def _advance(self, auction: FollowedAuction, stage: AuctionStage) -> None:
         auction.stage = stage
@@ -371,6 +389,21 @@ class LiveScoreboard:
                     rebate = auction.most - auction.margin
                     entry = delivery_entry(auction.subject, origin, auction.most, rebate)
                     self._income.add(auction.executor, entry)
+
+    def _add_direct_fills(self, snapshot: Snapshot, tables: Tables) -> None:
+        state = self.state
+        awarded = {auction.subject for auction in state.auctions if auction.executor}
+        prices = snapshot.state.prices
+        for fill in paid_deliveries(self._network, tables, state.income.blocks, prices, awarded):
+            if fill not in state.direct_fills.waiting:
+                state.direct_fills.waiting.append(fill)
+                self.revision += 1
+        for keeper, entry in state.direct_fills.take_known():
+            if self._ledger.find(entry.kind, entry.key, keeper) is None:
+                # The filler books the own account, where a reorg can also cause a loss.
+                self._ledger.book(msgspec.structs.replace(entry, keeper=keeper))
+                state.results.setdefault(keeper, KeeperResults()).direct_fills += 1
+                self.revision += 1
 
 
 def _by_debtor(

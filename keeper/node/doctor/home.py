@@ -13,6 +13,7 @@ from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.policy_runtime.versions import SourceWatch, VersionStore
 from keeper.settings import config, keys, network
 from keeper.settings.config import Config
+from keeper.settings.early_fills import MISSING_LIMIT, SET_LIMIT, lacks_limit
 from keeper.settings.home import check_addresses
 from keeper.settings.keys import IDENTITY_KEY_FILE, OPERATOR_KEY_FILE, Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -168,6 +169,8 @@ def policies(settings: Config) -> Finding:
     if edited:
         text = f"{', '.join(edited)}: the file differs from the code that the keeper runs"
         return warning("policies", text, "`keeper policy swap` checks the new code and runs it")
+    if lacks_limit(settings.settings_of("filling"), settings.filling.early_exposure_usd):
+        return warning("policies", MISSING_LIMIT, SET_LIMIT)
     if not settings.policies:
         return ok("policies", "none")
     names = ", ".join(f"{kind} = {name}" for kind, name in settings.policies.items())

@@ -61,11 +61,22 @@ def free_bonds_of(
     bond_records: dict[bytes, BondRecord] = {}
     if records is not None:
         bond_records = bonds(context.network.chain(hub), records)
+    return free_bonds_in(bond_records, context.outstanding, awards, charges, order_locks)
+
+
+def free_bonds_in(
+    bond_records: Mapping[bytes, BondRecord],
+    outstanding: Iterable[Decision],
+    awards: Iterable[OpenAward],
+    charges: Iterable[Charge],
+    order_locks: Mapping[bytes, int],
+) -> FreeBonds:
+    """Return `free_bonds_of` for the hub's bonds and the outstanding decisions."""
     locked = dict(order_locks)
     for award in awards:
         keeper = award.ranks[0]  # the winner
         locked[keeper] = locked.get(keeper, 0) + award.lock
-    charged = penalties_in_flight(context.outstanding)
+    charged = penalties_in_flight(outstanding)
     for charge in charges:
         charged[charge.keeper] = charged.get(charge.keeper, 0) + charge.amount
     active = {

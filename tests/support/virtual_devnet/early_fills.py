@@ -27,6 +27,7 @@ from keeper.devnet.traders import USD
 from keeper.network.deploy.contract_calls import transaction, view
 from keeper.network.runners.filling import runner
 from keeper.node.income.ledger import IncomeLedger
+from keeper.web.client import get_json
 from policies.records.income import IncomeKind
 from tests.support.faults.anvil_client import AnvilClient
 from tests.support.faults.inline_policy import instant_policies
@@ -87,6 +88,8 @@ async def play(cluster: Cluster, finality_s: int) -> None:
     assert not await is_delivered(cluster, 300, fee=1), "the fee is below the policy's price"
     with patch.object(runner, "is_filled", side_effect=[FAULT, False]):
         assert await is_delivered(cluster, 1_000), "a failed request is repeated"
+    with patch.object(runner, "is_filled", return_value=True):
+        assert not await is_delivered(cluster, 500), "a rival was faster"
     mark, fork = node.call("evm_snapshot"), int(node.call("eth_blockNumber"), 16)
     assert not await is_delivered(cluster, 200, life_s=2 * finality_s), "it will be auctioned"
     assert await is_delivered(cluster, 1_200)
@@ -103,6 +106,10 @@ async def play(cluster: Cluster, finality_s: int) -> None:
             while await exposure(cluster):  # noqa: ASYNC110  # it polls the keeper's status
                 await trio.sleep(1)
         assert await is_delivered(cluster, 2_000)
+        await trio.sleep(finality_s)  # until the first fill's payment is final
+        page = await get_json("127.0.0.1", keeper.http_port, "/network/state")
+        (score,) = page["ranking"]["keepers"]
+        assert (score["direct_fills"], score["earned_uusd"], score["lost_races"]) == (1, FEE, 1)
     await keeper.stop()
     store = Store(keeper.home / "keeper.db")
     booked = [entry.uusd for entry in IncomeLedger(store).own_entries(IncomeKind.DELIVERIES)]

@@ -27,6 +27,7 @@ from keeper.common.formatting import count
 from keeper.common.json_object import Json
 from keeper.common.units import ChainId
 from keeper.contracts.records import bonds
+from keeper.network.bond_use import bonds_at, with_bonds
 from keeper.network.objects import AuctionStatus
 from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
@@ -278,6 +279,10 @@ class AuctionRunner:
             margin_account=self._node.network.account(self._node.keys.address),
             estimates=self._node.executor.gas,
         )
+        if view.tasks:
+            network = self._node.network
+            bonded = bonds_at(network, self._parameters, snapshot, self._bonds)
+            view = with_bonds(view, network, self._parameters, bonded, self._node.keys.address)
         auctions = past_auctions(self._node.recorder.auctions, "", self._node.keys.address)
         return msgspec.structs.replace(view, auctions=auctions)
 

@@ -18,6 +18,9 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.deliverable import MAX_AMOUNT, Deliverable
 
+FILLED_ALREADY = "filled already"
+"""How the settler's reason for refusing a second fill ends."""
+
 Place = tuple[ChainId, bytes]
 """(chain, asset)."""
 
@@ -66,7 +69,7 @@ async def is_filled(chain: Chain, account: bytes, deliverable: Deliverable) -> b
     """
     _, fill = deliverable.calls(account)
     result = await chain.simulate(Call(fill.to, fill.data, account))
-    return not result.ok and result.reason.endswith("filled already")
+    return not result.ok and result.reason.endswith(FILLED_ALREADY)
 
 
 async def transfer_refusal(chain: Chain, account: bytes, deliverable: Deliverable) -> str:

@@ -21,7 +21,7 @@ A `Deliverable` is an open order: `open` is its `Open` event, and `order` its de
 import math
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from itertools import islice
 
@@ -45,6 +45,7 @@ from keeper.network.runners.attempts import submit_attempt
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
 from keeper.network.runners.filling.early import EarlyFills
 from keeper.network.runners.filling.funds import (
+    FILLED_ALREADY,
     Place,
     is_filled,
     read_filler_funds,
@@ -149,9 +150,16 @@ class Filler(PolicyLoop):
         """Returns the bridge routes that the routing policy may use."""
         self.on_income: Callable[[IncomeEntry], object] = lambda _: None
         """Receives the income of each mined delivery."""
+        self.on_lost_race: Callable[[], None] = lambda: None
+        """Is called when another filler has delivered an early order first."""
         self._attempts = metrics.counter(
             "keeper_orders_delivered_total", "Orders this keeper tried to deliver.", ("status",)
         )
+
+    @property
+    def early_limit(self) -> int:
+        """The most µUSD that this keeper delivers for orders that are not final."""
+        return self._early.status().limit_uusd if self._early else 0
 
     def status(self) -> Json[FillingStatus]:
         """Return the filler's part of the status page."""
@@ -465,7 +473,7 @@ class Filler(PolicyLoop):
         try:
             async with self._in_sequence(deliverable):
                 if await is_filled(self._watchers[chain].chain, self._account, deliverable):
-                    outcome = TaskOutcome(order, Status.REFUSED, detail="it is filled already")
+                    outcome = TaskOutcome(order, Status.REFUSED, detail=f"it is {FILLED_ALREADY}")
                 else:
                     outcome = await self._approve(deliverable, approve, deadline)
                 if early and await early.has_vanished(deliverable.open):
@@ -491,7 +499,25 @@ class Filler(PolicyLoop):
             if early and outcome.status in _UNSENT:
                 early.release(order)
         self._attempts.labels(outcome.status.value).inc()
-        log.info(
+        await self._report(deliverable, outcome, is_early=early is not None)
+
+    async def _report(
+        self, deliverable: Deliverable, outcome: TaskOutcome, *, is_early: bool
+    ) -> None:
+        """Log a delivery's outcome. An order stays open until a rival's fill is final."""
+        order = deliverable.open.id
+        has_rival = outcome.detail.endswith(FILLED_ALREADY)
+        if is_early and outcome.status is Status.REVERTED:
+            chain = self._watchers[deliverable.open.destination].chain
+            with suppress(RemoteFault):
+                has_rival = await is_filled(chain, self._account, deliverable)
+        if has_rival and is_early:
+            self.on_lost_race()
+            log.info("race_lost", order=order.hex(), status=outcome.status.value)
+            return
+        is_first_for_award = order in self._own_awards() and self._failures[order] == 1
+        write = log.debug if has_rival and not is_first_for_award else log.info
+        write(
             "order_delivery", order=order.hex(), status=outcome.status.value, detail=outcome.detail
         )
 

@@ -1,23 +1,44 @@
-// The keepers by net result, with their policies, wins and penalties, and a plot of the results.
+// The keepers by net result, with their policies, bonds, wins and penalties, and a plot of the results.
 
-import { $, avatar, colour, count, dollars, html, keep, redraw, set, shortName, slide, svg, tokens, write } from "./draw.js";
+import { $, avatar, colour, count, dollars, duration, html, keep, redraw, set, shortName, slide, svg, tokens, write } from "./draw.js";
 import { isTroubled } from "./peers.js";
 
 const ROWS = 8; // this keeper is listed also if it ranks lower
+const LISTED_LOCKS = 8; // in a tooltip
 const DAY_MS = 86_400_000;
 
 const panel = $("#ranking"), body = $("tbody", panel), plot = $("figure", panel);
 const time = new Intl.DateTimeFormat("en-GB", { timeStyle: "short" }), date = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
+const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 
-function cells(score, place, isSelf, token) {
+/** Return a bond's free part, and when its next lock ends. */
+function bondText({ free_uusd: free, locks }, nowMs) {
+  const text = `${dollars(free)} free`;
+  if (!locks.length) return text;
+  const leftMs = locks[0].until_ms - nowMs;
+  return `${text}, more ${leftMs < 1000 ? "soon" : `in ${duration(leftMs).join(" ")}`}`;
+}
+
+function bondLine(bond, nowMs) {
+  const locks = bond.locks.slice(0, LISTED_LOCKS).map((lock) => `${dollars(lock.uusd)} locked until about ${clock.format(lock.until_ms)}`);
+  const title = [`${dollars(bond.free_uusd)} of a bond of ${dollars(bond.total_uusd)} can secure new bids`, ...locks].join("\n");
+  return html("small", { class: "bond", title, "--free": bond.free_uusd / (bond.total_uusd || 1) }, bondText(bond, nowMs));
+}
+
+function cells(score, place, node, token) {
+  const isSelf = score.keeper === node.address;
   const bond = `Taken from the bond: ${tokens(score.slashed_wei)} ${token}. Left: ${tokens(score.bond_wei)} ${token}.`;
   return [
     html("th", { scope: "row" }, html("span", "who",
       html("small", "place", count(place)), avatar(score.keeper),
       html("span", "lines",
         html("b", {}, shortName(score.keeper), isSelf && html("em", {}, "this node")),
-        score.policy && html("small", { class: "policy", title: score.policy }, score.policy)))),
-    html("td", "wins", count(score.wins)),
+        score.policy && html("small", { class: "policy", title: score.policy }, score.policy),
+        score.bond && bondLine(score.bond, node.now_ms)))),
+    html("td", {}, html("span", "lines",
+      html("span", "wins", count(score.wins)),
+      score.direct_fills && html("small", { class: "direct", title: "Paid deliveries without an auction, such as early fills" }, `+${count(score.direct_fills)} filled`),
+      score.lost_races && html("small", { class: "races", title: "Races for early orders that a rival delivered first" }, `${count(score.lost_races)} lost`))),
     html("td", {}, html("span", "lines",
       html("b", { class: "net", title: `${dollars(score.earned_uusd)} before gas and penalties` }, dollars(score.net_uusd)),
       score.slashed_wei && html("small", { class: "slashed", title: bond }, `${dollars(score.slashed_uusd)} slashed`))),
@@ -51,6 +72,6 @@ export function showRanking(ranking, node) {
   slide(body, () => keep(body, listed, (score) => score.keeper, () => html("tr"), (row, score) => {
     const place = ranking.keepers.indexOf(score) + 1;
     set(row, { "--c": colour(score.keeper), "data-troubled": troubled.has(score.keeper) });
-    redraw(row, [score, place], () => cells(score, place, score.keeper === node.address, ranking.bond_token || "native tokens"));
+    redraw(row, [score, place, score.bond && bondText(score.bond, node.now_ms)], () => cells(score, place, node, ranking.bond_token || "native tokens"));
   }));
 }

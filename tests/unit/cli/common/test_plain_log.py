@@ -69,3 +69,11 @@ def test_routine_steps_are_left_out_and_problems_stay():
         {"event": "lane_waits", "error": "insufficient funds"},
     ]
     assert lines(events) == ["The liquidation did not succeed: awards: task is done.", "lane_waits"]
+
+
+def test_a_lost_race_says_whether_it_cost_gas():
+    lost = {"event": "race_lost", "order": TASK.hex()}
+    assert lines([lost | {"status": "refused"}, lost | {"status": "reverted"}]) == [
+        "Lost the race for early order abababababab.",
+        "Lost the race for early order abababababab, and paid gas for a reverted fill.",
+    ]

@@ -37,7 +37,7 @@ def chain_at(time):
     return SimpleNamespace(head=head, time=time, chain=chain, index=index)
 
 
-def runner_of(submit, wait, watcher):
+def runner_of(submit, wait, watcher, mined=None):
     reported = AsyncMock()
     runner = awards.AwardRunner(
         SPEC,
@@ -47,8 +47,19 @@ def runner_of(submit, wait, watcher):
         ME,
         Metrics(),
         reported,
+        mined or AsyncMock(),
     )
     return runner, reported
+
+
+@pytest.mark.parametrize(("status", "count"), [(Status.SUCCEEDED, 1), (Status.REVERTED, 0)])
+async def test_an_execution_is_reported_when_it_is_mined(autojump_clock, status, count):
+    submit, mined = AsyncMock(return_value=TaskOutcome(b"", status)), AsyncMock()
+    runner, ended = runner_of(submit, lambda _: trio.Event().wait(), chain_at(100), mined)
+    runner.on_state(AwardState(awards=(award(1, (ME,), 100),)))
+    with trio.move_on_after(60):
+        await runner.run()
+    assert (mined.await_count, ended.await_count) == (count, 0)
 
 
 async def test_the_fee_cap_grows_with_the_bonus(autojump_clock):

@@ -142,7 +142,7 @@ async def test_a_runner_up_simulates_only_the_awards_that_no_log_shows_as_execut
     awards, decisions = zip(*halted, *ranked, strict=True)
     keeper = Keeper(decisions)
     runner = AwardRunner(
-        NETWORK, keeper.proofs, keeper, keeper.watchers, ME, Metrics(), AsyncMock()
+        NETWORK, keeper.proofs, keeper, keeper.watchers, ME, Metrics(), AsyncMock(), AsyncMock()
     )
     runner.on_state(AwardState(awards=awards))
     for executed, _ in ranked[3:]:

@@ -30,7 +30,7 @@ from tests.support.clearing_model import (
     fields,
     trader,
 )
-from tests.support.order_model import KEEPERS, OUTSIDER, OrderEnv, payee
+from tests.support.order_model import CURRENT, KEEPERS, OUTSIDER, OrderEnv, payee
 
 FIRST, SECOND, THIRD = KEEPERS
 
@@ -61,7 +61,7 @@ class WatchedEnv(OrderEnv):
         bonded = bonds.bonds(self.network.chain(A), self.chains[A].table)
         return {
             row["keeper"]: (row["wins"], row["earned_uusd"], row["slashed_wei"])
-            for row in self.board.ranking(bonded, {})["keepers"]
+            for row in self.board.ranking(bonded, {}, {})["keepers"]
         }
 
     def fall(self, accounts: int = 1) -> list[bytes]:
@@ -293,3 +293,31 @@ def test_a_winners_income_follows_the_lower_price_after_an_owners_reduction(env)
     env.close(trader(1), ETH, B, env.competition.awards[0].task.size // 2)
     env.execute_awards()
     assert env.scores()[FIRST][1] == env.chains[B].realised[env.network.account(FIRST)] > 0
+
+
+def test_a_delivery_without_an_auction_counts_once_its_keeper_has_named_its_payee():
+    env = WatchedEnv(network=CURRENT)
+    env.start(Store(":memory:"))
+    auctioned = env.awarded({FIRST: 8 * USD})
+    env.fill(auctioned, payee(FIRST))
+    env.view()
+    env.board.state.direct_fills.name_payees({FIRST: payee(FIRST)})
+    paid = {
+        auctioned: payee(FIRST),
+        env.open(life_s=1): payee(SECOND),
+        env.open(life_s=1): OUTSIDER,
+        env.open(life_s=1, user=payee(SECOND)): payee(SECOND),  # a refund
+    }
+    for order, to in paid.items():
+        closed = "Closed(bytes32,address,uint256)"
+        env.chains[A].log("Intents", closed, [order], ["address", "uint256"], to, 1_000 * USD)
+    env.board.on_lost_race()
+    env.view()
+    env.start(env.store)
+    env.board.state.direct_fills.name_payees({SECOND: payee(SECOND), THIRD: payee(SECOND)})
+    env.view()
+    env.view()
+    assert (env.scores()[SECOND], env.scores()[THIRD]) == ((0, 10 * USD, 0), (0, 0, 0))
+    rows = env.board.ranking({}, {}, {})["keepers"]
+    counts = {row["keeper"]: (row["direct_fills"], row["lost_races"]) for row in rows}
+    assert counts == {FIRST: (0, 1), SECOND: (1, None)}

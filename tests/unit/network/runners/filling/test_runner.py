@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 import trio.testing
+from structlog.testing import capture_logs
 
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Simulation
@@ -245,6 +246,23 @@ async def test_an_order_whose_fill_is_not_final_yet_costs_no_approval():
         node.env.awarded({ME: USD})
         await node.view()
         assert node.sent == []
+
+
+@pytest.mark.parametrize("is_awarded", [True, False])
+async def test_a_rivals_fill_is_logged_only_for_an_own_award_and_only_once(is_awarded):
+    async with running() as node:
+        node.blocked, node.revert = True, "intents: filled already"
+        if is_awarded:
+            node.env.awarded({ME: USD})
+        else:
+            node.env.open()
+            node.env.view()
+            node.env.view(skip=TASK_VIEWS)
+        with capture_logs() as events:
+            for _ in range(3):
+                await node.view()
+        levels = [event["log_level"] for event in events if event["event"] == "order_delivery"]
+        assert levels.count("info") == is_awarded
 
 
 async def test_an_order_that_no_round_awards_is_filled_in_turn():
