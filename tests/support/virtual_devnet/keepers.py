@@ -31,6 +31,12 @@ from tests.support.in_process import run_command
 _log = ContextVar[TextIO]("log_of_node")
 
 
+def running_home() -> Path | None:
+    """Return the home of the node to which the current task belongs, if there is one."""
+    log = _log.get(None)
+    return None if log is None else Path(log.name).parent
+
+
 class _NodeTask:
     """Stands in for the process of `keeper run`.
 
