@@ -104,8 +104,10 @@ class _Signature:
 
 
 @cache
-def _signature(name: str, function: str) -> _Signature:
-    found = _contract(name, function).get_function_by_name(function)
+def _signature(name: str, function: str, arguments: int | None = None) -> _Signature:
+    """Return the overload with that many arguments. In Vyper, all have the same results."""
+    overloads = _contract(name, function).find_functions_by_name(function)
+    found = next((one for one in overloads if len(one.abi["inputs"]) == arguments), overloads[0])
     selector, outputs = function_abi_to_4byte_selector(found.abi), get_abi_output_types(found.abi)
     return _Signature(found.w3.codec, selector, get_abi_input_types(found.abi), outputs)
 
@@ -116,7 +118,7 @@ def bulk_call_data(name: str, function: str, *args: object) -> bytes:
     This is for thousands of calls. `call_data` matches and normalizes its arguments each time,
     which takes 0.4 ms instead of 0.03 ms. Setting up 2,000 traders took 30 % more CPU time with it.
     """
-    signature = _signature(name, function)
+    signature = _signature(name, function, len(args))
     return signature.selector + signature.codec.encode(signature.inputs, args)
 
 
