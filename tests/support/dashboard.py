@@ -135,7 +135,10 @@ class DashboardFixture:
         )
         self.work.session = SimpleNamespace(missing_votes=dict, lost_logs=(), last_error="")
         self.work.auction = SimpleNamespace(
-            policy=SimpleNamespace(host=SimpleNamespace(faults={})), recent=[], unfunded=0
+            policy=SimpleNamespace(host=SimpleNamespace(faults={})),
+            filler=None,
+            recent=[],
+            unfunded=0,
         )
         self.parts = cast(
             NodeComponents,
