@@ -12,7 +12,7 @@ import argparse
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from scripts.benches import _bond_pacing, _competition_joiner
+from scripts.benches import _competition_joiner, _competition_pacing
 from scripts.benches._competition_members import Crashes
 
 PARTS = ("joiner", "backtest", "pacing", "safety")
@@ -31,7 +31,7 @@ def main() -> None:
         parts = {
             "joiner": _competition_joiner.figures,
             "backtest": crashes.compare_backtests,
-            "pacing": _bond_pacing.figures,
+            "pacing": _competition_pacing.run,
             "safety": crashes.compare_pacing,
         }
         for part in arguments.part or PARTS:
