@@ -20,7 +20,11 @@ from keeper.network.epoch.rule_versions import unsupported_rules_text, unsupport
 from keeper.network.status.breaker_text import trip_condition
 from keeper.network.status.network_status import NetworkStatus
 from keeper.network.status.reachability import Reach
-from keeper.network.status.report_checks import advance_conditions, head_logs_condition
+from keeper.network.status.report_checks import (
+    advance_conditions,
+    answers_condition,
+    head_logs_condition,
+)
 from keeper.network.status.rule_faults import rules_condition
 from keeper.node.monitoring.node_checks import chain_condition, unmined_condition
 from keeper.snapshot.derive import Snapshot
@@ -69,6 +73,7 @@ class NetworkConditions:
         snapshots = self._epochs.snapshots
         if snapshots is None or snapshots.newest is None:
             yield from map(unknown, ("stolen", "rule", "breaker", "behind", "margin_engine"))
+            yield unknown("answers_full")
             yield from map(unknown, ("advance_lost", "unsafe_rules"))
         else:
             yield rules_condition(snapshots.setting.rule_set)
@@ -196,6 +201,7 @@ class NetworkConditions:
         cooldown = self._status.cooldown()
         step = Remedy("See the reason:", "keeper network bond status")
         yield check("behind", "", cooldown.text if cooldown else "", step)
+        yield answers_condition(newest.state)
         yield from advance_conditions(newest.state.rules)
         yield ok("breaker")
         for trip in self._status.tripped_breakers():

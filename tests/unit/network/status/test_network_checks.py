@@ -19,6 +19,7 @@ from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.running import check_status
 from keeper.node.monitoring.alerts import NEVER_S
 from keeper.settings.rules import RULE_SETS
+from keeper.snapshot.reports import facts
 from keeper.snapshot.rotation import Rotation
 from tests.support.clearing_model import NETWORK, A
 from tests.support.conditions import alerts
@@ -67,6 +68,17 @@ def test_a_stolen_group_key_is_reported_until_it_is_replaced(tmp_path: Path) -> 
         rules = {**newest.state.rules, "committee": Rotation(1, 0, stolen=stolen).encode()}
         page.snapshots.newest = replace(newest, state=replace(newest.state, rules=rules))
         assert ("stolen" in kinds(page, 0)) is bool(stolen)
+
+
+def test_a_full_list_of_answers_raises_an_alert(tmp_path: Path) -> None:
+    page = DashboardFixture(tmp_path)
+    newest = page.snapshots.newest
+    for count, expected in ((16_384, {"answers_full"}), (16_383, set())):
+        keys = ((facts.FactKind.TRADES, A, at.to_bytes(32), b"", b"") for at in range(count))
+        agreed = facts.AgreedReports(dict.fromkeys(keys, facts.Fact(1)))
+        rules = {**newest.state.rules, facts.STATE_KEY: facts.encode_agreed(agreed)}
+        page.snapshots.newest = replace(newest, state=replace(newest.state, rules=rules))
+        assert kinds(page, 0) == expected
 
 
 def test_a_difference_between_the_margin_engines_raises_an_alert(tmp_path: Path) -> None:
