@@ -45,6 +45,7 @@ class Condition:
         tolerated: the keeper can do its work in spite of it. It counts only for a kind whose row
             leaves the readiness to the component.
         venue_name: the venue as people read it. Unlike `venue`, it may change.
+        uusd: the µUSD that are at risk, or 0. The alert is sent again when they have doubled.
     """
 
     kind: str
@@ -55,6 +56,7 @@ class Condition:
     venue: str = ""
     tolerated: bool = False
     venue_name: str = ""
+    uusd: int = 0
 
 
 class Reporter(Protocol):

@@ -121,10 +121,11 @@ class EventLog:
         """Return the announced alerts that are not resolved yet."""
         alerts = []
         for (raw,) in self._store.read("SELECT trouble FROM told ORDER BY key"):
-            kind, about, reason, remedies, *venue = json.loads(raw)
+            kind, about, reason, remedies, *optional = json.loads(raw)
             if kind in ALERT_KINDS:
                 steps = tuple(Remedy(*step) for step in remedies)
-                alerts.append(Alert(kind, about, reason, steps, *venue))
+                named = dict(zip(("venue", "uusd"), optional, strict=False))
+                alerts.append(Alert(kind, about, reason, steps, **named))
         return alerts
 
     def save_announced(self, raised: Iterable[Alert], resolved: Iterable[Alert] = ()) -> None:
@@ -132,8 +133,8 @@ class EventLog:
         with self._store.cached() as rows:
             for alert in raised:
                 steps = [(step.text, step.command) for step in alert.remedies]
-                venue = [alert.venue] if alert.venue else []
-                raw = json.dumps([alert.kind, alert.about, alert.cause, steps, *venue])
+                optional = alert.venue, alert.uusd
+                raw = json.dumps([alert.kind, alert.about, alert.cause, steps, *optional])
                 rows.execute("INSERT OR REPLACE INTO told VALUES (?, ?)", (alert.key, raw))
             rows.executemany("DELETE FROM told WHERE key = ?", [(alert.key,) for alert in resolved])
 

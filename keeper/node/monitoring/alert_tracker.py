@@ -6,7 +6,7 @@
 An alert stays open while its condition is unknown. If no component reports the condition, as for a
 removed account, the alert is withdrawn, and its message does not claim that the problem is solved.
 A flapping alert is announced once, and again if it returns after a message that no alert applies.
-An alert is also announced again when its remedies have changed.
+An alert is also announced again when its remedies have changed, or its dollars have doubled.
 The status worsens immediately and improves only after `RESOLVE_AFTER_S` without the alert, so it
 does not flicker. The module has no I/O or clock.
 """
@@ -31,6 +31,8 @@ STEADY_S = 6 * 3_600
 """That backoff starts anew after the remedies have not changed for this long."""
 SAME_AMOUNT = 0.2
 """An amount in a remedy moves with the prices, so it counts as the same within this fraction."""
+DOUBLED_S = 10.0
+"""Doubled dollars are announced after this time, in which the guard can match a pair's legs."""
 _AMOUNT = re.compile(r"\b\d[\d,]*(?:\.\d+)?\b")
 MAX_REMEDIES = 3
 """The maximum number of remedies shown; more would not fit on a phone."""
@@ -73,6 +75,38 @@ class _TrackedAlert:
     outdated_since: float = math.inf
     last_outdated: float = -math.inf
     messages: int = 1
+    lowest_uusd: int = 0
+    """The alert's lowest dollars since its last message; 0 if the next ones are a new incident."""
+    last_with_dollars: float = -math.inf
+    doubled_since: float = math.inf
+
+    def observe(self, alert: Alert, now: float) -> None:
+        """Take the alert's present values."""
+        if self.absent:
+            self.doubled_since = math.inf
+            if not math.isclose(alert.uusd, self.alert.uusd, rel_tol=SAME_AMOUNT):
+                self.lowest_uusd = 0  # an alert that only flaps returns with the same amount
+        if alert.uusd:
+            self.lowest_uusd = min(self.lowest_uusd, alert.uusd)
+            self.last_with_dollars = now
+        elif now - self.last_with_dollars >= alert.definition.max_resolve_delay_s:
+            self.lowest_uusd = 0
+        has_doubled = alert.uusd >= max(2 * self.lowest_uusd, 1)
+        self.doubled_since = min(self.doubled_since, now) if has_doubled else math.inf
+        self.alert = alert
+        self.last_seen = now
+        self.absent = False
+
+    def has_news(self, now: float) -> bool:
+        """Return whether another message is due. Doubled dollars wait for no backoff."""
+        return self.has_new_advice(now) or now - self.doubled_since >= DOUBLED_S
+
+    def note_message(self) -> None:
+        """Record that the present values were announced."""
+        self.advised = self.alert.remedies
+        self.lowest_uusd = self.alert.uusd
+        self.outdated_since = math.inf
+        self.doubled_since = math.inf
 
     def has_new_advice(self, now: float) -> bool:
         """Return whether the remedies of the last message have been outdated for long enough."""
@@ -105,7 +139,13 @@ class AlertTracker:
     def __init__(self, announced: Iterable[Alert] = (), now: float = 0.0) -> None:
         self._tracked = {
             alert.key: _TrackedAlert(
-                alert, now, now, announced=True, needs_message=False, advised=alert.remedies
+                alert,
+                now,
+                now,
+                announced=True,
+                needs_message=False,
+                advised=alert.remedies,
+                lowest_uusd=alert.uusd,
             )
             for alert in announced
         }
@@ -126,14 +166,14 @@ class AlertTracker:
                 )
                 if tracked.needs_message:
                     tracked.first_seen = self._start(alert, now)
-            tracked.alert, tracked.last_seen, tracked.absent = alert, now, False
+            tracked.observe(alert, now)
             if tracked.needs_message and now - tracked.first_seen >= alert.definition.raise_after_s:
                 tracked.announced, tracked.needs_message, tracked.messages = True, False, 1
-            elif not tracked.needs_message and tracked.has_new_advice(now):
+            elif not tracked.needs_message and tracked.has_news(now):
                 tracked.messages += 1
             else:
                 continue
-            tracked.advised, tracked.outdated_since = alert.remedies, math.inf
+            tracked.note_message()
             changes.append(AlertRaised(alert))
         # A component that is starting or has failed may not report all its subjects.
         is_incomplete = any(alert.kind in ("starting", "component") for alert in seen.values())
@@ -190,8 +230,9 @@ def _states(alert: Alert, conditions: Sequence[Condition]) -> set[State]:
 
 
 def _rank(alert: Alert) -> tuple[int, bool, str]:
-    """Order alerts by urgency. `orders` follows its peers, because its loan is protected."""
-    return BY_URGENCY.index(alert.definition.urgency), alert.kind == "orders", alert.key
+    """Order alerts by urgency. Those that are no risk of a liquidation follow their peers."""
+    follows = alert.kind in ("delta", "uneven", "expiry", "orders")
+    return BY_URGENCY.index(alert.definition.urgency), follows, alert.key
 
 
 def _needing_attention(alerts: Iterable[Alert]) -> tuple[Alert, ...]:

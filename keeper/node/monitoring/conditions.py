@@ -41,6 +41,7 @@ class Alert:
     remedies: tuple[Remedy, ...] = ()
     venue: str = ""
     venue_name: str = field(default="", compare=False)
+    uusd: int = 0
 
     @property
     def subject(self) -> str:
@@ -89,9 +90,14 @@ def alerts_of(conditions: Iterable[Condition]) -> list[Alert]:
     for condition in _problems(conditions):
         cause = _shortened(condition.cause)
         if condition.state is State.BAD and ALERT_KINDS[condition.kind].title:
-            subject, remedies = condition.subject, condition.remedies
             alert = Alert(
-                condition.kind, subject, cause, remedies, condition.venue, condition.venue_name
+                kind=condition.kind,
+                about=condition.subject,
+                cause=cause,
+                remedies=condition.remedies,
+                venue=condition.venue,
+                venue_name=condition.venue_name,
+                uusd=condition.uusd,
             )
         elif _blocks(condition):
             alert = Alert("starting", "", cause)

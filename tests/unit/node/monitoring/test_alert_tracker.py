@@ -1,8 +1,12 @@
 """Alerts appear on the page at once, are announced once, and do not flicker."""
 
+from contextlib import closing
+
 import pytest
 
 from keeper.common.condition import Condition, Remedy, State, ok, unknown
+from keeper.common.store import Store
+from keeper.node.dashboard.event_log import EventLog
 from keeper.node.monitoring.alert_tracker import (
     RESOLVE_AFTER_S,
     AlertRaised,
@@ -22,7 +26,7 @@ GAS = Alert("little_gas", "2", "the urgent account has 0.1 coins")
 def reported(found: list[Alert | Condition]) -> list[Condition]:
     """Return the conditions of a keeper whose other checks all pass."""
     conditions = [
-        Condition(one.kind, one.about, State.BAD, one.cause, one.remedies, one.venue)
+        Condition(one.kind, one.about, State.BAD, one.cause, one.remedies, one.venue, uusd=one.uusd)
         if isinstance(one, Alert)
         else one
         for one in found
@@ -177,3 +181,35 @@ def test_an_unprotected_loan_is_shown_before_the_orders_of_a_protected_one() -> 
     watch = AlertTracker()
     watch.step(0, reported([Alert("orders", "a", "x"), Alert("unprotected", "b", "y")]))
     assert [alert.kind for alert in watch.active(0)] == ["unprotected", "orders"]
+
+
+@pytest.mark.parametrize(
+    ("amounts", "sent"),
+    [
+        ([100, 140, 90, 170], [100]),
+        ([100, 150, 200, 390, 9_900], [100, 200, 9_900]),
+        ([9_900, 100, 5_000], [9_900, 5_000]),
+        ([0, 100, 0, 100], [0, 100]),
+        ([100, *[0] * 50, 100], [100, 100]),
+        ([100, None, 101, None, 60], [100, 60]),
+    ],
+)
+def test_an_alert_is_sent_again_for_doubled_dollars_or_a_new_incident(amounts, sent) -> None:
+    period_s = 13
+
+    def found(now: int) -> list[Alert]:
+        uusd = amounts[now // period_s]
+        return [] if uusd is None else [Alert("delta", "0x12", "it is open", uusd=uusd)]
+
+    changes = announcements(AlertTracker(), range(period_s * len(amounts)), found)
+    assert [change.alert.uusd for change in changes] == sent
+
+
+@pytest.mark.parametrize(("uusd", "messages"), [(150, 0), (200, 1)])
+def test_a_restart_keeps_the_announced_dollars(uusd, messages) -> None:
+    with closing(Store(":memory:")) as store:
+        log = EventLog(store)
+        log.save_announced([Alert("delta", "0x12", "it is open", uusd=100)])
+        watch = AlertTracker(log.announced_alerts())
+    current = Alert("delta", "0x12", "it is open", uusd=uusd)
+    assert len(announcements(watch, range(60), lambda now: [current])) == messages
