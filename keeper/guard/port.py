@@ -71,7 +71,8 @@ class FundingSource:
         stop_ppm: for a stop loss, the part of its `asset`'s price at which it is due.
         funds: identifies the funds of a protection order, also while it is unusable.
         slippage_ppm: what a stop loss may lose. Its `capacity` is what remains after that.
-        is_in_doubt: it is a stop loss that waits for its owner's confirmation.
+        doubt: why it is a stop loss that waits for its owner's confirmation, or an empty string.
+        expiry: a clause if its order expires soon.
     """
 
     method: RescueMethod
@@ -108,11 +109,17 @@ class FundingSource:
     stop_ppm: int = 0
     funds: str = ""
     slippage_ppm: int = 0
-    is_in_doubt: bool = False
+    doubt: str = ""
+    expiry: str = ""
 
     def capacity_at(self, price_ppm: int) -> int:
         """Return its capacity once its `asset` has a fraction of today's price, rounded down."""
         return min(self.capacity, max(self.backing, self.capacity) * price_ppm // PPM)
+
+    @property
+    def doubt_text(self) -> str:
+        """A clause if it is a stop loss in doubt."""
+        return self.doubt and f"its stop loss sells only as a last resort, because {self.doubt}"
 
     @property
     def is_unchecked(self) -> bool:

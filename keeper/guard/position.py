@@ -17,7 +17,7 @@ from dataclasses import dataclass, field, replace
 
 from keeper.bridges.known import chain_name
 from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
-from keeper.guard.formatting import NO_DEBT
+from keeper.guard.formatting import NO_DEBT, ratio
 from keeper.guard.loans.liquidation_price import LiquidatingMove, liquidating_move, price_group
 from keeper.guard.loans.shock import Shock, shock_of
 from keeper.guard.loans.trigger import TriggerRule, weighted_rule
@@ -156,8 +156,22 @@ class Position:
             return ""
         return (
             f"{' and '.join(self.withdraw_first)} is enabled as collateral with a loan-to-value of"
-            " zero."
-            " Disable it: until then, the venue releases no other collateral while there is debt"
+            f" zero. {self.unblocking_step}: until then, the venue releases no other collateral"
+            " while there is debt"
+        )
+
+    @property
+    def unblocking_step(self) -> str:
+        """How the owner can disable `withdraw_first` without taking the loan below its trigger."""
+        weights = {part.symbol: part.value * part.threshold_ppm for part in self.collaterals}
+        kept = sum(weight for name, weight in weights.items() if name not in self.withdraw_first)
+        names = " and ".join(self.withdraw_first)
+        level_ppm = self.rule.level(0)
+        if self.health_ppm * kept >= level_ppm * sum(weights.values()):
+            return f"Disable {names} as collateral"
+        return (
+            f"Repay debt until the health factor without {names} is {ratio(level_ppm)}, and only"
+            f" then disable {names} as collateral"
         )
 
     @property

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
+from keeper.common.condition import Remedy
 from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT, USD, approx_dollars, duration, percent, ratio
 from keeper.guard.history import MAX_LATE_S, MIN_LATE_S, SLOW_S, due_s, failure_of
@@ -33,6 +34,25 @@ class ProtectionState(StrEnum):
     UNKNOWN = "unknown"
 
 
+class ConcernKind(StrEnum):
+    """The causes that can last while an account's rescues work. Each value is a kind of alert."""
+
+    DELTA = "delta"
+    UNEVEN = "uneven"
+    DOUBT = "doubt"
+    EXPIRY = "expiry"
+
+
+@dataclass(frozen=True, slots=True)
+class Concern:
+    """A cause with an alert of its own. `uusd` is the amount at risk, or 0."""
+
+    kind: ConcernKind
+    cause: str
+    remedies: tuple[Remedy, ...]
+    uusd: int = 0
+
+
 @dataclass(frozen=True, slots=True)
 class AccountProtection:
     """The protection of one account.
@@ -51,8 +71,9 @@ class AccountProtection:
         slow: a pending transfer takes longer than the account would survive in a crash, or the
             account is still below its trigger after the usual time of a fast one.
         read_only: the guard can only raise alerts at its venue.
-        is_uneven: its open delta calls for no order, as after growth or a move of one side.
         is_starting: it is unknown only because a funding source awaits its first check.
+        concerns: the causes with alerts of their own. `state` and `reason` include them.
+        without_concerns: its protection apart from these; None if it has none.
     """
 
     state: ProtectionState
@@ -66,8 +87,25 @@ class AccountProtection:
     sudden_fall_ppm: int = 0
     slow: bool = False
     read_only: bool = False
-    is_uneven: bool = False
     is_starting: bool = False
+    concerns: tuple[Concern, ...] = ()
+    without_concerns: "AccountProtection | None" = None
+
+    @property
+    def basic(self) -> "AccountProtection":
+        """The protection from a liquidation, apart from the concerns."""
+        return self.without_concerns or self
+
+    def with_concern(self, concern: Concern) -> "AccountProtection":
+        """Add a concern. The account is then at best DEGRADED."""
+        is_whole = self.state is ProtectionState.PROTECTED
+        return replace(
+            self,
+            state=ProtectionState.DEGRADED if is_whole else self.state,
+            reason=f"{concern.cause}; {self.reason}",
+            concerns=(*self.concerns, concern),
+            without_concerns=self.basic,
+        )
 
     @property
     def is_failing(self) -> bool:

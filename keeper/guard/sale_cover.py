@@ -37,6 +37,8 @@ def sale_cover(state: AccountState, sources: Sequence[FundingSource], timely_ppm
         for source in sources
         if source.method is RescueMethod.UNWIND and source.capacity > 0 and not source.unusable
     ]
+    if not sales and isinstance(state, Position) and (cause := _uncounted_stop(state, sources)):
+        return SaleCover(warning=cause)
     if not (sales and isinstance(state, Position) and state.debt):
         return SaleCover(PPM if any(not sale.limitation for sale in sales) else 0)
     if _covered(state, [sale for sale in sales if sale.below_ppm >= timely_ppm])[0] >= PPM:
@@ -49,6 +51,17 @@ def sale_cover(state: AccountState, sources: Sequence[FundingSource], timely_ppm
     late = max(sale.below_ppm for sale in sales if sale.below_ppm < timely_ppm)
     level = ratio(state.rule.unwind_below_ppm)
     return SaleCover(PPM, f"its sale acts only below {ratio(late)}, and a fast fall needs {level}")
+
+
+def _uncounted_stop(loan: Position, sources: Sequence[FundingSource]) -> str:
+    """Return a clause if further collateral keeps a stop loss from counting as protection."""
+    for stop in (source for source in sources if source.stop_ppm or source.doubt):
+        if others := [part.symbol for part in loan.collaterals if part.symbol != stop.asset]:
+            return (
+                f"its stop loss stays in force but does not count, because {others[0]} is"
+                " collateral too, and its fall can liquidate the loan above the stop price"
+            )
+    return ""
 
 
 def _start(loan: Position, sale: FundingSource) -> int:

@@ -10,6 +10,7 @@ from keeper.common.units import PPM
 from keeper.guard.account_record import AccountRecord, VenueFeed
 from keeper.guard.history import paused_sources, route_health, usage_of
 from keeper.guard.journal import RescueJournal
+from keeper.guard.order_concerns import order_concerns
 from keeper.guard.planner import AccountPlan, PlannedAccount, plan
 from keeper.guard.planner.cover import shocked_account, shocked_value
 from keeper.guard.port import LiquidationEvent, Phase, RescueProgress, Reserve, VenueReading
@@ -144,4 +145,8 @@ class GuardState:
         if self.live and self.clock.age_s(record.unchecked_since) < STALE_S:
             reviewed = while_starting(reviewed)
         status = status if reviewed is status.protection else replace(status, protection=reviewed)
-        return status.advised(self.advice.get(record.account.key)) if advised else status
+        if advised:
+            status = status.advised(self.advice.get(record.account.key))
+        for concern in dict.fromkeys(order_concerns(status)):
+            status = replace(status, protection=status.protection.with_concern(concern))
+        return status

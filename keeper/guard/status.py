@@ -28,7 +28,7 @@ class OrderAdvice:
     """The result of comparing an account's orders with its owner's intent.
 
     Args:
-        cause: the differences, as clauses.
+        cause: the differences, as clauses. An expiry is left out, because it has its own alert.
         remedy: the step that removes them and protects the account, if signing can.
         degrades: the differences reduce a protection that the funding sources alone show as whole.
     """
@@ -36,6 +36,17 @@ class OrderAdvice:
     cause: str = ""
     remedy: Remedy | None = None
     degrades: bool = False
+
+    def applied_to(self, protection: AccountProtection) -> AccountProtection:
+        """Return a protection with the differences."""
+        if protection.without_concerns:
+            protection = replace(protection, without_concerns=self.applied_to(protection.basic))
+        state = protection.state
+        if self.degrades and state is ProtectionState.PROTECTED:
+            state = ProtectionState.DEGRADED
+        if self.cause and state in (ProtectionState.DEGRADED, ProtectionState.UNPROTECTED):
+            return replace(protection, state=state, reason=f"{protection.reason}; {self.cause}")
+        return protection
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,13 +71,7 @@ class AccountStatus:
         """Return the status with the advice on its orders."""
         if advice is None:
             return self
-        protection, state = self.protection, self.protection.state
-        if advice.degrades and state is ProtectionState.PROTECTED:
-            state = ProtectionState.DEGRADED
-        if advice.cause and state in (ProtectionState.DEGRADED, ProtectionState.UNPROTECTED):
-            reason = f"{protection.reason}; {advice.cause}"
-            protection = replace(protection, state=state, reason=reason)
-        return replace(self, protection=protection, advice=advice)
+        return replace(self, protection=advice.applied_to(self.protection), advice=advice)
 
     @property
     def venue_name(self) -> str:
@@ -170,6 +175,8 @@ def as_reported(status: AccountStatus, keeper_status: Any) -> AccountStatus:
         ):
             reason = f"the running keeper reports that {row['reason']}"
             protection = replace(status.protection, state=ProtectionState(state), reason=reason)
+            if not protection.open_delta or state == ProtectionState.UNKNOWN:
+                protection = replace(protection, without_concerns=None)
             return replace(status, protection=protection)
     return status
 

@@ -20,6 +20,7 @@ from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, Res
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind.order import permit_call
 from keeper.venues.aave_v3.calls import AaveDeployment
+from keeper.venues.aave_v3.events import repaid_shares
 from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of
 from tests.support.guard_chains import (
@@ -179,12 +180,20 @@ async def test_a_bridged_rescue_repays_within_the_fill(anvil_binary: Path, tmp_p
         book = GuardStore(store)
         book.save_account(GuardedAccount(bytes.fromhex(owner[2:]), "aave", GUARD_SETTINGS))
         guard, executor, chains = guard_of(env, {other.chain: other}, (lane,), book, store)
-        for node in (anvil, other):
-            nursery.start_soon(mine, node)
+        nursery.start_soon(mine, anvil)
         nursery.start_soon(executor.run)
         nursery.start_soon(guard.run)
         await env.fall(1750)
         await fill(there, there_pool, here_pool, env.usdc, relayer)
+        (rescue,) = book.rescues()
+        with trio.fail_after(30):
+            receipt = None
+            while receipt is None:
+                await trio.sleep(0.05)
+                receipt = await guard.venues.tracker.repayment_receipt(rescue)
+        shares = repaid_shares(receipt.logs, bytes.fromhex(owner[2:]), env.usdc.raw)
+        assert shares == pytest.approx(rescue.amount, rel=0.001)
+        nursery.start_soon(mine, other)
         (delivery_call,) = await until(book, 1)
         assert (delivery_call.method, delivery_call.state, delivery_call.repays_on_arrival) == (
             RescueMethod.TRANSFER,

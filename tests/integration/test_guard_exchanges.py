@@ -73,6 +73,22 @@ def test_a_terminal_is_asked_for_the_grace_period_unless_it_is_stated(desk, monk
     assert answer("guard", "pairs")[0]["grace_s"] == 900
 
 
+def test_a_terminal_is_asked_before_very_unequal_sides_are_declared(desk, monkeypatch):
+    desk.bybit.open("ETH", -50)
+    desk.binance.open("ETH", 10)
+    guard("binance", "bybit")
+    terminal = SimpleNamespace(isatty=lambda: True)
+    monkeypatch.setattr(
+        "keeper.cli.guard.groups.sys", SimpleNamespace(stdin=terminal, stderr=terminal)
+    )
+    words = "guard", "pair", "binance:ETH", "bybit:ETH", "--grace=0"
+    refused = run(*words, "--target-delta=-40", typed="\n")
+    assert "changes your net size by +20 ETH ($40,000)" in refused.stderr
+    assert not answer("guard", "pairs")
+    assert "--target-delta" not in run(*words, typed="y\n").stderr
+    assert answer("guard", "pairs")
+
+
 def test_a_second_pair_joins_the_first_and_unequal_sides_get_a_warning(desk):
     desk.hyperliquid.open(OWNER, "ETH", -100)
     desk.binance.open("ETH", 50)

@@ -148,8 +148,8 @@ async def test_a_stop_loss_serves_only_its_own_loan(anvil_binary, tmp_path, monk
         (rehearsed,) = printed_json(done.stdout)["loans"]
         assert (rehearsed["missed_stop"], rehearsed["repaid_uusd"] // USD) == (True, 0)
         async with watching(stage, home) as alerts:
-            doubted, orders = await alerts("degraded", saying="guard confirm"), stored(home)
-            words = shlex.split(doubted["degraded"].remedies[0].command)[1:]
+            doubted, orders = await alerts("doubt", saying="guard confirm"), stored(home)
+            words = shlex.split(doubted["doubt"].remedies[0].command)[1:]
             assert "Confirmed: stop loss with WETH at 1,650" in await keeper(*words)
             await alerts()
             assert stored(home) == orders

@@ -51,7 +51,9 @@ from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, RescueState
 from keeper.guard.sources.port import GuardedLoan, LendingReading
 from keeper.guard.sources.signed_order import RETRIED
 from keeper.guard.store import GuardStore, encode
-from keeper.node.monitoring.conditions import readiness
+from keeper.node.dashboard.guard_alerts import AccountConditions
+from keeper.node.doctor.guard import examine
+from keeper.node.monitoring.conditions import alerts_of, readiness
 from keeper.settings.sections import GuardSection
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
@@ -512,22 +514,51 @@ async def replace_loan(it, dollars):
     await pool.tx("borrow", usdc.address, dollars * USD, 2, 0, it.owner, sender=it.owner)
 
 
-async def test_similar_amounts_do_not_identify_the_loan_of_a_stop_loss(anvil_binary):
+async def test_similar_amounts_identify_a_loan_only_in_a_record_of_0_4(anvil_binary):
     async with loaned(anvil_binary) as it:
         stop = await stop_loss(it)
         await it.env.fall(1_790)
         debt = {"token": it.env.usdc.raw, "symbol": "USDC", "decimals": 6, "amount": 12_000 * USD}
-        record = {"debts": [debt], "block": await it.harness.w3.eth.block_number}
+        record = {"debts": [debt], "block": 1}
         assert "stop price" in (await it.status(stop, known=record)).decision.why
-        unreadable = await it.status(stop, known=record | {"block": 1})
-        assert "last resort" in unreadable.protection.reason
 
         async with it.guard(stop) as guard:
             assert "stop price" in (await read(guard)).decision.why
             await replace_loan(it, 12_001)
             with patch("keeper.guard.loans.stop_loss.GAP_S", -1):
                 assert "last resort" in (await read(guard)).protection.reason
-        assert "last resort" in (await it.status(stop, known=record)).protection.reason
+
+
+def alerts(status):
+    found = AccountConditions().step(0, [status], "", live=True)
+    return {alert.kind: alert.remedies[0] for alert in alerts_of(found)}
+
+
+async def test_a_doubt_does_not_hide_the_expiry(anvil_binary):
+    async with loaned(anvil_binary) as it:
+        order = (await stop_loss(it)).order
+        until = (await it.harness.w3.eth.get_block("latest"))["timestamp"] + 86_400
+        stop = await it.approved(replace(order, terms=replace(order.terms, until=until)))
+        steps = alerts(await it.status(stop, known={"ended": "its loan was repaid"}))
+        verbs = {kind: step.command.split()[2] for kind, step in steps.items()}
+        assert verbs == {"doubt": "confirm", "expiry": "add"}
+
+
+async def test_the_next_reading_shows_that_aave_would_refuse_a_sale(anvil_binary):
+    async with loaned(anvil_binary) as it:
+        aave = it.env.aave
+        usdc = it.env.usdc
+        await usdc.tx("approve", aave.pool.address, MAX_UINT, sender=it.owner)
+        await aave.pool.tx("supply", usdc.address, 50 * USD, it.owner, 0, sender=it.owner)
+        sale = await it.approved(replace((await stop_loss(it)).order, stop_price=0))
+        async with it.guard(sale) as guard:
+            assert not alerts(await read(guard))
+            await aave.configurator.tx("setReserveFlashLoaning", usdc.address, False)
+            await guard.read_again()
+            assert "flash lenders" in guard.statuses()[0].protection.reason
+            await aave.configurator.tx("setReserveFreeze", usdc.address, True)
+            await guard.read_again()
+            assert alerts(guard.statuses()[0])["unprotected"].text.startswith("Disable USDC")
 
 
 async def serving(it, chains, home, count=1):
@@ -551,13 +582,22 @@ async def test_a_published_stop_loss_closes_only_its_own_loan(anvil_binary, tmp_
         env, new_home = it.env, partial(tmp_path_factory.mktemp, "home")
         await it.send(calls.publish_call(await stop_loss(it)), it.owner)
         await env.fall(1_790)
+        await it.harness.anvil.rpc.call("anvil_mine", [hex(140), hex(0)])
         chains, home = {it.chain: EvmChain(it.chain, [it.harness.anvil.url])}, new_home()
         with patch("keeper.guard.orders.funding.published.MAX_QUERIES", 1):
             behind = await serving(it, chains, home)
         with closing(behind.guard):
             assert "blocks behind" in str(readiness(behind.conditions()))
+        with patch("keeper.guard.orders.funding.published_stops.MAX_QUERIES", 0):
+            without_logs = await serving(it, chains, new_home())
+        with closing(without_logs.guard):
+            await without_logs.update(it.chain)
+            assert [one.kind for one in alerts_of(without_logs.conditions())] == ["published_stop"]
+            status = {"health": {"notes": readiness(without_logs.conditions()).notes}}
+            (finding,) = await examine(None, None, None, True, status)
+            assert "the logs since its publication" in finding.text
         with closing((service := await serving(it, chains, home)).guard) as guard:
-            assert [condition.state for condition in service.conditions()] == [State.OK]
+            assert {condition.state for condition in service.conditions()} == {State.OK}
             assert "stop price" in (await prepared(guard)).why
 
         await replace_loan(it, 11_999)

@@ -44,6 +44,8 @@ from keeper.venues.underlyings import traded_asset
 
 BAND_DIVISOR = 200
 """The default band is a side's value divided by this: 0.5 %."""
+UNEQUAL_DIVISOR = 10
+"""A terminal asks before it declares sides that differ by more than the long one over this."""
 EXPERIMENTAL = (
     "the hedge guard is experimental, and was never tried on a live account. In a model of crashes,"
     " it gives a smaller worst loss at leverage 5 and 10, and none at 3. It costs fees in ordinary"
@@ -238,6 +240,25 @@ def _ask_grace_s(default: str) -> int | None:
             typer.echo(str(error), err=True)
 
 
+def _warn_of_unequal_sides(group: HedgeGroup, price: Decimal, *, asks: bool) -> None:
+    """Show what a reduction does to the net size, and ask if the sides are very unequal."""
+    net = group.declared_net
+    long = sum((leg.size * leg.ratio for leg in group.legs if leg.size > 0), ZERO)
+    is_very_unequal = abs(net) * UNEQUAL_DIVISOR > long
+    if micro(abs(net) * price) <= group.band and not is_very_unequal:
+        return
+    typer.echo(
+        f"warning: the sides differ by {size_text(net, group.underlying)}, and the guard keeps"
+        " their ratio. A reduction by half changes your net size by"
+        f" {size_text(-net / 2, group.underlying)} ({approx_dollars(micro(abs(net) * price / 2))})."
+        " If holdings elsewhere offset the difference, that leaves them unhedged; return them, or"
+        " name them as further legs.",
+        err=True,
+    )
+    if asks and is_very_unequal:
+        typer.confirm("Declare these unequal sides?", abort=True, err=True)
+
+
 def _options(group: HedgeGroup) -> list[str]:
     """Return the options of a group that are not the defaults, as `pair` takes them."""
     grace = "never" if group.grace_s is None else f"{group.grace_s}s"
@@ -276,7 +297,8 @@ async def pair(
         ),
     ] = "",
     target_delta: Annotated[
-        str, typer.Option(help="The net size to keep, in the asset. Default: the present one.")
+        str,
+        typer.Option(help="The net size, which shrinks with the group. Default: the present one."),
     ] = "",
     one_sided: Annotated[
         bool,
@@ -351,7 +373,9 @@ async def pair(
     _check_loans(group, found)
     typer.echo(f"note: {EXPERIMENTAL}", err=True)
     is_default = getattr(context.get_parameter_source("grace"), "name", "") == "DEFAULT"
-    if is_default and not as_json and all(io and io.isatty() for io in (sys.stdin, sys.stderr)):
+    asks = not as_json and all(io and io.isatty() for io in (sys.stdin, sys.stderr))
+    _warn_of_unequal_sides(group, main.price, asks=asks)
+    if is_default and asks:
         group = structs.replace(group, grace_s=_ask_grace_s(grace))
     with guard.open_database() as store:
         closing = MarginStore(store.database).slices()
@@ -377,10 +401,6 @@ async def pair(
     if carry_alert and unrated:
         cause = f"the guard reads no funding rates at {unrated[0]}"
         typer.echo(f"warning: --carry-alert cannot raise an alert, because {cause}", err=True)
-    if target is None and abs(micro(group.target_delta * main.price)) > band_uusd:
-        net = size_text(group.target_delta, asset)
-        warning = f"the sides differ by {net}, and the guard keeps their ratio"
-        typer.echo(f"warning: {warning}; name further legs, or state --target-delta", err=True)
     await _print_groups(home, as_json)
 
 

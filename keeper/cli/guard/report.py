@@ -235,12 +235,15 @@ def _todo_steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[s
     if status.advice and status.advice.remedy:
         remedies.append(status.advice.remedy)
     elif status.protection.shortage in (Shortage.FUNDS, Shortage.LIMIT) and not (
-        status.orders and status.advice and status.protection.state is ProtectionState.PROTECTED
+        status.orders
+        and status.advice
+        and status.protection.basic.state is ProtectionState.PROTECTED
     ):
         remedies.append(remedy_of(status, address, live=True))
     if not guard.live:
         remedies.append(remedy_of(status, address, live=False))
-    steps += [f"{remedy.text} {remedy.command}" for remedy in remedies]
+    remedies += [step for concern in status.protection.concerns for step in concern.remedies]
+    steps += [f"{remedy.text} {remedy.command}".rstrip() for remedy in dict.fromkeys(remedies)]
     if not running:
         steps.append("Start the keeper: keeper run")
     if isinstance(venue, LendingChain) and not (venue.has_repay_helper or status.orders):

@@ -23,7 +23,7 @@ import trio
 
 from keeper.bridges.port import BridgeCall
 from keeper.chain.port import BlockRef, Call, Chain, Log
-from keeper.common.abi import calldata, decode_output
+from keeper.common.abi import calldata, decode_output, word
 from keeper.common.errors import RemoteFault
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, symbol_text
@@ -32,6 +32,7 @@ from keeper.guard.loans import repay_helper
 from keeper.guard.market import LendingProtocol, Survey, read_outputs
 from keeper.guard.position import Position, TokenPosition
 from keeper.venues.aave_v3 import calls as aave_v3
+from keeper.venues.aave_v3 import events
 from keeper.venues.aave_v3.reserves import read_reserves
 from keeper.venues.aave_v3.section import AaveSpec
 from keeper.venues.tokens import balance_read, decode_symbol, price_read, symbol_read
@@ -56,15 +57,17 @@ class _Holdings:
     """The debts (asset, amount, shares) and collateral (asset, amount, threshold, bonus).
 
     `reserve_ids` is a bitmap of the reserves in use, and `configuration` the output of
-    `getUserConfiguration` that it comes from. `withdraw_first` names collateral with a
-    loan-to-value of zero, which Aave requires to be withdrawn before any other.
+    `getUserConfiguration` that it comes from. `enabled` are all assets that are enabled as
+    collateral, also those without a threshold. `emode` is the id of the account's `category`.
     """
 
     reserve_ids: int = 0
     configuration: bytes = b""
     debts: tuple[tuple[bytes, int, int], ...] = ()
     collaterals: tuple[tuple[bytes, int, int, int], ...] = ()
-    withdraw_first: tuple[str, ...] = ()
+    enabled: tuple[bytes, ...] = ()
+    emode: int = 0
+    category: aave_v3.EModeCategory | None = None
     error: str = ""
 
 
@@ -82,6 +85,7 @@ class AaveMarket:
     """
 
     liquidation_topic = aave_v3.LIQUIDATION_CALL
+    debt_topics = aave_v3.BORROW_TOPIC, events.REPAY_TOPIC, aave_v3.LIQUIDATION_CALL
 
     def __init__(
         self,
@@ -100,6 +104,7 @@ class AaveMarket:
         self._reserves_loaded_s: int | None = None
         self._holdings: dict[bytes, _Holdings] = {}
         self._account_reads: dict[bytes, tuple[Call, Call]] = {}
+        self._emodes: list[int] = []
         self._outdated: set[bytes] = set()
         self._mismatches: dict[bytes, int] = {}
         self._matched: set[bytes] = set()
@@ -172,6 +177,7 @@ class AaveMarket:
         for holdings in self._holdings.values():
             reserve_ids |= holdings.reserve_ids
         self._used_reserves = self._all_reserves.with_reserves(reserve_ids)
+        self._emodes = sorted({holdings.emode for holdings in self._holdings.values()} - {0})
         for owner in due:
             self._account_reads[owner] = (
                 aave_v3.account_data_read(pool, owner),
@@ -190,7 +196,7 @@ class AaveMarket:
         emodes, reads = sorted(set(modes) - {0}), [*aave_v3.state_reads(pool)]
         state_count = len(reads)
         for emode in emodes:
-            reads += [*aave_v3.category_reads(pool, emode), *aave_v3.ltv_reads(pool, emode)]
+            reads += aave_v3.category_reads(pool, emode)
         for owner, bits in zip(owners, reserve_ids, strict=True):
             reads += aave_v3.account_reads(pool.with_reserves(bits), owner)
         outputs = iter(await read_outputs(self.chain, reads))
@@ -198,18 +204,18 @@ class AaveMarket:
         if all(state[:: aave_v3.STATE_READS]):  # a failed read is not a threshold of zero
             pool = aave_v3.decode_state(pool, state, 0)
         used = [pool.with_reserves(bits) for bits in reserve_ids]
-        categories: dict[int, tuple[aave_v3.EModeCategory | None, int]] = {0: (None, 0)}
-        for emode in emodes:
-            rows = list(islice(outputs, 4))
-            category = aave_v3.decode_emode_category(pool, emode, rows)
-            categories[emode] = category, aave_v3.decode_zero_ltv(category, rows[2:])
+        categories = {
+            emode: aave_v3.decode_emode_category(pool, emode, list(islice(outputs, 2)))
+            for emode in emodes
+        }
         return [
             _decode_holdings(
                 used_reserves,
                 bits,
                 output,
                 list(islice(outputs, len(used_reserves.reserves))),
-                *categories[mode],
+                mode,
+                categories.get(mode),
             )
             for used_reserves, bits, output, mode in zip(
                 used, reserve_ids, first[::2], modes, strict=True
@@ -217,10 +223,15 @@ class AaveMarket:
         ]
 
     def reads(self, owners: Sequence[bytes]) -> list[Call]:
-        """Return the prices and states of the reserves in use, and each owner's views."""
+        """Return the prices, the states of the used reserves and eModes, and each owner's views."""
         shared = (
             *aave_v3.price_reads(self._used_reserves),
             *aave_v3.state_reads(self._used_reserves),
+            *(
+                call
+                for mode in self._emodes
+                for call in aave_v3.ltv_reads(self._all_reserves, mode)
+            ),
         )
         return [*shared, *(call for owner in owners for call in self._account_reads[owner])]
 
@@ -232,6 +243,9 @@ class AaveMarket:
         shared = count * (1 + aave_v3.STATE_READS)
         prices = aave_v3.decode_prices(self._used_reserves, outputs[:count])
         state = aave_v3.decode_state(self._used_reserves, outputs[count:shared], block_time_s)
+        rest = iter(outputs[shared:])
+        ltv_outputs = {emode: list(islice(rest, 2)) for emode in self._emodes}
+        own = list(rest)
         self.native_price = prices.get(self._native_asset, 0)
         reserves = {
             reserve.asset: (reserve, symbol_text(reserve.asset)) for reserve in state.reserves
@@ -255,7 +269,7 @@ class AaveMarket:
             )
 
         positions: list[Position | str] = []
-        views = outputs[shared::2], outputs[shared + 1 :: 2]
+        views = own[::2], own[1::2]
         for owner, output, configuration in zip(owners, *views, strict=True):
             holdings = self._holdings[owner]
             if len(output) < 6 * 32 or holdings.error:
@@ -272,7 +286,7 @@ class AaveMarket:
                 owner, self.chain.id, health_ppm,
                 tuple(debts), tuple(token_position for token_position, _ in collaterals),
                 penalty_ppm=collaterals[0][1] if collaterals else 0,
-                withdraw_first=holdings.withdraw_first, protocol="Aave v3",
+                withdraw_first=_withdraw_first(holdings, state, ltv_outputs), protocol="Aave v3",
             )  # fmt: skip
             self._record_match(owner, matches=_matches_totals(position, output))
             # Donated dust does not change the totals, but it decides how collateral can be sold.
@@ -324,10 +338,36 @@ class AaveMarket:
         """Return the read of a debt's shares. The cached ones miss a change of a small amount."""
         return aave_v3.user_reserve_read(self._all_reserves, token, owner)
 
+    def changes_debt(self, log: Log, owner: bytes, token: bytes) -> bool:
+        """Return whether one of `debt_topics` concerns an owner's debt in a token."""
+        reserve = (
+            log.topics[2:3] if log.topics[:1] == (self.liquidation_topic,) else log.topics[1:2]
+        )
+        return reserve == (word(token),) and owner in events.touched([log])
+
+    def repaid_shares(self, logs: Sequence[Log], owner: bytes, token: bytes) -> int:
+        """Return the shares of a debt that a receipt's logs repay."""
+        return events.repaid_shares(
+            (log for log in logs if log.address == self.contract), owner, token
+        )
+
     async def debt_shares(self, owner: bytes, token: bytes, block: BlockRef) -> int:
-        """Return the shares of a debt at an earlier block, or raise `RemoteFault`."""
+        """Return the shares of a debt at a block, or raise `RemoteFault`."""
         read = self.shares_read(owner, token)
         return aave_v3.decode_debt_shares(await self.chain.call(read.to, read.data, block))
+
+
+def _withdraw_first(
+    holdings: _Holdings, pool: aave_v3.AaveDeployment, ltv_outputs: Mapping[int, Sequence[bytes]]
+) -> tuple[str, ...]:
+    """Name the collateral with a loan-to-value of zero, which Aave releases before any other."""
+    category = holdings.category
+    bitmap = aave_v3.decode_zero_ltv(category, ltv_outputs[holdings.emode]) if category else 0
+    return tuple(
+        symbol_text(asset)
+        for asset in holdings.enabled
+        if not aave_v3.backs_new_debt(pool.reserve(asset), category, bitmap)
+    )
 
 
 def _matches_totals(position: Position, account_data: bytes) -> bool:
@@ -354,8 +394,8 @@ def _decode_holdings(
     reserve_ids: int,
     configuration: bytes,
     outputs: Sequence[bytes],
+    emode: int,
     category: aave_v3.EModeCategory | None,
-    zero_ltv_bitmap: int,
 ) -> _Holdings:
     if not configuration:  # a failed read is not an account without reserves
         return _Holdings(error="the pool's getUserConfiguration failed for it")
@@ -380,11 +420,9 @@ def _decode_holdings(
             for leg in collaterals
             if terms[leg.market][0]
         ),
-        tuple(
-            symbol_text(leg.market)
-            for leg in collaterals
-            if not aave_v3.backs_new_debt(used.reserve(leg.market), category, zero_ltv_bitmap)
-        ),
+        enabled=tuple(leg.market for leg in collaterals),
+        emode=emode,
+        category=category,
     )
 
 

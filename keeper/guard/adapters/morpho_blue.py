@@ -23,7 +23,7 @@ from keeper.guard.market import LendingProtocol, Survey, read_outputs
 from keeper.guard.position import Position, TokenPosition
 from keeper.venues.morpho_api import MORPHO_API, find_morpho_markets
 from keeper.venues.morpho_blue import calls
-from keeper.venues.morpho_blue.events import LIQUIDATE_TOPIC
+from keeper.venues.morpho_blue.events import LIQUIDATE_TOPIC, REPAY_TOPIC, touched
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.port import outputs as outputs_at
 from keeper.venues.pricing import usd_prices
@@ -45,6 +45,7 @@ class MorphoMarket:
     """
 
     liquidation_topic = LIQUIDATE_TOPIC
+    debt_topics = calls.BORROW_TOPIC, REPAY_TOPIC, LIQUIDATE_TOPIC
 
     def __init__(self, chain: Chain, spec: MorphoSpec, market_id: bytes) -> None:
         self.chain, self.contract, self.native_price = chain, spec.blue, 0
@@ -185,8 +186,21 @@ class MorphoMarket:
         """Return the borrower of a `Liquidate` event of this market."""
         return log.topics[3][12:] if len(log.topics) == 4 and log.topics[1] == self._id else b""
 
+    def changes_debt(self, log: Log, owner: bytes, token: bytes) -> bool:
+        """Return whether one of `debt_topics` concerns an owner's debt in this market."""
+        return self._id + owner in touched([log])
+
+    def repaid_shares(self, logs: Sequence[Log], owner: bytes, token: bytes) -> int:
+        """Return the shares of a debt that a receipt's logs repay."""
+        return sum(
+            decode_output(("uint256", "uint256"), log.data)[1]
+            for log in logs
+            if (log.address, log.topics[:1]) == (self.contract, (REPAY_TOPIC,))
+            and self.changes_debt(log, owner, token)
+        )
+
     async def debt_shares(self, owner: bytes, token: bytes, block: BlockRef) -> int:
-        """Return the shares of a debt at an earlier block, or raise `RemoteFault`."""
+        """Return the shares of a debt at a block, or raise `RemoteFault`."""
         read = calls.position_read(self.contract, self._id, owner)
         return calls.decode_position(await self.chain.call(read.to, read.data, block)).shares
 

@@ -27,7 +27,7 @@ from keeper.bridges.port import Bridge, BridgeCall, Stage, Transfer
 from keeper.bridges.services import Fetch
 from keeper.bridges.tracking import StepResult, TrackedTransfer, stage_of
 from keeper.chain.gas_estimates import CallKind
-from keeper.chain.port import Call, Level
+from keeper.chain.port import Call, Level, Receipt
 from keeper.common.chain_facts import FACTS
 from keeper.common.clock import NEVER, Instant
 from keeper.common.errors import RemoteFault
@@ -70,6 +70,8 @@ SETTLED_S, SETTLED_BLOCKS = 10, 2
 an order, whose contract has its own limit. Finality takes a quarter of an hour on most chains."""
 UNSENT_S = 60
 """The time for which a prepared rescue stays reserved, unless it is sent."""
+FILL_LEAD_S, MAX_FILL_QUERIES = 20, 20
+"""The search for a relayer's fill starts this long before its rescue, and fills take seconds."""
 MINED = (TaskState.MINED, TaskState.FINAL)
 
 
@@ -160,6 +162,31 @@ class RescueTracker:
         if rescue.departure or rescue.foreign:
             return None
         return await self._executor.find_task(rescue.key(len(rescue.sends) - 1))
+
+    async def repayment_receipt(self, rescue: Rescue) -> Receipt | None:
+        """Return the receipt of the transaction that applied a rescue, or raise `RemoteFault`."""
+        if rescue.crossing is None:
+            entry = await self.ledger_entry(rescue)
+            chain = self._balances.chains[rescue.sends[-1].chain]
+            return await chain.receipt(entry.outcome.transaction) if entry else None
+        bridge = self._bridge(rescue)
+        state = self._transfer_states.get(rescue.id)
+        if not (bridge and state and (transfer := state.tracked.transfer)):
+            return None
+        chain = self._balances.chains[rescue.crossing.destination]
+        head = (await chain.head()).ref
+        age_s = self._clock.unix_s() - rescue.began_s + FILL_LEAD_S
+        first = max(
+            head.number - (FACTS[chain.id].blocks_in(age_s) if chain.id in FACTS else age_s), 0
+        )
+        for _ in range(MAX_FILL_QUERIES):
+            if first > head.number:
+                break
+            end, logs = await chain.span(bridge.delivery_contracts(transfer), first, head)
+            if delivery := bridge.delivery(transfer, logs):
+                return await chain.receipt(delivery.transaction)
+            first = end + 1
+        return None
 
     async def execute(self, rescue: Rescue) -> None:
         """Send a rescue; for a transfer, go on until the guard closes it and cancels this call.

@@ -3,9 +3,12 @@
 The contract lets a stop loss sell any loan of its owner in its market. The guard therefore follows
 the debt's shares. A stop loss is in doubt if they reached zero, fell by more than half, or changed
 between two distant readings. It then sells only as a last resort, until its owner confirms it.
+The shares that the guard itself has repaid count as neither a fall nor a change.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import accumulate
 
 import trio
 
@@ -27,11 +30,7 @@ def stop_source(sale: FundingSource, loan: Position, stop_ppm: int, doubt: str) 
     """Return a sale that its order allows only from `stop_ppm` of today's price down."""
     if loan.is_repaid:
         return replace(sale, capacity=0, backing=0)
-    if doubt:
-        text = f"its stop loss sells only as a last resort, because {doubt}"
-        sale = replace(sale, is_in_doubt=True, warning=sale.warning or text)
-    else:
-        sale = replace(sale, stop_ppm=stop_ppm)
+    sale = replace(sale, doubt=doubt) if doubt else replace(sale, stop_ppm=stop_ppm)
     if stop_ppm >= PPM and loan.health_ppm < sale.below_ppm:
         return sale if doubt else replace(sale, due=stop_text(sale.asset))
     at_stop = min(loan.health_ppm * stop_ppm // PPM, sale.below_ppm)
@@ -39,6 +38,14 @@ def stop_source(sale: FundingSource, loan: Position, stop_ppm: int, doubt: str) 
         # The loan can be liquidated before the stop price.
         return replace(sale, capacity=0, backing=0 if doubt else sale.backing)
     return replace(sale, below_ppm=at_stop)
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Repayment:
+    """The shares of a debt that the guard has repaid in a block; one less if they are rounded."""
+
+    block: int
+    shares: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,11 +56,30 @@ class StopReading:
     timestamp: int
     token: bytes
     total_left: int
+    repayments: Sequence[Repayment] = ()
 
     def follows(self, earlier: "StopReading") -> bool:
         """Return whether there is no gap between two readings."""
         blocks = abs(self.position.block - earlier.position.block)
         return abs(self.timestamp - earlier.timestamp) <= GAP_S or blocks <= GAP_BLOCKS
+
+
+def _after_repayments(known: KnownLoan, reading: StopReading, *, is_followed: bool) -> KnownLoan:
+    """Apply the guard's new repayments to a record, unless they leave a gap unexplained."""
+    block = reading.position.block
+    new = sorted(one for one in reading.repayments if known.repaid_block < one.block <= block)
+    if not (new and known.shares):
+        return known
+    shares = KnownLoan.of(reading.position, reading.token).shares
+    # A reading can precede a receipt, so the recorded shares may include the older repayments.
+    sums = list(accumulate((one.shares for one in reversed(new)), initial=0))
+    is_explained = any(
+        0 <= known.shares - repaid - shares <= count for count, repaid in enumerate(sums)
+    )
+    if not (is_followed or is_explained):
+        return known
+    highest = known.highest_shares * shares // (shares + sums[-1])
+    return KnownLoan(shares=shares, highest_shares=highest, repaid_block=new[-1].block)
 
 
 class StopLoans:
@@ -77,16 +103,6 @@ class StopLoans:
                 del self._known[key]
                 self._last.pop(key, None)
 
-    def block_to_read(self, key: OrderKey) -> int:
-        """Return the block whose shares a record of release 0.4 lacks, or 0."""
-        known = self._known.get(key) or self._stored.get(key)
-        return known.block if known and not known.ended else 0
-
-    def add_shares(self, key: OrderKey, shares: int) -> None:
-        """Complete that record, unless the owner has confirmed a loan meanwhile."""
-        if self.block_to_read(key):
-            self._known[key] = KnownLoan(shares=shares, highest_shares=shares)
-
     def observe(self, key: OrderKey, reading: StopReading) -> str:
         """Take a reading, and return why its stop loss is in doubt, or an empty string."""
         position, token, last = reading.position, reading.token, self._last.get(key)
@@ -95,10 +111,13 @@ class StopLoans:
         if known is None or (last and is_followed and 0 < reading.total_left < last.total_left):
             # A stop loss that has sold a part of the loan goes on with the rest.
             known = self._known[key] = KnownLoan.of(position, token)
+        known = _after_repayments(known, reading, is_followed=is_followed)
         if doubt := known.doubt(position, token, is_followed=is_followed):
             self._last.pop(key, None)
+            if known.debts:  # a later loan can pass through the amounts that release 0.4 stored
+                self._known[key] = KnownLoan(ended=doubt)
         else:
-            self._known[key] = KnownLoan.of(position, token, known.highest_shares)
+            self._known[key] = known.with_shares(KnownLoan.of(position, token).shares)
             self._last[key] = reading
         return doubt
 

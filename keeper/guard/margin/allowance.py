@@ -65,14 +65,11 @@ def allowed_reduction(
     scale = min(group.matched_ppm, micro(side.scale))
     left = scale - (PPM - group.max_reduce_ppm) * group.peak_ppm // PPM
     if group.max_reduce_ppm >= PPM:  # also the part that has no record yet
-        left = micro(side.scale)
-    limit = percent(group.max_reduce_ppm)
-    headrooms = [
-        (
-            Decimal(left + SHRUNK_PPM) / PPM,
-            f"the group's limit of {limit} is used up; `keeper guard pair` renews it",
-        )
-    ]
+        left = micro(side.scale) + SHRUNK_PPM
+    used_up = f"the group's limit of {percent(group.max_reduce_ppm)} is used up"
+    if group.max_reduce_ppm and not (side.held or other.held or group.excess_ppm):
+        used_up += "; `keeper guard pair` renews it"
+    headrooms = [(Decimal(left) / PPM, used_up)]
     # The pause after a failed order ends without any evidence that the next one will be filled.
     stall = inputs.previous.get(group.id, GroupStatus(group)).stall_of(other)
     stuck = [

@@ -30,7 +30,7 @@ ESTIMATE_TOLERANCE = Decimal("1.25")
 _EFFECTIVE = RescueState.OPEN, RescueState.DONE, RescueState.SUPERSEDED
 """The states of an order that has filled or may fill, or whose sale another keeper has made."""
 AFTER_A_MOVE = "move it back, or add it to the group as a leg if a guarded account can trade it"
-WITHDRAWN = "coins have left without a known trade; return them all, or declare the pair again"
+WITHDRAWN = "coins have left without a known trade"
 COIN_STEPS = 20
 """Interest changes the coins in every block, so they are stored in steps of the band over this."""
 SETTLED_S = 20
@@ -118,6 +118,17 @@ class Causes:
         is_read = self._fresh and self.price and not inputs.unread
         if group.outside is None and is_read and not self.group.changed_s:
             self._store(outside=self._outside)
+
+    @property
+    def is_unequal(self) -> bool:
+        """Whether the group is to keep a declared net size beyond its band."""
+        return not self._closing and micro(abs(self.group.declared_net) * self.price) > self.band
+
+    @property
+    def withdrawn(self) -> Decimal:
+        """The size of the coins that have left without a trade, as far as it is known."""
+        size = self._withdrawn or ZERO
+        return size if micro(size * self.price) > self.band else ZERO
 
     def _store(self, **changes: object) -> None:
         self.group = structs.replace(self.group, **changes)

@@ -4,6 +4,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
 
+from keeper.common.condition import Remedy
 from keeper.guard.margin.groups import GroupSide, HedgeGroup
 from keeper.guard.margin.rule import SHRUNK_PPM
 from keeper.guard.port import AccountReading
@@ -31,6 +32,9 @@ class GroupStatus:
         unconfirmed: since when the scales differ from the record, and the lowest long and short
             scale since.
         is_warning: the open delta calls for no order, as after growth of one side.
+        remedies: what the owner can do about the open delta.
+        at_risk: the µUSD by which the owner's net size differs from the declared one, and at least
+            the band. Moved holdings and withdrawn coins still count as the owner's.
     """
 
     group: HedgeGroup
@@ -45,6 +49,8 @@ class GroupStatus:
     closed: bool = False
     unconfirmed: tuple[int, Decimal, Decimal] | None = None
     is_warning: bool = False
+    remedies: tuple[Remedy, ...] = ()
+    at_risk: int = 0
 
     def until(self, now_s: int) -> "GroupStatus":
         """Return the status without waits that begin in the future, as after a clock jump."""

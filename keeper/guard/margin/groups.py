@@ -137,9 +137,14 @@ class HedgeGroup(msgspec.Struct, frozen=True):
         return " / ".join(map(self.leg_name, self.legs))
 
     @property
+    def declared_net(self) -> Decimal:
+        """The net size at the declaration, with which the alerts compare."""
+        return sum((leg.size * leg.ratio for leg in self.legs), ZERO)
+
+    @property
     def target_delta(self) -> Decimal:
-        """The net size that the guard keeps. It shrinks in proportion with the group."""
-        return sum((leg.size * leg.ratio for leg in self.legs), ZERO) * self.matched_ppm / PPM
+        """The net size that the orders keep. It shrinks in proportion with the group."""
+        return self.declared_net * self.matched_ppm / PPM
 
     def recorded_scale(self, side: "GroupSide") -> Decimal:
         """Return the scale from which a side's shrinking is measured."""

@@ -18,7 +18,7 @@ from keeper.guard.margin.store import MarginStore
 from keeper.guard.margin.trigger import distance_at, health_at
 from keeper.guard.planner import AccountPlan, PlannedAccount
 from keeper.guard.port import AccountReading, ForcedFill, LiquidationEvent
-from keeper.guard.protection import AccountProtection, ProtectionState
+from keeper.guard.protection import AccountProtection, Concern, ConcernKind, ProtectionState
 from keeper.guard.rescue import RescueState
 
 log = structlog.get_logger(__name__)
@@ -185,42 +185,50 @@ class HedgeMonitor:
             reason = f"{mismatch}; the guard follows the venue, so check the account there"
             protection = replace(protection, state=ProtectionState.DEGRADED, reason=reason)
         for status in self.groups_of(key):
-            state = protection.state
-            lowered = ProtectionState.DEGRADED if state is ProtectionState.PROTECTED else state
-            if status.open_since_s is not None:
-                since_s = min(status.open_since_s, status.matched_at_s or status.open_since_s)
-                late = now_s - since_s > REBALANCE_TIMEOUT_S or not live
-                # A delta from before the start can have any age. A stored time would miss one
-                # that opened while the keeper was stopped or its disk was full.
-                late |= self.running and not status.matched_at_s
-                if status.is_warning:
-                    state = lowered
-                elif lowered in (ProtectionState.DEGRADED, ProtectionState.RESCUING):
-                    acts = status.is_rebalancing
-                    state = ProtectionState.RESCUING if acts else ProtectionState.DEGRADED
-                    state = ProtectionState.OVERDUE if late else state
-                elif late and live and state is ProtectionState.UNPROTECTED:
-                    state = ProtectionState.OVERDUE
-                clauses = status.text, status.cannot_reduce_reason, protection.reason
-                reason = "; ".join(filter(None, clauses))
-                is_uneven = status.is_warning and (
-                    protection.is_uneven or not protection.open_delta
-                )
+            problem = status.cannot_reduce_reason
+            if status.stall and not problem:
+                problem = f"a side of {status.group.name} was unable to follow: {status.stall[0]}"
+            if problem and (state := protection.state) is not ProtectionState.UNKNOWN:
+                state = ProtectionState.DEGRADED if state is ProtectionState.PROTECTED else state
                 protection = replace(
-                    protection,
-                    state=state,
-                    reason=reason,
-                    open_delta=status.delta,
-                    is_uneven=is_uneven,
+                    protection, state=state, reason=f"{protection.reason}; {problem}"
                 )
-            elif status.cannot_reduce_reason and state is not ProtectionState.UNKNOWN:
-                reason = f"{protection.reason}; {status.cannot_reduce_reason}"
-                protection = replace(protection, state=lowered, reason=reason)
         if protection.endangered and key in self._waiting:
             state = ProtectionState.OVERDUE if live else protection.state
             # The notice comes first, because an alert's text is cut.
             reason = f"{WAITING_NOTICE}; {protection.reason}"
             protection = replace(protection, state=state, reason=reason)
+        opened = [status for status in self.groups_of(key) if status.open_since_s is not None]
+        if all(status.is_warning for status in opened):
+            protection = self._after_failure(key, protection)
+        for status in sorted(opened, key=lambda status: abs(status.delta)):
+            protection = self._with_delta(protection, status, now_s, live=live)
+        return self._after_failure(key, protection)
+
+    def _with_delta(
+        self, protection: AccountProtection, status: GroupStatus, now_s: int, *, live: bool
+    ) -> AccountProtection:
+        assert status.open_since_s is not None
+        kind = ConcernKind.UNEVEN if status.is_warning else ConcernKind.DELTA
+        concern = Concern(kind, status.text, status.remedies, uusd=status.at_risk)
+        protection = replace(protection.with_concern(concern), open_delta=status.delta)
+        if status.is_warning:
+            return protection
+        since_s = min(status.open_since_s, status.matched_at_s or status.open_since_s)
+        late = now_s - since_s > REBALANCE_TIMEOUT_S or not live
+        # A delta from before the start can have any age. A stored time would miss one that opened
+        # while the keeper was stopped or its disk was full.
+        late |= self.running and not status.matched_at_s
+        state = protection.state
+        if state in (ProtectionState.DEGRADED, ProtectionState.RESCUING):
+            state = ProtectionState.RESCUING if status.is_rebalancing else ProtectionState.DEGRADED
+            state = ProtectionState.OVERDUE if late else state
+        elif late and live and state is ProtectionState.UNPROTECTED:
+            state = ProtectionState.OVERDUE
+        return replace(protection, state=state)
+
+    def _after_failure(self, key: bytes, protection: AccountProtection) -> AccountProtection:
+        """Note whether an account fails. Its next rescue is then OVERDUE from the start."""
         if protection.state is ProtectionState.RESCUING:
             if key in self._failing:
                 return replace(protection, state=ProtectionState.OVERDUE)

@@ -24,6 +24,7 @@ from keeper.guard.history import due_s
 from keeper.guard.margin.allowance import allowed_reduction, follow_problem, obstacle_of
 from keeper.guard.margin.causes import Causes, is_order_for
 from keeper.guard.margin.closing import RAISE_LIMIT, Closing
+from keeper.guard.margin.delta_advice import with_advice
 from keeper.guard.margin.group_status import GroupStatus, HedgeInputs
 from keeper.guard.margin.groups import HedgeGroup, LegState
 from keeper.guard.margin.prices import depth_within, loss, priced_sides, rescue_limit
@@ -97,6 +98,7 @@ def plan_hedged(
                 if action:
                     _prepend_action(decisions, winner.account, action)
         reason = "; ".join(dict.fromkeys(filter(None, problems)))
+        status = with_advice(status, causes) if status.text else status
         statuses.append(replace(status, cannot_reduce_reason=reason))
     return inputs, decisions, statuses
 
@@ -148,6 +150,9 @@ class _Match:
             self.net = (self.large.scale - self.small.scale) * self.large.declared or self.net
         if abs(micro(self.net * self.price)) <= self.band and group.withdrawn_ppm:
             self.net = group.withdrawn_ppm * sides[0].declared / PPM
+        if causes.is_unequal:  # one scale then stands for a different size of each side
+            change = sum(state.size for state in self.legs) - group.declared_net
+            self.net = change if micro(abs(change) * self.price) > self.band else self.net
 
     def status(self) -> GroupStatus:
         self._price_rescues()
@@ -164,14 +169,20 @@ class _Match:
         return status if status.text and not status.is_warning else self._with_net_size(status)
 
     def _with_net_size(self, status: GroupStatus) -> GroupStatus:
-        """Report holdings outside the group that make the net size differ from the declared one."""
+        """Report a net size that differs from the declared one, although no order is due."""
         group, added = status.group, self.causes.added
-        net = added + sum(state.size for state in self.legs) - group.target_delta
-        if micro(min(abs(net), abs(added)) * self.price) <= self.band:
+        declared = group.target_delta if self.closing else group.declared_net
+        net = added + sum(state.size for state in self.legs) - declared
+        unreported = added + group.target_delta - declared if status.text else net
+        if micro(min(abs(net), abs(unreported)) * self.price) <= self.band:
             return status
         opened = self._opened(net)
-        unread = "".join(f", without {name}" for name in sorted(self.inputs.unread)[:1])
-        text = f"{opened.text} with your holdings outside it{unread}; no order follows for those"
+        text = f"{opened.text} against its declared net size; no order follows for that"
+        if added:
+            unread = "".join(f", without {name}" for name in sorted(self.inputs.unread)[:1])
+            text = (
+                f"{opened.text} with your holdings outside it{unread}; no order follows for those"
+            )
         return replace(
             status, delta=opened.delta, open_since_s=opened.open_since_s, is_warning=True,
             text="; ".join(filter(None, (text, self.causes.reason))),
@@ -251,9 +262,12 @@ class _Match:
             return group
         peak, change = max(group.peak_ppm, scale), Decimal(scale - group.matched_ppm) / PPM
         led = {cause.state.buys for cause in self.causes.uncounted if cause.is_own}
+        # The other side does not follow an order that ends inside the band.
+        is_unfollowed = micro(group.recorded_scale(self.large) - self.large.scale) < SHRUNK_PPM
+        has_led = len(led) == 2 or (bool(led) and is_unfollowed)
         if self.large.value(change, self.price) > GROWTH_BANDS * self.band:
             peak = scale
-        elif change < 0 and len(led) < 2:  # what the guard only follows leaves its share
+        elif change < 0 and not has_led:  # what the guard only follows leaves its share
             peak = group.peak_ppm * scale // group.matched_ppm
         return structs.replace(group, matched_ppm=scale, peak_ppm=peak, excess_ppm=excess)
 

@@ -14,7 +14,6 @@ from keeper.common.units import PPM, ChainId
 from keeper.guard.formatting import USD, approx_dollars, round_up
 from keeper.guard.orders.model import PRICE_SCALE, ProtectionOrder
 from keeper.guard.planner import MINOR_DIVISOR
-from keeper.guard.port import FundingSource
 from keeper.guard.position import Position
 from keeper.guard.setup.comparison import Difference, OrderChange
 from keeper.guard.setup.difference import OrderPlan, plan_orders, planner_of
@@ -71,7 +70,8 @@ def advise(facts: OwnerFacts, loan: LoanFacts, need: AccountNeed) -> OrderAdvice
             differences = [o for o in differences if o.sale or o.change is OrderChange.CANCEL]
     if (stop := intent.of(venue).suspended_stop) and loan.position and not loan.is_repaid:
         return advise_on_suspension(loan.position, need.venue, stop)
-    cause = "; ".join(dict.fromkeys(one.text for one in differences))
+    flaws = [one for one in differences if not one.is_expiry]
+    cause = "; ".join(dict.fromkeys(one.text for one in flaws))
     step = _for_sales(facts, loan, differences)
     pays = facts.signer == (intent.payer if loan.position else intent.owner)
     if step is None and need.is_short and pays and not loan.is_repaid:
@@ -91,27 +91,7 @@ def advise(facts: OwnerFacts, loan: LoanFacts, need: AccountNeed) -> OrderAdvice
         and all(one.is_repaid or intent.of(one.account.venue).has_orders for one in others)
     )
     remedy = Remedy(text, _command(intent.owner, "" if is_whole else need.venue, edit))
-    return OrderAdvice(cause, remedy, degrades=any(one.sale for one in differences))
-
-
-def advise_on_doubt(position: Position, venue: str, stop: FundingSource) -> OrderAdvice:
-    """Return the step that confirms or replaces a stop loss in doubt."""
-    confirm = f"keeper guard confirm 0x{position.owner.hex()} --venue {shlex.quote(venue)}"
-    drop = _command(position.owner, venue, IntentEdit(sell=stop.asset, stop_loss=Decimal(0)))
-    if stop.capacity and position.health_ppm < stop.below_ppm:
-        text = (
-            f"The price of {stop.asset} has passed the stop, so `{confirm}` closes the loan at"
-            " once. To keep the loan, replace the stop loss by a sale as the last resort:"
-        )
-        return OrderAdvice(remedy=Remedy(text, drop))
-    if not stop.capacity or stop.below_ppm < position.rule.unwind_below_ppm:
-        text = (
-            f"The stop loss may come too late for this loan. Keep it with `{confirm}`, or replace"
-            " it by a sale as the last resort:"
-        )
-        return OrderAdvice(remedy=Remedy(text, drop))
-    text = f"Replace the stop loss by a last resort with `{drop}`, or confirm it for this loan:"
-    return OrderAdvice(remedy=Remedy(text, confirm))
+    return OrderAdvice(cause, remedy, degrades=any(one.sale for one in flaws))
 
 
 def advise_on_suspension(position: Position, venue: str, stop: ChosenSale) -> OrderAdvice:
@@ -164,7 +144,13 @@ def _for_sales(
         return SIGN, IntentEdit(sell=NONE)  # it keeps the stop loss as suspended
     if not sales:
         return SIGN, IntentEdit(stop_loss=Decimal(0))
-    return SIGN, IntentEdit(sell=sales[0].collateral, stop_loss=sales[0].stop_loss or None)
+    edit = IntentEdit(sell=sales[0].collateral, stop_loss=sales[0].stop_loss or None)
+    if edit.stop_loss and any(one.doubt for one in loan.signed):
+        return (
+            "If you want the stop loss for this loan, confirm it and sign what has changed:",
+            edit,
+        )
+    return SIGN, edit
 
 
 def _for_shortage(
@@ -197,6 +183,8 @@ def _for_shortage(
         and all(_is_late_stop(one, position) for one in sales)
     ):
         text = "The stop loss may come too late. Raise it, or also allow a sale as the last resort:"
+        if len(position.collaterals) > 1:
+            text = "The loan has several collaterals, so also allow a sale as the last resort:"
         return text, replace(edit, sell=position.collaterals[0].symbol, terms={})
     if sales and need.sales_fail:
         sales, need = [], replace(need, can_sell=False)

@@ -24,6 +24,7 @@ from keeper.guard.setup.limits import cover, fitted_limit, one_rescue
 from keeper.guard.setup.plan import OrderPlanner, PlannedOrder, place_of, stop_loss_problem
 from keeper.guard.setup.text import order_title, token_text
 
+_EXPIRES = "expires in"
 SAME_PERCENT = 98
 """An amount counts as another from this share on, because an order's amounts are rounded."""
 
@@ -47,6 +48,11 @@ class Difference:
     change: OrderChange
     text: str
     sale: ChosenSale | None = None
+
+    @property
+    def is_expiry(self) -> bool:
+        """Whether an order differs only because it expires soon."""
+        return _EXPIRES in self.text
 
 
 @dataclass(slots=True)
@@ -98,7 +104,7 @@ def _lapse(signed: OrderFacts, planner: OrderPlanner) -> str:
         return f"cannot be used ({signed.problem.sentence})"
     if not signed.order.terms.allows(planner.options.executors[0]):
         return "does not name this keeper"
-    return f"expires in {duration(signed.left_s)}" if signed.left_s < EXPIRY_WARNING_S else ""
+    return f"{_EXPIRES} {duration(signed.left_s)}" if signed.left_s < EXPIRY_WARNING_S else ""
 
 
 def _described(planner: OrderPlanner, order: Order) -> PlannedOrder | None:
@@ -322,7 +328,7 @@ def _sale_flaw(signed: OrderFacts, wanted: PlannedOrder, planner: OrderPlanner, 
     assert position is not None
     assert wanted.token is not None
     debt = find_token(position.debts, order.token)
-    if lapse := _lapse(signed, planner):
+    if (lapse := _lapse(signed, planner)) and not lapse.startswith(_EXPIRES):
         return lapse
     if debt is None or 2 * debt.value < wanted.token.value:
         return f"does not repay {wanted.token.symbol}"
@@ -330,4 +336,4 @@ def _sale_flaw(signed: OrderFacts, wanted: PlannedOrder, planner: OrderPlanner, 
         return f"covers only {token_text(wanted.funds.asset, signed.total_left)}"
     if _is_below(order.below_ppm, position.rule.unwind_below_ppm):
         return f"acts only below {ratio(order.below_ppm)}"
-    return ""
+    return lapse

@@ -18,7 +18,7 @@ from keeper.guard.position import Position
 from keeper.guard.protection import ProtectionState
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
-from keeper.guard.setup.advice import AccountNeed, advise_on_doubt, advise_on_suspension
+from keeper.guard.setup.advice import AccountNeed, advise_on_suspension
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.facts import LoanFacts, OwnerFacts, is_sale
 from keeper.guard.setup.intent import Intent
@@ -106,7 +106,7 @@ def _validate_complete(facts: OwnerFacts) -> None:
 
 
 def _need(status: AccountStatus, loan: LoanFacts, facts: OwnerFacts) -> AccountNeed:
-    protection, venue = status.protection, status.account.venue
+    protection, venue = status.protection.basic, status.account.venue
     if loan.signed or facts.intent.of(venue).has_orders:
         is_short = protection.state is not ProtectionState.PROTECTED
     else:  # an account that uses the keeper's funds goes on using them
@@ -130,7 +130,7 @@ def by_account(
 ) -> dict[bytes, OrderAdvice]:
     """Return the advice by account key. A repaid loan is degraded while another is unguarded.
 
-    A stop loss that is suspended or in doubt is reported without a review, which needs requests.
+    A suspended stop loss is reported without a review, which needs requests.
     """
     found = {}
     for status in statuses:
@@ -142,11 +142,7 @@ def by_account(
         elif account.venue in advice:
             found[account.key] = advice[account.venue]
         stop, loan = intent.of(account.venue).suspended_stop, position_of(status)
-        sources = status.planned.sources if status.planned else ()
-        doubted = [source for source in sources if source.is_in_doubt and not source.unusable]
-        if doubted and loan:
-            found[account.key] = advise_on_doubt(loan, account.venue, doubted[0])
-        elif stop and loan and not loan.is_repaid:
+        if stop and loan and not loan.is_repaid:
             found[account.key] = advise_on_suspension(loan, account.venue, stop)
         elif stop and (other := found.get(account.key)) and other.cause:
             found[account.key] = replace(other, cause=f"{other.cause}; {stop.suspension_text}")

@@ -293,10 +293,11 @@ def _size(amount: int, steps: int = 100) -> int:
 
 def _outline(status: AccountStatus) -> object:
     """Return the parts of a status that the advice depends on."""
-    state = status.protection.state
+    state = status.protection.basic.state
     steps = 0 if state is ProtectionState.PROTECTED else 5
     orders = [(not one.unusable, not one.warning, _size(one.held, steps)) for one in status.orders]
-    return state, status.protection.shortage, orders
+    concerns = {concern.kind for concern in status.protection.concerns}
+    return state, status.protection.shortage, orders, concerns
 
 
 def _unguarded_conditions(
@@ -331,7 +332,9 @@ def _order_conditions(address: _Address, statuses: Sequence[AccountStatus]) -> I
     found = review.by_account(address.intent, statuses, address.advice or {}, address.new or {})
     for status in statuses:
         advice, venue = found.get(status.account.key, OrderAdvice()), status.account.venue
-        is_alone = status.protection.state is ProtectionState.PROTECTED and not advice.degrades
+        is_alone = (
+            status.protection.basic.state is ProtectionState.PROTECTED and not advice.degrades
+        )
         if advice.cause and advice.remedy and is_alone:
             cause = f"for {subject} at {status.venue_name}, {advice.cause}"
             yield Condition(

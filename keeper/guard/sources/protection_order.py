@@ -1,6 +1,5 @@
 """Repay a loan or add collateral with an owner's funds or collateral, under a protection order."""
 
-from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
@@ -11,16 +10,14 @@ from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
 from keeper.chain.sequence import in_sequence
 from keeper.common.condition import Condition
-from keeper.common.errors import RemoteFault
-from keeper.common.schedule import Schedule
 from keeper.common.units import PPM, ceil_div
 from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.guard.adapters.morpho_blue import MorphoMarket
-from keeper.guard.background import RECHECK, repeat
+from keeper.guard.background import repeat
 from keeper.guard.formatting import NO_DEBT, USD, approx_dollars
 from keeper.guard.known_loan import CHANGED
 from keeper.guard.loans import funding
 from keeper.guard.loans.balances import Balances
+from keeper.guard.loans.own_repayments import OwnRepayments
 from keeper.guard.loans.stop_loss import StopLoans, StopReading, stop_source
 from keeper.guard.market import LendingMarket
 from keeper.guard.orders.calls import protect_call
@@ -66,7 +63,7 @@ class ProtectionOrders(SignedOrders[LoanOrder]):
         self._in_use: set[OrderKey] = set()
         """The orders with a pending rescue, which a rehearsal would race."""
         self._stops = StopLoans(is_foreign=services.for_fee)
-        self._old_reads = defaultdict[OrderKey, Schedule](lambda: Schedule(RECHECK))
+        self._repayments = OwnRepayments(services.tracker)
 
     def load(self, store: GuardStore) -> None:
         """Read the loans that the stop losses are for."""
@@ -104,24 +101,19 @@ class ProtectionOrders(SignedOrders[LoanOrder]):
             if not (output := reading.outputs.get(loan.market.shares_read(position.owner, token))):
                 return replace(loan, doubt=CHANGED)
             position = replace(position, debts=(replace(debt, shares=decode_debt_shares(output)),))
-        stop = StopReading(position, reading.funds.timestamp, token, loan.view.total_left)
+        stop = StopReading(
+            position=position,
+            timestamp=reading.funds.timestamp,
+            token=token,
+            total_left=loan.view.total_left,
+            repayments=self._repayments.of(account, loan.market, position.owner, token),
+        )
         return replace(loan, doubt=self._stops.observe((account, loan.watched.digest), stop))
 
     async def refresh(self) -> None:
-        """Rehearse the orders that are due, and read the shares that release 0.4 did not store."""
+        """Read the receipts that the stop losses need, and rehearse the orders that are due."""
+        await self._repayments.read()
         await super().refresh()
-        for key, loan in list(self.latest.items()):
-            block, market = self._stops.block_to_read(key), loan.market
-            if block and loan.doubt and self._old_reads[key].is_due():
-                assert isinstance(market, AaveMarket | MorphoMarket)
-                try:
-                    (old,) = await market.chain.by_number([block])
-                    shares = await market.debt_shares(
-                        loan.position.owner, loan.order.token, old.ref
-                    )
-                    self._stops.add_shares(key, shares)
-                except (RemoteFault, ValueError) as error:  # the endpoint may keep no old state
-                    self._old_reads[key].fail(str(error))
 
     def conditions(self) -> Iterator[Condition]:
         """Report the cancellations that a reorg has undone."""
@@ -145,8 +137,10 @@ class ProtectionOrders(SignedOrders[LoanOrder]):
         return was_used or (not current.is_sale and current.position.health_ppm >= rescue.below_ppm)
 
     def follow(self, progress: dict[bytes, RescueProgress], reading: LendingReading) -> None:
-        """Mark the lost races, and note which orders are in use."""
+        """Mark the lost races, and note the repayments and which orders are in use."""
         super().follow(progress, reading)
+        with_stops = {key[0] for key, loan in self.latest.items() if loan.order.stop_price}
+        self._repayments.follow(progress.values(), with_stops)
         sending = set()
         for entry in progress.values():
             if entry.phase is Phase.SENDING:

@@ -189,7 +189,7 @@ class UnwindOrders(LoanSource):
         if (left_s := order.until - reading.funds.timestamp) < 0:
             return replace(source, unusable="the order has expired")
         if left_s < funding.EXPIRY_WARNING_S:
-            source = replace(source, warning=f"the unwind order expires in {duration(left_s)}")
+            source = replace(source, expiry=f"the unwind order expires in {duration(left_s)}")
         debt, sold = quote.debt_of(position), find_token(position.collaterals, order.collateral)
         if debt is None or sold is None:
             return replace(source, unusable="the position lacks the order's debt or collateral")

@@ -1,6 +1,7 @@
 """Turn the protection state of each guarded account into conditions, without I/O or a clock.
 
-`live` is whether the keeper may send transactions.
+An account has one condition for its protection from a liquidation, and one for each kind of its
+concerns. None of them replaces another. `live` is whether the keeper may send transactions.
 """
 
 from collections import Counter
@@ -16,7 +17,7 @@ from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import Shortage, needed_limit
 from keeper.guard.port import KeyRefused
 from keeper.guard.position import Position
-from keeper.guard.protection import STALE_S, ProtectionState
+from keeper.guard.protection import STALE_S, ConcernKind, ProtectionState
 from keeper.guard.rescue import RescueMethod
 from keeper.guard.status import AccountStatus
 from keeper.node.monitoring.alerts import Urgency
@@ -24,14 +25,10 @@ from keeper.node.monitoring.kinds import ALERT_KINDS
 
 SHOWN_WEI = 10**14
 """Amounts of gas are shown rounded down to this."""
-MATCH_THE_LEGS = Remedy(
-    "Restore the sizes yourself, or declare the pair again to accept them, and check:",
-    "keeper guard pairs",
-)
 _GRADES = (
     ("unread",),
-    ("floor", "funds", "limit", "overdue", "slow_rescue", "rescuing", "delta"),
-    ("unprotected", "uneven"),
+    ("floor", "funds", "limit", "overdue", "slow_rescue", "rescuing"),
+    ("unprotected",),
     ("guard_gas",),
     ("degraded",),
 )
@@ -41,14 +38,11 @@ _PENDING_STATES = (ProtectionState.RESCUING, ProtectionState.OVERDUE, Protection
 
 
 def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Remedy:
-    """Return the owner's remedies for an account that is not protected."""
-    protection, account = status.protection, status.account
+    """Return the owner's step for an account that is not protected, apart from its concerns."""
+    protection, account = status.protection.basic, status.account
     owner = "0x" + account.owner.hex()
-    is_calm = protection.state is ProtectionState.DEGRADED and not protection.endangered
     if isinstance(status.fault, KeyRefused):
         return Remedy(sentence(status.fault.remedy))
-    if protection.open_delta and (is_calm or not protection.is_uneven):
-        return MATCH_THE_LEGS
     if protection.state is ProtectionState.UNKNOWN:
         return Remedy("Check the endpoints:", "keeper doctor")
     if protection.state is ProtectionState.OVERDUE or protection.slow:
@@ -57,6 +51,8 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
         )
     if not live:
         return Remedy("Let the keeper send transactions:", "keeper mode live")
+    if step := _unblocking_step(status):
+        return step
     if status.advice and status.advice.remedy and protection.shortage is not Shortage.GAS:
         return status.advice.remedy
     if protection.shortage is Shortage.LIMIT and status.planned and status.decision:
@@ -83,6 +79,17 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
     return _key_step(status) or Remedy("See all funding sources:", f"keeper guard explain {owner}")
 
 
+def _unblocking_step(status: AccountStatus) -> Remedy | None:
+    """Return the step for collateral that keeps the venue from releasing what an order sells."""
+    planned = status.planned
+    if not (planned and isinstance(loan := planned.state, Position) and loan.advice):
+        return None
+    if not any(loan.advice in source.unusable for source in planned.sources):
+        return None
+    command = f"keeper guard explain 0x{loan.owner.hex()} --venue {status.account.venue}"
+    return Remedy(f"{loan.unblocking_step} at {loan.place}, and check:", command)
+
+
 def _key_step(status: AccountStatus) -> Remedy | None:
     state = status.planned.state if status.planned else None
     return state.key_step if isinstance(state, MarginState) else None
@@ -104,13 +111,8 @@ def _needed_tokens(status: AccountStatus) -> str:
 
 def _alert_kind(status: AccountStatus, *, live: bool) -> str:
     """Return the kind of an account's alert; "floor" means that it is below its trigger."""
-    protection, planned = status.protection, status.planned
+    protection, planned = status.protection.basic, status.planned
     state = protection.state
-    if protection.is_uneven:  # it can last for months, and must hide no urgent alert
-        if state is ProtectionState.DEGRADED and not protection.endangered:
-            return "uneven"
-    elif protection.open_delta and state is not ProtectionState.UNKNOWN:
-        return "delta"
     if state is ProtectionState.RESCUING and protection.slow:
         return "slow_rescue"
     if state in _PENDING_STATES:
@@ -156,7 +158,7 @@ class AccountConditions:
         for status in statuses:
             subject = short(status.account.owner)
             venue = status.account.venue if accounts_of[status.account.owner] > 1 else ""
-            if status.protection.state is ProtectionState.PROTECTED:
+            if status.protection.basic.state is ProtectionState.PROTECTED:
                 found += _passed(subject, venue)
             elif status.protection.is_starting or (
                 status.planned is None
@@ -173,6 +175,7 @@ class AccountConditions:
                 worst = min(_GRADE_OF[kind] for kind in failed)
                 found += failed.values()
                 found += (one for one in _passed(subject, venue, worst) if one.kind not in failed)
+            found += _concern_conditions(status, subject, venue)
         return found
 
     def _lasting(
@@ -183,12 +186,11 @@ class AccountConditions:
         earlier: Mapping[str, tuple[Condition, float]],
     ) -> Iterator[Condition]:
         """Yield an account's bad conditions: the current one, and earlier ones that still apply."""
-        protection, kind = status.protection, current.kind
+        protection, kind = status.protection.basic, current.kind
         yield current
-        if protection.is_uneven and kind == ProtectionState.UNPROTECTED.value:
-            yield replace(current, kind="uneven", remedies=(MATCH_THE_LEGS,))
+        copy = replace(current, uusd=0)  # only the current one is sent again for its dollars
         still_urgent = {
-            other: (replace(current, kind=other, remedies=current.remedies or old.remedies), since)
+            other: (replace(copy, kind=other, remedies=current.remedies or old.remedies), since)
             for other, (old, since) in earlier.items()
             if (protection.endangered or protection.state in _PENDING_STATES)
             and other not in (kind, "unread")
@@ -202,7 +204,7 @@ class AccountConditions:
 
 def _current(status: AccountStatus, venue: str, funding_address: str, *, live: bool) -> Condition:
     """Return the condition that describes an account which is not protected."""
-    protection, subject = status.protection, short(status.account.owner)
+    protection = status.protection.basic
     kind = _alert_kind(status, live=live)
     if kind == "degraded" and protection.shortage is Shortage.GAS and not protection.is_failing:
         kind = "guard_gas"  # the alert about the gas names the cause
@@ -210,9 +212,55 @@ def _current(status: AccountStatus, venue: str, funding_address: str, *, live: b
     advised = (
         () if is_silent else (remedy_of(status, funding_address, live=live), _key_step(status))
     )
-    steps = tuple(dict.fromkeys(filter(None, advised)))
-    name = venue and status.venue_name
-    reason = f"for {subject}{name and f' at {name}'}, {protection.reason}"
-    return Condition(
-        kind, subject, State.BAD, reason, steps, venue, not protection.is_failing, name
+    return replace(
+        _bad(status, venue, kind, protection.reason),
+        remedies=tuple(dict.fromkeys(filter(None, advised))),
+        tolerated=not protection.is_failing,
+        uusd=status.decision.full_rescue if status.decision and protection.endangered else 0,
     )
+
+
+def _bad(status: AccountStatus, venue: str, kind: str, cause: str) -> Condition:
+    subject = short(status.account.owner)
+    name = venue and status.venue_name
+    cause = f"for {subject}{name and f' at {name}'}, {cause}"
+    return Condition(kind, subject, State.BAD, cause, venue=venue, venue_name=name)
+
+
+@lru_cache(maxsize=4_096)
+def _without_concerns(subject: str, venue: str, state: State) -> tuple[Condition, ...]:
+    return tuple(Condition(kind.value, subject, state, venue=venue) for kind in ConcernKind)
+
+
+def _concern_conditions(status: AccountStatus, subject: str, venue: str) -> Sequence[Condition]:
+    """Return one condition for each kind of concern."""
+    protection = status.protection
+    if protection.state is ProtectionState.PROTECTED:
+        return _without_concerns(subject, venue, State.OK)
+    if protection.state is ProtectionState.UNKNOWN:
+        return _without_concerns(subject, venue, State.UNKNOWN)
+    largest_first = sorted(protection.concerns, key=lambda concern: -concern.uusd)
+    found = []
+    for kind in ConcernKind:
+        if concerns := [concern for concern in largest_first if concern.kind is kind]:
+            condition = replace(
+                _bad(status, venue, kind.value, "; ".join(one.cause for one in concerns)),
+                remedies=tuple(dict.fromkeys(step for one in concerns for step in one.remedies)),
+                tolerated=not (kind is ConcernKind.DELTA and protection.is_failing),
+                uusd=sum(one.uusd for one in concerns),
+            )
+        else:
+            state = State.UNKNOWN if _may_still_apply(status, kind) else State.OK
+            condition = Condition(kind.value, subject, state, venue=venue)
+        found.append(condition)
+    return found
+
+
+def _may_still_apply(status: AccountStatus, kind: ConcernKind) -> bool:
+    """Return whether the absence of a concern does not show that it has ended."""
+    if kind in (ConcernKind.DELTA, ConcernKind.UNEVEN):
+        return kind is ConcernKind.UNEVEN and bool(status.protection.open_delta)
+    sources = status.planned.sources if status.planned else ()
+    if kind is ConcernKind.DOUBT:
+        sources = [one for one in sources if one.order and one.method is RescueMethod.UNWIND]
+    return any(one.unusable for one in sources if one.order or one.method is RescueMethod.UNWIND)

@@ -4,6 +4,7 @@ The guard protects the owner's positions from liquidation. It sends from the acc
 `SETTLEMENT`, and only in live mode.
 """
 
+from keeper.common.condition import Remedy
 from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.common.formatting import short
 from keeper.guard.inspection import inspect
@@ -17,6 +18,7 @@ from keeper.guard.status import AccountStatus, as_reported
 from keeper.guard.wiring import has_guarded_accounts
 from keeper.node.dashboard.guard_alerts import remedy_of
 from keeper.node.doctor.finding import Finding, Grade, failure, ok, warning
+from keeper.node.monitoring.kinds import ALERT_KINDS
 from keeper.node.monitoring.notifier import setup_steps
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
@@ -46,12 +48,14 @@ async def examine(
         ]
         return graded + await _key_findings(guard)
 
+    found = _published_stops(reported)
     try:
-        if keys is None or not has_guarded_accounts(config):
-            return []
-        return await inspect(session, config, account_of(keys, SenderRole.SETTLEMENT), findings)
+        if keys is not None and has_guarded_accounts(config):
+            sender = account_of(keys, SenderRole.SETTLEMENT)
+            found += await inspect(session, config, sender, findings)
     except FlowkeeperError as error:
-        return [failure("guard", str(error), "`keeper guard list` shows the guarded accounts")]
+        found.append(failure("guard", str(error), "`keeper guard list` shows the guarded accounts"))
+    return found
 
 
 async def _key_findings(guard: Guard) -> list[Finding]:
@@ -83,10 +87,22 @@ def grade_account(
     protection = status.protection if running else while_stopped(status.protection)
     name = f"{short(status.account.owner)} at {status.venue_name}"
     text = f"{name} is {protection.state.value}: {protection.reason}"
-    if not running and (state is ProtectionState.PROTECTED or state in _TOLERABLE):
-        return warning("guard", text, "Start the keeper: keeper run")
-    if state is ProtectionState.PROTECTED:
+    if running and state is ProtectionState.PROTECTED:
         return ok("guard", text)
-    remedy = remedy_of(status, funding_address, live=live)
-    tolerable = state in _TOLERABLE or (not live and state is ProtectionState.UNPROTECTED)
-    return (warning if tolerable else failure)("guard", text, f"{remedy.text} {remedy.command}")
+    steps = [step for concern in protection.concerns for step in concern.remedies]
+    if not running and (state is ProtectionState.PROTECTED or state in _TOLERABLE):
+        steps.append(Remedy("Start the keeper:", "keeper run"))
+    elif status.protection.basic.state is not ProtectionState.PROTECTED:
+        steps.insert(0, remedy_of(status, funding_address, live=live))
+    remedy = "\n".join(f"{step.text} {step.command}".rstrip() for step in dict.fromkeys(steps))
+    tolerable = state is ProtectionState.PROTECTED or state in _TOLERABLE
+    tolerable |= not live and state is ProtectionState.UNPROTECTED
+    return (warning if tolerable else failure)("guard", text, remedy)
+
+
+def _published_stops(reported: object) -> list[Finding]:
+    """Return the published stop losses that a running keeper cannot execute at their prices."""
+    health = reported.get("health") if isinstance(reported, dict) else None
+    notes = health.get("notes", ()) if isinstance(health, dict) else ()
+    kind = ALERT_KINDS["published_stop"]
+    return [warning("guard", text, kind.advice) for code, text in notes if code == kind.code]

@@ -83,6 +83,18 @@ _GUARD = {
         "Run the alert's command, which signs and cancels only the difference.",
         raise_after_s=20.0,
     ),
+    "doubt": AlertKind(
+        SOON, NOTE, "guard", "A stop loss is in doubt.", "The stop loss is no longer in doubt",
+        "Its loan was mostly repaid or may be another one, so it sells only as a last resort.",
+        "Confirm or replace it with the alert's command.",
+        raise_after_s=20.0,
+    ),
+    "expiry": AlertKind(
+        SOON, NOTE, "guard", "An order expires soon.", "No needed order expires soon",
+        "An order of a guarded account ends within seven days.",
+        "Renew it with the alert's command.",
+        raise_after_s=20.0,
+    ),
     "unsearched": AlertKind(
         SOON, NOTE, "unsearched", "New loans may be missed.", "Loans are searched again",
         "The search for a guarded address's loans or funds has failed for two minutes.",
@@ -95,6 +107,14 @@ _GUARD = {
         " `keeper guard serve --off`.",
         starting_code="starting",
     ),
+    "published_stop": AlertKind(
+        SOON, NOTE, "published_stop", "A served stop is in doubt.", "No served stop is in doubt",
+        "The keeper cannot identify the loan of a published stop loss, which therefore sells only"
+        " as a last resort.",
+        "Ask its owner to repeat `keeper guard add` with `--stop-loss PRICE`. If logs are unread,"
+        " use an endpoint that allows more blocks in a query.",
+        raise_after_s=20.0,
+    ),
     # The owner gets one message, when the rescue has worked.
     "rescuing": AlertKind(
         SOON, MAY_FAIL, "guard", "A rescue is under way.", "The rescue has ended",
@@ -105,13 +125,13 @@ _GUARD = {
     "delta": AlertKind(
         ACT, MAY_FAIL, "guard", "A pair has an open delta.", "The pair needs no order",
         "The legs of a hedge no longer match, and the guard has not restored them.",
-        "Restore the sizes yourself or declare the pair again, and check `keeper guard pairs`.",
+        "Return what you have moved, then match the sides, and check `keeper guard pairs`.",
         raise_after_s=10.0, alternates_with="uneven",
     ),
     "uneven": AlertKind(
         SOON, MAY_FAIL, "guard", "A pair is uneven.", "The pair is even again",
-        "One side has grown or moved, or your other holdings have changed. No order follows.",
-        "Restore the sizes, or declare the pair again, with a moved position as a further leg.",
+        "One side has grown or moved, or your net size is not the declared one. No order follows.",
+        "Restore the sizes, or add a moved position to the pair as a further leg.",
         raise_after_s=10.0, alternates_with="delta",
     ),
     "carry": AlertKind(

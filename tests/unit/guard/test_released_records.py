@@ -45,8 +45,8 @@ ADDED = {
         "fee": 0, "cost": 0, "price": 0, "limit": 0, "fill_price": 0, "fair": 0, "units": 0,
         "debt": 0,
     },
-    # The stop loss is in doubt until the guard has read the shares at the stored block.
-    "KnownLoan": {"shares": 0, "highest_shares": 0},
+    # The stored amounts identify the loan, and no repayment of the guard is counted.
+    "KnownLoan": {"shares": 0, "highest_shares": 0, "repaid_block": 0},
     # A perpetual or a loan in the group's own asset.
     "GroupLeg": {"asset": "", "ratio": 1, "spot": False},
     # Nothing has been learnt about the leg.

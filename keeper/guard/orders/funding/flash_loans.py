@@ -4,13 +4,14 @@ from collections.abc import Sequence
 from functools import partial
 
 from keeper.chain.port import Call
+from keeper.common.abi import calldata
 from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.formatting import approx_dollars
 from keeper.guard.loans.funding import units_to_repay
 from keeper.guard.loans.liquidity import Liquidity, read_liquidity
 from keeper.guard.orders.model import UNLIMITED, ZERO
 from keeper.guard.position import TokenPosition
-from keeper.venues.aave_v3.calls import first_word
+from keeper.venues.aave_v3.calls import FLASH_LOANS, first_word
 from keeper.venues.aave_v3.flash_cash import FlashCash
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.tokens import balance_read
@@ -37,10 +38,14 @@ async def measure_cash(market: AaveMarket, debt: TokenPosition, reader: BlockRea
 
 def _reads(market: AaveMarket, debt: TokenPosition) -> list[Call]:
     free = [balance_read(debt.token, market.morpho)] if market.morpho else []
-    return [*market.cash_reads(debt.token), *free]
+    configuration = Call(market.contract, calldata("getConfiguration(address)", debt.token))
+    return [configuration, *market.cash_reads(debt.token), *free]
 
 
 def _cash(outputs: Sequence[bytes], *, has_morpho: bool) -> tuple[int, int]:
-    """Return the cash of the pool and of Morpho Blue."""
+    """Return the cash of the pool and of Morpho Blue. A reserve without flash loans has none."""
+    configuration, *outputs = outputs
     of_pool, free = (outputs[:-1], first_word(outputs[-1])) if has_morpho else (outputs, 0)
+    if configuration and not first_word(configuration) & FLASH_LOANS:
+        return 0, free
     return min(map(first_word, filter(None, of_pool)), default=UNLIMITED), free

@@ -3,9 +3,9 @@
     Published logs ─▶ candidates ─▶ ranked by the debt that they can repay ─▶ published.db ─▶ Guard
 
 Anyone can publish anything, so the orders get a `Guard` of their own: its requests, its database
-and its sending account are not those of the operator's loans, and its loans raise no alerts. An
-order counts only for the owner's own loan at a configured venue. Its rank is bounded by that loan's
-debt, which costs capital, so dust cannot displace an honest order.
+and its sending account are not those of the operator's loans, and its loans raise an alert only for
+a stop loss in doubt. An order counts only for the owner's own loan at a configured venue. Its rank
+is bounded by that loan's debt, which costs capital, so dust cannot displace an honest order.
 """
 
 import math
@@ -21,9 +21,9 @@ from keeper.chain.port import BlockRef, Chain
 from keeper.chain.rate_limit import Priority, priority
 from keeper.common.chain_facts import FACTS
 from keeper.common.clock import CLOCK, Instant
-from keeper.common.condition import Condition, Remedy, check, unknown
+from keeper.common.condition import Condition, Remedy, bad, check, ok, unknown
 from keeper.common.errors import RemoteFault
-from keeper.common.formatting import chain_name
+from keeper.common.formatting import chain_name, count, short
 from keeper.common.metrics import Metrics
 from keeper.common.schedule import Backoff, Schedule
 from keeper.common.store import Store
@@ -33,12 +33,12 @@ from keeper.guard.adapters.morpho_blue import MorphoMarket
 from keeper.guard.background import RECHECK, repeat
 from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.history import DAY_S, phase_of
-from keeper.guard.known_loan import KnownLoan
+from keeper.guard.known_loan import CHANGED
 from keeper.guard.loans.balances import Balances
 from keeper.guard.loans.directory import LendingVenues
-from keeper.guard.market import LendingMarket
 from keeper.guard.orders import reads
 from keeper.guard.orders.funding.loan_order import loan_order
+from keeper.guard.orders.funding.published_stops import LoanSearch, identify_loans
 from keeper.guard.orders.funding.watched import OrderRehearsal, WatchedOrder
 from keeper.guard.orders.model import ProtectionOrder, SignedProtectOrder, Source
 from keeper.guard.orders.typed_data import contract_address, digest, dumps, loads
@@ -67,8 +67,7 @@ MIN_VALUE = 10 * USD
 MAX_MISSES, MAX_REFUSALS = 3, 30
 """A loan is not served after so many failed rescues within a day: those that cost gas, and those
 that cost only requests, as they do behind a lagging endpoint."""
-MAX_SHARE_RETRIES = 2
-"""An endpoint may keep no old state. After these retries, the next attempt waits for `RANK_S`."""
+_PUBLISH_AGAIN = Remedy("Ask its owner to repeat `keeper guard add` with --stop-loss PRICE.")
 _CATCH_UP = Remedy(
     "If this lasts, use an endpoint that allows more blocks in a query for logs, or stop serving:",
     "keeper guard serve --off",
@@ -97,7 +96,7 @@ class PublishedOrder:
         value: the part of that debt that it could repay then.
         pays: it was usable then, and its fee covered the gas.
         rankings: the attempts at that reading.
-        block: where a stop loss was published, until its loan at that block is stored.
+        search: for a stop loss's loan, until that is stored.
     """
 
     signed: SignedProtectOrder[ProtectionOrder]
@@ -106,7 +105,7 @@ class PublishedOrder:
     value: int = 0
     pays: bool = False
     rankings: Schedule = field(default_factory=lambda: Schedule(_RANKINGS))
-    block: BlockRef | None = None
+    search: LoanSearch | None = None
 
     @property
     def account(self) -> GuardedAccount:
@@ -159,6 +158,9 @@ class PublishedOrderService:
         self._scans: dict[ChainId, _Scan] = {}
         self._candidates: dict[ChainId, dict[bytes, PublishedOrder]] = defaultdict(dict)
         self._schedules: dict[ChainId, Schedule] = defaultdict(lambda: Schedule(_SCANS))
+        self._loan_searches: dict[ChainId, Schedule] = defaultdict(lambda: Schedule(_SCANS))
+        self._doubted: set[bytes] = set()
+        """The digests of the served stop losses whose loans may be other ones."""
         self._repeat_at: dict[ChainId, Instant] = {}
         self._unread_blocks: dict[ChainId, int] = {}
         self._known = set(store.known_loans())
@@ -183,7 +185,7 @@ class PublishedOrderService:
                     nursery.start_soon(repeat, "published orders", partial(self.update, chain))
 
     def conditions(self) -> Iterator[Condition]:
-        """Report for each chain whether the last scan has read all published orders."""
+        """Report for each chain whether all orders are read, and all stop losses identified."""
         for chain in sorted({chain for chain, _, _ in self._venues}):
             scans, unread = self._schedules[chain], self._unread_blocks.get(chain)
             search = f"the search for published orders on {chain_name(chain)}"
@@ -194,6 +196,26 @@ class PublishedOrderService:
                 yield check("published", str(chain), cause, _CATCH_UP)
             else:
                 yield unknown("published", str(chain), f"{search} has not finished")
+            yield self._stop_condition(chain)
+
+    def _stop_condition(self, chain: ChainId) -> Condition:
+        stops = [one for key, one in self._candidates[chain].items() if key in self._doubted]
+        if not stops:
+            return (ok if chain in self._unread_blocks else unknown)("published_stop", str(chain))
+        largest = max(stops, key=lambda one: one.debt)
+        if (largest.account.key, digest(largest.signed.order)) in self._known:
+            why = "its debt has changed while this keeper did not read it"
+        else:
+            why = (largest.search and largest.search.failure) or "its publication was not found"
+        cause = (
+            f"the published stop loss of {short(largest.account.owner)} on {chain_name(chain)}"
+            f" sells only as a last resort, because {why}"
+        )
+        if len(stops) > 1:
+            cause += f"; {count(len(stops) - 1, 'smaller one is', 'smaller ones are')} in doubt too"
+        steps = (_PUBLISH_AGAIN, _CATCH_UP) if largest.search else (_PUBLISH_AGAIN,)
+        condition = bad("published_stop", str(chain), cause, *steps)
+        return replace(condition, uusd=sum(one.debt for one in stops))
 
     async def update(self, chain: ChainId) -> None:
         """Scan a chain if that is due, and hand the best orders to the guard.
@@ -219,6 +241,7 @@ class PublishedOrderService:
             if self._scans[chain].old_next >= self._scans[chain].old_end:
                 pause_s = _SEARCHES.pause_s(1, CLOCK.age_s(self._started_at))
                 self._repeat_at.setdefault(chain, Instant(CLOCK.now() + pause_s))
+        await self._identify_loans(chain)
         self._serve()
 
     def _consider(
@@ -231,11 +254,12 @@ class PublishedOrderService:
             key = digest(signed.order)
             candidate = self._candidates[terms.chain].setdefault(key, PublishedOrder(signed, venue))
             is_new = signed.order.stop_price and (candidate.account.key, key) not in self._known
-            if is_new and block:
-                if candidate.block is None:
-                    candidate.rankings.doubt()
-                if candidate.block is None or block.number <= candidate.block.number + REORG_BLOCKS:
-                    candidate.block = block
+            if not (is_new and block):
+                return
+            found = candidate.search.published if candidate.search else None
+            if found is None or (block != found and block.number <= found.number + REORG_BLOCKS):
+                candidate.search = LoanSearch(signed.order, block, next_block=block.number)
+                self._loan_searches[terms.chain].succeed()  # it waits for no backoff of another
 
     async def _scan(self, chain: ChainId) -> None:
         """Read the new logs first, and then old ones, within the bounds of one scan."""
@@ -307,24 +331,31 @@ class PublishedOrderService:
                 usable = 0 if loan.unusable else loan.value_for(view.usable)
                 one.debt = position.debt if view.total_left else 0
                 one.value, one.pays = min(usable, one.debt), not source.unusable
-                failure = await self._identify_loan(one, market)
             one.rankings.finish(failure)
 
-    async def _identify_loan(self, stop: PublishedOrder, market: LendingMarket) -> str:
-        """Store the loan for which a stop loss was published. Return a failure to retry soon."""
-        if stop.block is None or stop.value < MIN_VALUE:
-            return ""
-        assert isinstance(market, AaveMarket | MorphoMarket)
-        order = stop.signed.order
-        try:
-            shares = await market.debt_shares(order.terms.owner, order.token, stop.block)
-        except (RemoteFault, ValueError) as error:
-            return str(error) if stop.rankings.failures < MAX_SHARE_RETRIES else ""
-        key = stop.account.key, digest(order)
-        self._store.save_known_loan(key, KnownLoan(shares=shares, highest_shares=shares))
-        self._known.add(key)
-        stop.block = self._served = None  # the guard loads its orders again
-        return ""
+    async def _identify_loans(self, chain: ChainId) -> None:
+        """Search for the loans of the stop losses that have none, and store the results."""
+        if not self._loan_searches[chain].is_due():
+            return
+        by_venue: dict[str, dict[LoanSearch, PublishedOrder]] = defaultdict(dict)
+        for one in self._candidates[chain].values():
+            if one.search and one.debt >= MIN_VALUE:
+                by_venue[one.venue][one.search] = one
+        failure = ""
+        for venue, stops in by_venue.items():
+            market = Markets(self._config, self._chains).get(venue)
+            assert isinstance(market, AaveMarket | MorphoMarket)
+            await identify_loans(market, list(stops))
+            for search, stop in stops.items():
+                if search.loan is None:
+                    failure = search.failure
+                    continue
+                key = stop.account.key, digest(search.order)
+                self._store.save_known_loan(key, search.loan)
+                self._known.add(key)
+                stop.search = None
+                self._served = None  # the guard loads its orders again
+        self._loan_searches[chain].finish(failure)
 
     def _serve(self) -> None:
         """Store the best orders of each chain as the guard's accounts, if they have changed.
@@ -339,8 +370,13 @@ class PublishedOrderService:
             and rescue.began_s > since_s
             and phase_of(rescue, guard.progress) in (Phase.REVERTED, Phase.FAILED)
         )
-        failing = {
-            order.digest for status in guard.statuses() for order in status.orders if order.unusable
+        statuses = guard.statuses()
+        failing = {order.digest for status in statuses for order in status.orders if order.unusable}
+        self._doubted = {
+            source.order
+            for status in statuses
+            for source in (status.planned.sources if status.planned else ())
+            if source.doubt == CHANGED
         }
         chosen: list[PublishedOrder] = []
         for candidates in self._candidates.values():

@@ -52,7 +52,7 @@ class OrderView:
     Args:
         name: of its funds, for people.
         unusable: why it cannot be used. Empty funds are no such reason, since more can arrive.
-        warning: that it expires soon, or that its chain's endpoint lags.
+        warning: that its chain's endpoint lags.
         held, allowance, withdrawable: as in `reads.Available`.
         is_estimate: only a rehearsal shows how much of its vault can be withdrawn.
         approved: the allowance on chain. For the keeper's own funds, `allowance` is unlimited.
@@ -65,6 +65,7 @@ class OrderView:
         liquidity_loss: a clause if a pool or some cash no longer allows what was rehearsed.
         has_more_liquidity: they may allow more than what was rehearsed.
         is_unread: the last reading of its chain failed, so nothing shows that it has changed.
+        expiry: a clause if it expires soon.
     """
 
     name: str
@@ -85,6 +86,7 @@ class OrderView:
     liquidity_loss: str = ""
     has_more_liquidity: bool = False
     is_unread: bool = False
+    expiry: str = ""
 
     @property
     def funds(self) -> int:
@@ -238,7 +240,7 @@ class WatchedOrder(Generic[OrderT]):
             block=funds.number, reported=available.withdrawable,
         )  # fmt: skip
         if 0 <= (left_s := terms.until - funds.timestamp) < EXPIRY_WARNING_S:
-            view = replace(view, warning=f"the order for {view.name} expires in {duration(left_s)}")
+            view = replace(view, expiry=f"the order for {view.name} expires in {duration(left_s)}")
         if funds.age.stale and isinstance(order, BridgeOrder):  # a loan's chain reports it itself
             view = replace(
                 view, warning=f"the balance of {view.name} is not current: {funds.age.stale}"
@@ -284,7 +286,9 @@ class WatchedOrder(Generic[OrderT]):
         return problem.sentence if problem and problem not in waived else ""
 
     def with_warning(self, view: OrderView, source: FundingSource) -> FundingSource:
-        """Return the order's funding source, with a warning if it has no valid rehearsal."""
+        """Return the order's funding source with its expiry, and a warning about its rehearsal."""
+        if view.expiry:
+            source = replace(source, expiry=view.expiry)
         if source.unusable or source.warning:
             return source
         if self.rehearsal is None:
@@ -308,11 +312,12 @@ class WatchedOrder(Generic[OrderT]):
             asset.value_of(units) if asset else 0
             for units in (view.held, view.allowance, view.left)
         )
+        warning = "; ".join(filter(None, (source.expiry, source.doubt_text, source.warning)))
         return SignedOrderStatus(
             self.digest, "bridge" if isinstance(self.order, BridgeOrder) else "protection",
             self.order.terms.chain, source.name, held, 0 if source.unusable else source.capacity,
             allowance, left, self.order.terms.until, source.unusable,
-            source.warning, condition_text(self.order, position),
+            warning, condition_text(self.order, position),
         )  # fmt: skip
 
 

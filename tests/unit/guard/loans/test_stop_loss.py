@@ -7,8 +7,8 @@ from decimal import Decimal
 import pytest
 
 from keeper.common.store import Store
-from keeper.guard.known_loan import CHANGED, MOSTLY_REPAID, REPAID, KnownLoan
-from keeper.guard.loans.stop_loss import StopLoans, StopReading, stop_source
+from keeper.guard.known_loan import CHANGED, MOSTLY_REPAID, REPAID, KnownLoan, KnownToken
+from keeper.guard.loans.stop_loss import Repayment, StopLoans, StopReading, stop_source
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.planner import PlannedAccount, plan
 from keeper.guard.port import FundingSource
@@ -27,9 +27,9 @@ def loan(shares, dollars=12_000):
     return Position(OWNER, BASE, 20_000 * 830_000 // dollars, debts, (token("WETH", 20_000),))
 
 
-def read(stops, second, shares, left=10, key=KEY, dollars=12_000):
+def read(stops, second, shares, left=10, key=KEY, dollars=12_000, own=()):
     position = replace(loan(shares, dollars), block=second)
-    return stops.observe(key, StopReading(position, second, USDC, left))
+    return stops.observe(key, StopReading(position, second, USDC, left, own))
 
 
 def started(store, *, is_foreign=False):
@@ -64,6 +64,52 @@ async def test_the_shares_decide_also_after_a_restart(store, readings, doubt):
     assert [read(stops, *row) for row in [(0, 1_000), *readings]][-1] == doubt
     await stops.save()
     assert read(started(store), 2 * DAY, readings[-1][1], dollars=13_000) == doubt
+
+
+@pytest.mark.parametrize(
+    ("own", "readings", "doubt"),
+    [
+        ([(3, 100)], [(DAY, 900)], ""),
+        ([(3, 100)], [(DAY, 899)], ""),  # Aave may round up
+        ([(3, 100)], [(DAY, 898)], CHANGED),
+        ([(3, 100)], [(5, 900), (DAY, 800)], CHANGED),
+        ([(3, 300), (8, 300), (13, 300)], [(5, 700), (DAY, 100)], ""),
+        ([(8, 300)], [(5, 600), (10, 300)], ""),
+        ([(3, 400)], [(5, 600), (10, 290)], MOSTLY_REPAID),
+        ([(3, 1_000)], [(5, 0), (10, 500)], CHANGED),
+    ],
+)
+async def test_the_guards_own_repayments_cause_no_doubt_and_hide_none(store, own, readings, doubt):
+    stops = started(store)
+    own = [Repayment(block=block, shares=shares) for block, shares in own]
+    for second, shares in [(0, 1_000), *readings]:
+        read(stops, second, shares)  # the receipt comes after the reading
+        found = read(stops, second + 1, shares, own=own)
+    assert found == doubt
+    await stops.save()
+    assert read(started(store), 2 * DAY, shares, own=own) == doubt
+
+
+@pytest.mark.parametrize(
+    ("debt", "collateral", "ended", "doubt"),
+    [
+        (11_900, 20_000, "", ""),
+        (11_700, 20_000, "", CHANGED),
+        (12_000, 21_000, "", CHANGED),
+        (12_000, 20_000, REPAID, REPAID),
+    ],
+)
+def test_the_amounts_of_release_0_4_count_only_at_the_first_reading(
+    store, debt, collateral, ended, doubt
+):
+    owed, held = (
+        KnownToken(part.token, part.symbol, part.decimals, part.amount)
+        for part in (token("USDC", debt), token("WETH", collateral))
+    )
+    store.save_known_loan(KEY, KnownLoan(ended=ended, debts=(owed,), collaterals=(held,)))
+    stops = started(store)
+    assert read(stops, 0, 1_000) == doubt
+    assert read(stops, DAY, 990, dollars=debt)
 
 
 def test_a_confirmation_reaches_a_running_guard(store):
@@ -105,3 +151,19 @@ def test_a_stop_loss_in_doubt_sells_only_what_prevents_a_liquidation():
     assert not decide(12_000, CHANGED).actions
     (action,) = decide(15_500, CHANGED).actions
     assert loan(1, 15_500).after(sale, action.amount) == pytest.approx(1_150_000, abs=10)
+
+
+def test_a_second_collateral_is_named_as_the_reason_why_a_stop_loss_does_not_count():
+    position = replace(loan(1), collaterals=(token("WETH", 20_000), token("USDC", 500)))
+    sale = FundingSource(RescueMethod.UNWIND, "stop", "a sale", 19_200 * USD, 0, asset="WETH")
+    stop = stop_source(sale, position, 850_000, "")
+    (decision,) = plan([PlannedAccount(ACCOUNT.settings, position, [stop])], {})
+    assert "USDC is collateral too" in decision.warnings[0]
+
+
+@pytest.mark.parametrize(("dollars", "verb"), [(500, "Disable"), (6_000, "Repay")])
+def test_blocking_collateral_is_to_be_disabled_only_if_the_loan_stays_safe(dollars, verb):
+    parts = token("WETH", 20_000 - dollars), token("USDC", dollars)
+    held = tuple(replace(part, threshold_ppm=830_000) for part in parts)
+    position = replace(loan(1), collaterals=held, withdraw_first=("USDC",))
+    assert position.unblocking_step.startswith(verb)

@@ -6,9 +6,10 @@ from decimal import Decimal
 import pytest
 
 from keeper.guard.loans.stop_loss import stop_source
+from keeper.guard.order_concerns import doubt_remedy
 from keeper.guard.port import FundingSource
 from keeper.guard.rescue import RescueMethod
-from keeper.guard.setup.advice import AccountNeed, advise, advise_on_doubt
+from keeper.guard.setup.advice import AccountNeed, advise
 from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_difference import signed
 from tests.unit.guard.setup.test_plan import BASE, OWNER, USD, VAULT, held, in_vault
@@ -132,4 +133,4 @@ def test_a_confirmation_is_advised_only_if_it_protects_the_loan_and_sells_nothin
     position = Owner().loans["base"].position
     sale = FundingSource(RescueMethod.UNWIND, "", "", 19_000 * USD, 0, asset="WETH")
     stop = stop_source(sale, position, price * 500, "its loan was repaid")
-    assert advise_on_doubt(position, "base", stop).remedy.command.split()[2] == verb
+    assert doubt_remedy(position, "base", stop).command.split()[2] == verb

@@ -172,7 +172,7 @@ async def test_only_its_expiry_degrades_a_working_order_without_the_sandbox(
     env = OrderEnv(unbound="no flash loans")
     env.hold(HOME, timestamp=ORDER.until - left_s)
     terms = (await env.read(loan(1_400_000))).terms
-    assert (terms.unusable, terms.warning) == (unusable, warning)
+    assert (terms.unusable, terms.expiry, terms.warning) == (unusable, warning, "")
 
 
 async def test_attempts_make_a_sale_more_urgent_until_collateral_is_sold():

@@ -4,21 +4,22 @@ from unittest.mock import Mock
 
 import pytest
 
-from keeper.common.condition import State
+from keeper.common.condition import Remedy, State
 from keeper.guard.budget import DailyBudget
 from keeper.guard.planner import Shortage
-from keeper.guard.protection import AccountProtection, ProtectionState
+from keeper.guard.protection import AccountProtection, Concern, ConcernKind, ProtectionState
 from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.guard.status import AccountStatus
 from keeper.node.dashboard.guard_alerts import AccountConditions
-from keeper.node.monitoring.conditions import readiness
+from keeper.node.doctor.guard import grade_account
+from keeper.node.monitoring.conditions import alerts_of, readiness
 
 ACCOUNT = GuardedAccount(bytes(20), "aave", GuardSettings(10**6, 0, 10**6))
 
 
 def conditions(state: str, **facts):
     protection = AccountProtection(ProtectionState(state), "it is so", **facts)
-    status = AccountStatus(ACCOUNT, protection, Mock(budget=DailyBudget(10**9)))
+    status = AccountStatus(ACCOUNT, protection, Mock(budget=DailyBudget(10**9), sources=()))
     return AccountConditions().step(0, [status], "0x11", live=False)
 
 
@@ -51,7 +52,7 @@ def test_an_account_that_cannot_be_read_ends_none_of_its_alerts():
 
 def test_an_alert_names_a_market_by_its_tokens_and_keeps_its_id_as_the_key():
     venue, place = "morpho/0x" + "ab" * 32, "Morpho WETH/USDC on Base"
-    planned = Mock(budget=DailyBudget(10**9), state=Mock(place=place))
+    planned = Mock(budget=DailyBudget(10**9), state=Mock(place=place), sources=())
     protection = AccountProtection(ProtectionState.DEGRADED, "it is so")
     accounts = ACCOUNT, GuardedAccount(ACCOUNT.owner, venue, ACCOUNT.settings)
     statuses = [AccountStatus(account, protection, planned) for account in accounts]
@@ -67,3 +68,18 @@ def test_an_account_that_is_added_later_gets_time_for_its_first_reading():
     unread = [AccountStatus(ACCOUNT, AccountProtection(ProtectionState.UNKNOWN, "not read"))]
     states = [accounts.step(now, unread, "0x11", live=True)[0].state for now in (100, 120)]
     assert states == [State.UNKNOWN, State.BAD]
+
+
+@pytest.mark.parametrize(("state", "danger"), [("protected", set()), ("unprotected", {"floor"})])
+def test_each_concern_has_its_own_alert_and_its_own_step_in_the_doctor(state, danger):
+    protection = AccountProtection(ProtectionState(state), "it is so", endangered=bool(danger))
+    for kind in ConcernKind:
+        protection = protection.with_concern(Concern(kind, kind, (Remedy(f"End the {kind}."),)))
+    status = AccountStatus(ACCOUNT, protection, Mock(budget=DailyBudget(10**9), sources=()))
+    found = AccountConditions().step(0, [status], "0x11", live=False)
+    steps = {alert.kind: alert.remedies for alert in alerts_of(found)}
+    assert steps.keys() == {*ConcernKind, *danger}
+    finding = grade_account(status, "0x11", live=False, running=False)
+    for kind in ConcernKind:
+        assert steps[kind] == (Remedy(f"End the {kind}."),)
+        assert f"End the {kind}." in finding.remedy

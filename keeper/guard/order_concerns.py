@@ -1,0 +1,61 @@
+"""Report an account's stop losses in doubt and its expiring orders, each with its step. No I/O."""
+
+import shlex
+from collections.abc import Iterator
+
+from keeper.common.condition import Remedy
+from keeper.guard.port import FundingSource
+from keeper.guard.position import Position
+from keeper.guard.protection import Concern, ConcernKind, ProtectionState
+from keeper.guard.status import AccountStatus
+
+
+def order_concerns(status: AccountStatus) -> Iterator[Concern]:
+    """Yield the concerns of an account's usable orders, if it has a current reading and a debt."""
+    if status.planned is None or status.protection.state is ProtectionState.UNKNOWN:
+        return
+    state = status.planned.state
+    if not state.debt or (isinstance(state, Position) and state.is_repaid):
+        return
+    for source in status.planned.sources:
+        if source.unusable:
+            continue
+        if source.doubt and isinstance(state, Position):
+            remedy = doubt_remedy(state, status.account.venue, source)
+            yield Concern(ConcernKind.DOUBT, source.doubt_text, (remedy,), uusd=state.debt)
+        if source.expiry:
+            yield Concern(ConcernKind.EXPIRY, source.expiry, (_renewal(status, source),))
+
+
+def doubt_remedy(position: Position, venue: str, stop: FundingSource) -> Remedy:
+    """Return the step that confirms or replaces a stop loss in doubt."""
+    account = _arguments(position.owner, venue)
+    confirm = f"keeper guard confirm {account}"
+    drop = f"keeper guard add {account} --sell {shlex.quote(stop.asset)} --stop-loss none --browser"
+    if stop.capacity and position.health_ppm < stop.below_ppm:
+        text = (
+            f"The price of {stop.asset} has passed the stop, so `{confirm}` closes the loan at"
+            " once. To keep the loan, replace the stop loss by a sale as the last resort:"
+        )
+        return Remedy(text, drop)
+    if not stop.capacity or stop.below_ppm < position.rule.unwind_below_ppm:
+        text = (
+            f"The stop loss may come too late for this loan. Keep it with `{confirm}`, or replace"
+            " it by a sale as the last resort:"
+        )
+        return Remedy(text, drop)
+    text = f"Replace the stop loss by a last resort with `{drop}`, or confirm it for this loan:"
+    return Remedy(text, confirm)
+
+
+def _renewal(status: AccountStatus, source: FundingSource) -> Remedy:
+    if not source.order:
+        return Remedy("Renew the unwind order: repeat `keeper guard order` with the same options.")
+    if status.advice and status.advice.remedy:
+        return status.advice.remedy
+    account = _arguments(status.account.owner, status.account.venue)
+    return Remedy("Renew the orders:", f"keeper guard add {account} --browser")
+
+
+def _arguments(owner: bytes, venue: str) -> str:
+    return f"0x{owner.hex()} --venue {shlex.quote(venue)}"
