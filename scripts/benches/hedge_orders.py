@@ -83,13 +83,14 @@ def main() -> int:
     seeds = range(*map(int, options.seeds.split(":"))) if options.seeds else range(options.lives)
     count, verdicts = len(seeds), lives(seeds)
     for seed, verdict in zip(seeds, verdicts, strict=True):
-        for kind in ("uncalled", "silent", "advice_failed", "missed"):
+        for kind in ("uncalled", "silent", "hidden", "advice_failed", "missed"):
             for text in getattr(verdict, kind)[:1]:
                 print(f"life {seed}: {kind}: {text}", file=sys.stderr)
     baseline = lives(range(count // 10), 0)
     figure("hedge_lives", count, "lives")
     figure("hedge_orders_missed", sum(len(one.missed) for one in verdicts), "orders")
     figure("hedge_advice_followed", sum(life.advice_followed for life in verdicts), "alerts")
+    figure("hedge_alerts_ignored", sum(life.alerts_ignored for life in verdicts), "alerts")
     figure("hedge_uncalled_without_grace", sum(len(one.uncalled) for one in baseline), "orders")
     clock = trio.testing.MockClock
     closings = [
@@ -105,6 +106,7 @@ def main() -> int:
         at_least("hedge_orders", sum(one.orders for one in verdicts), "orders", 1),
         at_most("hedge_orders_uncalled", sum(len(one.uncalled) for one in verdicts), "orders", 0),
         at_most("hedge_silent_deltas", sum(len(life.silent) for life in verdicts), "deltas", 0),
+        at_most("hedge_hidden_emergencies", sum(len(life.hidden) for life in verdicts), "", 0),
         at_most(
             "hedge_advice_failed", sum(len(life.advice_failed) for life in verdicts), "alerts", 0
         ),

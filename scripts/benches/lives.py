@@ -29,6 +29,7 @@ from scripts.benches._figure import at_least, at_most, figure
 from tests.support.faults.lives.checker import LifeOutcome
 from tests.support.faults.lives.life import MOVED_NOTICE_S, NEW_NOTICE_S, Life
 from tests.support.faults.lives.market import BorrowersMarket
+from tests.support.faults.lives.published_stop import PublishedStop
 from tests.support.faults.runner import built
 
 
@@ -39,6 +40,7 @@ def parse() -> argparse.Namespace:
     add("--seeds", default="0:200", help="FIRST:END, or seeds with commas")
     add("--results", type=Path, help="a file of finished lives; repeat the command to continue")
     add("--retry", action="store_true", help="run the failed lives of that file again")
+    add("--published", action="store_true", help="each seed publishes a stop loss at another time")
     add("--verbose", action="store_true", help="show every request, log line and notification")
     return parser.parse_args()
 
@@ -55,7 +57,8 @@ async def run(seeds: list[int], options: argparse.Namespace) -> list[LifeOutcome
         runner.verbose = options.verbose
 
         async def live(seed: int) -> LifeOutcome:
-            return await Life(seed, market, runner.world, command).run()
+            kind = PublishedStop if options.published else Life
+            return await kind(seed, market, runner.world, command).run()
 
         for seed in seeds:
             outcome, life = runner.run_beside_node(partial(live, seed))
@@ -67,6 +70,7 @@ async def run(seeds: list[int], options: argparse.Namespace) -> list[LifeOutcome
                     file.write(json.dumps(asdict(life)) + "\n")
             if life.violations:
                 replay = f"python -m scripts.benches.lives --seeds {seed} --verbose"
+                replay += " --published" * options.published
                 sys.stderr.write("\n  ".join([replay, *life.events, f"{life.violations}\n"]))
     return outcomes
 
@@ -82,6 +86,9 @@ def main() -> bool:
     if left := [s for s in seeds if s not in done or (options.retry and done[s].violations)]:
         done |= {life.seed: life for life in trio.run(run, left, options)}
     lives = [done[seed] for seed in seeds]
+    if options.published:
+        fired = sum(not life.violations for life in lives)
+        return at_least("lives_published_stops_fired", fired, "stop losses", len(lives))
     moved = [seconds for life in lives for seconds in life.moved_notice_s]
     new = [seconds for life in lives for seconds in life.new_notice_s]
     followed = sum(life.advice_followed for life in lives)
@@ -90,6 +97,8 @@ def main() -> bool:
     figure("lives_rescues", sum(life.rescues for life in lives), "rescues")
     figure("lives_outages", sum(life.outages for life in lives), "outages")
     figure("lives_confirmations", sum(life.confirmations for life in lives), "stop losses")
+    figure("lives_interrupted_rescues", sum(life.interrupted_rescues for life in lives), "rescues")
+    figure("lives_emergencies", sum(life.emergencies for life in lives), "loans")
     figure("lives_moved_loans", len(moved), "loans")
     figure("lives_new_loans", len(new), "loans")
     goals = (

@@ -595,7 +595,7 @@ async def test_a_published_stop_loss_closes_only_its_own_loan(anvil_binary, tmp_
             assert [one.kind for one in alerts_of(without_logs.conditions())] == ["published_stop"]
             status = {"health": {"notes": readiness(without_logs.conditions()).notes}}
             (finding,) = await examine(None, None, None, True, status)
-            assert "the logs since its publication" in finding.text
+            assert "the logs since its publication" in str(finding)
         with closing((service := await serving(it, chains, home)).guard) as guard:
             assert {condition.state for condition in service.conditions()} == {State.OK}
             assert "stop price" in (await prepared(guard)).why

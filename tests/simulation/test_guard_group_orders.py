@@ -599,10 +599,49 @@ async def test_bybits_whole_price_band_is_used(autojump_clock, env):
     assert bybit.size("ETH") < 50
 
 
+async def test_a_reduction_of_unequal_sides_is_reported_as_an_open_delta(autojump_clock, env):
+    binance = await coins_on_binance(env)
+    binance.wallet["ETH"] = Decimal(10)
+    legs = leg_at(env, "binance/spot", 10, spot=True), leg_at(env, "hyperliquid", -50)
+    env.margin.replace_groups([HedgeGroup(b"new", "ETH", legs, 100 * USD)], env.margin.groups())
+    async with env.running() as guard:
+        await trio.sleep(8)
+        assert not alerts(guard)
+        env.exchange.deleverage(SHORT, "ETH", 10)
+        await trio.sleep(15)
+        assert binance.wallet["ETH"] == 8, "the orders keep the ratio"
+        assert (alerts(guard), guard.hedging.statuses[0].delta) == ({"uneven"}, 16_000 * USD)
+
+
+async def test_withdrawn_coins_hide_no_danger_and_lead_to_no_declaration(autojump_clock, env):
+    binance = await coins_on_binance(env, max_reduce_ppm=0)
+    async with env.running() as guard:
+        await trio.sleep(4)
+        binance.wallet["ETH"] -= 1
+        await trio.sleep(35)
+        env.exchange.traders[SHORT].cash[""] = Decimal(4_000)
+        await trio.sleep(10)
+        assert alerts(guard) >= {"delta", "floor"}
+        said = str([status.protection for status in guard.statuses()])
+        assert "declare" not in said
+        assert "keeper guard unpair" in said
+
+
+@pytest.mark.parametrize(("limit_ppm", "left"), [(0, 500), (200, Decimal("499.9"))])
+async def test_orders_inside_the_band_do_not_renew_the_limit(autojump_clock, env, limit_ppm, left):
+    env.others[0].wallet["ETH"] = Decimal(500)
+    await hedge(env, leg_at(env, "binance/spot", 500, spot=True), max_reduce_ppm=limit_ppm)
+    env.exchange.traders[SHORT].cash[""] = Decimal(200_000)
+    env.set_mark("ETH", 2_300)
+    async with env.running():
+        await trio.sleep(40)
+    assert -env.size(SHORT) == pytest.approx(left, abs=Decimal("0.001"))
+
+
 @pytest.mark.parametrize("seed", [0, 4, 1006, 1022, 1031, 2134, 3015, 3020, 4096, 4125, 4138, 4150])
 async def test_no_order_is_uncalled_for_in_an_owners_life(autojump_clock, env, seed):
     verdict = await Life(seed, env.home).live()
-    assert (verdict.uncalled, verdict.silent, verdict.advice_failed) == ([], [], [])
+    assert verdict.uncalled + verdict.silent + verdict.hidden + verdict.advice_failed == []
 
 
 async def test_the_judge_of_a_life_notices_a_guard_without_a_grace_period(autojump_clock, env):

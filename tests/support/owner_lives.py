@@ -7,7 +7,12 @@ passing zero. After a sale by the owner, that holds only from the end of the gra
 
 The keeper is stopped twice, for minutes to days, while the life goes on. The stand-ins enforce the
 rate limits of a free account. The owner sees only the notifications. An open delta is *silent* if
-the keeper has run for `NOTICE_S` with it, and no notification about it is outstanding.
+the keeper has run for `NOTICE_S` with it, and no notification about it is outstanding. An
+emergency is *hidden* if no new notification follows within that time: a danger of liquidation, or a
+delta that has more than doubled since the last one.
+
+The owner takes one of the notified steps literally, and does nothing else for it. The owner may
+also ignore an alert until after the next incident.
 """
 
 import random
@@ -31,6 +36,12 @@ from tests.support.stand_in_binance import StandInBinance
 GRACE_S, SETTLE_S, EVENTS = 15, 10, 6
 """The owner finishes each change in two steps within the grace period."""
 KINDS = "delta", "uneven"
+DANGER_KINDS = "floor", "funds", "limit"
+TRANSFER_S = 6
+"""The time between the return of holdings and the next trade."""
+SMALL_WITHDRAWAL = Decimal("0.7")
+THIN_MARGIN = Decimal("0.062")
+"""With this share of its value as margin, the short is below its trigger, and not yet reduced."""
 NOTICE_S, STOPS_S = 30, (180, 3_600, 6 * 3_600, 3 * 86_400)
 BAND, PRICE, ZERO = Decimal("0.25"), Decimal(2_000), Decimal(0)
 
@@ -43,9 +54,11 @@ class Verdict:
     uncalled: list[str] = field(default_factory=list)
     missed: list[str] = field(default_factory=list)
     silent: list[str] = field(default_factory=list)
+    hidden: list[str] = field(default_factory=list)
+    alerts_ignored: int = 0
     advice_followed: int = 0
     advice_failed: list[str] = field(default_factory=list)
-    """The histories in which an alert outlasted its advice."""
+    """The histories in which an alert outlasted its advice, or the advice enlarged the delta."""
 
 
 class Life:
@@ -64,6 +77,11 @@ class Life:
         self._notified: dict[str, Alert] = {}
         self._has_alert, self._silent_s = False, 0
         self._cold = ZERO
+        self._declared: dict[str, Decimal] = {}
+        self._is_paired = True
+        self._told_delta = ZERO
+        self._hidden_s = 0
+        self._is_danger_notified = False
         self._known: dict[str, Decimal] = {}
 
     def _sizes(self) -> dict[str, Decimal]:
@@ -86,16 +104,26 @@ class Life:
         self._known = self._sizes()
 
     def _delta(self) -> Decimal:
-        return sum(self._known.values(), ZERO)
+        """Return the true net size, less the one that the owner had at the declaration."""
+        return sum(self._known.values(), ZERO) - sum(self._declared.values(), ZERO)
 
     def _notify(self, guard: Guard) -> None:
-        """Deliver one second's notifications, and count the time of a silent delta."""
+        """Deliver one second's notifications, and count the time of a silent or hidden delta."""
         conditions = self._conditions.step(now(), guard.statuses(), KEEPER, live=True)
         self._has_alert = any(row.kind in KINDS and row.cause for row in conditions)
         for message in self._tracker.step(now(), conditions):
             self._notified.pop(message.alert.key, None)
-            if isinstance(message, AlertRaised) and message.alert.kind in KINDS:
+            if message.alert.kind in DANGER_KINDS:
+                self._is_danger_notified = isinstance(message, AlertRaised)
+            elif isinstance(message, AlertRaised) and message.alert.kind in KINDS:
                 self._notified[message.alert.key] = message.alert
+                self._told_delta = abs(self._delta())
+        if not self._is_paired:
+            return
+        is_hidden = abs(self._delta()) > 2 * (self._told_delta + BAND)
+        self._hidden_s = self._hidden_s + 1 if is_hidden else 0
+        if self._hidden_s == NOTICE_S:
+            self.verdict.hidden.append(f"{self._delta():+} after {self._history}")
         is_silent = abs(self._delta()) > 2 * BAND and not (self._notified and self._has_alert)
         self._silent_s = self._silent_s + 1 if is_silent else 0
         if self._silent_s == NOTICE_S:
@@ -150,6 +178,7 @@ class Life:
         """Send coins to a wallet that the guard does not know."""
         if places := [place for place in ("coins", "earn", "margin") if self._known[place]]:
             size = self._part(self._known[place := self._rng.choice(places)])
+            size = self._rng.choice((size, min(size, SMALL_WITHDRAWAL)))
             self._change(place, -size, is_trade=False)
             if abs(self._delta()) > BAND:  # otherwise the owner has removed a surplus
                 self._change("cold", size)
@@ -162,28 +191,72 @@ class Life:
             self._change(place, self._part(Decimal(20)))
 
     async def _follow_advice(self) -> None:
-        """Restore the sizes, or declare the pair again, as far as a notification advises that."""
-        advice = " ".join(step.text for alert in self._notified.values() for step in alert.steps)
-        if not advice:
+        """Take one of the steps in the newest notification."""
+        if not all((self._notified, self._has_alert)):
             return
-        self._history.append("advice")
-        declares = "declare the pair again" in advice and self._rng.random() < 0.5
-        for place in ("cold", "earn", "margin", "other address"):
-            if size := self._known[place]:
-                self._change(place, -size)
-                if place != "other address" and not declares:
-                    self._change("coins", size, is_trade=False)
-        size = max(self._known[self._long], -self._known["short"], Decimal(10))
-        for place, wanted in ((self._long, size), ("short", -size)):
-            if change := wanted - self._known[place]:
-                self._change(place, change)
-        if declares:
-            await self._wait(4)
-            self._declare(size)
+        alert = list(self._notified.values())[-1]
+        advice = " ".join(f"{step.text} {step.command}" for step in alert.steps)
+        steps: dict[str, Callable[[], None]] = {
+            "Restore the": self._restore,
+            "Only then reduce the larger side": self._match,
+        }
+        long = self._known[self._long]
+        short = -self._known["short"]
+        if min(long, short) > 0 and (abs(long - short) <= BAND or "sides are equal" not in advice):
+            steps["declare the pair again"] = self._declare
+        if self._cold:
+            steps["keeper guard unpair"] = self._unpair
+        words = self._rng.choice([words for words in steps if words in advice])
+        self._history.append(f"advice: {words}")
+        before = abs(self._delta())
+        if steps[words] in (self._restore, self._match):
+            await self._return_holdings()
+        steps[words]()
         await self._wait(SETTLE_S + GRACE_S)
         self.verdict.advice_followed += 1
-        if self._has_alert:
+        if self._has_alert or abs(self._delta()) > before + BAND:
             self.verdict.advice_failed.append(str(self._history))
+
+    async def _return_holdings(self) -> None:
+        """Bring everything outside the pair back to its size at the declaration."""
+        for place in ("cold", "earn", "margin", "other address"):
+            if size := self._known[place] - self._declared[place]:
+                self._change(place, -size)
+                if place != "other address" and size > 0:
+                    self._change("coins", size, is_trade=False)
+        self._due = -self._delta()  # the guard may now follow an earlier loss
+        await self._wait(TRANSFER_S)
+        self._due = ZERO
+
+    def _trade_to(self, long: Decimal, short: Decimal) -> None:
+        for place, wanted in ((self._long, long), ("short", short)):
+            if change := wanted - self._known[place]:
+                self._change(place, change)
+
+    def _restore(self) -> None:
+        self._trade_to(self._declared[self._long], self._declared["short"])
+
+    def _match(self) -> None:
+        size = min(self._known[self._long], -self._known["short"])
+        self._trade_to(size, -size)
+
+    def _unpair(self) -> None:
+        self._env.margin.replace_groups((), self._env.margin.groups())
+        self._env.guard(SHORT)  # unlike a command, this connection must cause the guard's reload
+        self._is_paired = False
+
+    async def _lose_margin(self) -> None:
+        """Take the short below its trigger for a while. The guard has no funds for it."""
+        if self._known["short"] > -1:
+            return
+        self._history.append("thin margin")
+        cash = self._env.exchange.traders[SHORT].cash
+        ample = cash[""]
+        cash[""] = -self._known["short"] * PRICE * THIN_MARGIN
+        await self._wait(NOTICE_S)
+        if not self._is_danger_notified:
+            self.verdict.hidden.append(f"danger after {self._history}")
+        cash[""] = ample
 
     async def _add_to_one_side(self) -> None:
         place, sign = self._side()
@@ -212,7 +285,8 @@ class Life:
         self._known = self._sizes()
         after = before - size
         target = ZERO if before * after < 0 else min(before, after, key=abs)
-        self._due, self._due_at = target - after, trio.current_time() + wait_s
+        self._due = target - after if self._is_paired else ZERO
+        self._due_at = trio.current_time() + wait_s
         self._settle_s = wait_s + SETTLE_S + 4 * bool(wait_s)
 
     async def _settle(self) -> None:
@@ -226,12 +300,21 @@ class Life:
 
     async def _after_event(self) -> None:
         await self._settle()
-        if self._cold:
+        if self._cold or (self._has_alert and self._rng.random() < 0.3):
             await self._wait(GRACE_S)
-            await self._be_deleveraged()
+            if self._rng.random() < 0.5:
+                await self._follow_advice()
+            else:
+                self.verdict.alerts_ignored += 1
+            await self._rng.choice((self._be_deleveraged, self._sell, self._lose_margin))()
             await self._settle()
-        if self._cold or self._rng.random() < 0.2:
+            await self._wait(GRACE_S)
             await self._follow_advice()
+        if not self._is_paired:
+            await self._rebuild()
+            await self._wait(4)
+            self._declare()
+            await self._wait(SETTLE_S)
 
     async def _sell(self) -> None:
         place, _ = self._side()
@@ -256,15 +339,18 @@ class Life:
         await env.approve(SHORT)
         self._change(self._long, size)
         self._change("short", -size)
-        self._declare(size)
+        self._declare()
 
-    def _declare(self, size: Decimal) -> None:
+    def _declare(self) -> None:
+        """Declare the legs at their present sizes, as `keeper guard pair` does."""
+        self._declared = dict(self._known)
+        self._is_paired = True
         env = self._env
         spot, perps = env.guard(SHORT, "binance/spot"), env.guard(SHORT, "binance")
         account, _ = spot if self._long == "coins" else perps, env.guard(LONG)
         legs = (
-            GroupLeg(account.key, account.venue, size, spot=account is spot),
-            GroupLeg(env.guard(SHORT).key, "hyperliquid", -size),
+            GroupLeg(account.key, account.venue, self._known[self._long], spot=account is spot),
+            GroupLeg(env.guard(SHORT).key, "hyperliquid", self._known["short"]),
         )
         band = int(BAND * PRICE) * USD
         group = HedgeGroup(
@@ -296,5 +382,6 @@ class Life:
                     await self._rng.choice(events)()
                     await self._after_event()
             self._guard, self._silent_s = None, 0
+            self._hidden_s = 0
         self._env.store.database.close()
         return self.verdict

@@ -38,6 +38,8 @@ class LifeOutcome:
     rescues: int = 0
     outages: int = 0
     confirmations: int = 0
+    interrupted_rescues: int = 0
+    emergencies: int = 0
     cpu_s: float = 0.0
 
 

@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from keeper.node.monitoring.kinds import ALERT_KINDS
 from tests.support.faults.world import World
 
 
@@ -26,3 +27,14 @@ def split_step(step: str) -> tuple[str, str]:
     """Return a step's sentence, and the command or the address at its end."""
     found = re.fullmatch(r"(.*) (keeper [^`]*|0x\w{40})", step)
     return (found[1], found[2]) if found else (step, "")
+
+
+def is_danger_notified(world: World, known: int) -> bool:
+    """Return whether a critical message is new after `known` ones, or one of danger is open."""
+    messages = [message for _, message in world.messages]
+    for kind in (ALERT_KINDS["floor"], ALERT_KINDS["funds"]):
+        titles = kind.title.rstrip("."), kind.resolved
+        about = [message["title"] for message in messages if message["title"].endswith(titles)]
+        if about and not about[-1].endswith(kind.resolved):
+            return True
+    return any(message["type"] == "failure" for message in messages[known:])

@@ -23,7 +23,12 @@ from tests.support.faults.lives.checker import (
     Violated,
     require,
 )
-from tests.support.faults.lives.inbox import notified_step, split_step, without_amounts
+from tests.support.faults.lives.inbox import (
+    is_danger_notified,
+    notified_step,
+    split_step,
+    without_amounts,
+)
 from tests.support.faults.lives.market import (
     AAVE,
     MORPHO,
@@ -54,6 +59,10 @@ RECHECK_S = 120
 """A failing order is simulated again after a quarter of the time for which it has failed."""
 MESSAGE_S = 100
 """The time in which a notification must have an alert's step, also after its fourth change."""
+STOP_HEALTHS = 1.2, 1.108
+DIP_HEALTH = 1.115
+"""A dip to this health factor causes a repayment, and stays above the lower stop price."""
+ENDPOINT_OUTAGE_S = 40
 MAX_ADVICE = 6
 """No state needs more steps than two loans, a stop loss, the funds and two chains' gas."""
 
@@ -73,20 +82,23 @@ class Life:
     async def run(self) -> LifeOutcome:
         """Live until the end or the first violation."""
         try:
-            await self._set_up()
-            for _ in range(EVENTS):
-                await (await self._next_event())()
-                self._is_as_signed = False
-                await self._checker.check_truth()
-                if self._random.random() < 0.7:
-                    await self._follow_advice()
-            await self._follow_advice()
-            await self._fall()
+            await self._live()
         except Violated as violated:
             name, evidence = violated.args
             self.outcome.violations[name] = f"at {self._world.elapsed():.0f} s, {evidence}"
         self.outcome.rescues = self._checker.rescues
         return self.outcome
+
+    async def _live(self) -> None:
+        await self._set_up()
+        for _ in range(EVENTS):
+            await (await self._next_event())()
+            self._is_as_signed = False
+            await self._checker.check_truth()
+            if self._random.random() < 0.7:
+                await self._follow_advice()
+        await self._follow_advice()
+        await self._fall()
 
     def _note(self, text: str) -> None:
         self.outcome.events.append(f"{self._world.elapsed():.0f} s: {text}")
@@ -120,7 +132,8 @@ class Life:
         if choice < 0.25:
             options, self._checker.may_sell = " --sell WETH", True
         elif choice < 0.7:
-            self._checker.allow_stop(venue, stop := round(self._price_at(venue, 1.2)))
+            health = STOP_HEALTHS[choice > 0.55]
+            self._checker.allow_stop(venue, stop := round(self._price_at(venue, health)))
             self._checker.unused_stops[venue] = self._market.loan(venue).ether
             options = f" --stop-loss {stop}"
         if not 0.12 < choice < 0.5:  # on a free plan, the search of the logs can miss a vault
@@ -131,7 +144,8 @@ class Life:
         verdict = await self._checker.verdict()
         require(verdict["state"] == "fine", "advice", f"after the set-up: {verdict}")
 
-    async def _run(self, line: str) -> None:
+    async def _run(self, line: str) -> str:
+        """Run a command, sign what it asks for, and return its output."""
         self._note(line)
         output, page = io.StringIO(), self._world.network.at_port(DEFAULT_PORT)
 
@@ -148,6 +162,7 @@ class Life:
             failed = await invoke(self._world, self._command, shlex.split(line)[1:], output)
             nursery.cancel_scope.cancel()
         require(not failed, "advice", f"`{line}` failed: {output.getvalue()[-600:]}")
+        return output.getvalue()
 
     async def _follow_advice(self) -> None:
         """Take the notified step of the most urgent alert, until there is none."""
@@ -233,6 +248,11 @@ class Life:
         sells = self._checker.may_sell or AAVE in self._checker.stops
         if sells and list(self._checker.loans()) == [AAVE] and await self._is_fine():
             weights[self._fall_without_sales] = 6
+        if count == 1 and await self._is_fine():
+            (venue,) = self._checker.loans()
+            stop = self._checker.stops.get(venue, 0)
+            if self._price_at(venue, SALE_TRIGGER) < stop < self._price_at(venue, DIP_HEALTH):
+                weights[self._dip_before_stop] = 20
         return self._random.choices(list(weights), list(weights.values()))[0]
 
     def _any_loan(self) -> str:
@@ -290,6 +310,23 @@ class Life:
         if self._random.random() < 0.5:  # before the owner has read any message
             self._is_as_signed = False
             await self._fall()
+
+    async def _dip_before_stop(self) -> None:
+        """The endpoint fails during the guard's repayment. The stop loss must still sell later."""
+        market = self._market
+        venue = self._any_loan()
+        self._note("ether dips, and the endpoint fails after the next transaction")
+        market.endpoint.outage_after_send_s = ENDPOINT_OUTAGE_S
+        market.set_price(self._price_at(venue, DIP_HEALTH))
+        await self._after_change(ENDPOINT_OUTAGE_S + 2 * RECOVERY_S + ATTESTATION_S)
+        self.outcome.interrupted_rescues += not market.endpoint.outage_after_send_s
+        market.endpoint.outage_after_send_s = 0
+        self._note("ether falls below the stop price")
+        market.set_price(self._checker.stops[venue] - 5)
+        await self._after_change(RECOVERY_S)
+        self._checker.check_rescue(venue)
+        market.set_price(CALM_PRICE)
+        await self._after_change()
 
     async def _fall_without_sales(self) -> None:
         """The notified steps must save a loan whose collateral cannot be withdrawn."""
@@ -387,6 +424,7 @@ class Life:
         price = max((self._price_at(venue, health) for venue in loans), default=CALM_PRICE / 2)
         self._note(f"ether falls to ${price:,.0f} with {states}")
         has_stop = bool(checker.stops)
+        known_messages = len(world.messages)
         for world.crash_fees, dollars in ((True, price), (False, CALM_PRICE)):
             world.update_fees()
             self._market.set_price(dollars)
@@ -398,6 +436,10 @@ class Life:
                 elif venue in saved:
                     loan = self._market.loan(venue)
                     require(loan.health >= SALE_TRIGGER, "recovery", f"{loan} could be saved")
+                elif venue in states and self._market.loan(venue).health < SALE_TRIGGER:
+                    self.outcome.emergencies += 1
+                    is_told = is_danger_notified(world, known_messages)
+                    require(is_told, "notice", f"no message names the danger at {venue}")
             if self._is_as_signed and not has_stop:
                 is_fine = await self._until(self._is_fine, 20)
                 require(is_fine, "advice", f"after one rescue: {await checker.verdict()}")

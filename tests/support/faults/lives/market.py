@@ -88,9 +88,10 @@ class BorrowersMarket(Story):
         stage.service = world.add_service(Service("circle", Circle(stage, world.chains).answer))
         api = world.add_service(Service("morpho-api", self._morpho_api))
         stack.enter_context(patch.object(morpho_api, "MORPHO_API", api))
+        self.endpoint = FreePlanEndpoint("base", self.base)
         await world.machine.command(
             "init", "--standalone", "--quick-keys", "--mode=live",
-            f"--rpc=base={world.add_service(FreePlanEndpoint('base', self.base))}",
+            f"--rpc=base={world.add_service(self.endpoint)}",
             f"--rpc=arbitrum={world.add_service(FreePlanEndpoint('arbitrum', self.arbitrum))}",
             f"--http-port={world.machine.http_port}",
         )  # fmt: skip
