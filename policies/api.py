@@ -407,7 +407,7 @@ class Bond(msgspec.Struct, frozen=True, array_like=True):
     free: int
     """`total` less `locks`, the locks of orders and duties, and unpaid penalties."""
     locks: tuple[BondLock, ...] = ()
-    """The earliest end first."""
+    """The earliest end first. A node joins neighbouring locks if there are more than 64."""
 
 
 class MarketView(msgspec.Struct, frozen=True, array_like=True):
@@ -442,7 +442,7 @@ class MarketView(msgspec.Struct, frozen=True, array_like=True):
     early_orders: tuple[Order, ...] = ()
     """Orders that expire before they are final. If a reorg removes one, its filler is not paid."""
     bond: Bond | None = None
-    """This keeper's bond; None: unknown, or a backtest with an unlimited bond."""
+    """This keeper's bond; None if unknown or unlimited, and in a node's view without tasks."""
     rival_bonds: tuple[Bond, ...] = ()
     """The bonds of the other keepers that may bid, the largest free bond first."""
     lock_ms: int = 0

@@ -17,7 +17,7 @@ from policies.lib.view_index import bonuses_of
 class Pacing(LiquidationPolicy):
     """Bids its whole profit while bonds are ample, and less as they run out."""
 
-    threshold_ppm = setting(350_000, "Load of the bonds above which bids fall.", ge=0)
+    threshold_ppm = setting(250_000, "Load of the bonds above which bids fall.", ge=0)
     strength_ppm = setting(PPM, "Rise of μ with the load; 0 always bids the profit.", ge=0)
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:

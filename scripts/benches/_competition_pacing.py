@@ -43,7 +43,6 @@ BIDS_PERCENT = (10, 30, 50, 70, 90, 99)
 ACCOUNTS = (200, 1_000)
 """The defaults for a price file and for a named day. Half of the accounts have a perp."""
 ACCOUNTS_SEED = 2
-"""The tuning used seed 1."""
 MINUTES_BEFORE = 120
 MINUTES_AFTER = 60
 STEP_MS = 10_000

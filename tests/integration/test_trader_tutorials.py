@@ -150,7 +150,11 @@ def test_both_tutorials_reach_their_results(tmp_path, anvil_binary):
         trader, author = (Reader(tmp_path, stack, started) for _ in range(2))
         trader.start(DEVNET)
         trading = pool.submit(lambda: check_trader(trader, trader.follow("trade-across-chains.md")))
-        author.follow("write-a-liquidation-policy.md", before_shock=trading.result)
+        name = "write-a-liquidation-policy.md"
+        output = "".join(author.follow(name, before_shock=trading.result).values())
+        page = (ROOT / "docs" / "tutorials" / name).read_text()
+        for amount in re.findall(r"\$(\d,\d{3})", page):
+            assert amount in output
         check_policy_author(author)
         assert len(started) == 2, "both tutorials start the same devnet, and one keeper joins"
 

@@ -15,6 +15,7 @@ ELSEWHERE = {
     "half_close/half_close.py",
     "first_trade.py",
     "keen_bidder.py",
+    "patient.py",
     "keen/keen.py",
     "FILE.py",
     "small_orders.py",
