@@ -462,7 +462,7 @@ _NETWORK = {
         "Install a newer release.",
     ),
     "unsafe_rules": AlertKind(
-        SOON, NOTE, "unsafe_rules", "The network's rule set is unsafe.",
+        SOON, NOTE, "unsafe_rules", "The rule set is unsafe.",
         "The network has changed its rule set",
         "Under the rule set in force, an owner can take the money of insurance and of lenders.",
         "Upgrade all keepers, and ask the governor to announce the next rule set.",
