@@ -17,9 +17,11 @@ from scripts.benches._trader_crashes import LIQUIDATION_S, REPORT_S, CrashDay
 from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.shared_data import ROOT
 
-PARTS = ("waits", "crashes", "baseline", "rpc")
+PARTS = ("waits", "frozen", "crashes", "baseline", "rpc")
 DAYS = "*_ETH_USD_????-??-??.jsonl.xz"
 BASELINE_RULE_SET = 4
+UNCHANGED_S = 40
+"""The time after its delay from which an order can get an unchanged price."""
 AFTER_FINAL_S = 60
 """For the members' decision and the polls. A second period takes 768 s or more."""
 
@@ -43,6 +45,15 @@ def waits(members: int) -> None:
     at_least("leverage opened throughout a step of finality", seen["leverage"], "x", 4.5)
     at_most("a report takes less than a credit, as modelled", seen["credit_s"], "s", REPORT_S)
     at_most("price to liquidation, as modelled", seen["liquidation_s"], "s", LIQUIDATION_S)
+
+
+def frozen() -> None:
+    """Print what a hedged owner gains by closing at a feed that is frozen 10 % off."""
+    command = [sys.executable, "-m", "scripts.benches._trader_frozen"]
+    seen = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
+    at_most("sudden fall to the market's stop", seen["stop_s"], "s", ORDER_DELAY_S + UNCHANGED_S)
+    figure("the frozen feed's error on the long", seen["error_usd"], "USD")
+    at_most("a hedged owner's gain at the frozen feed", seen["gain_usd"], "USD", 0)
 
 
 def crashes(rule_set: int, phases: int, day: str) -> None:
@@ -92,6 +103,8 @@ def main() -> None:
     for part in arguments.part or PARTS:
         if part == "waits":
             waits(arguments.members)
+        elif part == "frozen":
+            frozen()
         elif part == "rpc":
             rpc.member()
         else:

@@ -1,0 +1,76 @@
+"""Let a hedged owner close at a frozen feed, against whole members, and print the result as JSON.
+
+The hub's feed falls in one round, and the owner closes its long at once. The members must stop the
+market before that order gets the unchanged price. Run this module as its own process.
+"""
+
+from scripts.benches._trader_waits import (  # isort: skip  (it replaces the clocks)
+    HUB,
+    LONGS,
+    PRICE_USD,
+    USD,
+    VENUE,
+    Journey,
+    play,
+    with_row,
+)
+
+import trio
+
+from keeper.common.units import symbol
+from keeper.contracts import topic
+from keeper.margin.breaker import RestrictedAction
+from keeper.network.deploy.contract_calls import creation, transaction, view
+from tests.support.faults import clock
+
+MEMBERS = 4
+SIZE_ETH = 5
+FALLEN_USD = PRICE_USD * 90 // 100
+FROZEN_S = 120
+INCREASE = RestrictedAction.INCREASE.to_bytes(32)
+
+
+class FrozenFeed(Journey):
+    """A network whose hub has a second feed of ether."""
+
+    async def edit_plan(self, plan: str) -> str:
+        """Add WETH on both chains, so that ETH-USD shares its feeds."""
+        for chain, wallet in self.wallets.items():
+            (created,) = await wallet.send(creation("DevToken", "WETH", "WETH", 18))
+            token = created.contract or b""
+            row = f'WETH = {{ address = "0x{token.hex()}", feed = "0x{self.ether_feed.hex()}" }}\n'
+            plan = with_row(plan, f"chains.{chain}.tokens", row)
+        return plan
+
+    async def measure(self) -> dict[str, float]:
+        """Return the time of the members' stop, and what the owner has gained."""
+        long, short = LONGS[:2]
+        await self.trade(long, f"order ETH-USD {SIZE_ETH}")
+        await self.trade(short, f"order ETH-USD {SIZE_ETH} --short")
+        fall = transaction("DevFeed", self.ether_feed, "set_answer", FALLEN_USD * 10**8)
+        await self.wallets[HUB].send(fall)
+        fell_s = clock.now()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.trade, long, f"order ETH-USD {SIZE_ETH} --close")
+            await trio.sleep(FROZEN_S)
+            await self.publish(FALLEN_USD)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.trade, short, f"order ETH-USD {SIZE_ETH} --close")
+            await trio.sleep(50)  # beyond the order delay
+            await self.publish(FALLEN_USD)
+        stopped_s = await self.first_log_time([topic("Breaker", "Graded"), symbol("ETH-USD"), INCREASE])
+        return {
+            "stop_s": stopped_s - fell_s if stopped_s else FROZEN_S,
+            "gain_usd": sum([await self._realised(index) for index in (long, short)]) / USD,
+            "error_usd": SIZE_ETH * (PRICE_USD - FALLEN_USD),
+        }
+
+    async def _realised(self, index: int) -> int:
+        spec = self.cluster.spec
+        venue = spec.chain(VENUE).contract("Perps")
+        account = spec.account(self.owner(index))
+        return int(await view(self.anvils[VENUE].rpc, "Perps", venue, "realised", account))
+
+
+if __name__ == "__main__":
+    play(FrozenFeed, MEMBERS)
