@@ -249,7 +249,7 @@ flagged_at: public(HashMap[bytes32, uint64])
 # New variables go below, because keepers verify totals and positions by storage slot.
 queues: HashMap[bytes32, uint256]  # orders placed 128 | orders finished 128
 orders: HashMap[bytes32, HashMap[uint256, uint256]]
-# size 88 | stop_mark 6 | at 34 | phase 16, round 48 | limit_price 59 | market 4 | closes 1
+# size 88 | stop_mark 12 | at 34 | phase 16, round 42 | limit_price 59 | market 4 | closes 1
 promised: HashMap[bytes32, uint256]  # µUSD of credit
 open_interest: HashMap[uint256, uint256]  # per market: last price 64 | sum of long and short sizes 96 | µUSD at risk 96
 at_risk: public(uint256)  # sum over the markets
@@ -754,14 +754,11 @@ def carry_out(account: bytes32, payee: bytes32, price: uint256) -> (int256, uint
     self._require(msg.sender == self, "perps: only self-call")
     self._require(price != 0, "perps: feed unavailable")
     pending: Order = self._queued_order(account, 0)
-    for_flow: bool = pending.limit_price == FLOW_PRICE
     if pending.limit_price >> 1 == TRIGGER_PRICE >> 1:
         slot: uint256 = pending.market << 1 | pending.limit_price & 1
         pending.size = self._triggered_size(account, slot)
         self._store_trigger(account, slot, 0)
-    elif pending.limit_price != 0 and not for_flow:
-        within_limit: bool = price <= pending.limit_price if pending.size > 0 else price >= pending.limit_price
-        self._require(within_limit, "perps: beyond the price limit")
+    self._require(not self._is_beyond_limit(pending, price), "perps: beyond the price limit")
     market: Market = self._market(pending.market)
     held: Holding = self._holding(account, pending.market)
     opposes: bool = held.size != 0 and (held.size > 0) != (pending.size > 0)
@@ -782,7 +779,7 @@ def carry_out(account: bytes32, payee: bytes32, price: uint256) -> (int256, uint
         self.fill_market = pending.market
         self.fill_price = price
         self._increase(account, pending.market, market, price, held, size)
-        if for_flow:
+        if pending.limit_price == FLOW_PRICE:
             self._reserve_credit(account, 0)
         else:
             skew: int256 = self._skew(pending.market)
@@ -1080,14 +1077,14 @@ def _require_sequencer_up():
 @internal
 @view
 def _stop_mark(i: uint256) -> uint256:
-    # 0 while keepers stop openings in this market itself. Otherwise from 1 to 63, and each of their
+    # 0 while keepers stop openings in this market itself. Otherwise from 1 to 4,095, and each of their
     # decisions about that changes it. A pause or a stop of the whole chain says nothing about a feed.
     if gated.breaker == empty(address):
         return 1
     grade: Grade = staticcall IGrades(gated.breaker).grades(self.ids[i], gated.INCREASE)
     if grade.level > STOP or (grade.level == STOP and block.timestamp <= grade.until):
         return 0
-    return 1 + grade.nonce % 63
+    return 1 + grade.nonce % 4_095
 
 
 @internal
@@ -1111,17 +1108,24 @@ def _delays_another_market(account: bytes32, i: uint256) -> bool:
 
 
 @internal
+@pure
+def _is_beyond_limit(pending: Order, price: uint256) -> bool:
+    if pending.limit_price == 0 or pending.limit_price >= TRIGGER_PRICE:
+        return False
+    return price > pending.limit_price if pending.size > 0 else price < pending.limit_price
+
+
+@internal
 @view
 def _order_price(account: bytes32, pending: Order, market: Market) -> uint256:
     # The order's price. Returns 0 if the order must end without one, and reverts while it waits.
     prices: Rounds.OrderPrices = staticcall ROUNDS.order_prices(
-        market.feed, market.max_age, pending.round, pending.at
+        market.feed, market.max_age, market.threshold_ppm, pending.round, pending.at, pending.size > 0
     )
-    if prices.unchanged != 0 and not self._needs_new_round(pending):
-        worse: uint256 = self._mul_ppm(prices.unchanged, market.threshold_ppm)
-        if pending.size > 0:
-            return prices.unchanged + worse
-        return prices.unchanged - min(worse, prices.unchanged)
+    if prices.unchanged != 0 and pending.stop_mark != 0:
+        # Nobody is paid to cancel a close, so a later stop or outage must not give it a second price.
+        if self._is_beyond_limit(pending, prices.unchanged) or not self._needs_new_round(pending):
+            return prices.unchanged
     if block.timestamp <= prices.waits_until:
         # A flow's order keeps waiting, or it would get the old price. An outage delays all markets.
         gives_way: bool = (
@@ -1306,9 +1310,9 @@ def _queued_order(account: bytes32, ahead: uint256) -> Order:
         size=self._signed(word, 0, 88),
         closes=word & 1 == 1,
         limit_price=(word >> 5) & (2**59 - 1),
-        at=(word >> 128) & (2**34 - 1),
-        round=((word >> 112) & (2**16 - 1)) << 64 | ((word >> 64) & (2**48 - 1)),
-        stop_mark=(word >> 162) & 63,
+        at=(word >> 122) & (2**34 - 1),
+        round=((word >> 106) & (2**16 - 1)) << 64 | ((word >> 64) & (2**42 - 1)),
+        stop_mark=(word >> 156) & 4_095,
     )
 
 
@@ -1397,10 +1401,10 @@ def _place(
     self.queues[account] = queue
     self.orders[account][queue >> 128] = (
         (self._pack_signed(size, 88) << 168)
-        | (self._stop_mark(i) << 162)
-        | ((block.timestamp + ORDER_DELAY) << 128)
-        | (round >> 64 << 112)
-        | ((round & (2**48 - 1)) << 64)
+        | (self._stop_mark(i) << 156)
+        | ((block.timestamp + ORDER_DELAY) << 122)
+        | (round >> 64 << 106)
+        | ((round & (2**42 - 1)) << 64)
         | (limit_price << 5)
         | (i << 1)
         | convert(closes, uint256)
@@ -1430,8 +1434,9 @@ def _realise(account: bytes32, amount: int256):
 def _pay(account: bytes32, payee: bytes32, fee: uint256) -> uint256:
     # Moves a fee from one account to another.
     if fee != 0:
-        self._realise(account, 0 - convert(fee, int256))
-        self._realise(payee, convert(fee, int256))
+        amount: int256 = convert(fee, int256)
+        self._realise(account, unsafe_sub(0, amount))
+        self._realise(payee, amount)
     return fee
 
 

@@ -19,7 +19,7 @@ struct Round:
     arrived_at: uint256  # on chain
 
 struct OrderPrices:
-    unchanged: uint256  # case 2 before it is worsened, as far as this feed allows it; or 0
+    unchanged: uint256  # case 2, as far as this feed allows it; or 0
     observed: uint256  # cases 1 and 3; or 0
     waits_until: uint256  # the last second in which an order without a price waits for one
 
@@ -105,7 +105,9 @@ def price_at(feed: address, at: uint256) -> uint256:
 
 @external
 @view
-def order_prices(feed: address, max_age: uint32, round: uint256, at: uint256) -> OrderPrices:
+def order_prices(
+    feed: address, max_age: uint32, threshold_ppm: uint32, round: uint256, at: uint256, buys: bool
+) -> OrderPrices:
     """
     @notice The prices that an order can get.
     @param round The feed's latest round when the order was placed.
@@ -123,7 +125,7 @@ def order_prices(feed: address, max_age: uint32, round: uint256, at: uint256) ->
         after: Round = newest if last + 1 == newest.id else self._round(feed, last + 1)
         if after.arrived_at > at + DELIVERY and not late:
             late = True
-            found.unchanged = self._unless_stale(self._round(feed, last), max_age, at)
+            found.unchanged = self._unchanged_price(self._round(feed, last), max_age, threshold_ppm, at, buys)
         if after.observed_at > at:
             found.observed = after.price
             return found
@@ -131,7 +133,7 @@ def order_prices(feed: address, max_age: uint32, round: uint256, at: uint256) ->
     if last == newest.id:
         found.waits_until = max(at + WAIT, newest.arrived_at + FEED_RETIRED)
         if not late and block.timestamp > at + WAIT:
-            found.unchanged = self._unless_stale(newest, max_age, at)
+            found.unchanged = self._unchanged_price(newest, max_age, threshold_ppm, at, buys)
     return found
 
 
@@ -168,8 +170,12 @@ def _fresh(feed: address, max_age: uint32) -> Round:
 
 @internal
 @pure
-def _unless_stale(last: Round, max_age: uint32, at: uint256) -> uint256:
-    return 0 if last.arrived_at + convert(max_age, uint256) < at + WAIT else last.price
+def _unchanged_price(last: Round, max_age: uint32, threshold_ppm: uint32, at: uint256, buys: bool) -> uint256:
+    # The round's price, worsened by the threshold and rounded against the account; 0 if it was stale.
+    if last.arrived_at + convert(max_age, uint256) < at + WAIT:
+        return 0
+    worse: uint256 = (last.price * convert(threshold_ppm, uint256) + PPM - 1) // PPM
+    return last.price + worse if buys else last.price - min(worse, last.price)
 
 
 @internal

@@ -108,7 +108,7 @@ DEFECTS = (
     Defect("Awards", 5, False, "a keeper can execute half of a deleveraging, and so break a hedge"),
     Defect("Vault", 5, False, "a deposit protects against liquidation only once it is final"),
     Defect("Perps", 6, False, "closes fill at a frozen feed's price, at the pool's expense"),
-    Defect("Perps", 6, False, "after a sequencer outage, a queued opening can be a free option"),
+    Defect("Perps", 6, False, "after a sequencer outage, a pending order can be a free option"),
     Defect("Perps", 6, False, "a feed that publishes 32 rounds before a fill can cancel the order"),
     Defect("Perps", 6, False, "it has no triggers, so a stop loss needs its owner's computer"),
 )

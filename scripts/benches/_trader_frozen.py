@@ -58,7 +58,9 @@ class FrozenFeed(Journey):
             nursery.start_soon(self.trade, short, f"order ETH-USD {SIZE_ETH} --close")
             await trio.sleep(50)  # beyond the order delay
             await self.publish(FALLEN_USD)
-        stopped_s = await self.first_log_time([topic("Breaker", "Graded"), symbol("ETH-USD"), INCREASE])
+        stopped_s = await self.first_log_time(
+            [topic("Breaker", "Graded"), symbol("ETH-USD"), INCREASE]
+        )
         return {
             "stop_s": stopped_s - fell_s if stopped_s else FROZEN_S,
             "gain_usd": sum([await self._realised(index) for index in (long, short)]) / USD,

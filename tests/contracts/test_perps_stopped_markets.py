@@ -43,6 +43,39 @@ def test_a_close_gets_the_next_round_however_late_it_is_filled(env, version, pri
     assert venue.fill(1_200) == Fill(size=-10, price=price)
 
 
+@pytest.mark.parametrize(
+    ("version", "event", "size"), [(6, "stop", 0), (6, "outage", 0), (5, "outage", -10)]
+)
+def test_a_later_stop_or_outage_does_not_revive_a_close_beyond_its_limit(env, version, event, size):
+    """Its cancellation pays no fee, so its owner could keep it as a free option on an old price."""
+    venue = TwoMarketVenue(env, version)
+    venue.close(10, limit=2_000)
+    venue.publish(2_003, after_s=600)
+    venue.publish(1_500, after_s=86_400)
+    if event == "stop":
+        venue.set_level(BreakerLevel.STOP)
+    else:
+        venue.restart_sequencer()
+    assert venue.fill().size == size
+
+
+def test_many_later_decisions_do_not_bring_back_the_frozen_price(env, venue):
+    venue.close(10, limit=1_990)
+    venue.set_level(BreakerLevel.STOP)
+    venue.publish(1_800, after_s=600)
+    for _ in range(130):
+        venue.set_level(BreakerLevel.CLOSED)
+        with env.anchor():
+            assert venue.fill().cancelled == "perps: beyond the price limit"
+
+
+def test_the_frozen_price_does_not_cancel_a_close_that_was_placed_during_the_stop(env, venue):
+    venue.set_level(BreakerLevel.STOP)
+    venue.close(10, limit=2_100)
+    venue.publish(2_200, after_s=600)
+    assert venue.fill() == Fill(size=-10, price=2_200)
+
+
 def test_an_order_after_a_stop_has_expired_does_not_wait(env, venue):
     venue.set_level(BreakerLevel.STOP, until=env.now + 100)
     env.mine(1, 101)
