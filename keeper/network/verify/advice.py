@@ -53,8 +53,8 @@ def advice_rows(
             cost = _move_cost(_backed_usd(chain, market))
             if (count := len(feeds[market.symbol])) < MIN_FEEDS:
                 rows[f"advice on the feeds of {place}"] = (
-                    f"it has {count} of the {MIN_FEEDS} that can outvote a frozen feed, so one"
-                    f" stops its liquidations. {cost} {when}list a feed of this asset on"
+                    f"it has only {count}, so keepers cannot outvote a frozen feed, and its"
+                    f" liquidations then wait. {cost} {when}list a feed of this asset on"
                     f" {MIN_FEEDS} chains"
                 )
             if market.heartbeat_s >= DAY_S:
@@ -128,11 +128,11 @@ def bond_rows(
         return {}
     rules = parameters.competition
     bonds_wei = posted_wei or plan.committee_size * plan.min_bond
-    bonds_uusd = bonds_wei // rules.bond_per_unit
+    bonds_usd = ceil_div(bonds_wei, rules.bond_per_unit * PPM)  # that rate was rounded up
 
     def liquidated_usd(bonus_ppm: int) -> int:
         lock_ppm = max(1, rules.lock_value_ppm, ceil_div(bonus_ppm * rules.lock_price_ppm, PPM))
-        return bonds_uusd // lock_ppm
+        return bonds_usd * PPM // lock_ppm
 
     highest_ppm = parameters.liquidation.bonus_max_ppm
     most_usd = liquidated_usd(highest_ppm * rules.reserve_ppm // PPM)
@@ -140,7 +140,7 @@ def bond_rows(
     bonds = "the posted bonds" if posted_wei else f"{plan.committee_size} minimum bonds"
     text = (
         f"up to ${most_usd:,} of open interest in one finality period ({wait_text(final_s)}) with"
-        f" {bonds} (${bonds_uusd // PPM:,}), or ${liquidated_usd(highest_ppm):,} if winners pay the"
+        f" {bonds} (${bonds_usd:,}), or ${liquidated_usd(highest_ppm):,} if winners pay the"
         f" highest bonus; the planned pools back ${backed_usd:,}"
     )
     if most_usd < backed_usd:
