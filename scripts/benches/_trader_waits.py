@@ -103,16 +103,24 @@ class Journey:
 
     async def event_time(self, topic: bytes, index: int | None = None) -> int:
         """Return the time of the venue's first such event, of one trader or of any; 0 for none."""
-        rpc = self.anvils[VENUE].rpc
         topics = [topic] if index is None else [topic, self.cluster.spec.account(self.owner(index))]
+        return await self.first_log_time(topics)
+
+    async def first_log_time(self, topics: list[bytes]) -> int:
+        """Return the time of the first log with these topics on the venue's chain; 0 for none."""
+        rpc = self.anvils[VENUE].rpc
         query = {"fromBlock": "0x0", "topics": ["0x" + word.hex() for word in topics]}
         if not (logs := await rpc.call("eth_getLogs", [query])):
             return 0
         block = await rpc.call("eth_getBlockByNumber", [logs[0]["blockNumber"], False])
         return int(block["timestamp"], 16)
 
+    async def edit_plan(self, plan: str) -> str:
+        """Add the allowance."""
+        return with_row(plan, f"chains.{HUB}", ALLOWANCE)
+
     async def deploy(self, members: int) -> None:
-        """Deploy a new plan, to which only tokens, feeds and the allowance are added."""
+        """Deploy a new plan, to which only tokens, feeds and `edit_plan` add lines."""
         await keeper(f"network new net.toml --empty {self.endpoints.replace('--rpc', '--chain')}")
         plan = Path("net.toml").read_text()
         for chain, wallet in self.wallets.items():  # the addresses are the same on both chains
@@ -124,10 +132,10 @@ class Journey:
             )
             self.token, dollar_feed, self.ether_feed = (sent.contract or b"" for sent in created)
             row = f'USDC = {{ address = "0x{self.token.hex()}", feed = "0x{dollar_feed.hex()}" }}\n'
-            plan = _with_row(plan, f"chains.{chain}.tokens", row)
+            plan = with_row(plan, f"chains.{chain}.tokens", row)
         row = f'ETH-USD = {{ feed = "0x{self.ether_feed.hex()}", threshold_ppm = 1_500 }}\n'
-        plan = _with_row(plan, f"chains.{VENUE}.markets", row)
-        Path("net.toml").write_text(_with_row(plan, f"chains.{HUB}", ALLOWANCE))
+        plan = with_row(plan, f"chains.{VENUE}.markets", row)
+        Path("net.toml").write_text(await self.edit_plan(plan))
         await self.publish(PRICE_USD)
         await trio.sleep(FINAL_S)
         await keeper(f"network deploy net.toml --key {FOUNDER}.key")
@@ -227,18 +235,19 @@ class Journey:
         }
 
 
-def _with_row(plan: str, table: str, row: str) -> str:
+def with_row(plan: str, table: str, row: str) -> str:
+    """Return a plan with a line added to one of its tables."""
     return plan.replace(f"[{table}]\n", f"[{table}]\n{row}")
 
 
-async def main(members: int) -> None:
+async def main(members: int, kind: type[Journey] = Journey) -> None:
     """Found the network, and print its waits."""
     async with AsyncExitStack() as stack:
         anvils = {}
         for chain in (HUB, VENUE):
             spec = AnvilSpec(chain, block_time_s=BLOCK_S)
             anvils[chain] = await stack.enter_async_context(run_anvil(pinned_anvil(), spec))
-        journey = Journey(anvils)
+        journey = kind(anvils)
         await journey.deploy(members)
         stack.push_async_callback(launch.stop_keepers, journey.cluster)
         await journey.fund()
@@ -246,7 +255,8 @@ async def main(members: int) -> None:
         sys.stdout.write(json.dumps(await journey.measure()) + "\n")
 
 
-if __name__ == "__main__":
+def play(kind: type[Journey], members: int) -> None:
+    """Run a journey on virtual time, in a temporary directory."""
     step_s = ETHEREUM_STEPS.step_s  # every run begins at the same moment of a step
     virtual = clock.go_virtual(clock.now() // step_s * step_s, SocketClock())
     with (
@@ -257,4 +267,8 @@ if __name__ == "__main__":
         instant_policies(),
     ):
         os.environ["XDG_STATE_HOME"] = folder
-        trio.run(main, int(sys.argv[1]), clock=virtual)
+        trio.run(main, members, kind, clock=virtual)
+
+
+if __name__ == "__main__":
+    play(Journey, int(sys.argv[1]))
