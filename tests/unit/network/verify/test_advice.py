@@ -30,7 +30,8 @@ def planned(folder, text):
 
 
 def test_each_risky_choice_gets_its_cost_and_none_fails_strict(tmp_path):
-    plan, _, parameters = planned(tmp_path, template(1, ARBITRUM))
+    daily = re.sub(r"heartbeat_s = \w+", "heartbeat_s = 86_400", template(1, ARBITRUM))
+    plan, _, parameters = planned(tmp_path, daily)
     rows = advice_rows(plan, parameters)
     cost = "up to $1,000,000, on positions of $10,000,000"
     assert cost in rows[f"advice on the feeds of ETH-USD on chain {ARBITRUM}"]
@@ -59,8 +60,7 @@ def test_the_plan_of_the_deployment_guide_gets_no_advice(tmp_path):
     examples = dict(re.findall(r"\| `(\w+)` \| `(\d+)=", guide))
     text = template(*(int(examples[name]) for name in re.findall(r"--chain \$(\w+)", guide)))
     (line,) = re.findall(r"Uncomment `(.*?)`", guide)
-    ((market, table),) = re.findall(r"Delete the line `(.*?)` under `(.*?)`", guide)
-    text = re.sub(rf"(?<={re.escape(table)}\n){market} .*", "", text.replace(f"# {line}", line))
+    text = text.replace(f"# {line}", line)
     plan, _, parameters = planned(tmp_path, text)
     assert any(chain.markets for chain in plan.chains)
     assert advice_rows(plan, parameters) == {}
