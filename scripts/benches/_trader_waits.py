@@ -17,6 +17,7 @@ import sys
 import tempfile
 from contextlib import AsyncExitStack, chdir, redirect_stderr, redirect_stdout
 from pathlib import Path
+from typing import Any
 
 import trio
 import typer
@@ -39,7 +40,7 @@ from scripts.benches._resource_usage import progress
 from tests.support.anvil import pinned_anvil
 from tests.support.faults.inline_policy import instant_policies
 from tests.support.faults.stories.trader import run_client
-from tests.support.finality_steps import ETHEREUM_STEPS
+from tests.support.finality_steps import ETHEREUM_STEPS, FinalitySteps
 from tests.support.virtual_devnet.anvils import virtual_anvils
 from tests.support.virtual_devnet.keepers import keepers_as_tasks
 from tests.support.virtual_devnet.socket_clock import SocketClock
@@ -197,7 +198,7 @@ class Journey:
         for member in self.cluster.keepers:
             await member.start()
 
-    async def measure(self) -> dict[str, float]:
+    async def measure(self) -> dict[str, Any]:
         """Return the slowest of each wait, on a feed that publishes nothing until the last one."""
         fills, grants = [], []
         for index in (*LONGS, LEAVER):
@@ -255,14 +256,14 @@ async def main(members: int, kind: type[Journey] = Journey) -> None:
         sys.stdout.write(json.dumps(await journey.measure()) + "\n")
 
 
-def play(kind: type[Journey], members: int) -> None:
+def play(kind: type[Journey], members: int, steps: FinalitySteps = ETHEREUM_STEPS) -> None:
     """Run a journey on virtual time, in a temporary directory."""
-    step_s = ETHEREUM_STEPS.step_s  # every run begins at the same moment of a step
+    step_s = steps.step_s  # every run begins at the same moment of a step
     virtual = clock.go_virtual(clock.now() // step_s * step_s, SocketClock())
     with (
         tempfile.TemporaryDirectory() as folder,
         chdir(folder),
-        virtual_anvils(ETHEREUM_STEPS, LATENCY_S),
+        virtual_anvils(steps, LATENCY_S),
         keepers_as_tasks(),
         instant_policies(),
     ):
