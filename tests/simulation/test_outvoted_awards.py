@@ -74,6 +74,16 @@ def test_the_owner_has_no_credit_until_the_advantage_is_booked():
     assert limit() > 0
 
 
+def test_a_feed_that_lags_slightly_costs_no_credit():
+    net = hedged(NEWEST_RULE_SET, NOTIONAL)
+    net.jump(-0.08, is_frozen=False)
+    net.jump(-0.015, is_frozen=True)
+    net.execute_award(net.award())
+    net.let_pass(5)
+    assert net.auctions.awards[0].prices.was_outvoted
+    assert net.read(LARGE, "credit", net.id("long"))[0] > 0
+
+
 def test_a_loan_that_is_priced_with_the_execution_gets_no_part_of_the_charge():
     def gain(is_frozen):
         net = hedged(NEWEST_RULE_SET, NOTIONAL)

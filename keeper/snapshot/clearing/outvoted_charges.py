@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from keeper.contracts.records.awards import executions
 from keeper.contracts.records.ledger import Key
 from keeper.contracts.records.positions import pool_account
+from keeper.snapshot import clock
 from keeper.snapshot.competition.open_awards import with_prices
 from keeper.snapshot.competition.outvoted import advantage
 from keeper.snapshot.competition.state import OpenAward, decode
@@ -21,32 +22,41 @@ def charge_entries(context: Context) -> Iterator[tuple[Key, int]]:
         return
     # The key has the chain, because a forged award can repeat a task's id on another one.
     awards = {
-        (award.task.target.chain, award.task.id): with_prices(context, award)
+        (award.task.target.chain, award.task.id): award
         for award in _outvoted_awards(context)
         if award.leaf in executed
     }
     for spec, records in context.chains_at_cut() if awards else ():
         for execution in executions(spec, records):
             award = awards.get((spec.id, execution.task))
-            if award is None or award.outvoted is None:
+            if award is None:
                 continue
-            if owed := advantage(context, award.task, award.outvoted, execution):
+            prices = with_prices(context, award, clock.now_on(context, spec.id)).prices
+            if prices and (owed := advantage(context, award.task, prices, execution)):
                 venue = award.task.target.venue
                 yield (spec.id, venue, execution.account), owed
                 yield (spec.id, venue, pool_account(context.network, spec.id)), -owed
 
 
 def chargeable_accounts(context: Context) -> set[bytes]:
-    """Return the accounts with an open award at an outvoted feed.
+    """Return the accounts with an open award at a feed that favours them by `confidence_ppm`.
 
     They may have no credit. The venue deducts only the losses that it knows from a credit, so the
-    owner could open a position on the collateral that it owes.
+    owner could open a position on the collateral that it owes. A smaller error is usual for a slow
+    feed in a crash, and the margin covers it.
     """
-    return {award.task.target.account for award in _outvoted_awards(context)}
+    least_ppm = context.parameters.breakers.confidence_ppm
+    return {
+        award.task.target.account
+        for award in _outvoted_awards(context)
+        if (prices := award.prices)
+        for answer_e8 in (prices.low_e8, prices.high_e8)
+        if prices.favours_owner(answer_e8, least_ppm)
+    }
 
 
 def _outvoted_awards(context: Context) -> list[OpenAward]:
     state = context.previous_states.get("award")
     if not state or not context.rules.reprices_outvoted_awards:
         return []
-    return [award for award in decode(state).awards if award.outvoted]
+    return [award for award in decode(state).awards if award.prices and award.prices.was_outvoted]

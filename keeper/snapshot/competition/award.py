@@ -41,7 +41,7 @@ from keeper.snapshot.competition.deleveraging import (
 from keeper.snapshot.competition.duties import DutyStep
 from keeper.snapshot.competition.handover import carried_over
 from keeper.snapshot.competition.open_awards import MAX_VOIDS_PER_VIEW, OpenAwards, max_bonus_ppm
-from keeper.snapshot.competition.outvoted import outvoted_feed
+from keeper.snapshot.competition.outvoted import first_prices
 from keeper.snapshot.competition.penalties import Penalties
 from keeper.snapshot.competition.rounds import (
     MAX_REVEALING,
@@ -273,7 +273,7 @@ class CompetitionStep:
             open_at=open_at,
             last=open_at + max(self.rules.lapse_blocks, 10 * turn),
             is_backed=bool(backers),
-            outvoted=outvoted_feed(self.context, task),
+            prices=first_prices(self.context, task),
         )
         decision = award_decision(self.context, award)
         self.decisions.append(decision)

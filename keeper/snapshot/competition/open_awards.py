@@ -21,6 +21,7 @@ from keeper.contracts.records.bonds import is_slashed
 from keeper.contracts.records.events import leaf_used, unsigned
 from keeper.margin.book import Book
 from keeper.margin.breaker import RestrictedAction
+from keeper.margin.feeds import MAX_DELAY_S
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import age_s
@@ -44,11 +45,16 @@ def max_bonus_ppm(context: Context, task: LiquidationTask) -> int:
     return context.parameters.liquidation.bonus_max_ppm
 
 
-def with_prices(context: Context, award: OpenAward) -> OpenAward:
-    """Return an award at an outvoted feed with this view's prices, unless it has expired."""
-    if award.outvoted is None or clock.now_on(context, award.task.target.chain) > award.last:
+def with_prices(context: Context, award: OpenAward, now: int) -> OpenAward:
+    """Return an award with this view's prices. `now` is the time on its chain's clock."""
+    if award.prices is None or now > award.last:
         return award
-    return replace(award, outvoted=with_view(context, award.task.target, award.outvoted))
+    target = award.task.target
+    # The other feeds get time to follow a venue's feed that was only the first to move.
+    followed_at = award.start + clock.duration(context, target.chain, MAX_DELAY_S)
+    is_overdue = now > max(award.open_at, followed_at)
+    prices = with_view(context, target, award.prices, is_overdue=is_overdue)
+    return award if prices is award.prices else replace(award, prices=prices)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +63,7 @@ class _Market:
 
     Args:
         records, contract: the chain's events at the cut, and the address of its `Awards`.
-        at_cut: the contracts' time at the cut.
+        at_cut, now: the contracts' time at the cut, and in this view.
         has_forgery: whether a forged award may have used up a task.
         is_blocked: whether a breaker or a stale state stops liquidations.
     """
@@ -65,6 +71,7 @@ class _Market:
     records: Table
     contract: bytes
     at_cut: int
+    now: int
     has_forgery: bool
     is_blocked: bool
 
@@ -106,20 +113,22 @@ class OpenAwards:
                 if market.at_cut > award.last:  # its expiry
                     self._on_expired(award)
                 else:
-                    remaining.append(self._updated(with_prices(self.context, award), market))
+                    award = with_prices(self.context, award, market.now)
+                    remaining.append(self._updated(award, market))
         return remaining
 
     def _market(self, chain: ChainId, symbol: bytes) -> _Market | None:
         context = self.context
-        records, now = context.tables.get(chain), context.clocks.get(chain)
+        records, at_cut = context.tables.get(chain), context.clocks.get(chain)
         contract = context.network.chain(chain).contract("Awards")
-        if records is None or now is None or contract is None:
+        if records is None or at_cut is None or contract is None:
             return None
         is_stale = age_s(context, chain) > context.parameters.breakers.state_soft_age_s
         return _Market(
             records,
             contract,
-            now,
+            at_cut,
+            clock.now_on(context, chain),
             self._rules.ignores_forged_events and context.forgery.is_new_at(chain, contract),
             is_stale or stopped(context, RestrictedAction.LIQUIDATE, chain, symbol),
         )

@@ -1,10 +1,10 @@
 """Compute what an owner gains when its venue liquidates it at an outvoted feed (rule set 6).
 
-    an award while the venue's feed favours the owner ─▶ OutvotedFeed, updated until it expires
-    its execution is final ─▶ the owner owes its advantage (clearing/outvoted_charges.py)
+    each view in which an award is valid ─▶ AwardPrices
+    a final execution at an outvoted answer ─▶ a debt (clearing/outvoted_charges.py)
 
 The rules do not learn when an award was executed. They therefore compare with the agreed price that
-was best for the owner while the award was valid, so that no rebound is taken from it.
+was best for the owner until the award was overdue, or until the feed was outvoted if that is later.
 
 The venue logs no price, but its bonus is a known share of the closed value. That shows whether it
 used an outvoted answer, or one from after the feed resumed.
@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts.records.awards import Execution
+from keeper.margin.feeds import NOISE_PPM
 from keeper.snapshot.competition.task import LiquidationTask, Target, final_size
 from keeper.snapshot.decisions import AgreedPrice, Context
 
@@ -22,72 +23,85 @@ ROUNDING_UUSD = 2
 
 
 @dataclass(frozen=True, slots=True)
-class OutvotedFeed:
+class AwardPrices:
     """The prices of the views in which an award was valid.
 
     Args:
         side: 1 for a long position, and -1 for a short one.
         agreed_e8: the agreed price that was best for the owner.
-        low_e8, high_e8: the range of the outvoted answers of the venue's feed.
-        may_have_resumed: whether one of the views did not show the feed as outvoted.
+        low_e8, high_e8: the range of the venue's outvoted answers that were better still, or 0.
+        may_have_worked: whether one of the views showed no such answer.
     """
 
     side: int
     agreed_e8: int
-    low_e8: int
-    high_e8: int
-    may_have_resumed: bool = False
+    low_e8: int = 0
+    high_e8: int = 0
+    may_have_worked: bool = False
+
+    @property
+    def was_outvoted(self) -> bool:
+        """Whether a view showed an outvoted answer that favours the owner."""
+        return self.high_e8 > 0
+
+    def favours_owner(self, answer_e8: int, least_ppm: int) -> bool:
+        """Return whether an answer beats the agreed price by more than a share of it."""
+        return self.side * (answer_e8 - self.agreed_e8) * PPM > self.agreed_e8 * least_ppm
 
 
-def outvoted_feed(context: Context, task: LiquidationTask) -> OutvotedFeed | None:
-    """Return the record for a new award, or None unless its venue's feed favours the owner."""
+def first_prices(context: Context, task: LiquidationTask) -> AwardPrices | None:
+    """Return the record for a new award, or None if its owner is never charged."""
     if not context.rules.reprices_outvoted_awards or task.pool:
         return None
-    price = context.prices[task.target.market]
-    answer_e8 = _outvoted_answer(price, task.target.chain)
-    if answer_e8 is None:
-        return None
     side = 1 if final_size(context, task.target) > 0 else -1
-    agreed_e8 = _best_price(side, price, price.price_e8)
-    if side * (answer_e8 - agreed_e8) <= 0:
-        return None
-    return OutvotedFeed(side=side, agreed_e8=agreed_e8, low_e8=answer_e8, high_e8=answer_e8)
+    prices = AwardPrices(side=side, agreed_e8=context.prices[task.target.market].price_e8)
+    return with_view(context, task.target, prices, is_overdue=False)
 
 
-def with_view(context: Context, target: Target, feed: OutvotedFeed) -> OutvotedFeed:
-    """Return the record with the prices of a view in which its award is valid."""
+def with_view(
+    context: Context, target: Target, prices: AwardPrices, *, is_overdue: bool
+) -> AwardPrices:
+    """Return the record after a view in which its award is valid."""
     price = context.prices[target.market]
-    answer_e8 = _outvoted_answer(price, target.chain)
-    feed = replace(feed, agreed_e8=_best_price(feed.side, price, feed.agreed_e8))
-    if answer_e8 is None:
-        return replace(feed, may_have_resumed=True)
-    return replace(feed, low_e8=min(feed.low_e8, answer_e8), high_e8=max(feed.high_e8, answer_e8))
+    if prices.was_outvoted and price.in_doubt and price.other_e8:
+        return prices  # a feed is missing, so the outvoted answer may be one of the middle two
+    if not (prices.was_outvoted and is_overdue):
+        best_e8 = _best_price(prices.side, price, prices.agreed_e8)
+        if best_e8 != prices.agreed_e8:
+            prices = replace(prices, agreed_e8=best_e8)
+    elif prices.may_have_worked:
+        return prices  # a further answer may have been right when the venue used it
+    answer_e8 = _gap_answer(price, target.chain) if price.gaps else None
+    if answer_e8 is None or not prices.favours_owner(answer_e8, NOISE_PPM):
+        return prices if prices.may_have_worked else replace(prices, may_have_worked=True)
+    low_e8 = min(prices.low_e8 or answer_e8, answer_e8)
+    return replace(prices, low_e8=low_e8, high_e8=max(prices.high_e8, answer_e8))
 
 
 def advantage(
-    context: Context, task: LiquidationTask, feed: OutvotedFeed, execution: Execution
+    context: Context, task: LiquidationTask, prices: AwardPrices, execution: Execution
 ) -> int:
     """Return the µUSD by which an execution left its owner better off than the agreed price."""
-    venue_value = _outvoted_value(context, task, feed, execution)
+    venue_value = _outvoted_value(context, task, prices, execution)
     if not venue_value:
         return 0
-    agreed_value = _value(context, task.target, execution.size, feed.agreed_e8)
+    agreed_value = _value(context, task.target, execution.size, prices.agreed_e8)
     agreed_bonus = execution.bonus * agreed_value // venue_value
-    return max(0, feed.side * (venue_value - agreed_value) - (execution.bonus - agreed_bonus))
+    return max(0, prices.side * (venue_value - agreed_value) - (execution.bonus - agreed_bonus))
 
 
-def expected_advantage(context: Context, task: LiquidationTask, feed: OutvotedFeed) -> int:
-    """Return the least `advantage` of a whole award whose execution is not final yet."""
-    if feed.may_have_resumed:
-        return 0
-    difference = _value(context, task.target, task.size, _worst_answer(feed) - feed.agreed_e8)
-    return max(0, feed.side * difference - difference * task.bonus_ppm // PPM)
+def expected_advantage(context: Context, task: LiquidationTask, prices: AwardPrices) -> int:
+    """Return the least `advantage` of a whole award whose feed was outvoted in every view."""
+    difference = _value(context, task.target, task.size, _worst_answer(prices) - prices.agreed_e8)
+    return max(0, prices.side * difference - difference * task.bonus_ppm // PPM)
 
 
 def _outvoted_value(
-    context: Context, task: LiquidationTask, feed: OutvotedFeed, execution: Execution
+    context: Context, task: LiquidationTask, prices: AwardPrices, execution: Execution
 ) -> int | None:
     """Return the closed µUSD at the venue's price, or None if that may not have been outvoted."""
+    if not prices.was_outvoted:
+        return None
     target = task.target
 
     def value_at(price_e8: int) -> int:
@@ -95,20 +109,20 @@ def _outvoted_value(
 
     if context.network.contracts.award_names_bonus and task.bonus_ppm:
         implied = execution.bonus * PPM // task.bonus_ppm
-        nearest = min(max(implied, value_at(feed.low_e8)), value_at(feed.high_e8))
+        nearest = min(max(implied, value_at(prices.low_e8)), value_at(prices.high_e8))
         if abs(nearest * task.bonus_ppm // PPM - execution.bonus) <= ROUNDING_UUSD:
             return nearest
-        agreed = value_at(feed.agreed_e8)
+        agreed = value_at(prices.agreed_e8)
         if abs(implied - agreed) * PPM <= agreed * context.parameters.breakers.confidence_ppm:
             return None  # on a fast chain, members may not have read the new round yet
     # The bonus shows no price: contracts of version 1 choose its rate, and later ones cap it.
-    is_still_outvoted = _outvoted_answer(context.prices[target.market], target.chain) is not None
-    if is_still_outvoted and not feed.may_have_resumed:
-        return value_at(_worst_answer(feed))
+    is_still_outvoted = _gap_answer(context.prices[target.market], target.chain) is not None
+    if is_still_outvoted and not prices.may_have_worked:
+        return value_at(_worst_answer(prices))
     return None
 
 
-def _outvoted_answer(price: AgreedPrice, chain: ChainId) -> int | None:
+def _gap_answer(price: AgreedPrice, chain: ChainId) -> int | None:
     return next((gap.price_e8 for gap in price.gaps if gap.chain == chain), None)
 
 
@@ -118,8 +132,8 @@ def _best_price(side: int, price: AgreedPrice, earlier_e8: int) -> int:
     return max(candidates) if side > 0 else min(candidates)
 
 
-def _worst_answer(feed: OutvotedFeed) -> int:
-    return feed.low_e8 if feed.side > 0 else feed.high_e8
+def _worst_answer(prices: AwardPrices) -> int:
+    return prices.low_e8 if prices.side > 0 else prices.high_e8
 
 
 def _value(context: Context, target: Target, size: int, price_e8: int) -> int:

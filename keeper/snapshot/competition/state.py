@@ -19,7 +19,7 @@ from keeper.common.units import ChainId
 from keeper.snapshot.competition.duty_state import StandbyState
 from keeper.snapshot.competition.missed_turns import MissedTurns
 from keeper.snapshot.competition.order_state import NO_ORDERS, OrderAuctions
-from keeper.snapshot.competition.outvoted import OutvotedFeed
+from keeper.snapshot.competition.outvoted import AwardPrices
 from keeper.snapshot.competition.task import AwardedRates, LiquidationTask
 
 MAX_CHARGES = 1024
@@ -78,7 +78,7 @@ class OpenAward:
         void_until: the expiry of a pending decision that voids the award because the account has
             recovered, or 0 if there is none.
         is_backed: whether members have enough ranks to execute it in the winner's place (turns.py).
-        outvoted: the prices by which the owner is charged, if the venue's feed favoured it.
+        prices: from rule set 6 on, what shows an execution at an outvoted feed (outvoted.py).
     """
 
     task: LiquidationTask
@@ -94,7 +94,7 @@ class OpenAward:
     liable: Annotated[bool, Grouped("liability")] = True
     void_until: Annotated[int, Grouped("liability")] = 0
     is_backed: OmitDefault[bool] = False
-    outvoted: OmitDefault[OutvotedFeed | None] = None
+    prices: OmitDefault[AwardPrices | None] = None
 
     @property
     def turn_end(self) -> int:

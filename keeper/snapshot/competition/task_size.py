@@ -65,12 +65,12 @@ def _expected_charges(context: Context, awards: Sequence[OpenAward]) -> Charges:
     """Return what owners will owe for the reported executions at an outvoted feed."""
     by_position: dict[Position, int] = {}  # two awards of one position do not add up
     for award in awards:
-        if award.outvoted is None:
+        if award.prices is None or award.prices.may_have_worked:
             continue
         position = award.task.target.position
         size = reported_size(context, position)
         if size is not None and not award.task.left_to_close(size):
-            by_position[position] = expected_advantage(context, award.task, award.outvoted)
+            by_position[position] = expected_advantage(context, award.task, award.prices)
     charges = Counter[tuple[ChainId, bytes]]()
     for (chain, account, _, _), uusd in by_position.items():
         charges[chain, account] += uusd

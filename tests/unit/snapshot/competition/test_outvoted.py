@@ -7,7 +7,7 @@ import pytest
 from keeper.contracts.records.awards import Execution
 from keeper.margin.feeds import FeedGap
 from keeper.snapshot.competition.open_awards import with_prices
-from keeper.snapshot.competition.outvoted import advantage, outvoted_feed
+from keeper.snapshot.competition.outvoted import advantage, first_prices
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.competition.task_size import TaskSizer
 from tests.support.auction_cases import (
@@ -31,20 +31,20 @@ TASK = task_of(1_000, seen_size=usd(2_000))
 
 def view(agreed=100, answer=None, side=1, chain=B, other=0, **fields):
     gaps = (FeedGap(chain, answer * E8, 0, 0, NOW),) if answer else ()
-    prices = [price(agreed, gaps=gaps, other_e8=other * E8)]
+    prices = [price(agreed, gaps=gaps, other_e8=other * E8, in_doubt=bool(other))]
     return view_of(cash(50), perp(side * 2_000), prices=prices, **fields)
 
 
 def followed(first, *later):
-    award = award_of(TASK, outvoted=outvoted_feed(first, TASK))
+    award = award_of(TASK, prices=first_prices(first, TASK))
     for context in later:
-        award = with_prices(context, award)
+        award = with_prices(context, award, context.now_ms // 1000)
     return award
 
 
 def owed(*views, bonus, closed=1_000):
     execution = Execution(B, TASK.id, OWNER, WINNER, 0, ETH, usd(closed), usd(bonus), 0)
-    return advantage(views[-1], TASK, followed(*views).outvoted, execution) / usd(1)
+    return advantage(views[-1], TASK, followed(*views).prices, execution) / usd(1)
 
 
 @pytest.mark.parametrize(
@@ -55,17 +55,31 @@ def owed(*views, bonus, closed=1_000):
         {"answer": 101, "side": -1},
         {"answer": 110, "chain": A},
         {"answer": 110, "other": 110},
-        {"answer": 110, "rule_set": 5},
     ],
     ids=str,
 )
 def test_only_an_outvoted_feed_that_favours_the_owner_is_recorded(case):
-    assert outvoted_feed(view(**case), TASK) is None
+    assert not first_prices(view(**case), TASK).was_outvoted
 
 
 def test_the_advantage_includes_the_difference_of_the_bonus():
     assert owed(view(answer=110), bonus=11) == 99
     assert owed(view(answer=90, side=-1), bonus=9) == 101
+
+
+@pytest.mark.parametrize(("after_s", "expected"), [(1, 99), (74, 99), (75, 0)])
+def test_a_feed_can_be_outvoted_first_after_the_award_as_after_an_outage(after_s, expected):
+    assert owed(view(), view(answer=110, now=NOW + after_s), bonus=11) == expected
+
+
+@pytest.mark.parametrize("first_answer", [None, 110])
+def test_an_answer_that_was_right_before_it_was_outvoted_costs_nothing(first_answer):
+    rebound = view(105, now=NOW + 50)
+    assert owed(view(answer=first_answer), rebound, view(100, 105, now=NOW + 60), bonus=10.5) == 0
+
+
+def test_a_view_that_lacks_one_of_the_right_feeds_changes_nothing():
+    assert owed(view(answer=110), view(answer=110, other=110), bonus=11) == 99
 
 
 def test_only_the_closed_size_is_charged():
@@ -87,9 +101,9 @@ def test_a_wrong_feed_that_moves_counts_with_the_answer_that_the_venue_used():
 
 
 @pytest.mark.parametrize(
-    ("agreed", "after_s", "expected"), [(105, 74, 49.5), (105, 75, 99), (95, 1, 99), (120, 1, 0)]
+    ("agreed", "after_s", "expected"), [(105, 30, 49.5), (105, 31, 99), (95, 1, 99), (120, 1, 0)]
 )
-def test_the_owner_keeps_a_rebound_until_the_award_expires(agreed, after_s, expected):
+def test_the_owner_keeps_a_rebound_until_the_award_is_overdue(agreed, after_s, expected):
     assert owed(view(answer=110), view(agreed, 110, now=NOW + after_s), bonus=11) == expected
 
 
