@@ -28,6 +28,9 @@ from keeper.snapshot.decisions import Context
 PAR_E8 = 10**PRICE_DECIMALS
 MAX_DISCOUNT_PPM = 10_000
 """It pays a pool for the price risk of the tokens that it takes. Margins keep the whole haircut."""
+MAX_ORDINARY_HAIRCUT_PPM = 100_000
+"""The largest haircut of a new plan. With a larger one, governance doubts that a token is worth its
+feed's price, so it counts in full. Owners could otherwise sell that token to a pool."""
 CARRIED_LOSS = 10 * PPM
 """Ten dollars: a tenth of an account's minimum capital, and 500 times a transfer's gas on a rollup.
 It does not apply to a network without minimums for gas, such as a devnet."""
@@ -127,7 +130,7 @@ class VaultBalances:
 
 def payment_discount(asset: AssetParameters, rules: Rules) -> int:
     """Return the ppm by which a token that pays a loss counts less than its agreed price."""
-    if rules.caps_payment_discount:
+    if rules.caps_payment_discount and asset.haircut_ppm <= MAX_ORDINARY_HAIRCUT_PPM:
         return min(asset.haircut_ppm, MAX_DISCOUNT_PPM)
     return asset.haircut_ppm
 

@@ -61,9 +61,15 @@ def test_a_winner_gets_tokens_without_a_haircut_rounded_down(won, tokens, settle
 
 @pytest.mark.parametrize(
     ("rule_set", "haircut_ppm", "settled"),
-    [(5, 50_000, 1_900), (6, 50_000, 1_980), (6, 4_000, 1_992)],
+    [
+        (5, 50_000, 1_900),
+        (6, 50_000, 1_980),
+        (6, 4_000, 1_992),
+        (6, 100_000, 1_980),
+        (6, 101_000, 1_798),
+    ],
 )
-def test_ether_pays_at_a_discount_of_at_most_one_percent(scene, rule_set, haircut_ppm, settled):
+def test_an_ordinary_haircut_costs_at_most_one_percent(scene, rule_set, haircut_ppm, settled):
     scene.rule_set = rule_set
     assets = scene.context().parameters.margin.assets
     scene.tune("margin", assets=tuple(replace(row, haircut_ppm=haircut_ppm) for row in assets))
