@@ -136,13 +136,19 @@ def bond_rows(
 
     highest_ppm = parameters.liquidation.bonus_max_ppm
     most_usd = liquidated_usd(highest_ppm * rules.reserve_ppm // PPM)
+    least_usd = liquidated_usd(highest_ppm)
     final_s = max(timings[chain.id].final_s for chain in plan.chains if chain.markets)
     bonds = "the posted bonds" if posted_wei else f"{plan.committee_size} minimum bonds"
     text = (
         f"up to ${most_usd:,} of open interest in one finality period ({wait_text(final_s)}) with"
-        f" {bonds} (${bonds_usd:,}), or ${liquidated_usd(highest_ppm):,} if winners pay the"
+        f" {bonds} (${bonds_usd:,}), or ${least_usd:,} if winners pay the"
         f" highest bonus; the planned pools back ${backed_usd:,}"
     )
     if most_usd < backed_usd:
         text += ". In a crash the rest waits and can leave bad debt, so keepers should bond more"
+    elif least_usd < backed_usd:
+        text += (
+            ". High bids can lock all bonds early in a crash, so keepers should run the policy"
+            " `pacing` or post larger bonds"
+        )
     return {BONDS_ROW: text}

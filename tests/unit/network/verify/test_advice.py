@@ -79,12 +79,15 @@ def test_a_slow_window_outside_its_range_is_refused(tmp_path, value):
         planned(tmp_path, f"slow_window_ppm = {value}\n{template(1, BASE)}")
 
 
-@pytest.mark.parametrize(("posted_ether", "ether", "is_short"), [(0, 4, True), (16, 16, False)])
-def test_the_open_interest_is_what_locks_all_bonds(tmp_path, posted_ether, ether, is_short):
+@pytest.mark.parametrize(
+    ("posted_ether", "ether", "advice"),
+    [(0, 4, ["should bond more"]), (16, 16, ["`pacing`"]), (200, 200, [])],
+)
+def test_the_open_interest_is_what_locks_all_bonds(tmp_path, posted_ether, ether, advice):
     plan, timings, parameters = planned(tmp_path, template(1, BASE))
     text = bond_rows(plan, timings, parameters, posted_ether * 10**18)[BONDS_ROW]
     most, _, least, _ = (int(n.replace(",", "")) * 10**6 for n in re.findall(r"\$([\d,]+)", text))
     highest_bonus = least * parameters.liquidation.bonus_max_ppm // 10**6
     assert bond_lock(most, 0, parameters) == ether * 10**18
     assert bond_lock(least, highest_bonus, parameters) == ether * 10**18
-    assert ("should bond more" in text) == is_short
+    assert re.findall("should bond more|`pacing`", text) == advice
