@@ -10,9 +10,7 @@ built-in policy of its kind, whose limits it inherits as settings. What it puts 
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import wraps
-from types import FunctionType
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated, Any, ClassVar, TypeVar, cast, get_type_hints
 
 import msgspec
@@ -22,13 +20,12 @@ from policies.api import Decision, Manifest, MarketView
 from policies.closer import Closer, CloserConfig
 from policies.filling import Filling, FillingConfig, OrderQuote, bid_on_orders
 from policies.lib.bids import Bid
-from policies.lib.memory import pack_memory, unpack_memory
+from policies.lib.memory import WithMemory, store_memory_of
 from policies.liquidation import TaskQuote, bid_on_tasks
 from policies.routing import Routing, RoutingConfig, refill
 
 _Value = TypeVar("_Value", bool, int, float, str)
 _Config = TypeVar("_Config", bound=msgspec.Struct)
-_Decide = Callable[[Any, MarketView, bytes], object]
 
 
 class _Declared(msgspec.Struct, frozen=True):
@@ -81,39 +78,13 @@ def _manifest_like(built_in: Manifest, without: Sequence[str]) -> Manifest:
     return msgspec.structs.replace(built_in, config=config)
 
 
-def _with_memory(decide: _Decide) -> _Decide:
-    """Make the outermost `decide` of a policy load and store its memory."""
-
-    @wraps(decide)
-    def remembering(policy: "_BasePolicy", view: MarketView, state: bytes) -> object:
-        if policy._idle_memory is None or policy.memory is not policy._idle_memory:
-            return decide(policy, view, state)
-        policy.memory, state = unpack_memory(state)
-        policy._idle_memory = None
-        try:
-            answer = decide(policy, view, state)
-        finally:
-            policy._idle_memory = policy.memory
-        match answer:
-            case (decisions, bytes() as after):
-                return decisions, pack_memory(policy.memory, after)
-            case _:
-                return answer  # the caller explains what is wrong with it
-
-    return remembering
-
-
-class _BasePolicy(ABC):
+class _BasePolicy(WithMemory, ABC):
     """Derives a subclass's manifest from its settings and the keywords of its class statement.
 
     A class attribute with the name of an inherited setting changes that setting's default.
     """
 
     manifest: ClassVar[Manifest]
-    memory: dict[Any, Any]
-    """Starts empty, and is stored after each view. A class that defines it keeps its own."""
-    _idle_memory: object = None
-    """The stored memory between two views; None during a view."""
 
     def __init_subclass__(cls, **manifest_fields: Any) -> None:
         inherited, settings = cls.manifest.config, {}
@@ -124,15 +95,11 @@ class _BasePolicy(ABC):
                 settings[name] = _Declared(_settings_of(inherited, [name])[name].annotation, value)
         config = _struct(cls.__name__, settings, inherited) if settings else inherited
         cls.manifest = msgspec.structs.replace(cls.manifest, config=config, **manifest_fields)
-        if isinstance(decide := vars(cls).get("decide"), FunctionType):
-            cls.decide = _with_memory(decide)  # type: ignore[method-assign,assignment]
+        store_memory_of(cls)
 
     def __init__(self, config: Any = None) -> None:
         self.config = config or self.manifest.config()
         vars(self).update(msgspec.structs.asdict(self.config))
-        if not hasattr(self, "memory"):
-            self.memory = {}
-            self._idle_memory = self.memory
 
     @abstractmethod
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:

@@ -1,5 +1,7 @@
 """A short policy's `memory` is part of its state."""
 
+from collections import Counter
+
 import numpy as np
 import pytest
 
@@ -55,6 +57,34 @@ def test_a_policy_with_no_memory_or_with_its_own_attribute_has_an_empty_state():
     assert older.memory == {1, 2}
 
 
+def test_an_attribute_that_a_view_assigns_first_is_not_stored():
+    class Older(Plain):
+        def decide(self, view, state):
+            self.memory = set(state)
+            return (), bytes([len(self.memory)])
+
+    older = Older()
+    assert [older.decide(VIEW, state)[1] for state in (b"", b"ab")] == [b"\0", b"\2"]
+
+
+def test_a_mixin_starts_from_the_defaults_and_stores_large_integers():
+    class Summing:
+        def decide(self, view, state):
+            self.memory["size"] -= 10**20
+            self.memory["seen"] = np.True_
+            return super().decide(view, state)
+
+    class Mixed(Summing, Plain):
+        def __init__(self, config):
+            super().__init__(config)
+            self.memory["size"] = 1
+
+        def bid(self, quote, view):
+            return str(self.memory["size"])
+
+    assert decide(Mixed, VIEW, VIEW)[0].why == str(1 - 2 * 10**20)
+
+
 def test_an_own_state_conflicts_only_with_a_volume_limit():
     class OwnState(Plain):
         def decide(self, view, state):
@@ -65,7 +95,7 @@ def test_an_own_state_conflicts_only_with_a_volume_limit():
         decide(OwnState, VIEW, VIEW, max_volume=USD)
 
 
-@pytest.mark.parametrize(("value", "message"), [({1}, "not set"), (1 << 70, "64 bits")])
+@pytest.mark.parametrize(("value", "message"), [({1}, "not set"), (Counter(), "not Counter")])
 def test_a_value_that_cannot_be_stored_is_named(value, message):
     class Storing(Plain):
         def bid(self, quote, view):
