@@ -5,12 +5,13 @@ The owner owes it to the venue's pool by an entry in the ledger, and pays it lik
 
 from collections.abc import Iterator
 
+from keeper.common.units import ChainId
 from keeper.contracts.records.awards import executions
 from keeper.contracts.records.ledger import Key
 from keeper.contracts.records.positions import pool_account
 from keeper.snapshot import clock
 from keeper.snapshot.competition.open_awards import with_prices
-from keeper.snapshot.competition.outvoted import advantage
+from keeper.snapshot.competition.outvoted import AwardPrices, advantage
 from keeper.snapshot.competition.state import OpenAward, decode
 from keeper.snapshot.decisions import Context
 
@@ -45,14 +46,19 @@ def chargeable_accounts(context: Context) -> set[bytes]:
     owner could open a position on the collateral that it owes. A smaller error is usual for a slow
     feed in a crash, and the margin covers it.
     """
-    least_ppm = context.parameters.breakers.confidence_ppm
     return {
         award.task.target.account
         for award in _outvoted_awards(context)
-        if (prices := award.prices)
-        for answer_e8 in (prices.low_e8, prices.high_e8)
-        if prices.favours_owner(answer_e8, least_ppm)
+        if award.prices and _is_far_off(context, award.task.target.chain, award.prices)
     }
+
+
+def _is_far_off(context: Context, chain: ChainId, prices: AwardPrices) -> bool:
+    if prices.may_have_worked and clock.now_on(context, chain) <= prices.followed_at:
+        return False  # the feed may only be the first to show a move
+    least_ppm = context.parameters.breakers.confidence_ppm
+    answers_e8 = prices.low_e8, prices.high_e8
+    return any(prices.favours_owner(answer_e8, least_ppm) for answer_e8 in answers_e8)
 
 
 def _outvoted_awards(context: Context) -> list[OpenAward]:

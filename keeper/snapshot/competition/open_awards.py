@@ -21,7 +21,6 @@ from keeper.contracts.records.bonds import is_slashed
 from keeper.contracts.records.events import leaf_used, unsigned
 from keeper.margin.book import Book
 from keeper.margin.breaker import RestrictedAction
-from keeper.margin.feeds import MAX_DELAY_S
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import age_s
@@ -47,13 +46,10 @@ def max_bonus_ppm(context: Context, task: LiquidationTask) -> int:
 
 def with_prices(context: Context, award: OpenAward, now: int) -> OpenAward:
     """Return an award with this view's prices. `now` is the time on its chain's clock."""
-    if award.prices is None or now > award.last:
+    if award.prices is None or now > max(award.last, award.prices.followed_at):
         return award
-    target = award.task.target
-    # The other feeds get time to follow a venue's feed that was only the first to move.
-    followed_at = award.start + clock.duration(context, target.chain, MAX_DELAY_S)
-    is_overdue = now > max(award.open_at, followed_at)
-    prices = with_view(context, target, award.prices, is_overdue=is_overdue)
+    is_overdue = now > max(award.open_at, award.prices.followed_at)
+    prices = with_view(context, award.task.target, award.prices, is_overdue=is_overdue)
     return award if prices is award.prices else replace(award, prices=prices)
 
 

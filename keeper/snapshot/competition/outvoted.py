@@ -4,7 +4,7 @@
     a final execution at an outvoted answer ─▶ a debt (clearing/outvoted_charges.py)
 
 The rules do not learn when an award was executed. They therefore compare with the agreed price that
-was best for the owner until the award was overdue, or until the feed was outvoted if that is later.
+was best for the owner until the last keeper's turn ended and the other feeds had time to follow.
 
 The venue logs no price, but its bonus is a known share of the closed value. That shows whether it
 used an outvoted answer, or one from after the feed resumed.
@@ -14,7 +14,8 @@ from dataclasses import dataclass, replace
 
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts.records.awards import Execution
-from keeper.margin.feeds import NOISE_PPM
+from keeper.margin.feeds import MAX_DELAY_S, NOISE_PPM
+from keeper.snapshot import clock
 from keeper.snapshot.competition.task import LiquidationTask, Target, final_size
 from keeper.snapshot.decisions import AgreedPrice, Context
 
@@ -31,6 +32,7 @@ class AwardPrices:
         agreed_e8: the agreed price that was best for the owner.
         low_e8, high_e8: the range of the venue's outvoted answers that were better still, or 0.
         may_have_worked: whether one of the views showed no such answer.
+        followed_at: when the other feeds would have followed the first one, on the chain's clock.
     """
 
     side: int
@@ -38,6 +40,7 @@ class AwardPrices:
     low_e8: int = 0
     high_e8: int = 0
     may_have_worked: bool = False
+    followed_at: int = 0
 
     @property
     def was_outvoted(self) -> bool:
@@ -61,7 +64,7 @@ def first_prices(context: Context, task: LiquidationTask) -> AwardPrices | None:
 def with_view(
     context: Context, target: Target, prices: AwardPrices, *, is_overdue: bool
 ) -> AwardPrices:
-    """Return the record after a view in which its award is valid."""
+    """Return the record after a view. An overdue award keeps its agreed price."""
     price = context.prices[target.market]
     if prices.was_outvoted and price.in_doubt and price.other_e8:
         return prices  # a feed is missing, so the outvoted answer may be one of the middle two
@@ -74,6 +77,9 @@ def with_view(
     answer_e8 = _gap_answer(price, target.chain) if price.gaps else None
     if answer_e8 is None or not prices.favours_owner(answer_e8, NOISE_PPM):
         return prices if prices.may_have_worked else replace(prices, may_have_worked=True)
+    if not prices.was_outvoted:
+        delay = clock.duration(context, target.chain, MAX_DELAY_S)
+        prices = replace(prices, followed_at=clock.now_on(context, target.chain) + delay)
     low_e8 = min(prices.low_e8 or answer_e8, answer_e8)
     return replace(prices, low_e8=low_e8, high_e8=max(prices.high_e8, answer_e8))
 

@@ -6,6 +6,7 @@ import pytest
 
 from keeper.contracts.records.awards import Execution
 from keeper.margin.feeds import FeedGap
+from keeper.snapshot.clearing.outvoted_charges import chargeable_accounts
 from keeper.snapshot.competition.open_awards import with_prices
 from keeper.snapshot.competition.outvoted import advantage, first_prices
 from keeper.snapshot.competition.state import AwardState
@@ -76,6 +77,19 @@ def test_a_feed_can_be_outvoted_first_after_the_award_as_after_an_outage(after_s
 def test_an_answer_that_was_right_before_it_was_outvoted_costs_nothing(first_answer):
     rebound = view(105, now=NOW + 50)
     assert owed(view(answer=first_answer), rebound, view(100, 105, now=NOW + 60), bonus=10.5) == 0
+
+
+@pytest.mark.parametrize("after_s", [1, 35, 74])
+def test_a_feed_that_is_the_first_to_show_a_rebound_costs_nothing(after_s):
+    leading = view(answer=105, now=NOW + after_s)
+    assert owed(view(), leading, view(105, now=NOW + after_s + 30), bonus=10.5) == 0
+
+
+@pytest.mark.parametrize(("after_s", "accounts"), [(30, set()), (31, {OWNER})])
+def test_credit_ends_only_if_the_others_do_not_follow_a_feed_that_worked(after_s, accounts):
+    state = AwardState(awards=(followed(view(), view(answer=105)),)).encode()
+    context = view(now=NOW + after_s, previous_states={"award": state})
+    assert chargeable_accounts(context) == accounts
 
 
 def test_a_view_that_lacks_one_of_the_right_feeds_changes_nothing():
