@@ -37,10 +37,10 @@ function cells(score, place, node, token) {
         score.bond && bondLine(score.bond, node.now_ms)))),
     html("td", {}, html("span", "lines",
       html("span", "wins", count(score.wins)),
-      score.direct_fills && html("small", { class: "direct", title: "Paid deliveries without an auction, such as early fills" }, `+${count(score.direct_fills)} filled`),
-      score.lost_races && html("small", { class: "races", title: "Races for early orders that a rival delivered first" }, `${count(score.lost_races)} lost`))),
+      score.direct_fills && html("small", { class: "direct", title: "Paid deliveries without an auction, such as early fills" }, `+${count(score.direct_fills)} filled`))),
     html("td", {}, html("span", "lines",
       html("b", { class: "net", title: `${dollars(score.earned_uusd)} before gas and penalties` }, dollars(score.net_uusd)),
+      score.lost_races && html("small", { class: "races", title: "Early orders that a rival delivered first" }, `${count(score.lost_races)} ${score.lost_races === 1 ? "race" : "races"} lost`),
       score.slashed_wei && html("small", { class: "slashed", title: bond }, `${dollars(score.slashed_uusd)} slashed`))),
   ];
 }
