@@ -27,8 +27,11 @@ from keeper.network.status.report_checks import (
 )
 from keeper.network.status.rule_faults import rules_condition
 from keeper.node.monitoring.node_checks import chain_condition, unmined_condition
+from keeper.policy_runtime.control import control_of
+from keeper.settings.early_fills import MISSING_LIMIT, SET_LIMIT, lacks_limit
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.rotation import rotation_of
+from policies.api import Kind
 
 MISSED_BIDS_THRESHOLD = 5
 """Alert threshold for uncertified commitments among the last ten. A busy machine misses a few."""
@@ -173,10 +176,15 @@ class NetworkConditions:
             reporters += [work.risk.conservation, work.bridge_relayers]
         for reporter in reporters:
             yield from map(self._unless_chain_fails, reporter.conditions())
+        filling = control_of(self._parts.store).kinds.get(Kind.FILLING)
+        filler = work.auction.filler
+        if filling and filler and lacks_limit(filling.spec.config, filler.early_limit):
+            yield bad("policy_note", "early fills", f"{MISSING_LIMIT}; {SET_LIMIT}")
         missed = work.auction.recent.count(False)
         cause = (
             f"{missed} of its last {len(work.auction.recent)} commitments were not certified,"
-            " because this machine or its connection was too slow; the policy is not at fault"
+            " because this machine, its connection or its endpoints were too slow; the policy is"
+            " not at fault"
         )
         step = Remedy("Check the machine's load and the round trips:", "keeper network peers")
         yield check("uncertified", "", cause * (missed >= MISSED_BIDS_THRESHOLD), step)

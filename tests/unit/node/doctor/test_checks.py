@@ -627,3 +627,13 @@ def test_a_light_client_makes_one_endpoint_enough() -> None:
 @pytest.mark.parametrize(("chain", "is_advised"), [(1, True), (8453, False), (421614, False)])
 def test_a_light_client_is_advised_only_for_a_chain_that_has_one(chain, is_advised):
     assert ("light_client" in endpoints.compare_endpoints(chain, {}, []).remedy) == is_advised
+
+
+@pytest.mark.parametrize(("limit", "warns"), [(0, True), (100, False)])
+def test_a_price_for_early_fills_needs_a_limit(folder: Path, limit: int, warns: bool) -> None:
+    with (folder / "keeper.toml").open("a") as file:
+        file.write(
+            f"[policy.filling]\nearly_risk_ppm = 50\n[filling]\nearly_exposure_usd = {limit}"
+        )
+    finding = homes.policies(config.load(folder))
+    assert ("early_exposure_usd" in finding.message) == ("restart" in finding.remedy) == warns
