@@ -1,6 +1,6 @@
 """Take docs/images/network.png from the first keeper of a running arena.
 
-keeper devnet up --scenario arena --keep --dir net
+keeper devnet up --scenario arena --bond 0.1 --keep --dir net
 PYTHONPATH=. python scripts/tools/network_picture.py net
 
 It waits until the page shows both kinds of auction, a running one and a paid one.
