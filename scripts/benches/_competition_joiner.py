@@ -8,8 +8,8 @@ from tests.support.finality_steps import ETHEREUM_STEPS, FinalitySteps
 from tests.support.virtual_devnet.competition import FINALITY_S, JoinerPlan, run_joiner
 
 BLOCK_TIMES_S = (1, 2, 12)
-FINALITIES = {"smooth": (FinalitySteps(FINALITY_S, 1), 150), "stepped": (ETHEREUM_STEPS, 450)}
-"""Each with the seconds of orders, in which every chain's cut moves at least twice."""
+FINALITIES = {"smooth": (FinalitySteps(FINALITY_S, 1), 100), "stepped": (ETHEREUM_STEPS, 300)}
+"""Each with the seconds in which orders are sent. One step makes all of them final."""
 
 
 def figures() -> None:

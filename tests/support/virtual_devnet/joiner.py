@@ -43,9 +43,9 @@ MEMBERS = 2
 TICK_MS = 1_000
 ONE_WAY_S = 0.1
 RPC_ROUND_TRIP_S = 0.05
-STARTS_APART_S = 7
+STARTS_APART_S = 13
 """The keepers start at different times, so that their polls do not coincide."""
-WARM_UP_S = 50
+WARM_UP_S = 65
 ORDERS = 20
 AWARD_S = 20
 
@@ -90,7 +90,9 @@ async def _compete(cluster: Cluster, plan: JoinerPlan) -> None:
     async with publishing_prices(cluster) as (feeds, nursery):
         nursery.start_soon(_send_orders, cluster, feeds, plan)
         await trio.sleep(first_final_at - WARM_UP_S - clock.now())
-        for keeper in reversed(cluster.keepers):
+        # The joiner's own polls must not find the cut: they follow the members' after a step, and
+        # precede them while the final block keeps moving.
+        for keeper in cluster.keepers if finality.step_s > 1 else reversed(cluster.keepers):
             await keeper.start()
             await trio.sleep(STARTS_APART_S)
         final_read_s = ceil_div(finality.lag_s + finality.step_s, 16)
