@@ -17,7 +17,7 @@ not archived before a shutdown can then still be derived, without any endpoint i
 that cut are on disk.
 """
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Protocol, runtime_checkable
@@ -408,12 +408,11 @@ class Watcher:
         """
         first_named = final.number - HEADS_PER_CHAIN + 1
         required = [self._required] if newest.number < self._required < first_named else []
-        headers, _ = await gather(
-            [
-                partial(self.chain.by_number, [newest.number, *required]),
-                partial(self.chain.ancestors, final, first_named),
-            ]
-        )
+        reads: list[Callable[[], Awaitable[Sequence[Header]]]] = [
+            partial(self.chain.by_number, [newest.number, *required]),
+            partial(self.chain.ancestors, final, first_named),
+        ]
+        headers, _ = await gather(reads)
         return headers
 
     async def _fetch_missing_headers(self) -> None:
