@@ -14,6 +14,7 @@ clock.install()
 
 import sys
 from collections import Counter
+from contextlib import AsyncExitStack
 from pathlib import Path
 from unittest.mock import patch
 
@@ -32,6 +33,7 @@ from policies.records.auction import AuctionRecord
 from policies.records.format import entries_in
 from tests.support.anvil import CACHE
 from tests.support.faults.inline_policy import inline_policies
+from tests.support.finality_steps import FinalitySteps
 from tests.support.virtual_devnet.anvils import virtual_anvils
 from tests.support.virtual_devnet.competition import STATUS_POLL_S, JoinerPlan, JoinerResult
 from tests.support.virtual_devnet.distance import distant_node
@@ -80,8 +82,6 @@ async def _send_orders(cluster: Cluster, feeds: Feeds, plan: JoinerPlan) -> None
 
 async def _compete(cluster: Cluster, plan: JoinerPlan) -> None:
     finality = plan.finality
-    await cluster.wait("a sealed view", liquidation.all_sealed, 200)
-    await launch.stop_keepers(cluster)
     await _add_joiner(cluster)
     bonded_at = finality.final_at(clock.now() + plan.block_s)
     await trio.sleep(bonded_at - finality.lag_s + WARM_UP_S - clock.now())
@@ -101,7 +101,7 @@ async def _compete(cluster: Cluster, plan: JoinerPlan) -> None:
 
 
 async def main(plan: JoinerPlan, folder: Path) -> JoinerResult:
-    async with launch.run_cluster(
+    starting = launch.run_cluster(
         folder,
         CACHE,
         keepers=MEMBERS,
@@ -111,7 +111,15 @@ async def main(plan: JoinerPlan, folder: Path) -> JoinerResult:
         tick_ms=TICK_MS,
         accounts=1 + SPARE_ACCOUNTS,
         finality_s=plan.finality.lag_s + plan.finality.step_s,
-    ) as cluster:
+    )
+    async with AsyncExitStack() as stack:
+        with (  # blocks are final at once while the network is founded
+            patch.object(FinalitySteps, "age_s", return_value=0),
+            patch.object(Cluster, "skip_finality"),
+        ):
+            cluster = await stack.enter_async_context(starting)
+            await cluster.wait("a sealed view", liquidation.all_sealed, 200)
+            await launch.stop_keepers(cluster)
         await _compete(cluster, plan)
     record = entries_in(cluster.keepers[0].home / "records")
     auctions = [entry for entry in record if isinstance(entry, AuctionRecord)]
