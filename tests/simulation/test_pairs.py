@@ -1,5 +1,6 @@
 """No two actions of an owner commit the same dollar, and the checker notices when they do."""
 
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -29,8 +30,9 @@ def assert_is_safe(outcome):
     [
         ("usdc", (Move("lend A", 0), Move("lose B", 2))),
         ("forgery", (Move("withdraw USDC", 0), Move("lend A", EVENT_VIEW))),
+        ("migration", (Move("lend A", 2), Move("lend A", 6))),
     ],
-    ids=["lent dollars back a credit", "forged dollars are lent"],
+    ids=["lent dollars back a credit", "forged dollars are lent", "moved dollars are lent again"],
 )
 def test_rule_set_6_ends_a_fault_of_lending(world, case):
     before = check(WORLDS[world], [case], rule_set=5)
@@ -39,6 +41,15 @@ def test_rule_set_6_ends_a_fault_of_lending(world, case):
     after = check(WORLDS[world], [case])
     assert_is_safe(after)
     assert after.served == {case[0].action: 1}
+
+
+def test_a_deposit_that_an_earlier_release_takes_backs_no_credit():
+    """An exit empties the balance first, so the sealed release waits for the next deposit."""
+    world = replace(WORLDS["exit"], has_allowance=True, delay=1)
+    emptying = (Move("withdraw USDC", 0), Move("exit", 3), Move("cancel exit", 3))
+    case = (*emptying, Move("deposit", 7), Move("deposit", 7), Move("lose A", 7))
+    assert check(world, [case], rule_set=5).insurance_usd > 7_000
+    assert_is_safe(check(world, [case]))
 
 
 @pytest.mark.slow

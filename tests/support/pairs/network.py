@@ -47,7 +47,7 @@ def _parameters_of(world: World) -> Parameters:
     hub, *others = base.margin.chains
     # Without this minimum of a plan, the transfer of each small fee would interrupt an exit.
     hub = replace(hub, transfer_minimum=MIN_GAS_MULTIPLE * SLOW_CHAIN_COST_UUSD)
-    if world.start is Start.ADVANCE:
+    if world.has_allowance:
         hub = replace(hub, confirmations=5, allowance=1_000_000 * USD)
     clearing = base.clearing
     if world.netting > 1:

@@ -53,6 +53,7 @@ class World:
         delay: the views for which relayers hold back each decision.
         outage: the first views, whose decisions are never delivered.
         netting: the views from one netting to the next.
+        has_allowance: whether a deposit backs credit before it is final.
         queues_payments: whether each payment exceeds the hourly limit, and waits in the vault.
         impossible: the actions that can never have their effect here.
     """
@@ -69,6 +70,7 @@ class World:
     delay: int = 0
     outage: int = 0
     netting: int = 1
+    has_allowance: bool = False
     queues_payments: bool = False
     impossible: tuple[str, ...] = ()
 
@@ -90,7 +92,7 @@ WORLDS = {
     "mixed-late": World(actions=MIXED, weth_usd=5_000, delay=2),
     "fast-hub": World(finality=(1, 3, 3)),
     "fast-venue": World(finality=(3, 3, 1)),
-    "advance": World(start=Start.ADVANCE),
+    "advance": World(start=Start.ADVANCE, has_allowance=True),
     "exit": World(actions=(*USUAL, "cancel exit"), start=Start.READY_EXIT),
     "winner": World(position_usd=12_000, rise=1.25, impossible=("exit",)),
     "loser": World(position_usd=-12_000, rise=1.25, impossible=("exit",)),
