@@ -4,44 +4,61 @@ A win locks its price until finality. In a crash, high bidders run out of bond, 
 tasks sell at the reserve. This policy therefore bids profit / (1 + μ), as in adaptive pacing
 (Balseiro and Gur, 2019). Bonds are public, so it computes μ from them instead of learning it:
 
-    load = (locked bonds + bonuses of the open tasks) / all bidders' bonds
-    μ    = strength · (load − threshold), and at least 0
+    load      = (locked bonds + bonuses of the open tasks) / all bidders' bonds
+    shortfall = (bonuses of the open tasks − own free bond) / own bond, and at least 0
+    μ         = 0 while the load is below a threshold, and then step + strength · shortfall
+
+The step is small, because a high losing bid raises the price that locks a rival's bond.
 """
 
 from collections.abc import Sequence
 
-from policies.api import PPM, Decision, LiquidationPolicy, MarketView, TaskQuote, plot, setting
+from policies.api import (
+    PPM,
+    Bond,
+    Decision,
+    LiquidationPolicy,
+    MarketView,
+    TaskQuote,
+    plot,
+    setting,
+)
 from policies.lib.view_index import bonuses_of
 
 
 class Pacing(LiquidationPolicy):
     """Bids its whole profit while bonds are ample, and less as they run out."""
 
-    threshold_ppm = setting(250_000, "Load of the bonds above which bids fall.", ge=0)
-    strength_ppm = setting(PPM, "Rise of μ with the load; 0 always bids the profit.", ge=0)
+    threshold_ppm = setting(300_000, "Load of the bonds above which bids fall.", ge=0)
+    step_ppm = setting(100_000, "μ at that load; it should let the rivals win.", ge=0)
+    strength_ppm = setting(3 * PPM, "Rise of μ with the shortfall of the own bond.", ge=0)
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Compute μ once, and return one decision per open task."""
-        self._mu_ppm = max(0, load_ppm(view) - self.threshold_ppm) * self.strength_ppm // PPM
+        self._mu_ppm = self._multiplier_ppm(view)
         plot("μ", self._mu_ppm / PPM)
         return super().decide(view, state)
 
     def bid(self, quote: TaskQuote, view: MarketView) -> int:
-        """Return the paced bid. It reaches the reserve, so pacing never delays a liquidation."""
+        """Return the paced bid. It reaches the reserve, so pacing declines no profitable task."""
         paced = quote.profit * PPM // (PPM + self._mu_ppm)
         return min(quote.profit, max(paced, quote.task.reserve))
 
+    def _multiplier_ppm(self, view: MarketView) -> int:
+        if view.bond is None or not view.tasks:
+            return 0
+        bonds = (view.bond, *_active_rivals(view))
+        bonuses = sum(bonuses_of(view).values())
+        locked = sum(bond.total - bond.free for bond in bonds)
+        if (locked + bonuses) * PPM < self.threshold_ppm * sum(bond.total for bond in bonds):
+            return 0
+        shortfall = max(0, bonuses - view.bond.free)
+        return self.step_ppm + self.strength_ppm * shortfall // max(1, view.bond.total)
 
-def load_ppm(view: MarketView) -> int:
-    """Return the share of the bidders' bonds that awards and open tasks need; 0 without tasks."""
-    if view.bond is None or not view.tasks:
-        return 0
+
+def _active_rivals(view: MarketView) -> Sequence[Bond]:
+    """Return the bonds of the rivals that have bid lately, or all before the first auction."""
+    if not view.auctions:
+        return view.rival_bonds
     bidders = {keeper for past in view.auctions for keeper, _ in past.rival_bids}
-    rivals = [
-        rival
-        for rival in view.rival_bonds
-        if rival.keeper in bidders or rival.locks or not view.auctions
-    ]
-    total = sum(bond.total for bond in (view.bond, *rivals))
-    free = sum(bond.free for bond in (view.bond, *rivals))
-    return (total - free + sum(bonuses_of(view).values())) * PPM // max(1, total)
+    return [rival for rival in view.rival_bonds if rival.keeper in bidders or rival.locks]

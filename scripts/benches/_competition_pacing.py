@@ -1,12 +1,14 @@
 """Backtest `pacing` against fixed bids, and measure the bonuses that the network collects.
 
 A run covers the three hours around a day's worst fall, with random accounts. The two rivals run
-`closer`, and all keepers have the same bond. The defaults of `pacing` come from `TUNING_DAYS` and
-the scenario `sample`. Running this module prints the figures for `TUNING_DAYS`.
+`closer`, and all keepers have the same bond. The defaults of `pacing` were tuned on `LARGE_DAYS`,
+the scenario `sample`, and the crashes of 2021-05-19, 2022-06-13, 2023-08-17 and 2024-04-13.
+`TEST_DAYS` are milder, so the goal applies to both sets.
 """
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -26,13 +28,10 @@ from policies.pacing import Pacing
 from scripts.benches._figure import at_least, figure
 from tests.support.shared_data import shared_path
 
-TUNING_DAYS = (
-    "binanceus_BTC_USD_2021-05-19.json.xz",
-    "binanceus_BTC_USD_2022-06-13.json.xz",
-    "univ3-usdc-weth-polygon-2023-08-17.minute.csv.xz",
-    "coinbase_ETH_USD_2024-04-13.jsonl.xz",
-)
-TEST_DAYS = (
+HALF_YEAR = "coinbase_ETH_USD_2024-03_to_2024-08.jsonl.xz"
+TEST_DAYS = ("2024-03-05", "2024-04-12", "2024-05-23", "2024-07-05")
+"""The largest falls in `HALF_YEAR` that the tuning did not use: 6 to 8 % in 16 minutes."""
+LARGE_DAYS = (
     "coinbase_ETH_USD_2024-08-05.jsonl.xz",
     "kraken_ETH_USD_2025-02-03.jsonl.xz",
     "coinbase_ETH_USD_2025-10-10.jsonl.xz",
@@ -74,11 +73,21 @@ def score_of(
     return local.run(Run(spec, settings), record, ticks=convert.MAX_TICKS, closes=False)
 
 
+@cache
+def _prices(file: str) -> series.Series:
+    (prices,) = series.read(shared_path(f"data/{file}"), series.ReadOptions())
+    return prices
+
+
 def _crash_record(day: str, accounts: int, folder: Path) -> Path:
-    (prices,) = series.read(shared_path(f"data/{day}"), series.ReadOptions())
-    _, opens, lows, _, _ = prices.rows.T
+    prices = _prices(HALF_YEAR if day in TEST_DAYS else day)
+    times, opens, lows, _, _ = prices.rows.T
     span = FINALITY_S // 60
-    worst = span + int(np.argmin(lows[span:] / opens[:-span]))
+    ratios = lows[span:] / opens[:-span]
+    if day in TEST_DAYS:
+        dates = times[:-span].astype("datetime64[ms]").astype("datetime64[D]")
+        ratios[dates != np.datetime64(day)] = np.inf
+    worst = span + int(np.argmin(ratios))
     rows = prices.rows[max(0, worst - MINUTES_BEFORE) : worst + MINUTES_AFTER]
     record = folder / f"{day}.fkrec"
     convert.write([replace(prices, rows=rows)], record, accounts, ACCOUNTS_SEED, STEP_MS, day)
@@ -116,16 +125,19 @@ def _network_results(records: Sequence[Path], bond: int, label: str) -> None:
         figure(f"{name}: bad debt", sum(score.bad_debt for score in scores) / USD, "USD")
 
 
-def run(days: Sequence[str] = TEST_DAYS) -> None:
+def _figures(name: str, days: Sequence[str]) -> None:
     """Print the figures for each number of accounts and each bond."""
     for accounts in ACCOUNTS:
         with TemporaryDirectory() as folder:
             records = [_crash_record(day, accounts, Path(folder)) for day in days]
             for bond in BONDS_ETHER:
-                label = f"{accounts} accounts, {bond} ETH"
+                label = f"{name}, {accounts} accounts, {bond} ETH"
                 _profits(records, bond, label)
-                _network_results(records, bond, label)
+                if days == LARGE_DAYS:
+                    _network_results(records, bond, label)
 
 
-if __name__ == "__main__":
-    run(TUNING_DAYS)
+def run() -> None:
+    """Print the figures of both sets of days."""
+    _figures("test days", TEST_DAYS)
+    _figures("large crashes", LARGE_DAYS)
