@@ -40,10 +40,11 @@ def test_a_bridged_rescue_survives_a_slice_of_the_sweep():
 
 
 def test_the_guard_follows_lives_of_a_borrower():
-    """In life 2, two loans share short funds. In life 13, the keeper stops soon after a sale."""
-    figures = {row["name"]: row["value"] for row in harness("--seeds=2,13", bench="lives")}
+    """Life 7003 loses its endpoint in a repayment. In 7109, a suspended stop suits no new loan."""
+    figures = {row["name"]: row["value"] for row in harness("--seeds=7003,7109", bench="lives")}
     assert all(
-        figures[f"lives_{name}"] for name in ("rescues", "moved_loans", "outages", "confirmations")
+        figures[f"lives_{name}"]
+        for name in ("interrupted_rescues", "moved_loans", "outages", "confirmations")
     )
 
 

@@ -113,6 +113,9 @@ def advise_on_suspension(position: Position, venue: str, stop: ChosenSale) -> Or
             " the last resort, or give --stop-loss a lower price:"
         )
         edit = replace(edit, sell=sold.symbol)
+    elif position.collaterals:  # without the stop loss, the loan may have no order at all
+        text = "Give --stop-loss a price that suits this loan, or allow a sale as the last resort:"
+        edit = replace(edit, sell=position.collaterals[0].symbol)
     remedy = Remedy(text, _command(position.owner, venue, edit))
     return OrderAdvice(stop.suspension_text, remedy, degrades=True)
 

@@ -119,6 +119,8 @@ class LifeChecker:
             if max(repaid, -sold) > 1 and not is_stopped:
                 require(venue in self._unfinished, "safety", f"there was no danger, and {change}")
                 require(now.health < TARGET + 0.05, "safety", f"too much was repaid: {change}")
+            if repaid > 1 and now.debt >= 1:  # the keeper's own repayment causes no doubt
+                self._highest[venue] *= now.debt / before.debt
             self.rescues += max(repaid, -sold) > 1
             lost, used = lost + sold - repaid, used + max(repaid, sold)
         require(

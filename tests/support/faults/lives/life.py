@@ -63,6 +63,8 @@ STOP_HEALTHS = 1.2, 1.108
 DIP_HEALTH = 1.115
 """A dip to this health factor causes a repayment, and stays above the lower stop price."""
 ENDPOINT_OUTAGE_S = 40
+COMMAND_S = 180
+"""A command that takes longer waits at a page that cannot be signed."""
 MAX_ADVICE = 6
 """No state needs more steps than two loans, a stop loss, the funds and two chains' gas."""
 
@@ -159,7 +161,9 @@ class Life:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(visit_pages)
-            failed = await invoke(self._world, self._command, shlex.split(line)[1:], output)
+            failed = True
+            with trio.move_on_after(COMMAND_S):
+                failed = await invoke(self._world, self._command, shlex.split(line)[1:], output)
             nursery.cancel_scope.cancel()
         require(not failed, "advice", f"`{line}` failed: {output.getvalue()[-600:]}")
         return output.getvalue()
