@@ -1,4 +1,4 @@
-"""Report an account's stop losses in doubt and its expiring orders, each with its step. No I/O."""
+"""Report an account's doubted or blocked stop losses and its expiring orders. No I/O."""
 
 import shlex
 from collections.abc import Iterator
@@ -9,15 +9,27 @@ from keeper.guard.position import Position
 from keeper.guard.protection import Concern, ConcernKind, ProtectionState
 from keeper.guard.status import AccountStatus
 
+USED_UP_DIVISOR = 100
+"""A stop loss has done its work once less than the debt over this is left of its limit."""
+
 
 def order_concerns(status: AccountStatus) -> Iterator[Concern]:
-    """Yield the concerns of an account's usable orders, if it has a current reading and a debt."""
+    """Yield the concerns of an account's orders, if it has a current reading and a debt."""
     if status.planned is None or status.protection.state is ProtectionState.UNKNOWN:
         return
     state = status.planned.state
     if not state.debt or (isinstance(state, Position) and state.is_repaid):
         return
     for source in status.planned.sources:
+        if source.due and (obstacle := _obstacle(status, source)):
+            command = (
+                f"keeper guard explain {_arguments(status.account.owner, status.account.venue)}"
+            )
+            remedy = Remedy(
+                "Repay the loan and sell the collateral yourself. For details:", command
+            )
+            cause = f"{source.due}, and the stop loss cannot sell: {obstacle}"
+            yield Concern(ConcernKind.BLOCKED_STOP, cause, (remedy,), uusd=state.debt)
         if source.unusable:
             continue
         if source.doubt and isinstance(state, Position):
@@ -25,6 +37,21 @@ def order_concerns(status: AccountStatus) -> Iterator[Concern]:
             yield Concern(ConcernKind.DOUBT, source.doubt_text, (remedy,), uusd=state.debt)
         if source.expiry:
             yield Concern(ConcernKind.EXPIRY, source.expiry, (_renewal(status, source),))
+
+
+def _obstacle(status: AccountStatus, stop: FundingSource) -> str:
+    """Return why a stop loss that is due sells nothing, or an empty string."""
+    assert status.planned is not None
+    left = sum(order.limit_left for order in status.orders if order.digest == stop.order)
+    if left * USED_UP_DIVISOR < status.planned.state.debt:
+        return ""
+    if (
+        stop.unusable
+        or status.planned.usage.acting
+        or (status.decision and status.decision.actions)
+    ):
+        return stop.unusable
+    return stop.warning or "too little of the collateral can be sold"
 
 
 def doubt_remedy(position: Position, venue: str, stop: FundingSource) -> Remedy:

@@ -41,6 +41,7 @@ class ConcernKind(StrEnum):
     UNEVEN = "uneven"
     DOUBT = "doubt"
     EXPIRY = "expiry"
+    BLOCKED_STOP = "blocked_stop"
 
 
 @dataclass(frozen=True, slots=True)

@@ -559,6 +559,10 @@ async def test_the_next_reading_shows_that_aave_would_refuse_a_sale(anvil_binary
             await aave.configurator.tx("setReserveFreeze", usdc.address, True)
             await guard.read_again()
             assert alerts(guard.statuses()[0])["unprotected"].text.startswith("Disable USDC")
+        stop = await stop_loss(it)
+        assert "blocked_stop" not in alerts(await it.status(stop))
+        await it.env.fall(1_790)
+        assert "blocked_stop" in alerts(await it.status(stop))
 
 
 async def serving(it, chains, home, count=1):
@@ -597,6 +601,7 @@ async def test_a_published_stop_loss_closes_only_its_own_loan(anvil_binary, tmp_
             (finding,) = await examine(None, None, None, True, status)
             assert "the logs since its publication" in str(finding)
         with closing((service := await serving(it, chains, home)).guard) as guard:
+            await service.update(it.chain)
             assert {condition.state for condition in service.conditions()} == {State.OK}
             assert "stop price" in (await prepared(guard)).why
 

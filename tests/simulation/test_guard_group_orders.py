@@ -611,6 +611,7 @@ async def test_a_reduction_of_unequal_sides_is_reported_as_an_open_delta(autojum
         await trio.sleep(15)
         assert binance.wallet["ETH"] == 8, "the orders keep the ratio"
         assert (alerts(guard), guard.hedging.statuses[0].delta) == ({"uneven"}, 16_000 * USD)
+        assert "adapt it to their present net size" in guard.hedging.statuses[0].remedies[0].text
 
 
 async def test_withdrawn_coins_hide_no_danger_and_lead_to_no_declaration(autojump_clock, env):
@@ -624,7 +625,7 @@ async def test_withdrawn_coins_hide_no_danger_and_lead_to_no_declaration(autojum
         assert alerts(guard) >= {"delta", "floor"}
         said = str([status.protection for status in guard.statuses()])
         assert "declare" not in said
-        assert "keeper guard unpair" in said
+        assert "unpair" not in said
 
 
 @pytest.mark.parametrize(("limit_ppm", "left"), [(0, 500), (200, Decimal("499.9"))])

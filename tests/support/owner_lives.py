@@ -78,7 +78,6 @@ class Life:
         self._has_alert, self._silent_s = False, 0
         self._cold = ZERO
         self._declared: dict[str, Decimal] = {}
-        self._is_paired = True
         self._told_delta = ZERO
         self._hidden_s = 0
         self._is_danger_notified = False
@@ -118,8 +117,6 @@ class Life:
             elif isinstance(message, AlertRaised) and message.alert.kind in KINDS:
                 self._notified[message.alert.key] = message.alert
                 self._told_delta = abs(self._delta())
-        if not self._is_paired:
-            return
         is_hidden = abs(self._delta()) > 2 * (self._told_delta + BAND)
         self._hidden_s = self._hidden_s + 1 if is_hidden else 0
         if self._hidden_s == NOTICE_S:
@@ -204,8 +201,6 @@ class Life:
         short = -self._known["short"]
         if min(long, short) > 0 and (abs(long - short) <= BAND or "sides are equal" not in advice):
             steps["declare the pair again"] = self._declare
-        if self._cold:
-            steps["keeper guard unpair"] = self._unpair
         words = self._rng.choice([words for words in steps if words in advice])
         self._history.append(f"advice: {words}")
         before = abs(self._delta())
@@ -239,11 +234,6 @@ class Life:
     def _match(self) -> None:
         size = min(self._known[self._long], -self._known["short"])
         self._trade_to(size, -size)
-
-    def _unpair(self) -> None:
-        self._env.margin.replace_groups((), self._env.margin.groups())
-        self._env.guard(SHORT)  # unlike a command, this connection must cause the guard's reload
-        self._is_paired = False
 
     async def _lose_margin(self) -> None:
         """Take the short below its trigger for a while. The guard has no funds for it."""
@@ -285,7 +275,7 @@ class Life:
         self._known = self._sizes()
         after = before - size
         target = ZERO if before * after < 0 else min(before, after, key=abs)
-        self._due = target - after if self._is_paired else ZERO
+        self._due = target - after
         self._due_at = trio.current_time() + wait_s
         self._settle_s = wait_s + SETTLE_S + 4 * bool(wait_s)
 
@@ -310,11 +300,6 @@ class Life:
             await self._settle()
             await self._wait(GRACE_S)
             await self._follow_advice()
-        if not self._is_paired:
-            await self._rebuild()
-            await self._wait(4)
-            self._declare()
-            await self._wait(SETTLE_S)
 
     async def _sell(self) -> None:
         place, _ = self._side()
@@ -344,7 +329,6 @@ class Life:
     def _declare(self) -> None:
         """Declare the legs at their present sizes, as `keeper guard pair` does."""
         self._declared = dict(self._known)
-        self._is_paired = True
         env = self._env
         spot, perps = env.guard(SHORT, "binance/spot"), env.guard(SHORT, "binance")
         account, _ = spot if self._long == "coins" else perps, env.guard(LONG)

@@ -1,7 +1,8 @@
 """Measure what a group's open delta puts at risk, and choose the owner's steps. No I/O.
 
 The orders keep the ratio of the declared sides. A declaration of unequal sides would therefore let
-each reduction change the owner's net size, and no step leads to one.
+each reduction change the owner's net size, and no step leads to one. No step adds size either, or
+ends the reductions of an open position.
 """
 
 from dataclasses import replace
@@ -32,27 +33,29 @@ def with_advice(status: GroupStatus, causes: Causes) -> GroupStatus:
 
 
 def _remedies(causes: Causes) -> tuple[Remedy, ...]:
-    """Return the step that removes an open delta, and an alternative if one is safe."""
+    """Return the steps that end the alert about an open delta."""
     group = causes.group
     asset = group.underlying
-    unpair = f"keeper guard unpair {group.id.hex()}"
-    if causes.is_unequal:
-        restore = (
-            f"The guard keeps the ratio of the unequal sides of {group.name}. Return what you have"
-            " moved out since its declaration. Restore the declared sizes, which add up to"
-            f" {size_text(group.declared_net, asset)}, and check:"
+    long, short = causes.sides
+    is_in_ratio = abs(long.value(long.scale - short.scale, causes.price)) <= causes.band
+    if causes.is_unequal and is_in_ratio and not (causes.reason or causes.withdrawn):
+        adapt = Remedy(
+            f"If other {asset} offsets the unequal sides of {group.name}, adapt it to their present"
+            " net size."
         )
-        adapt = f"Or adapt your other {asset} to the present sizes, and end the pair's orders:"
-        return Remedy(restore, _CHECK), Remedy(adapt, unpair)
+        if not any(leg.value for leg in causes.legs):
+            return adapt, Remedy("Then delete the pair:", f"keeper guard unpair {group.id.hex()}")
+        return adapt, Remedy("Then repeat your `keeper guard pair` command to accept that size.")
+    goal = "have their declared ratio" if causes.is_unequal else "match"
     match = Remedy(
         f"Return any {asset} that you have moved out of {group.name}, and undo other changes"
-        " outside it. Only then reduce the larger side until the sides match, and check:",
+        f" outside it. Only then reduce the larger side until the sides {goal}, and check:",
         _CHECK,
     )
     if causes.withdrawn or causes.reason == WITHDRAWN:
         coins = size_text(causes.withdrawn, asset).lstrip("+") if causes.withdrawn else "coins"
-        keep = f"If you keep the {coins} elsewhere, keep them hedged, and end the pair's orders:"
-        return match, Remedy(keep, unpair)
+        keep = f"While you hold the {coins} elsewhere, keep the pair, which still guards the short."
+        return match, Remedy(keep)
     net = sum((state.size for state in causes.legs), ZERO)
     if micro(abs(net) * causes.price) <= causes.band and all(leg.value for leg in causes.legs):
         accept = "Or, while the sides are equal, declare the pair again to accept your net size."

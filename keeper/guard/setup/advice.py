@@ -134,7 +134,7 @@ def _for_sales(
     if position is None or not differences:
         return None
     if any(one.change is OrderChange.CHOOSE for one in differences):
-        text = "Give --stop-loss another price, or replace it by a sale as the last resort:"
+        text = "Give --stop-loss a price for this loan, or replace it by a sale as the last resort:"
         sell = position.collaterals[0].symbol if position.collaterals else ""
         return text, IntentEdit(sell=sell, stop_loss=Decimal(0))
     if facts.signer == facts.intent.payer:

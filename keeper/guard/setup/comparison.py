@@ -308,6 +308,8 @@ def compare_sale(
     if sale.stop_loss and not is_new:
         problem = stop_loss_problem(sale.stop_loss, position, sold, may_be_due=not flaw)[0]
         problem = problem or "the loan owes another token now" * (sale.debt != debt.token)
+        if flaw and wanted.doubt and sale.terms.publish:  # a publication would confirm it
+            problem = problem or "it is in doubt, so only --stop-loss PRICE publishes it again"
     if problem:
         result.note(OrderChange.CHOOSE, f"the stop loss cannot close the loan: {problem}", sale)
     if signed and (problem or not flaw):

@@ -36,6 +36,7 @@ from keeper.guard.orders.model import (
     SignedProtectOrder,
     Source,
 )
+from keeper.guard.planner.cover import stop_text
 from keeper.guard.port import NOT_CHECKED, FundingSource, Phase, RescueProgress
 from keeper.guard.position import find_token, to_unwind
 from keeper.guard.rescue import Rescue, RescueMethod
@@ -177,7 +178,8 @@ def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: boo
         funds="" if loan.is_sale else loan.watched.reserve,
     )  # fmt: skip
     if loan.unusable or token is None or asset is None:
-        return replace(source, unusable=loan.unusable)
+        due = stop_text(view.symbol) if loan.is_stop_due else ""
+        return replace(source, unusable=loan.unusable, due=due)
     # The rehearsal cannot show this, because it is sent from the owner. A health factor below
     # every liquidation threshold means that the debt exceeds the collateral.
     lowest = min((part.threshold_ppm for part in loan.position.collaterals), default=1)

@@ -117,12 +117,19 @@ class _TrackedAlert:
         if now - self.last_outdated > STEADY_S:
             self.messages = 1
         self.outdated_since, self.last_outdated = min(self.outdated_since, now), now
-        return now - self.outdated_since >= NEW_ADVICE.pause_s(self.messages)
+        old, new = (max(_amounts(steps), default=0) for steps in (self.advised, remedies))
+        has_doubled = self.alert.uusd and new and new >= 2 * old
+        pause_s = DOUBLED_S if has_doubled else NEW_ADVICE.pause_s(self.messages)
+        return now - self.outdated_since >= pause_s
+
+
+def _amounts(remedies: Sequence[Remedy]) -> list[float]:
+    return [float(number.replace(",", "")) for number in _AMOUNT.findall(repr(remedies))]
 
 
 def _is_same_advice(sent: Sequence[Remedy], current: Sequence[Remedy]) -> bool:
     old, new = repr(sent), repr(current)
-    amounts = ([float(n.replace(",", "")) for n in _AMOUNT.findall(text)] for text in (old, new))
+    amounts = _amounts(sent), _amounts(current)
     return _AMOUNT.split(old) == _AMOUNT.split(new) and all(
         math.isclose(*pair, rel_tol=SAME_AMOUNT) for pair in zip(*amounts, strict=True)
     )
@@ -231,7 +238,7 @@ def _states(alert: Alert, conditions: Sequence[Condition]) -> set[State]:
 
 def _rank(alert: Alert) -> tuple[int, bool, str]:
     """Order alerts by urgency. Those that are no risk of a liquidation follow their peers."""
-    follows = alert.kind in ("delta", "uneven", "expiry", "orders")
+    follows = alert.kind in ("blocked_stop", "delta", "uneven", "expiry", "orders")
     return BY_URGENCY.index(alert.definition.urgency), follows, alert.key
 
 

@@ -89,6 +89,12 @@ _GUARD = {
         "Confirm or replace it with the alert's command.",
         raise_after_s=20.0,
     ),
+    "blocked_stop": AlertKind(
+        ACT, FAILS, "guard", "A stop loss cannot sell.", "No stop loss waits to sell",
+        "The price has reached the stop, and the sale is not possible. The alert says why.",
+        "Repay the loan and sell the collateral yourself.",
+        raise_after_s=10.0,
+    ),
     "expiry": AlertKind(
         SOON, NOTE, "guard", "An order expires soon.", "No needed order expires soon",
         "An order of a guarded account ends within seven days.",

@@ -12,6 +12,7 @@ from keeper.guard.loans import funding
 from keeper.guard.loans.liquidity import Liquidity
 from keeper.guard.market import LendingMarket
 from keeper.guard.orders.funding.flash_loans import measure_cash, read_cash
+from keeper.guard.orders.funding.swaps import NO_PRICE
 from keeper.guard.orders.funding.watched import OrderRehearsal, OrderView, WatchedOrder, priced_by
 from keeper.guard.orders.model import (
     PRICE_SCALE,
@@ -77,6 +78,13 @@ class LoanOrder:
     def is_sale(self) -> bool:
         """Whether it sells the loan's collateral."""
         return self.order.terms.funds.source == Source.COLLATERAL
+
+    @property
+    def is_stop_due(self) -> bool:
+        """Whether it is a stop loss that should sell now, even if it cannot."""
+        is_armed = self.view.total_left > 0 and not self.doubt and self.view.unusable != NO_PRICE
+        is_allowed = self.position.health_ppm < self.order.below_ppm
+        return is_armed and is_allowed and self.view.price <= self.order.stop_price
 
     @property
     def asset(self) -> TokenPosition | None:

@@ -33,7 +33,6 @@ from keeper.guard.adapters.morpho_blue import MorphoMarket
 from keeper.guard.background import RECHECK, repeat
 from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.history import DAY_S, phase_of
-from keeper.guard.known_loan import CHANGED
 from keeper.guard.loans.balances import Balances
 from keeper.guard.loans.directory import LendingVenues
 from keeper.guard.orders import reads
@@ -160,7 +159,8 @@ class PublishedOrderService:
         self._schedules: dict[ChainId, Schedule] = defaultdict(lambda: Schedule(_SCANS))
         self._loan_searches: dict[ChainId, Schedule] = defaultdict(lambda: Schedule(_SCANS))
         self._doubted: set[bytes] = set()
-        """The digests of the served stop losses whose loans may be other ones."""
+        """The digests of the served stop losses in doubt."""
+        self._are_loans_read = False
         self._repeat_at: dict[ChainId, Instant] = {}
         self._unread_blocks: dict[ChainId, int] = {}
         self._known = set(store.known_loans())
@@ -201,10 +201,10 @@ class PublishedOrderService:
     def _stop_condition(self, chain: ChainId) -> Condition:
         stops = [one for key, one in self._candidates[chain].items() if key in self._doubted]
         if not stops:
-            return (ok if chain in self._unread_blocks else unknown)("published_stop", str(chain))
+            return (ok if self._are_loans_read else unknown)("published_stop", str(chain))
         largest = max(stops, key=lambda one: one.debt)
         if (largest.account.key, digest(largest.signed.order)) in self._known:
-            why = "its debt has changed while this keeper did not read it"
+            why = "its loan was mostly repaid or may be another one"
         else:
             why = (largest.search and largest.search.failure) or "its publication was not found"
         cause = (
@@ -371,13 +371,12 @@ class PublishedOrderService:
             and phase_of(rescue, guard.progress) in (Phase.REVERTED, Phase.FAILED)
         )
         statuses = guard.statuses()
+        sources = [one for status in statuses if status.planned for one in status.planned.sources]
         failing = {order.digest for status in statuses for order in status.orders if order.unusable}
-        self._doubted = {
-            source.order
-            for status in statuses
-            for source in (status.planned.sources if status.planned else ())
-            if source.doubt == CHANGED
-        }
+        self._are_loans_read = all(status.planned for status in statuses) and not any(
+            source.is_unchecked for source in sources
+        )
+        self._doubted = {source.order for source in sources if source.doubt}
         chosen: list[PublishedOrder] = []
         for candidates in self._candidates.values():
             for key in failing & candidates.keys():

@@ -137,6 +137,16 @@ def test_a_renewal_removes_a_doubt_only_if_it_gives_the_price(store, options, do
     assert read(stops, 0, 500) == CHANGED, "the earlier order stays in doubt"
 
 
+def test_a_published_stop_loss_in_doubt_is_renewed_only_with_its_price():
+    owner = Owner()
+    owner.sign(stop_loss=Decimal(1_650), terms={"publish": True})
+    owner.change_orders(left_s=DAY, doubt=CHANGED)
+    renewal = owner.plan()
+    assert not renewal.orders
+    assert not renewal.ending
+    assert owner.plan(stop_loss=Decimal(1_650)).orders
+
+
 def test_a_stop_loss_in_doubt_sells_only_what_prevents_a_liquidation():
     sale = FundingSource(
         RescueMethod.UNWIND, "stop", "a sale", 19_200 * USD, 0, threshold_ppm=830_000,

@@ -63,7 +63,7 @@ def test_a_later_loan_is_degraded_until_its_stop_loss_is_renewed_or_dropped(debt
     advice = advise(owner.facts, owner.loans["base"], AccountNeed("base"))
     assert advice.degrades
     assert "at 1,650 is suspended" in advice.cause
-    assert options(owner) == f"--stop-loss {advised} "
+    assert options(owner) == "--sell WETH " * (not price) + f"--stop-loss {advised} "
     assert len(owner.sign(stop_loss=Decimal(price)).orders) == 1 + bool(price)
     assert options(owner) is None
 

@@ -213,3 +213,11 @@ def test_a_restart_keeps_the_announced_dollars(uusd, messages) -> None:
         watch = AlertTracker(log.announced_alerts())
     current = Alert("delta", "0x12", "it is open", uusd=uusd)
     assert len(announcements(watch, range(60), lambda now: [current])) == messages
+
+
+def test_a_doubled_amount_in_a_remedy_waits_for_no_backoff() -> None:
+    def found(now: int) -> list[Alert]:
+        step = Remedy(f"Return {3 ** (now // 20)} ETH.")
+        return [Alert("delta", "0x12", "it is open", (step,), uusd=100)]
+
+    assert len(announcements(AlertTracker(), range(160), found)) == 8
