@@ -136,6 +136,42 @@
      }
     },
     {
+     "alert": "KeeperDoubt",
+     "expr": "keeper_trouble{kind=\"doubt\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A stop loss is in doubt.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Confirm or replace it with the alert's command. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperBlockedStop",
+     "expr": "keeper_trouble{kind=\"blocked_stop\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A stop loss cannot sell.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Repay the loan and sell the collateral yourself. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperExpiry",
+     "expr": "keeper_trouble{kind=\"expiry\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "An order expires soon.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Renew it with the alert's command. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperUnsearched",
      "expr": "keeper_trouble{kind=\"unsearched\"} > 0",
      "for": "0s",
@@ -160,6 +196,18 @@
      }
     },
     {
+     "alert": "KeeperPublishedStop",
+     "expr": "keeper_trouble{kind=\"published_stop\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A served stop is in doubt.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Ask its owner to repeat `keeper guard add` with `--stop-loss PRICE`. If logs are unread, use an endpoint that allows more blocks in a query. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperRescuing",
      "expr": "keeper_trouble{kind=\"rescuing\"} > 0",
      "for": "0s",
@@ -180,7 +228,7 @@
      },
      "annotations": {
       "summary": "A pair has an open delta.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Restore the sizes yourself or declare the pair again, and check `keeper guard pairs`. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Return what you have moved, then match the sides, and check `keeper guard pairs`. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -192,7 +240,7 @@
      },
      "annotations": {
       "summary": "A pair is uneven.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Restore the sizes, or declare the pair again, with a moved position as a further leg. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Restore the sizes, or add a moved position to the pair as a further leg. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -568,6 +616,18 @@
      }
     },
     {
+     "alert": "KeeperAnswersFull",
+     "expr": "keeper_trouble{kind=\"answers_full\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Answers to margin calls are left out.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Tell traders near liquidation to reduce their positions instead of depositing. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperHeadLogs",
      "expr": "keeper_trouble{kind=\"head_logs\"} > 0",
      "for": "0s",
@@ -576,6 +636,42 @@
      },
      "annotations": {
       "summary": "New logs cannot be read.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Run `keeper doctor`, and add a second provider. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperVaultUnchecked",
+     "expr": "keeper_trouble{kind=\"vault_unchecked\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A vault is not checked.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Run `keeper doctor`. If the alert names a token, warn governance. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperLane",
+     "expr": "keeper_trouble{kind=\"lane\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Routing cannot use a lane.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Run `keeper route lanes` and `keeper doctor`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperBridgeUnread",
+     "expr": "keeper_trouble{kind=\"bridge_unread\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A bridge cannot be read.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Run `keeper doctor`, and add a second provider. The keeper's dashboard shows the cause."
      }
     },
@@ -695,7 +791,7 @@
       "severity": "warning"
      },
      "annotations": {
-      "summary": "The network's rule set is unsafe.",
+      "summary": "The rule set is unsafe.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Upgrade all keepers, and ask the governor to announce the next rule set. The keeper's dashboard shows the cause."
      }
     },
