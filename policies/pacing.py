@@ -4,7 +4,8 @@ A win locks its price until finality. In a crash, high bidders run out of bond, 
 tasks sell at the reserve. This policy therefore bids profit / (1 + μ), as in adaptive pacing
 (Balseiro and Gur, 2019). Bonds are public, so it computes μ from them instead of learning it:
 
-    load      = (locked bonds + bonuses of the open tasks) / all bidders' bonds
+    capacity  = bidders · the smaller of the own bond and the rivals' mean bond
+    load      = (locked bonds + bonuses of the open tasks) / capacity
     shortfall = (bonuses of the open tasks − own free bond) / own bond, and at least 0
     μ         = 0 while the load is below a threshold, and then step + strength · shortfall
 
@@ -47,13 +48,23 @@ class Pacing(LiquidationPolicy):
     def _multiplier_ppm(self, view: MarketView) -> int:
         if view.bond is None or not view.tasks:
             return 0
-        bonds = (view.bond, *_active_rivals(view))
-        bonuses = sum(bonuses_of(view).values())
+        rivals = _active_rivals(view)
+        bonds = (view.bond, *rivals)
+        mean_rival = sum(rival.total for rival in rivals) // max(1, len(rivals))
+        capacity = len(bonds) * min(view.bond.total, mean_rival)
+        bonuses = _open_bonuses(view)
         locked = sum(bond.total - bond.free for bond in bonds)
-        if (locked + bonuses) * PPM < self.threshold_ppm * sum(bond.total for bond in bonds):
+        if (locked + bonuses) * PPM < self.threshold_ppm * capacity:
             return 0
         shortfall = max(0, bonuses - view.bond.free)
         return self.step_ppm + self.strength_ppm * shortfall // max(1, view.bond.total)
+
+
+def _open_bonuses(view: MarketView) -> int:
+    """Return the tasks' bonuses, without those for which a node only bids in advance."""
+    healthy = {account.account for account in view.accounts if account.health_ppm >= PPM}
+    bonuses = bonuses_of(view)
+    return sum(bonuses.get(task.task, 0) for task in view.tasks if task.account not in healthy)
 
 
 def _active_rivals(view: MarketView) -> Sequence[Bond]:

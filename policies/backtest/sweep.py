@@ -299,22 +299,26 @@ def sweep(
     best = {name: result.best()[0][name] for name in result.names}
     built_in = "closer" if run_settings.kind is Kind.LIQUIDATION else run_settings.kind.value
 
+    assumed = list(result.assumptions)
+
     def tested_on(other: Path | str, since: Moment = None) -> Row:
         row = {
             "source": Path(other).name + (f" from {since}" if since else ""),
             "built_in": built_in,
         }
         try:
-            scores = backtest(
+            tested = backtest(
                 other, policy if isinstance(policy, type) else named, built_in, config=best,
                 seeds=seeds, settings=run_settings, how=how, opening=opening, data=data,
                 accounts=accounts, random_path=random_path, start=since, desk=desk,
-            ).scores  # fmt: skip
+            )  # fmt: skip
         except PolicyFault as fault:  # the search's results must not be lost
             return row | {"fault": str(fault)}
+        if (tested.settings is None) != isinstance(searched, RecordedSource):
+            assumed.extend(f"{row['source']}: {sentence}" for sentence in tested.assumptions)
         return row | {
             prefix + column: round(mean(getattr(score, column) for score in runs))
-            for prefix, runs in zip(("", "built_in_"), scores, strict=True)
+            for prefix, runs in zip(("", "built_in_"), tested.scores, strict=True)
             for column in ("net", "total")
         }
 
@@ -322,7 +326,7 @@ def sweep(
         *([tested_on(source, end)] if end and searched.has_rest else []),
         *map(tested_on, tests),
     ]
-    return replace(result, held_out=tuple(held_out))
+    return replace(result, held_out=tuple(held_out), assumptions=tuple(assumed))
 
 
 def _columns_of(result: Score | PolicyFault) -> Row:

@@ -1,5 +1,6 @@
 """`pacing` lowers its bid as the bidders' bonds run out."""
 
+import pytest
 from msgspec.structs import replace
 
 from policies.api import USD, Bond, PastAuction
@@ -36,4 +37,16 @@ def test_the_bond_of_a_keeper_that_never_bids_does_not_count():
 
 def test_without_bonds_it_bids_its_profit():
     (act,) = decide(Pacing, make_view({"ETH-USD": 2_000}, tasks=[TASK]))
+    assert act.price == act.profit
+
+
+@pytest.mark.parametrize(("own_usd", "rival_usd"), [(100, 100_000), (100_000, 100)])
+def test_the_smaller_bond_decides_and_bids_in_advance_are_no_load(own_usd, rival_usd):
+    own = Bond(b"own", own_usd * USD, own_usd * USD)
+    rival = Bond(b"rival", rival_usd * USD, rival_usd * USD)
+    view = make_view({"ETH-USD": 2_000}, tasks=[TASK], bond=own, rival_bonds=(rival,))
+    (act,) = decide(Pacing, view)
+    assert act.price < act.profit
+    healthy = replace(view.accounts[0], health_ppm=1_010_000)
+    (act,) = decide(Pacing, replace(view, accounts=(healthy,)))
     assert act.price == act.profit
