@@ -378,7 +378,7 @@ _NETWORK = {
         "Ask the governor to review the chain's `confirmations`, and to change its `allowance`.",
     ),
     "answers_full": AlertKind(
-        SOON, NOTE, "answers_full", "Answers to margin calls are left out.",
+        SOON, NOTE, "answers_full", "Answers are left out.",
         "All answers count again",
         "The agreed state has no room for further unfinalized deposits and trades. The smallest"
         " accounts can be liquidated although they have answered their margin calls.",
@@ -394,19 +394,19 @@ _NETWORK = {
         SOON, NOTE, "vault_unchecked", "A vault is not checked.", "The vault is read again",
         "This member cannot compare a vault's tokens with its accounts, and would miss a loss.",
         "Run `keeper doctor`. If the alert names a token, warn governance.",
-        raise_after_s=90.0,
+        raise_after_s=20.0,
     ),
     "lane": AlertKind(
         SOON, NOTE, "lane", "Routing cannot use a lane.", "Routing can use its lanes again",
         "A bridge's contracts cannot be read, are halted, or differ from the configuration.",
         "Run `keeper route lanes` and `keeper doctor`.",
-        raise_after_s=30.0,
+        raise_after_s=20.0,
     ),
     "bridge_unread": AlertKind(
         SOON, NOTE, "bridge_unread", "A bridge cannot be read.", "The bridge is read again",
         "This member cannot read a bridge for which it signs, and so relays no message there.",
         "Run `keeper doctor`, and add a second provider.",
-        raise_after_s=30.0,
+        raise_after_s=20.0,
     ),
     "backlog": AlertKind(
         SOON, NOTE, "backlog", "The network has a backlog.", "The backlog has cleared",
