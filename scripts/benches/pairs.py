@@ -8,6 +8,7 @@ Each violation of the newest rules is printed on standard error.
 """
 
 import argparse
+import gc
 import json
 import subprocess
 import sys
@@ -122,6 +123,8 @@ def main() -> None:
     add_list("--rule-set", type=int, choices=both)
     parser.add_argument("--seed", type=int, default=0, help="of the triples and the events' timing")
     options = parser.parse_args()
+    gc.freeze()  # as `keeper run` does, so that collections skip the loaded modules
+    gc.set_threshold(20_000)
     parts = options.part or (("pairs", "triples") if options.world else DEFAULT_PARTS)
     worlds = options.world or list(WORLDS)
     for rule_set in options.rule_set or both:
