@@ -40,22 +40,20 @@ def test_an_added_release_stays_deducted_and_a_planned_one_does_not(scene):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "held", "counts_gain"),
-    [(6, 300, True), (6, 299, False), (6, 0, False), (5, 0, True)],
+    ("rule_set", "held", "gain"),
+    [(6, 300, 250), (6, 299, 249), (6, 0, 0), (5, 0, 250)],
 )
-def test_a_gain_secures_nothing_while_an_unfunded_release_can_take_it(
-    scene, rule_set, held, counts_gain
-):
+def test_a_gain_counts_without_what_an_unfunded_release_can_take(scene, rule_set, held, gain):
     scene.rule_set = rule_set
     scene.hold(ALICE, held * USD)
     scene.hold(ALICE, 1_000 * USD, chain=scene.other)
-    scene.realise(ALICE, 500 * USD)
+    scene.realise(ALICE, 250 * USD)
     scene.send_release(ALICE, 100 * USD)
     scene.send_release(ALICE, 200 * USD)
     context = scene.context()
     legs = Budget(context, scene.outstanding).left(ALICE, context.legs[ALICE])
     assert sum(leg.size for leg in legs) == 1_000 * USD
-    assert sum(leg.quote for leg in legs) == (500 * USD if counts_gain else 0)
+    assert sum(leg.quote for leg in legs) == gain * USD
 
 
 @pytest.mark.parametrize("views_between", range(6))
