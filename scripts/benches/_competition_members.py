@@ -25,7 +25,10 @@ BONDS_ETHER = (1, 4)
 BIDS_PERCENT = (10, 50, 99)
 CLOSER = Strategy("closer", "")
 PACING = Strategy("pacing", "")
+DEEPER_PPM = 1_700_000
+"""The real fall leaves no bad debt even without keepers, so the test of safety deepens it."""
 WEI_PER_SIZE_UNIT = 10**10
+SIZE_TIMES_PRICE_PER_UUSD = 10**10
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,10 +37,13 @@ class Crashes:
 
     folder: Path
 
-    def _result(self, name: str, strategies: tuple[Strategy, ...], bond: int) -> CrashResult:
+    def _result(
+        self, name: str, strategies: tuple[Strategy, ...], bond: int, depth_ppm: int = PPM
+    ) -> CrashResult:
         path = self.folder / f"members-{bond}eth-{name}.json"
         if not path.exists():
-            prices = crash_steps(shared_path(DAY))
+            real = crash_steps(shared_path(DAY))
+            prices = tuple(real[0] - (real[0] - price) * depth_ppm // PPM for price in real)
             plan = CrashPlan(strategies=strategies, bond_ether=bond, prices=prices)
             self.folder.mkdir(parents=True, exist_ok=True)
             with TemporaryDirectory() as homes:
@@ -69,8 +75,9 @@ class Crashes:
             ("liquidations", _liquidations, "tasks", at_least),
         )
         for bond in BONDS_ETHER:
-            closer = self._result("closer", (CLOSER,) * 3, bond)
-            pacing = self._result("pacing", (PACING,) * 3, bond)
+            closer = self._result("closer", (CLOSER,) * 3, bond, DEEPER_PPM)
+            pacing = self._result("pacing", (PACING,) * 3, bond, DEEPER_PPM)
+            at_least(f"{bond} ETH, no keeper: bad debt", _unattended_debt_usd(closer), "USD", 1)
             for name, measure, unit, check in measures:
                 figure(f"{bond} ETH, closer: {name}", measure(closer), unit)
                 check(f"{bond} ETH, pacing: {name}", measure(pacing), unit, measure(closer))
@@ -106,6 +113,15 @@ def _backtest_profit(result: CrashResult, policy: str, bond: int) -> int:
 
 def _bad_debt_usd(result: CrashResult) -> float:
     return sum(max(0, -equity) for equity in result.equities) / USD
+
+
+def _unattended_debt_usd(result: CrashResult) -> float:
+    price = result.prices[-1]
+    equities = (
+        long.collateral + long.quote + long.size * price // SIZE_TIMES_PRICE_PER_UUSD
+        for long in result.longs
+    )
+    return sum(max(0, -equity) for equity in equities) / USD
 
 
 def _mean_wait_s(result: CrashResult) -> float:
