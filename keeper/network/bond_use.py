@@ -15,6 +15,8 @@ from keeper.snapshot.competition.state import decode
 from keeper.snapshot.derive import Snapshot
 from policies import api
 
+HANDLING_S = 3
+"""The least time to mine an execution, and to agree on its block once that is final."""
 MAX_LOCKS = 64
 """The locks listed for one keeper. A backlog has thousands, and each view is sent and recorded."""
 
@@ -40,7 +42,7 @@ def bonds_at(
         start_ms = 1000 * award.start
         if not network.contracts.counts_seconds:  # `start` is a block number
             start_ms = now_ms - (snapshot.header.view - award.task.view) * network.tick_ms
-        until_ms = start_ms + 1000 * waits[award.task.target.chain].final_s
+        until_ms = start_ms + 1000 * (waits[award.task.target.chain].final_s + HANDLING_S)
         amount = ceil_div(award.lock, wei_per_uusd)
         locks[award.ranks[0]].append(api.BondLock(amount=amount, until_ms=until_ms))
     return {
@@ -76,10 +78,11 @@ def with_bonds(
     waits = expected_waits(network, parameters)
     chains = {task.chain for task in view.tasks}
     final_s = max((wait.final_s for chain, wait in waits.items() if chain in chains), default=0)
+    lock_s = parameters.competition.start_blocks + final_s + HANDLING_S
     rivals = tuple(bond for bond in bonds.values() if bond.keeper != keeper)
     return replace(
         view,
         bond=bonds.get(keeper),
         rival_bonds=rivals[: api.MAX_RIVAL_BONDS],
-        lock_ms=1000 * final_s,
+        lock_ms=1000 * lock_s,
     )

@@ -188,7 +188,7 @@ def up(
         str,
         typer.Option(
             metavar=AMOUNT,
-            help="Each keeper's bond in ETH, such as 0.05. A win locks its price until finality."
+            help="Each keeper's bond in ETH, such as 0.1. A win locks its price until finality."
             " The default of 100 never runs out.",
         ),
     ] = "",

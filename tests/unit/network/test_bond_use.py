@@ -39,7 +39,8 @@ def test_a_view_has_the_own_bond_and_the_rivals_with_their_locks():
     idle, winner = view.rival_bonds
     assert (idle.keeper, winner.keeper, winner.total - winner.free) == (THIRD, FIRST, 15 * USD)
     assert view.lock_ms > 0
-    assert winner.locks == (api.BondLock(15 * USD, 1000 * award.start + view.lock_ms),)
+    won_s = award.start - env.parameters.competition.start_blocks
+    assert winner.locks == (api.BondLock(15 * USD, 1000 * won_s + view.lock_ms),)
 
 
 def test_an_order_lowers_the_free_bond():
