@@ -97,6 +97,8 @@ class PolicyHost:
         self.on_output: Callable[[bytes], None] = lambda _: None
         """Receives what the policy prints."""
         self.has_loaded = False
+        self.wants: tuple[str, ...] = ()
+        """Those of the latest child that loaded the policy."""
         self.isolation: Isolation | None = None
         """That of the latest child that loaded the policy."""
         self.error = self.cause = self.trace = ""
@@ -293,6 +295,7 @@ class PolicyHost:
     def _adopt(self, child: ChildProcess) -> None:
         assert child.ready is not None
         self._child, self.has_loaded, self.isolation = child, True, child.isolation
+        self.wants = child.ready.wants
         self.feed.configure(child.ready)
 
     async def _open(self, spec: PolicySpec) -> ChildProcess:

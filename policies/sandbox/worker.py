@@ -197,6 +197,9 @@ def start(pipe: Pipe, target: str, config_json: bytes, hook: AuditHook, memory_b
         ready = ready_of(policy_class.manifest)
         limits.apply_manifest(ready.mem_mb)
         policy = configure(policy_class, config_json)
+        settings = msgspec.json.decode(config_json, type=policy_class.manifest.config)
+        if getattr(settings, "early_risk_ppm", 0):  # the class may set it, unseen by the node
+            ready = msgspec.structs.replace(ready, wants=(*ready.wants, "early_orders"))
     except BaseException as error:  # noqa: BLE001  a plug-in's import may raise anything
         pipe.send(hook.fault_of(error))
         return None

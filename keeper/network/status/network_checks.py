@@ -6,6 +6,8 @@ includes it in that round. `epochs.work` runs the active epoch.
 
 from collections.abc import Iterator
 
+import structlog
+
 from keeper.chain.evm.client import EvmChain
 from keeper.common.clock import CLOCK, Clock
 from keeper.common.condition import Condition, Remedy, Reporter, State, bad, check, ok, unknown
@@ -32,6 +34,8 @@ from keeper.settings.early_fills import MISSING_LIMIT, SET_LIMIT, lacks_limit
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.rotation import rotation_of
 from policies.api import Kind
+
+log = structlog.get_logger(__name__)
 
 MISSED_BIDS_THRESHOLD = 5
 """Alert threshold for uncertified commitments among the last ten. A busy machine misses a few."""
@@ -63,6 +67,7 @@ class NetworkConditions:
     ) -> None:
         self._parts, self._epochs, self._status = parts, epochs, status
         self._slow_chains: set[ChainId] = set()
+        self._has_logged_early_fills = False
         self._coin_checks = Schedule(clock=clock)
         self._coins = [unknown("coins_unmoved"), unknown("coins_stranded")]
 
@@ -176,10 +181,8 @@ class NetworkConditions:
             reporters += [work.risk.conservation, work.bridge_relayers]
         for reporter in reporters:
             yield from map(self._unless_chain_fails, reporter.conditions())
-        filling = control_of(self._parts.store).kinds.get(Kind.FILLING)
-        filler = work.auction.filler
-        if filling and filler and lacks_limit(filling.spec.config, filler.early_limit):
-            yield bad("policy_note", "early fills", f"{MISSING_LIMIT}; {SET_LIMIT}")
+        if work.auction.filler is not None:
+            yield from self._early_fills(work.auction.filler.early_limit)
         missed = work.auction.recent.count(False)
         cause = (
             f"{missed} of its last {len(work.auction.recent)} commitments were not certified,"
@@ -195,6 +198,14 @@ class NetworkConditions:
         if is_failed_read and self._status.last_error(ChainId(int(found.subject))):
             return unknown(found.kind, found.subject)
         return found
+
+    def _early_fills(self, limit: int) -> Iterator[Condition]:
+        filling = control_of(self._parts.store).kinds.get(Kind.FILLING)
+        if filling and any(lacks_limit(one.host.wants, limit) for one in filling.instances):
+            if not self._has_logged_early_fills:  # a note is not logged like an alert
+                self._has_logged_early_fills = True
+                log.warning("early_fills_off", why=MISSING_LIMIT, remedy=SET_LIMIT)
+            yield bad("policy_note", "early fills", f"{MISSING_LIMIT}; {SET_LIMIT}")
 
     def _agreed_state(self, newest: Snapshot) -> Iterator[Condition]:
         rotation = rotation_of(newest.state)

@@ -132,7 +132,8 @@ def database(settings: Config) -> Finding:
     return ok("database", f"{settings.store_file.stat().st_size / 2**20:.1f} MiB, undamaged")
 
 
-async def _load(spec: PolicySpec, kind: str, standalone: bool) -> None:
+async def _load(spec: PolicySpec, kind: str, standalone: bool) -> tuple[str, ...]:
+    """Load a policy, and return what it wants to receive."""
     child = await ChildProcess.open(spec, quiet=True)
     await child.close()
     assert child.ready is not None
@@ -141,11 +142,13 @@ async def _load(spec: PolicySpec, kind: str, standalone: bool) -> None:
     absent = NOT_ON_VENUES if standalone else NOT_IN_NETWORK
     if problem := unfilled(child.ready.kind, child.ready.needs, absent):
         raise ValueError(problem)
+    return child.ready.wants
 
 
 def policies(settings: Config) -> Finding:
     """Load each configured policy with its settings, and report the sandbox's isolation."""
     edited = []
+    wants: list[str] = []
     for kind, entry in settings.policy_modes.items():
         name = entry["policy"]
         try:
@@ -157,7 +160,7 @@ def policies(settings: Config) -> Finding:
                 spec = versions.spec_of(version, spec) if versions.is_intact(version) else spec
                 edited += [kind] if SourceWatch(version).differs() else []
             if kind in settings.policies or spec.config:
-                run_blocking(partial(_load, spec, kind, settings.standalone))
+                wants += run_blocking(partial(_load, spec, kind, settings.standalone))
         except LookupError as error:
             remedy = "see `keeper policy list`, or correct [policies] in keeper.toml"
             return failure("policies", f"{kind}: {error}", remedy)
@@ -169,7 +172,7 @@ def policies(settings: Config) -> Finding:
     if edited:
         text = f"{', '.join(edited)}: the file differs from the code that the keeper runs"
         return warning("policies", text, "`keeper policy swap` checks the new code and runs it")
-    if lacks_limit(settings.settings_of("filling"), settings.filling.early_exposure_usd):
+    if lacks_limit(wants, settings.filling.early_exposure_usd):
         return warning("policies", MISSING_LIMIT, SET_LIMIT)
     if not settings.policies:
         return ok("policies", "none")

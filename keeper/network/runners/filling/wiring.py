@@ -4,7 +4,6 @@ The policy chooses the cross-chain orders that this keeper delivers.
 """
 
 import msgspec
-import structlog
 
 from keeper.network.runners.auction.market_view import market_view
 from keeper.network.runners.auction.runner import AuctionRunner
@@ -15,15 +14,12 @@ from keeper.network.runners.loop import configured_policy
 from keeper.network.runners.routing.runner import RoutingRunner
 from keeper.network.runners.standby.service import StandbyService
 from keeper.settings.config import Config
-from keeper.settings.early_fills import MISSING_LIMIT, SET_LIMIT, lacks_limit
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.accounts import account_of
 from keeper.transactions.request import Mode, SenderRole
 from policies import api
 from policies.records.auction import past_auctions
 from policies.records.format import ORDERS
-
-log = structlog.get_logger(__name__)
 
 KIND = "filling"
 
@@ -58,8 +54,6 @@ def build_filler(
         return msgspec.structs.replace(view, accounts=(), auctions=auctions)
 
     early_limit = config.filling.early_exposure_usd * api.USD
-    if lacks_limit(config.settings_of(KIND), early_limit):
-        log.warning("early_fills_off", why=MISSING_LIMIT, remedy=SET_LIMIT)
     auction.filler = Filler(
         node.network,
         node.parameters,

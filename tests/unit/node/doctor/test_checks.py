@@ -629,11 +629,18 @@ def test_a_light_client_is_advised_only_for_a_chain_that_has_one(chain, is_advis
     assert ("light_client" in endpoints.compare_endpoints(chain, {}, []).remedy) == is_advised
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("limit", "warns"), [(0, True), (100, False)])
 def test_a_price_for_early_fills_needs_a_limit(folder: Path, limit: int, warns: bool) -> None:
-    with (folder / "keeper.toml").open("a") as file:
-        file.write(
-            f"[policy.filling]\nearly_risk_ppm = 50\n[filling]\nearly_exposure_usd = {limit}"
-        )
+    policy = folder.parent / "early.py"
+    policy.write_text(
+        "from policies.api import FillingPolicy\n"
+        "class Early(FillingPolicy):\n"
+        "    early_risk_ppm = 50\n"
+        "    def bid(self, quote, view): return 0\n"
+    )
+    path = folder / "keeper.toml"
+    text = path.read_text().replace("[policies]\n", f'[policies]\nfilling = "{policy}:Early"\n')
+    path.write_text(f"{text}\n[filling]\nearly_exposure_usd = {limit}\n")
     finding = homes.policies(config.load(folder))
     assert ("early_exposure_usd" in finding.message) == ("restart" in finding.remedy) == warns
