@@ -26,7 +26,7 @@ def order_concerns(status: AccountStatus) -> Iterator[Concern]:
                 f"keeper guard explain {_arguments(status.account.owner, status.account.venue)}"
             )
             remedy = Remedy(
-                "Repay the loan and sell the collateral yourself. For details:", command
+                "Repay the loan, or hedge its collateral elsewhere. For details:", command
             )
             cause = f"{source.due}, and the stop loss cannot sell: {obstacle}"
             yield Concern(ConcernKind.BLOCKED_STOP, cause, (remedy,), uusd=state.debt)

@@ -40,8 +40,13 @@ def test_a_bridged_rescue_survives_a_slice_of_the_sweep():
 
 
 def test_the_guard_follows_lives_of_a_borrower():
-    """Life 7003 loses its endpoint in a repayment. In 7109, a suspended stop suits no new loan."""
-    figures = {row["name"]: row["value"] for row in harness("--seeds=7003,7109", bench="lives")}
+    """Life 7003 loses its endpoint in a repayment. In 7109, a suspended stop suits no new loan.
+
+    In 7303, the keeper stops for two days soon after its own sale.
+    """
+    figures = {
+        row["name"]: row["value"] for row in harness("--seeds=7003,7109,7303", bench="lives")
+    }
     assert all(
         figures[f"lives_{name}"]
         for name in ("interrupted_rescues", "moved_loans", "outages", "confirmations")

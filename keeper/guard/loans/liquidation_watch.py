@@ -45,7 +45,8 @@ _TABLE = (
 class _SeenLoan(msgspec.Struct, frozen=True):
     """A loan at one block: its debt in µUSD, and (token, units) of its debts and collaterals.
 
-    `contracts` are those that log the liquidation of its debts.
+    `contracts` are those that log the liquidation of its debts. In a stored record, `after` is the
+    reading up to which a search was under way.
     """
 
     block: int
@@ -53,6 +54,7 @@ class _SeenLoan(msgspec.Struct, frozen=True):
     debts: tuple[tuple[bytes, int], ...]
     collaterals: tuple[tuple[bytes, int], ...]
     contracts: tuple[bytes, ...]
+    after: "_SeenLoan | None" = None
 
 
 @dataclass(slots=True)
@@ -101,6 +103,12 @@ class LiquidationWatch:
                 tuple(part.contract or market.contract for part in position.debts),
             )  # fmt: skip
             before, self._seen[key], self._changed = self._seen.get(key), now, True
+            if before and before.after:  # that search needs none of the blocks of the outage
+                resumed = _Search(
+                    market, position.owner, before, before.after, before.block, self._clock.now()
+                )
+                self._suspect(key, resumed)
+                before = before.after
             if before is None:
                 self._saves.doubt()
             elif _shrank(before.debts, now.debts) and _shrank(before.collaterals, now.collaterals):
@@ -118,6 +126,7 @@ class LiquidationWatch:
             self._report_unsettled(key, search)
         elif search.after.block >= search.first:
             self._searches[key] = search
+            self._saves.doubt()
 
     async def search(self) -> None:
         """Search one page of logs, for all loans whose search has reached that page.
@@ -192,7 +201,10 @@ class LiquidationWatch:
         if not self._changed or self._events or not self._saves.start_if_due(SAVE_S):
             return
         self._changed = False
-        holdings = self._seen | {key: search.before for key, search in self._searches.items()}
+        holdings = self._seen | {
+            key: msgspec.structs.replace(search.before, after=search.after)
+            for key, search in self._searches.items()
+        }
         rows = [(key, self._chain.id, encode(seen)) for key, seen in holdings.items()]
         with suppress(StoreBlockedError), self._database.cached() as connection:
             connection.execute("DELETE FROM guard_seen WHERE chain = ?", (self._chain.id,))

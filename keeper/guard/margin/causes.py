@@ -183,6 +183,8 @@ class Causes:
             return
         if net > gaps[0].moved and self._caused(short) and self._has_withdrawal(long):
             self._note_withdrawn(net)
+        elif net < 0 and self.withdrawn:  # the owner has closed more than their short
+            self._note_withdrawn(self.withdrawn / long.declared)
         elif net * self.group.excess_ppm > 0 and not all(losses):  # the first of two steps
             age_s = self._inputs.now_s - self.group.changed_s
             self.keeps_record = age_s <= (self.group.grace_s or 0)
