@@ -4,7 +4,7 @@ A win locks its price until finality. In a crash, high bidders run out of bond, 
 tasks sell at the reserve. This policy therefore bids profit / (1 + μ), as in adaptive pacing
 (Balseiro and Gur, 2019). Bonds are public, so it computes μ from them instead of learning it:
 
-    capacity  = bidders · the smaller of the own bond and the rivals' mean bond
+    capacity  = bidders · the rivals' mean bond, because prices fall only when theirs run out
     load      = (locked bonds + bonuses of the open tasks) / capacity
     shortfall = (bonuses of the open tasks − own free bond) / own bond, and at least 0
     μ         = 0 while the load is below a threshold, and then step + strength · shortfall
@@ -51,7 +51,7 @@ class Pacing(LiquidationPolicy):
         rivals = _active_rivals(view)
         bonds = (view.bond, *rivals)
         mean_rival = sum(rival.total for rival in rivals) // max(1, len(rivals))
-        capacity = len(bonds) * min(view.bond.total, mean_rival)
+        capacity = len(bonds) * mean_rival
         bonuses = _open_bonuses(view)
         locked = sum(bond.total - bond.free for bond in bonds)
         if (locked + bonuses) * PPM < self.threshold_ppm * capacity:

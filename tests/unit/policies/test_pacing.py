@@ -1,6 +1,5 @@
 """`pacing` lowers its bid as the bidders' bonds run out."""
 
-import pytest
 from msgspec.structs import replace
 
 from policies.api import USD, Bond, PastAuction
@@ -40,10 +39,9 @@ def test_without_bonds_it_bids_its_profit():
     assert act.price == act.profit
 
 
-@pytest.mark.parametrize(("own_usd", "rival_usd"), [(100, 100_000), (100_000, 100)])
-def test_the_smaller_bond_decides_and_bids_in_advance_are_no_load(own_usd, rival_usd):
-    own = Bond(b"own", own_usd * USD, own_usd * USD)
-    rival = Bond(b"rival", rival_usd * USD, rival_usd * USD)
+def test_the_rivals_bond_decides_and_bids_in_advance_are_no_load():
+    own = Bond(b"own", TOTAL, TOTAL)
+    rival = Bond(b"rival", 100 * USD, 100 * USD)
     view = make_view({"ETH-USD": 2_000}, tasks=[TASK], bond=own, rival_bonds=(rival,))
     (act,) = decide(Pacing, view)
     assert act.price < act.profit
