@@ -623,7 +623,7 @@
       "severity": "warning"
      },
      "annotations": {
-      "summary": "Answers to margin calls are left out.",
+      "summary": "Answers are left out.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Tell traders near liquidation to reduce their positions instead of depositing. The keeper's dashboard shows the cause."
      }
     },
