@@ -1,13 +1,16 @@
 """Loans, credits, releases and rebates spend one budget, which includes the view's own entries."""
 
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 import keeper.snapshot
+from keeper.common.legs import Leg, LegKind
 from keeper.snapshot.clearing.budget import Budget
-from tests.support.clearing_model import USD, A, ClearingEnv
+from keeper.snapshot.clearing.credit import CreditRule
+from tests.support.clearing_model import USD, WETH, A, ClearingEnv
 from tests.support.clearing_scene import ALICE, BOB
 
 
@@ -54,6 +57,19 @@ def test_a_gain_counts_without_what_an_unfunded_release_can_take(scene, rule_set
     legs = Budget(context, scene.outstanding).left(ALICE, context.legs[ALICE])
     assert sum(leg.size for leg in legs) == 1_000 * USD
     assert sum(leg.quote for leg in legs) == gain * USD
+
+
+@pytest.mark.parametrize("rule_set", [5, 6])
+def test_an_advance_without_a_price_prevents_no_credit(scene, rule_set):
+    scene.rule_set = rule_set
+    scene.hold(ALICE, 1_000 * USD, chain=scene.other)
+    scene.send_release(ALICE, 100 * USD)
+    scene.request_credit(ALICE, 200 * USD)
+    del scene.prices[WETH]
+    advance = Leg(scene.here, scene.vault, WETH, LegKind.COLLATERAL, 10**18)
+    unfinalized = replace(scene.context().unfinalized, advanced={ALICE: [advance]})
+    _, decisions = CreditRule().derive(scene.context(unfinalized=unfinalized), b"")
+    assert (ALICE, 200 * USD) in [decision.fields[:2] for decision in decisions]
 
 
 @pytest.mark.parametrize("views_between", range(6))
