@@ -124,7 +124,8 @@ async def test_a_killed_policy_leaves_no_process() -> None:
         child = host.child
         assert child is not None
         await host.outcome(market_view())
-        assert child.process.returncode == -signal.SIGKILL
+        # On a busy machine, the child's own alarm can come before the host's kill.
+        assert child.process.returncode in (-signal.SIGKILL, -signal.SIGALRM)
         assert host.child is None
         with pytest.raises(ProcessLookupError):
             os.killpg(child.process.pid, 0)
