@@ -21,8 +21,8 @@ COMMENT_WIDTH = 100
 DEFAULT_LIQUIDATION_POLICY = "closer"
 """The liquidation policy for a new home (a keeper's directory). Existing homes keep theirs.
 
-`policies/closer.py` is the built-in policy that earned most on every backtested day
-(docs/how-to/backtest.md).
+`policies/closer.py` is the built-in policy that earned most on every backtested day with an
+unlimited bond (docs/how-to/backtest.md).
 """
 FILE_HEADER = """\
 # Flowkeeper node. Every value is checked when the node starts; unknown keys are refused.

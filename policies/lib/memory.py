@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import cached_property, wraps
-from inspect import getattr_static
+from inspect import getattr_static, unwrap
 from types import FunctionType
 from typing import Any
 
@@ -17,7 +17,7 @@ _Decide = Callable[[Any, MarketView, bytes], object]
 
 
 class WithMemory:
-    """A policy with a stored `memory`. One that assigns it before any read keeps its own."""
+    """A policy with a stored `memory`. One that creates that attribute itself keeps its own."""
 
     _memory_is_stored = False
     _memory_state: bytes | None = None
@@ -28,9 +28,22 @@ class WithMemory:
     @cached_property
     def memory(self) -> dict[Any, Any]:
         """A dictionary that is stored after each view."""
+        if _probes_for_memory(type(self)):
+            raise AttributeError("this policy tests whether it has `memory`, so it must create it")
         self._memory_is_stored = True
         memory: dict[Any, Any] = unpack_memory(self._memory_state or b"")[0]
         return memory
+
+
+def _probes_for_memory(policy_class: type[Any]) -> bool:
+    """Return whether a method tests for the attribute, as in policies from before it existed."""
+    return any(
+        "memory" in method.__code__.co_consts
+        and not {"hasattr", "getattr"}.isdisjoint(method.__code__.co_names)
+        for base in policy_class.__mro__
+        for member in vars(base).values()
+        if isinstance(method := unwrap(member), FunctionType)
+    )
 
 
 def store_memory_of(policy_class: type[Any]) -> None:

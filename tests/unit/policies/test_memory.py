@@ -67,6 +67,18 @@ def test_an_attribute_that_a_view_assigns_first_is_not_stored():
     assert [older.decide(VIEW, state)[1] for state in (b"", b"ab")] == [b"\0", b"\2"]
 
 
+def test_a_policy_that_tests_for_the_attribute_creates_its_own():
+    class Older(Plain):
+        def decide(self, view, state):
+            if not hasattr(self, "memory"):
+                self.memory = []
+            self.memory.append(view.now_ms)
+            return (), bytes([len(self.memory)])
+
+    older = Older()
+    assert [older.decide(VIEW, b"")[1] for _ in range(2)] == [b"\1", b"\2"]
+
+
 def test_a_mixin_starts_from_the_defaults_and_stores_large_integers():
     class Summing:
         def decide(self, view, state):
