@@ -65,6 +65,8 @@ def _typed(kind: Any, value: Any) -> Any:
     arguments = get_args(kind)
     if value is None:
         return None
+    if type(None) in arguments:
+        return _typed(arguments[0], value)
     if get_origin(kind) is tuple:
         kinds = arguments[:1] * len(value) if arguments[-1] is ... else arguments
         return tuple(_typed(*pair) for pair in zip(kinds, value, strict=True))

@@ -107,7 +107,8 @@ def test_a_printed_view_loads_unchanged(tmp_path):
 @pytest.mark.parametrize("kind", list(api.Kind))
 def test_the_example_test_of_a_new_policy_passes(kind, tmp_path, monkeypatch):
     name = f"new_{kind}"
-    *_, test_file, _ = scaffold.write(tmp_path, name, kind)
+    written = scaffold.write(tmp_path, name, kind)
+    (test_file,) = (path for path in written if path.name.startswith("test_"))
     monkeypatch.syspath_prepend(test_file.parent)
     module = {"__file__": str(test_file)}
     exec(compile(test_file.read_text(), test_file, "exec"), module)
