@@ -356,7 +356,7 @@ async def test_a_network_is_deployed_from_one_file(
         ]
         verified = await invoke("verify", str(file))
         assert "as released" in verified
-        assert "contract version 5" in verified
+        assert "contract version 6" in verified
         assert await view(venue.rpc, "Perps", perps, "order_delay") == 30
         assert "follow from the released creation code" in verified
         assert "not registered yet" in verified
