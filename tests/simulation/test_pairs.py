@@ -94,3 +94,11 @@ def test_eight_seeds_begin_each_pair_in_each_view_around_an_event():
     world = WORLDS["forgery"]
     cases = {case for seed in range(8) for case in pairs(world, seed=seed)}
     assert len(cases) == len(world.actions) ** 2 * len(world.distances) * 8
+
+
+@pytest.mark.parametrize(("share", "loans"), [(0.45, 2), (0.55, 1)])
+def test_a_hedged_owner_can_lend_all_but_the_margin_of_its_larger_side(share, loans):
+    case = (Move("open B", 0), Move("lend B", 3), Move("lend A", 3))
+    outcome = check(WORLDS["loser"], [case], share=share)
+    assert not outcome.violations
+    assert outcome.served["lend A"] + outcome.served["lend B"] == loans

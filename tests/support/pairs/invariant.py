@@ -34,7 +34,27 @@ def shortfall(net: PairNetwork, who: str) -> int:
     if net.world.weth_usd:
         paid_in += WALLET_USD * USD - outside(net, who, WETH)
     committed = sum(lent(net, at, who) + _largest_loss(net, at, who) for at in VENUES)
-    return committed + rebated(net, who) - paid_in
+    missing = committed + rebated(net, who) - paid_in
+    return missing - _hedged_margin(net, who) if missing > 0 else missing
+
+
+def _hedged_margin(net: PairNetwork, who: str) -> int:
+    """Return the smaller margin of a long and a short position, unless a credit can change one.
+
+    No price move makes both lose. The larger margin stays, because the owner can close the other.
+    """
+    account = net.id(who)
+    first, second = (net.position(at, who) for at in VENUES)
+    if first * second >= 0:
+        return 0
+    margins = []
+    for at in VENUES:
+        limit, _, expiry, _ = net.read(at, "credit", account)
+        if limit and expiry >= net.now:
+            return 0
+        margin, _, _ = net.read(at, "exposure", account)
+        margins.append(max(0, margin - net.fall_losses[at, who]))
+    return int(min(margins))
 
 
 def outside(net: PairNetwork, who: str, token: str) -> int:
