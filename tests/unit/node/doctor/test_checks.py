@@ -469,7 +469,7 @@ async def test_released_contracts_are_reported_with_their_defects(folder, with_v
 
     by_check = await worst_findings(folder, spec, released)
     assert (
-        f"contract version {version} (the current one is 5)"
+        f"contract version {version} (the current one is 6)"
         in by_check[f"chain_{A}_release"].message
     )
     assert "must not hold real money" in by_check[f"chain_{A}_release"].message
@@ -480,7 +480,7 @@ async def test_released_contracts_are_reported_with_their_defects(folder, with_v
 
 async def test_current_contracts_are_reported_with_their_version(folder, with_vault):
     finding = (await worst_findings(folder, with_vault, lambda _: None))[f"chain_{A}_release"]
-    assert (finding.grade, "contract version 5 (the current one)" in finding.message) == (
+    assert (finding.grade, "contract version 6 (the current one)" in finding.message) == (
         FINE,
         True,
     )
