@@ -1,12 +1,12 @@
 """Read a chain's vaults, and check the successor for which a member is to vote."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.codec import to_hex
-from keeper.chain.port import BlockRef, Call
+from keeper.chain.port import Call
 from keeper.common.errors import LocalError
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts import decode_result, encode_call
@@ -49,24 +49,22 @@ async def read_vaults(client: EvmChain, chain: ChainSpec) -> list[VaultStatus]:
     """Return a chain's vaults, the current one last."""
     head, vault, vaults = await client.head(), chain.contract("Vault"), dict[bytes, VaultStatus]()
     while vault is not None and vault not in vaults:
+        balances: dict[tuple[bytes, bytes], int] = {}
+        for log in await client.history(
+            [vault], BlockNumber(chain.start_block), head.ref, [BALANCE_TOPIC]
+        ):
+            balances[log.topics[1], address(log.topics[2])] = unsigned(log.data, 0)
+        balances = {place: amount for place, amount in balances.items() if amount}
+        # The earlier head's state may have been pruned while the logs were read.
+        head = max(await client.head(), head, key=lambda header: header.ref.number)
         (answer,) = await client.calls([Call(vault, encode_call("Vault", "successor"))], head.ref)
         if not answer.ok or not answer.output:
-            vaults[vault] = VaultStatus(vault)
+            vaults[vault] = VaultStatus(vault, balances=balances)
             break
         voted_for, ready, delay = decode_result("Vault", "successor", answer.output)
-        vaults[vault] = VaultStatus(vault, bytes.fromhex(voted_for[2:]), ready, delay)
+        vaults[vault] = VaultStatus(vault, bytes.fromhex(voted_for[2:]), ready, delay, balances)
         vault = vaults[vault].successor if 0 < ready <= head.timestamp else None
-    # The logs come last, because the head's state may be pruned while they are read.
-    return [await _with_balances(client, chain, status, head.ref) for status in vaults.values()]
-
-
-async def _with_balances(
-    client: EvmChain, chain: ChainSpec, status: VaultStatus, head: BlockRef
-) -> VaultStatus:
-    first = BlockNumber(chain.start_block)
-    logs = await client.history([status.vault], first, head, [BALANCE_TOPIC])
-    amounts = {(log.topics[1], address(log.topics[2])): unsigned(log.data, 0) for log in logs}
-    return replace(status, balances={place: amount for place, amount in amounts.items() if amount})
+    return list(vaults.values())
 
 
 async def check_successor(session: Session, chain: ChainSpec, old: bytes, to: bytes) -> None:
