@@ -125,7 +125,7 @@ PINNED: dict[str, tuple[str, ...]] = {
     ),
     "mixed-orders": (
         # Failed readings must not repeat every rehearsal, nor failed quotes widen a swap's bounds.
-        "quota@base@eth_call:many-4875@0+60",
+        "quota@base@eth_call:many-97f0@0+60",
         "http-503@base@eth_call:564a09ea@20+60",
         "html@base@eth_call:b62da0b0@20+60",
     ),
