@@ -204,7 +204,7 @@
      },
      "annotations": {
       "summary": "A served stop is in doubt.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Ask its owner to repeat `keeper guard add` with `--stop-loss PRICE`. If logs are unread, use an endpoint that allows more blocks in a query. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Ask its owner to repeat `keeper guard add ADDRESS` with `--stop-loss PRICE`. If logs are unread, use an endpoint that allows more blocks in a query. The keeper's dashboard shows the cause."
      }
     },
     {

@@ -117,8 +117,8 @@ _GUARD = {
         SOON, NOTE, "published_stop", "A served stop is in doubt.", "No served stop is in doubt",
         "The keeper cannot identify the loan of a published stop loss, which therefore sells only"
         " as a last resort.",
-        "Ask its owner to repeat `keeper guard add` with `--stop-loss PRICE`. If logs are unread,"
-        " use an endpoint that allows more blocks in a query.",
+        "Ask its owner to repeat `keeper guard add ADDRESS` with `--stop-loss PRICE`. If logs are"
+        " unread, use an endpoint that allows more blocks in a query.",
         raise_after_s=20.0,
     ),
     # The owner gets one message, when the rescue has worked.

@@ -19,6 +19,8 @@ COMMAND = re.compile(r"""(?:^|[`"]|: |<code>)(keeper [a-z][^`"<\n]*)""")
 FIELD_VALUES = {
     "owner": "0x" + "12" * 20,
     "account.venue": "aave_v3@base",
+    "loan.owner.hex()": "12" * 20,
+    "status.account.venue": "aave_v3@base",
     "limit": "15000",
     "amount": "5000",
     "chain": "42161",
