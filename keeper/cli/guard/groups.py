@@ -420,7 +420,10 @@ async def _print_groups(home: Path, as_json: bool) -> None:
                 dict.fromkeys(each.error for each in accounts if each and each.error)
             )
             sizes = (size_text(leg.size, group.asset_of(leg)) for leg in group.legs)
-            problem = errors or "; ".join(filter(None, (status.text, status.cannot_reduce_reason)))
+            sides_match = status.matched_delta is not None
+            delta = status.matched_delta if sides_match else status.delta
+            mismatch = "" if sides_match else status.text
+            problem = errors or "; ".join(filter(None, (mismatch, status.cannot_reduce_reason)))
             problem = f"closing; {problem}" if closing and problem else problem
             rows.append(
                 {
@@ -428,7 +431,7 @@ async def _print_groups(home: Path, as_json: bool) -> None:
                     "pair": group.name,
                     "declared": " / ".join(sizes),
                     "size_ppm": group.matched_ppm,
-                    "delta_uusd": None if errors else status.delta,
+                    "delta_uusd": None if errors else delta,
                     "band_uusd": group.band,
                     "max_reduce_ppm": group.max_reduce_ppm,
                     "target_delta": f"{group.target_delta.normalize():f}",
@@ -436,6 +439,7 @@ async def _print_groups(home: Path, as_json: bool) -> None:
                     "grace_s": group.grace_s,
                     "closing": closing,
                     "state": problem or ("closing" if closing else "matched"),
+                    "warning": status.text if sides_match and not errors else "",
                 }
             )
         return rows
@@ -449,7 +453,8 @@ async def _print_groups(home: Path, as_json: bool) -> None:
         cells = [
             (
                 row["id"], row["pair"], row["declared"], percent(row["size_ppm"]),
-                approx_dollars(row["band_uusd"]), percent(row["max_reduce_ppm"]), row["state"],
+                approx_dollars(row["band_uusd"]), percent(row["max_reduce_ppm"]),
+                "; ".join(filter(None, (row["state"], row["warning"]))),
             )
             for row in rows
         ]  # fmt: skip

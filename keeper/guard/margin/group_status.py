@@ -35,6 +35,8 @@ class GroupStatus:
         remedies: what the owner can do about the open delta.
         at_risk: the µUSD by which the owner's net size differs from the declared one, and at least
             the band. Moved holdings and withdrawn coins still count as the owner's.
+        matched_delta: the delta between the sides if they match, and `text` only reports that a
+            reduction has changed the declared net size.
     """
 
     group: HedgeGroup
@@ -51,6 +53,7 @@ class GroupStatus:
     is_warning: bool = False
     remedies: tuple[Remedy, ...] = ()
     at_risk: int = 0
+    matched_delta: int | None = None
 
     def until(self, now_s: int) -> "GroupStatus":
         """Return the status without waits that begin in the future, as after a clock jump."""

@@ -176,6 +176,8 @@ class _Match:
         unreported = added + group.target_delta - declared if status.text else net
         if micro(min(abs(net), abs(unreported)) * self.price) <= self.band:
             return status
+        if not status.text and micro(abs(added) * self.price) <= self.band:
+            status = replace(status, matched_delta=status.delta)
         opened = self._opened(net)
         text = f"{opened.text} against its declared net size; no order follows for that"
         if added:
