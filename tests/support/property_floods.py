@@ -134,7 +134,7 @@ def _value(env: StandbyEnv, flood: Flood, parameter: Mapping[str, Any], key: byt
     token = env.token(chain) if flood.listed else key[:20]
     deadline = env.chains[chain].now + (-5 if flood.expired else 86_400)
     name, kind = parameter["name"], parameter["type"]
-    if name == "terms":  # an unlisted token is a vault's share
+    if name == "terms" and kind == "tuple":  # an unlisted token is a vault's share
         dust = {"budget": USD, "minimum": USD, "premium": 0}
         until = deadline - standby.REQUEST_LIFE_S
         return env.new_lock(token=token, until=until, **dust).terms.struct()
@@ -163,7 +163,7 @@ def _value(env: StandbyEnv, flood: Flood, parameter: Mapping[str, Any], key: byt
     special["total"] = _MINIMUM if flood == PAID_TOTALS else FILL_FEE  # the fee of one fill
     special |= dict.fromkeys(("value", "limit"), USD)
     if flood.emptied:
-        special |= dict.fromkeys(("amount", "size", "quote"), 0)
+        special |= dict.fromkeys(("amount", "size", "quote", "terms"), 0)
     if flood.contract == "Escrow":
         special["market"] = bytes(32)  # a payment
     return special.get(name, {"bytes32": key, "address": key[:20], "bool": False}.get(kind, 1))
