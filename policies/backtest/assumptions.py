@@ -80,9 +80,12 @@ def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:
         if seed is None
         else f"The price inside a candle is a random walk (seed {seed!r}) through its low and high."
     )
-    if settings.kind is Kind.LIQUIDATION and not settings.bond:
-        sentences.append(UNLIMITED_BOND)
     return tuple(sentences)
+
+
+def limits_of(settings: Settings) -> tuple[str, ...]:
+    """Return what a simulated backtest leaves out that can reverse its ranking of bids."""
+    return (UNLIMITED_BOND,) if settings.kind is Kind.LIQUIDATION and not settings.bond else ()
 
 
 def caveats_of(settings: Settings) -> tuple[str, ...]:

@@ -16,7 +16,7 @@ import msgspec
 
 from policies.api import Kind
 from policies.backtest import recorded, report
-from policies.backtest.assumptions import assumptions_of, caveats_of
+from policies.backtest.assumptions import assumptions_of, caveats_of, limits_of
 from policies.backtest.in_process import LocalPolicies
 from policies.backtest.network_terms import TERMS
 from policies.backtest.parallel import Run, run_local, run_on_cluster
@@ -57,11 +57,13 @@ class Results:
     """The simulator's assumptions about gas, depth and the path inside a candle."""
     caveats: tuple[str, ...] = ()
     """Why the auctions may differ from live ones: weak rivals, or what a record lacks."""
+    limits: tuple[str, ...] = ()
+    """What the backtest cannot judge, such as the use of a scarce bond."""
 
     @property
     def remarks(self) -> tuple[str, ...]:
         """All sentences that follow the table."""
-        return (*self.assumptions, *self.notes, *self.caveats)
+        return (*self.assumptions, *self.limits, *self.notes, *self.caveats)
 
     @property
     def table(self) -> Columns:
@@ -110,6 +112,7 @@ class Results:
         """Return all totals as plain data."""
         remarks = {"assumptions": list(self.assumptions), "notes": list(self.notes)}
         remarks["caveats"] = list(self.caveats)
+        remarks["limits"] = list(self.limits)
         return report.as_json(self.scores, self.settings, self.source) | remarks
 
     def __str__(self) -> str:
@@ -206,7 +209,7 @@ def run(
                 source=name,
                 settings=None,
                 scores=tuple((score,) for score in rerun_scores),
-                assumptions=recorded.assumptions_of(desk),
+                limits=recorded.limits_of(desk),
                 caveats=lacks,
             )
         descriptions = [description_of(spec, local) for spec in specs]
@@ -257,7 +260,13 @@ def run(
     rows = [scores[at] for at in range(len(runs))]
     grouped = tuple(tuple(rows[at : at + seeds]) for at in range(0, len(rows), seeds))
     return Results(
-        name, seeded_settings[0], grouped, notes, assumed, caveats_of(seeded_settings[0])
+        source=name,
+        settings=seeded_settings[0],
+        scores=grouped,
+        notes=notes,
+        assumptions=assumed,
+        caveats=caveats_of(seeded_settings[0]),
+        limits=limits_of(seeded_settings[0]),
     )
 
 

@@ -109,8 +109,8 @@ def missing_views(desk: str) -> str:
     return ""
 
 
-def assumptions_of(desk: str) -> tuple[str, ...]:
-    """Return what a backtest on a desk of a node's record assumes."""
+def limits_of(desk: str) -> tuple[str, ...]:
+    """Return what a backtest on a desk of a node's record cannot judge."""
     return (_NOT_REPLAYED[desk],) if desk in _NOT_REPLAYED else ()
 
 

@@ -83,6 +83,8 @@ class Sweep:
     """Why the auctions may be easier than live ones."""
     goal: str = "net"
     """What ranks the settings: `net`, or `total` with a bond, rival policies or a node's record."""
+    limits: tuple[str, ...] = ()
+    """What the backtests cannot judge, such as the use of a scarce bond."""
 
     def page(self) -> str:
         """Return a page with the profit over each setting, which loads nothing."""
@@ -290,7 +292,13 @@ def sweep(
     has_rewards = against or run_settings.bond or isinstance(searched, RecordedSource)
     goal = "total" if has_rewards else "net"
     result = Sweep(
-        rows, names, searched.assumptions, searched.notes, caveats=searched.caveats, goal=goal
+        rows,
+        names,
+        searched.assumptions,
+        searched.notes,
+        caveats=searched.caveats,
+        goal=goal,
+        limits=searched.limits,
     )
     if not result.best():
         first_failure = result.failed()[0]
@@ -315,7 +323,8 @@ def sweep(
         except PolicyFault as fault:  # the search's results must not be lost
             return row | {"fault": str(fault)}
         if (tested.settings is None) != isinstance(searched, RecordedSource):
-            assumed.extend(f"{row['source']}: {sentence}" for sentence in tested.assumptions)
+            sentences = (*tested.assumptions, *tested.limits)
+            assumed.extend(f"{row['source']}: {sentence}" for sentence in sentences)
         return row | {
             prefix + column: round(mean(getattr(score, column) for score in runs))
             for prefix, runs in zip(("", "built_in_"), tested.scores, strict=True)

@@ -13,7 +13,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from policies.backtest import recorded
-from policies.backtest.assumptions import assumptions_of, caveats_of
+from policies.backtest.assumptions import assumptions_of, caveats_of, limits_of
 from policies.backtest.in_process import LocalPolicies
 from policies.backtest.parallel import Run, run_local, run_on_cluster
 from policies.backtest.runner import OnResult, count_ticks
@@ -42,6 +42,7 @@ class PriceSource:
         self._cluster = cluster
         self._processes = processes
         self.assumptions = assumptions_of(record, settings)
+        self.limits = limits_of(settings)
         self.notes = notes_in(record)
         self.caveats = caveats_of(settings)
         self.settings = within(record, settings, *between)
@@ -90,7 +91,8 @@ class RecordedSource:
         self.ticks = last - first
         self.settings = replace(settings, first=first, ticks=self.ticks)
         self.has_rest = self._times[last] < math.inf
-        self.assumptions = recorded.assumptions_of(self._venue)
+        self.assumptions: tuple[str, ...] = ()
+        self.limits = recorded.limits_of(self._venue)
         self.caveats: tuple[str, ...] = ()
 
     def run(self, runs: Sequence[Run], local: LocalPolicies, on_result: OnResult) -> None:

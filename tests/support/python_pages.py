@@ -22,7 +22,7 @@ POLICY_SECTIONS = {
     "Short policies": "LiquidationPolicy TaskQuote FillingPolicy OrderQuote RoutingPolicy setting",
     "The full interface": "Policy Manifest Kind Act PlanStep Skip Defer",
     "The view": "MarketView Account Leg Price PastPrices Depth Gas Holding BridgeQuote Breaker"
-    " Task Term Order Duty PastAuction Venue Wide",
+    " Task Term Order Duty PastAuction Bond BondLock Venue Wide",
     "Functions": "symbol legs_of recent_prices plot",
 }
 CLIENT_OPENING = """\

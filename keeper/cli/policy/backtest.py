@@ -359,6 +359,7 @@ def sweep(
     if as_json:
         remarks = {
             "assumptions": result.assumptions,
+            "limits": result.limits,
             "notes": result.notes,
             "held_out": result.held_out,
             "caveats": result.caveats,
@@ -405,7 +406,7 @@ def sweep(
         print_table(header, rows, sweep_report.HELD_OUT_TITLE)
     elif not forward:
         console().print(sweep_report.NOT_HELD_OUT, markup=False)
-    for remark in (*result.assumptions, *result.notes, *result.caveats):
+    for remark in (*result.assumptions, *result.limits, *result.notes, *result.caveats):
         console().print(remark, markup=False)
     if out is not None:
         console().print(f"all runs: {out}")

@@ -286,7 +286,7 @@ def test_a_sweep_tunes_a_rebate_on_a_nodes_record(tmp_path: Path) -> None:
     found = sweep(tmp_path, Rebating, {"usd": [10, 30, 70]}, stretches=2)
     assert [row["usd"] for row in found.best()] == [30, 70, 10]
     assert [row["paid"] // USD for row in found.rows] == [0, 0, 20, 0, 20, 60]
-    assert "early fill" in found.assumptions[0]
+    assert "early fill" in found.limits[0]
     with pytest.raises(ValueError, match="omit --on and --seeds"):
         sweep(tmp_path, Rebating, {"usd": [10]}, seeds=2)
 

@@ -143,7 +143,7 @@ def test_with_a_bond_only_named_rivals_are_simulated(crash, options, policies_ag
     report = json.loads(CliRunner().invoke(app, line).stdout)
     assert len(report["settings"]["against"]) == policies_against
     assert len(report["settings"]["rivals"]) == simulated
-    assert (UNLIMITED_BOND in report["assumptions"]) == (not options)
+    assert (UNLIMITED_BOND in report["limits"]) == (not options)
 
 
 @pytest.mark.parametrize(
