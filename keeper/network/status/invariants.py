@@ -19,7 +19,7 @@ from keeper.common.condition import Condition, Remedy, bad, check, ok, unknown
 from keeper.common.formatting import chain_name
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId
-from keeper.network.status.vault_balances import VaultBalances
+from keeper.network.status.vault_balances import VaultCheck
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing.conservation import LegSums, clearing_sums, violations
 from keeper.snapshot.derive import Snapshot
@@ -45,7 +45,7 @@ class ConservationMonitor:
         self._clock = clock
         self._legs = LegSums()
         self._vaults = {
-            spec.id: VaultBalances(spec, watchers[spec.id].chain, clock)
+            spec.id: VaultCheck(spec, watchers[spec.id].chain, clock)
             for spec in network.chains
             if spec.tokens and spec.contract("Vault") and not spec.ledger
         }

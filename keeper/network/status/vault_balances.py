@@ -31,7 +31,7 @@ MAX_WAITING = 60
 
 
 @dataclass(frozen=True, slots=True)
-class _Reading:
+class _VaultReading:
     """The total that some vaults hold of each token. `problem` names the tokens without one."""
 
     block: BlockRef
@@ -40,7 +40,7 @@ class _Reading:
     problem: str
 
 
-class VaultBalances:
+class VaultCheck:
     """The check of one chain.
 
     Attributes:
@@ -53,7 +53,7 @@ class VaultBalances:
         self._clock = clock
         self._vaults: tuple[bytes, ...] = ()
         self._newest = Observed(self._read, clock=clock)
-        self._waiting = deque[_Reading]()
+        self._waiting = deque[_VaultReading]()
         self._started_at = clock.now()
         self._compared_at = NEVER
         self.shortfalls: dict[bytes, str] = {}
@@ -91,7 +91,7 @@ class VaultBalances:
     def _vaults_in(self, table: Table) -> tuple[bytes, ...]:
         return tuple(spec.vault for spec in vault.vaults(self._spec, table))
 
-    async def _read(self) -> _Reading:
+    async def _read(self) -> _VaultReading:
         head = (await self._chain.head()).ref
         tokens = self._spec.tokens
         calls = [Call(token.address, balance_of(at)) for token in tokens for at in self._vaults]
@@ -105,7 +105,7 @@ class VaultBalances:
                 problems.append(f"balanceOf fails for {symbol_text(token.asset)}: {cause}")
             else:
                 totals[token.address] = sum(int.from_bytes(one.output[:32]) for one in balances)
-        reading = _Reading(
+        reading = _VaultReading(
             block=head, vaults=self._vaults, totals=totals, problem="; ".join(problems)
         )
         if len(self._waiting) < MAX_WAITING:
@@ -125,7 +125,7 @@ class VaultBalances:
                 owed = await trio.to_thread.run_sync(vault.totals, self._spec, block.table)
                 self._compare(reading, owed)
 
-    def _compare(self, reading: _Reading, owed: Mapping[bytes, int]) -> None:
+    def _compare(self, reading: _VaultReading, owed: Mapping[bytes, int]) -> None:
         for token, held in reading.totals.items():
             if held < owed.get(token, 0):
                 self.shortfalls[token] = (
