@@ -23,6 +23,8 @@ from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from tests.support.clearing_model import ETH, UNIT, USD, A, B, ClearingEnv, trader
 from tests.support.slow_finality import SlowNetwork, main_parameters
 
+pytestmark = pytest.mark.slow
+
 FINAL_S, OPEN_AWARDS, ACCOUNTS = 120, 12, 150
 
 

@@ -4,6 +4,8 @@ import pytest
 
 from tests.support import abandoned_accounts, property_auctions, property_floods, property_health
 
+pytestmark = pytest.mark.slow
+
 
 def test_health_is_constant_at_constant_prices():
     ethereum = [timing for timing in property_health.timings() if timing.block_ms == 12_000]

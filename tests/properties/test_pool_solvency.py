@@ -9,6 +9,8 @@ from keeper.snapshot.clearing.valuation import covers_in
 from tests.support.campaign_economy import FAST_S, HUB, LARGE, SLOW_S, SMALL, Economy, played_once
 from tests.support.contracts import ETH_USD, USD
 
+pytestmark = pytest.mark.slow
+
 
 @played_once
 def funded(small: int, final_s: int = FAST_S, rule_set: int = NEWEST_RULE_SET) -> Economy:

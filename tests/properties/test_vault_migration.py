@@ -38,6 +38,8 @@ from tests.support.clearing_model import (
     fields,
 )
 
+pytestmark = pytest.mark.slow
+
 EVERYBODY = (*laws.TRADERS, HOUSE, INSURANCE)
 NEXT = "Next vault"
 

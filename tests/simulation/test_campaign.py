@@ -12,6 +12,8 @@ from tests.support.campaign_orders import USER
 from tests.support.campaign_standby import ENDINGS
 from tests.support.contracts import E8, USD
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("seed", [1, 2])
 def test_every_invariant_holds_under_all_attacks(seed: int) -> None:

@@ -16,6 +16,8 @@ from tests.simulation.byzantine.silent import Silent
 from tests.simulation.byzantine.twins import Twins
 from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
 
+pytestmark = pytest.mark.slow
+
 SEEDS = (range(12), pytest.param(range(12, 100), marks=pytest.mark.long))
 """12 seeds hold each combination of the faults in `storm`."""
 BEHAVIOURS: tuple[type[Keeper], ...] = (Equivocator, Twins, Silent, Late, Forger, Replayer)

@@ -24,6 +24,8 @@ from tests.support.consensus_cluster import (
 )
 from tests.support.memory_log import MemoryLog
 
+pytestmark = pytest.mark.slow
+
 SPLIT = NetworkFaults(calm_at=1.5, loss=0.0, jitter_s=0.0, partition=True)
 
 

@@ -11,6 +11,8 @@ from tests.support.campaign_solvency import SolvencyRun, UpgradeRun
 from tests.support.campaign_waiting import WaitingRun
 from tests.support.contracts import USD
 
+pytestmark = pytest.mark.slow
+
 NEWEST = RULE_SETS[-1]
 
 

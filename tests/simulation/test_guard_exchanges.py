@@ -37,6 +37,8 @@ from tests.support.hyperliquid import now
 from tests.support.stand_in_binance import StandInBinance
 from tests.support.stand_in_bybit import StandInBybit
 
+pytestmark = pytest.mark.slow
+
 KINDS = StandInBinance, StandInBybit, StandInOkx
 each_exchange = pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.kind)
 

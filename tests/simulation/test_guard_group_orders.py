@@ -17,6 +17,8 @@ from tests.support.owner_lives import Life
 from tests.support.stand_in_binance import StandInBinance
 from tests.support.stand_in_bybit import StandInBybit
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def env(tmp_path, monkeypatch):

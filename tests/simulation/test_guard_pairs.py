@@ -20,6 +20,8 @@ from keeper.venues.margin_account import MarginAccount, MarginHolding
 from tests.support.guard_pairs import KEEPER, LONG, LONG_KEY, SHORT, PairEnv, alerts
 from tests.support.hyperliquid import now
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def env():

@@ -42,6 +42,8 @@ from tests.support.guard_memory_chains import (
     now,
 )
 
+pytestmark = pytest.mark.slow
+
 FALL, NEED = 1_750, 2_921
 """At this price the health factor is 1.21, and so many dollars restore 1.6."""
 
