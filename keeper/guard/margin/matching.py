@@ -150,6 +150,7 @@ class _Match:
             self.net = (self.large.scale - self.small.scale) * self.large.declared or self.net
         if abs(micro(self.net * self.price)) <= self.band and group.withdrawn_ppm:
             self.net = group.withdrawn_ppm * sides[0].declared / PPM
+        self._sides_delta = micro(self.net * self.price)
         if causes.is_unequal:  # one scale then stands for a different size of each side
             change = sum(state.size for state in self.legs) - group.declared_net
             self.net = change if micro(abs(change) * self.price) > self.band else self.net
@@ -177,7 +178,7 @@ class _Match:
         if micro(min(abs(net), abs(unreported)) * self.price) <= self.band:
             return status
         if not status.text and micro(abs(added) * self.price) <= self.band:
-            status = replace(status, matched_delta=status.delta)
+            status = replace(status, matched_delta=self._sides_delta)
         opened = self._opened(net)
         text = f"{opened.text} against its declared net size; no order follows for that"
         if added:
