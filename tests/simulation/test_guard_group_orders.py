@@ -330,6 +330,49 @@ async def test_a_fill_beside_a_withdrawal_explains_no_later_change(autojump_cloc
             assert alerts(guard) & {"delta", "uneven"}
 
 
+async def test_coins_that_arrive_before_they_leave_are_not_withdrawn(autojump_clock, env):
+    binance = await coins_on_binance(env)
+    async with env.running() as guard:
+        await trio.sleep(4)
+        binance.wallet["LDETH"] += 6
+        await trio.sleep(10)
+        binance.wallet["ETH"] -= 6
+        await trio.sleep(10)
+        assert "withdrawn" not in guard.hedging.statuses[0].text
+        binance.wallet["ETH"] -= 4
+        await trio.sleep(10)
+        assert "While you hold the 4 ETH" in guard.hedging.statuses[0].remedies[1].text
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+async def test_coins_that_return_and_are_sold_between_two_readings_end_the_alert(
+    autojump_clock, env, is_stopped
+):
+    binance = await coins_on_binance(env)
+
+    def return_and_sell():
+        binance.wallet["ETH"] += 20
+        binance.trade_coins("ETH", Decimal(-20))
+
+    async with env.running() as guard:
+        await trio.sleep(4)
+        binance.wallet["ETH"] -= 20
+        env.exchange.deleverage(SHORT, "ETH", 20)
+        await trio.sleep(200)
+        assert "delta" in alerts(guard)
+        if not is_stopped:
+            return_and_sell()
+            await trio.sleep(25)
+            assert (alerts(guard), binance.log) == (set(), [])
+            return
+    await trio.sleep(600)
+    return_and_sell()
+    await trio.sleep(600)
+    async with env.running() as guard:
+        await trio.sleep(25)
+        assert (alerts(guard), binance.log) == (set(), [])
+
+
 async def test_coins_that_leave_through_earn_are_not_followed(autojump_clock, env):
     binance = await coins_on_binance(env)
     async with env.running() as guard:
@@ -641,7 +684,7 @@ async def test_orders_inside_the_band_do_not_renew_the_limit(autojump_clock, env
     assert -env.size(SHORT) == pytest.approx(left, abs=Decimal("0.001"))
 
 
-@pytest.mark.parametrize("seed", [0, 4, 6, 9, 1031, 4096, 4138, 8116])
+@pytest.mark.parametrize("seed", [0, 4, 6, 9, 1031, 4096, 4138, 8115, 8116])
 async def test_no_order_is_uncalled_for_in_an_owners_life(autojump_clock, env, seed):
     verdict = await Life(seed, env.home).live()
     assert verdict.uncalled + verdict.silent + verdict.hidden + verdict.advice_failed == []

@@ -37,8 +37,6 @@ GRACE_S, SETTLE_S, EVENTS = 15, 10, 6
 """The owner finishes each change in two steps within the grace period."""
 KINDS = "delta", "uneven"
 DANGER_KINDS = "floor", "funds", "limit"
-TRANSFER_S = 6
-"""The time between the return of holdings and the next trade."""
 SMALL_WITHDRAWAL = Decimal("0.7")
 THIN_MARGIN = Decimal("0.062")
 """With this share of its value as margin, the short is below its trigger, and not yet reduced."""
@@ -205,23 +203,20 @@ class Life:
         self._history.append(f"advice: {words}")
         before = abs(self._delta())
         if steps[words] in (self._restore, self._match):
-            await self._return_holdings()
+            self._return_holdings()
         steps[words]()
         await self._wait(SETTLE_S + GRACE_S)
         self.verdict.advice_followed += 1
         if self._has_alert or abs(self._delta()) > before + BAND:
             self.verdict.advice_failed.append(str(self._history))
 
-    async def _return_holdings(self) -> None:
+    def _return_holdings(self) -> None:
         """Bring everything outside the pair back to its size at the declaration."""
         for place in ("cold", "earn", "margin", "other address"):
             if size := self._known[place] - self._declared[place]:
                 self._change(place, -size)
                 if place != "other address" and size > 0:
                     self._change("coins", size, is_trade=False)
-        self._due = -self._delta()  # the guard may now follow an earlier loss
-        await self._wait(TRANSFER_S)
-        self._due = ZERO
 
     def _trade_to(self, long: Decimal, short: Decimal) -> None:
         for place, wanted in ((self._long, long), ("short", short)):

@@ -135,7 +135,9 @@ class Causes:
 
     def _measure_withdrawn(self, coins: Decimal | None) -> Decimal | None:
         """Return the size withdrawn since the long side was last whole; None if it is unknown."""
-        long, known = self.sides[0], self.group.coins
+        known = self.group.coins
+        moved = self._earlier_move(self.sides[0])  # coins can arrive before their departure shows
+        long = GroupSide(self.sides[0].legs, moved, moved)
         is_whole = self._fresh and not (self._owners_change(long) or self.group.withdrawn_ppm)
         if coins is None or known is None:
             self._store(coins=coins if is_whole else known)
@@ -219,17 +221,20 @@ class Causes:
             f" would enlarge your net delta; {AFTER_A_MOVE}"
         )
 
-    def _with_move(self, side: GroupSide) -> GroupSide:
-        """Count an earlier move as a part of its side, as far as its holdings are still there."""
+    def _earlier_move(self, side: GroupSide) -> Decimal:
+        """Return the scale that has moved out of a side, as far as its holdings are still there."""
         moved = Decimal(self.group.moved_ppm if side.declared > 0 else -self.group.moved_ppm) / PPM
         if moved <= 0:
-            return side
-        there = self._offsets(side)[2]
+            return ZERO
         if not (self._inputs.unread and self.group.outside is not None):
-            moved = self._covered(side, moved, there)
-        if not self._exceeds_band(side, moved):
+            moved = self._covered(side, moved, self._offsets(side)[2])
+        return moved if self._exceeds_band(side, moved) else ZERO
+
+    def _with_move(self, side: GroupSide) -> GroupSide:
+        """Count an earlier move as a part of its side."""
+        if not (moved := self._earlier_move(side)):
             return side
-        self._outside -= min(moved, there) * side.declared
+        self._outside -= min(moved, self._offsets(side)[2]) * side.declared
         self.reason, self.is_offset = self._offset_text(moved * side.declared), True
         return GroupSide(side.legs, moved, moved)
 
@@ -319,10 +324,11 @@ class Causes:
         held, added, certain = self._offsets(side)
         if self._closing and group.outside is not None:  # it is meant to leave the other holdings
             held = added
-        certain, possible = (
-            scale if self._exceeds_band(side, scale) else ZERO
-            for scale in (certain, max(held, added))
-        )
+        # Holdings inside the band count only if they are new, and leave nothing to follow.
+        is_decisive = change and not self._exceeds_band(side, change - certain)
+        if not (self._exceeds_band(side, certain) or is_decisive):
+            certain = ZERO
+        possible = max(held, added) if self._exceeds_band(side, max(held, added)) else ZERO
         if self._inputs.unread and not change:  # an account that is missing looks like a change
             certain = ZERO
 

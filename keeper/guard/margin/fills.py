@@ -1,7 +1,9 @@
 """Find out why an exchange account's holdings have shrunk, from the venue's list of fills.
 
 The list is requested after a loss of size or any change of a leg's coins, until it accounts for
-that. The results are stored, so that a restarted keeper and a command know them too.
+that. While coins are missing, it is also requested periodically, because coins that return and are
+sold between two readings leave the size unchanged. The results are stored, so that a restarted
+keeper and a command know them too.
 """
 
 from collections.abc import Callable, Sequence
@@ -23,6 +25,8 @@ from keeper.venues.trading import Fill, FillCause, TradingReader
 
 STORED_S = 3_600
 """How often an unchanged record is stored, which shortens the list that a restart requests."""
+RELIST_S = 15
+"""How often the fills of coins are listed while some are missing."""
 GIVE_UP_S = 3_600
 """How long a request that fails is repeated."""
 MAX_FORCED = 2_000
@@ -76,6 +80,7 @@ class AccountFills:
         self._saves = Schedule()
         self._saves.start(abs(clock() - self._read_s))
         self._losses: dict[str, _Loss] = {}
+        self._relists = Schedule()
         self._now: dict[str, MarginHolding] = dict(self._record.holdings)
         self._was_endangered = self._has_read = self.stores = False
         self.events: list[LiquidationEvent] = []
@@ -100,6 +105,14 @@ class AccountFills:
         """Return a leg's largest holding, which may have been closed."""
         found = (held for held in self._now.values() if _is_part(held, [leg]))
         return max(found, key=lambda held: abs(held.value), default=None)
+
+    def relist(self, legs: Sequence[MarginHolding]) -> None:
+        """Make the fills of some legs' coins due periodically. Call it before `observe`."""
+        if legs and self._relists.start_if_due(RELIST_S):
+            for name, held in self._now.items():
+                if _is_part(held, legs):
+                    unchanged = _Loss(held, self._read_s, CLOCK.now(), is_listed=self._has_read)
+                    self._losses.setdefault(name, unchanged).look_ups = Schedule()
 
     def observe(self, state: MarginState, legs: Sequence[MarginHolding], *, ordered: bool) -> bool:
         """Take a reading; return whether it shows a new loss of size without an order of the guard.

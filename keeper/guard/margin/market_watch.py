@@ -143,11 +143,14 @@ class MarketWatch:
     ) -> VenueReading:
         """Return a reading with what is known. The guard has recent orders for `ordered`."""
         legs: dict[bytes, dict[str, MarginHolding]] = {account.key: {} for account in accounts}
+        missing: defaultdict[bytes, list[MarginHolding]] = defaultdict(list)
         for group in self._store.groups():
             for leg in group.legs:
                 asset, size = group.asset_of(leg), leg.size * group.matched_ppm / PPM
                 held = MarginHolding(asset, asset, size, ZERO, kind="spot" if leg.spot else "perp")
                 legs.get(leg.account, {})[group.source_id(leg)] = held
+                if leg.spot and group.withdrawn_ppm:
+                    missing[leg.account].append(held)
         self._fills = {key: fills for key, fills in self._fills.items() if key in legs}
         self._legs, shrunk = {}, set()
         for account in accounts:
@@ -158,6 +161,7 @@ class MarketWatch:
                 self._fills[key] = AccountFills(key, self._store, self._clock)
             fills, reader = self._fills[key], self._reader_of(account)
             fills.stores = self._nursery is not None
+            fills.relist(missing[key])
             if fills.observe(read.state, [*legs[key].values()], ordered=key in ordered):
                 shrunk.add(key)
             if fills.is_due:
