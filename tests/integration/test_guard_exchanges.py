@@ -182,6 +182,18 @@ def test_a_group_stores_its_grace_period_and_shows_a_change_by_the_owner(desk):
     assert answer("guard", "pairs")[0]["delta_uusd"] == -8_000 * 10**6
 
 
+def test_a_matched_pair_warns_of_a_changed_net_size(desk):
+    desk.binance.wallet["ETH"] = Decimal(10)
+    desk.binance.open("ETH", -20)
+    guard("binance", "binance/spot")
+    assert answer("guard", "pair", "binance/spot:ETH", "binance:ETH")[0]["warning"] == ""
+    desk.binance.trade_coins("ETH", Decimal(-5))
+    desk.binance.close("ETH", -10)
+    (group,) = answer("guard", "pairs")
+    assert "open delta of +5 ETH" in group["warning"]
+    assert (group["delta_uusd"], "open delta" in group["state"]) == (0, False)
+
+
 def test_a_group_is_found_by_the_name_that_declared_its_isolated_leg(desk):
     desk.okx.coins["ETH"] = Decimal(5)
     desk.okx.open("ETH", -5, 5_000)

@@ -595,6 +595,8 @@ async def test_a_published_stop_loss_closes_only_its_own_loan(anvil_binary, tmp_
         with patch("keeper.guard.orders.funding.published_stops.MAX_QUERIES", 0):
             without_logs = await serving(it, chains, new_home())
         with closing(without_logs.guard):
+            states = {one.kind: one.state for one in without_logs.conditions()}
+            assert states["published_stop"] is State.UNKNOWN, "a restart must not end the alert"
             await without_logs.update(it.chain)
             assert [one.kind for one in alerts_of(without_logs.conditions())] == ["published_stop"]
             status = {"health": {"notes": readiness(without_logs.conditions()).notes}}

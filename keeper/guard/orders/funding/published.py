@@ -202,6 +202,8 @@ class PublishedOrderService:
         stops = [one for key, one in self._candidates[chain].items() if key in self._doubted]
         if not stops:
             return (ok if self._are_loans_read else unknown)("published_stop", str(chain))
+        if any(one.rankings.age_s == math.inf for one in stops):  # its debt is not read yet
+            return unknown("published_stop", str(chain))
         largest = max(stops, key=lambda one: one.debt)
         if (largest.account.key, digest(largest.signed.order)) in self._known:
             why = "its loan was mostly repaid or may be another one"
@@ -373,9 +375,6 @@ class PublishedOrderService:
         statuses = guard.statuses()
         sources = [one for status in statuses if status.planned for one in status.planned.sources]
         failing = {order.digest for status in statuses for order in status.orders if order.unusable}
-        self._are_loans_read = all(status.planned for status in statuses) and not any(
-            source.is_unchecked for source in sources
-        )
         self._doubted = {source.order for source in sources if source.doubt}
         chosen: list[PublishedOrder] = []
         for candidates in self._candidates.values():
@@ -390,6 +389,10 @@ class PublishedOrderService:
                 and one.signed.order.terms.owner not in self._own()
             )
             chosen += best(eligible, self._config.guard.max_published)
+        read = {status.account.key for status in statuses if status.planned}
+        self._are_loans_read = all(one.account.key in read for one in chosen) and not any(
+            source.is_unchecked for source in sources
+        )
         if set(chosen) != self._served:
             self._store.replace_accounts([(one.account, one.signed) for one in chosen])
             self._served = set(chosen)
