@@ -11,7 +11,7 @@ account_logs.py, history.py   the account's events, fills and liquidations
 preview.py, waits.py   an order's effect, and the expected duration of each step
 vault.py, credit.py, perps.py, settler.py   the operations of each contract
 rates.py        borrowing rates, and the cost of holding a position
-intent.py, planning.py, execution.py   intents: their records, plans and steps
+intent.py, steps.py, planning.py, execution.py   intents: their records, types, plans and runs
 feed_prices.py, feed_checks.py   prices, and closes while feeds disagree
 protection.py, price_exits.py   the step that protects an account
 liquidation_watch.py, position_watch.py, protection_gas.py   the checks of that step

@@ -7,8 +7,9 @@ from keeper.common.formatting import chain_name, rate_text
 from keeper.flows.client import perps, vault
 from keeper.flows.client.account import read_account
 from keeper.flows.client.errors import RefusedError
-from keeper.flows.client.intent import IntentStep, TraderIntent
+from keeper.flows.client.intent import TraderIntent
 from keeper.flows.client.planning import Planner
+from keeper.flows.client.steps import DepositTerms, PoolTerms, Units, planned_step
 from keeper.flows.client.waits import waits_on
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.waits import wait_text
@@ -22,8 +23,8 @@ class AccountPlanner(Planner):
         """Plan a deposit from the wallet."""
         vault.check_wallet(self.connection, chain, token, amount)
         goal = f"deposit {vault.amount_text(amount, token)} on {chain_name(chain.id)}"
-        terms = {"token": "0x" + token.address.hex(), "amount": str(amount)}
-        self.steps.append(IntentStep("deposit", chain.id, goal, terms))
+        terms = DepositTerms(token="0x" + token.address.hex(), amount=Units(amount))
+        self.steps.append(planned_step("deposit", chain.id, goal, terms))
         final_s = waits_on(self.connection, chain.id).final_s
         self.notes.append(
             f"it is final after {wait_text(final_s)}, and a new position may wait for that"
@@ -70,7 +71,7 @@ class AccountPlanner(Planner):
         self, action: Literal["lend", "leave"], chain: ChainSpec, text: str, amount: int
     ) -> None:
         self.connection.address(chain, "House")  # a venue of the first release has none
-        step = IntentStep(action, chain.id, text, {"amount": str(amount)})
+        step = planned_step(action, chain.id, text, PoolTerms(amount=Units(amount)))
         # Keepers accept a request once every chain is final, and price it one such wait later.
         step.expected_s = 2 * max(
             waits_on(self.connection, other.id).decision_s for other in self.connection.chains

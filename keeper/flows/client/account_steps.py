@@ -5,14 +5,16 @@ from keeper.contracts import topic
 from keeper.flows.client import vault
 from keeper.flows.client.account import vaults
 from keeper.flows.client.connection import Connection, ContractCall
-from keeper.flows.client.intent import IntentStep
+from keeper.flows.client.steps import DepositStep, PoolStep
 
 
-def possible_calls(connection: Connection, step: IntentStep) -> tuple[list[ContractCall], bytes]:
+def possible_calls(
+    connection: Connection, step: DepositStep | PoolStep
+) -> tuple[list[ContractCall], bytes]:
     """Return the calls that an attempt at a step can have made, and the event that they emit."""
-    chain, amount = connection.chain(step.chain), int(step.terms["amount"])
-    if step.action == "deposit":
-        token = connection.token(chain, step.terms["token"])
+    chain, amount = connection.chain(step.record.chain), int(step.terms.amount)
+    if isinstance(step, DepositStep):
+        token = connection.token(chain, step.terms.token)
         data = call_data("Vault", "deposit", connection.index, token.address, amount)
         calls = [ContractCall(address, data) for address in vaults(connection, chain)]
         return calls, topic("Vault", "Balance")
@@ -21,19 +23,22 @@ def possible_calls(connection: Connection, step: IntentStep) -> tuple[list[Contr
     return [ContractCall(connection.address(chain, "House"), data)], topic("House", "Wished")
 
 
-def send(connection: Connection, step: IntentStep) -> str:
+def send(connection: Connection, step: DepositStep | PoolStep) -> str:
     """Send a step's transaction, and return its hash."""
-    chain = connection.chain(step.chain)
-    if step.action == "deposit":
-        token = connection.token(chain, step.terms["token"])
-        return vault.deposit(connection, chain, token, int(step.terms["amount"]))
-    return connection.send(chain.id, possible_calls(connection, step)[0], step.text).transaction
+    chain = connection.chain(step.record.chain)
+    if isinstance(step, DepositStep):
+        token = connection.token(chain, step.terms.token)
+        return vault.deposit(connection, chain, token, int(step.terms.amount))
+    return connection.send(
+        chain.id, possible_calls(connection, step)[0], step.record.text
+    ).transaction
 
 
-def wait_until_final(connection: Connection, step: IntentStep) -> None:
+def wait_until_final(connection: Connection, step: PoolStep) -> None:
     """Wait until keepers can see a step's transaction."""
-    chain = connection.chain(step.chain).id
-    block = connection.receipt(chain, step.result["transaction"]).block
+    chain = connection.chain(step.record.chain).id
+    assert step.progress.transaction is not None
+    block = connection.receipt(chain, step.progress.transaction).block
     connection.wait(
         "the request to become final", lambda: connection.final_head(chain).number >= block or None
     )

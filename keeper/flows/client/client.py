@@ -39,6 +39,7 @@ from keeper.flows.client.price_exits import exits_for
 from keeper.flows.client.protection import Notification
 from keeper.flows.client.standby import Standby
 from keeper.flows.client.standing import standing
+from keeper.flows.client.steps import DeliveryStep, read_step
 from keeper.flows.client.transfers.choice import KEEPERS, trust_class
 from keeper.flows.client.transfers.lanes import BridgeSections, load_bridges
 from keeper.flows.client.transfers.routing import RoutePreference
@@ -384,7 +385,7 @@ class Client:
         intent = self.planner().protect(
             floor_ppm, target_ppm, budget_uusd, reduce, arguments.seconds(duration), exits
         )
-        intent.notes += notes
+        intent.warn(*notes)
         return intent
 
     def execute(
@@ -441,11 +442,12 @@ class Client:
         if not re.fullmatch(r"[0-9a-f]{1,64}", prefix):
             raise ConfigError(f"{order!r:.80} is not an order's id, or all", where="ORDER")
         recorded = [
-            bytes.fromhex(step.result["order"][2:])
+            bytes.fromhex(order_id[2:])
             for intent in map(self._store.load, self._store.ids() if len(prefix) < 64 else ())
-            for step in intent.steps
-            if "order" in step.result
-            and (intent.id.startswith(prefix) or step.result["order"][2:].startswith(prefix))
+            for step in map(read_step, intent.steps)
+            if isinstance(step, DeliveryStep)
+            and (order_id := step.progress.order)
+            and (intent.id.startswith(prefix) or order_id[2:].startswith(prefix))
         ]
         known = [bytes.fromhex(prefix)] if len(prefix) == 64 else recorded
         locked = settler.locked_orders(self.connection, prefix, known)

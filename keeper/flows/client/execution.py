@@ -5,7 +5,8 @@ funds.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass, replace
+from functools import cached_property
 
 from eth_utils.address import to_checksum_address
 
@@ -19,7 +20,22 @@ from keeper.flows.client import account_steps, perps, protection, settler, vault
 from keeper.flows.client.account import vaults
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.flows.client.errors import RefusedError
-from keeper.flows.client.intent import FINAL_STATES, IntentStep, IntentStore, TraderIntent
+from keeper.flows.client.intent import FINAL_STATES, Condition, IntentStore, TraderIntent
+from keeper.flows.client.steps import (
+    BridgedDepositStep,
+    CallProgress,
+    DeliveryStep,
+    DepositStep,
+    MonitorStep,
+    PoolStep,
+    Step,
+    Terms,
+    TradeStep,
+    TransferStep,
+    TypedStep,
+    WithdrawalStep,
+    read_step,
+)
 from keeper.flows.client.transfers import bridging
 from keeper.flows.client.transfers.lanes import NamedBridge
 from keeper.flows.client.transfers.payment import StepPayment
@@ -41,45 +57,53 @@ class IntentExecution:
     bridges: Callable[[], Sequence[NamedBridge]] = list
     api: Sequence[str] = ()
 
-    def _save(self, state: str, detail: str = "") -> None:
-        self.intent.state, self.intent.detail = state, detail
+    @cached_property
+    def _steps(self) -> list[Step]:
+        return [read_step(record) for record in self.intent.steps]
+
+    def _save(self, state: str, detail: str = "", condition: Condition = "") -> None:
+        for step in self._steps:
+            step.store()
+        self.intent.state = state
+        self.intent.detail = detail
+        self.intent.condition = condition
         self.store.save(self.intent)
 
     def run(self, *, wait: bool) -> None:
         """Run the remaining steps. Without `wait`, a last order or transfer is only sent."""
         intent = self.intent
         if intent.state == "completed":
-            for step in intent.steps:
-                if step.action == "bridge" and self._bridge(step).is_claim_undone():
-                    step.state, intent.state = "sent", "running"
+            for step in self._steps:
+                if isinstance(step, TransferStep) and self._bridge(step).is_claim_undone():
+                    step.record.state = "sent"
+                    intent.state = "running"
         if intent.state in FINAL_STATES:
             return
         self._save("running")
-        for step in intent.steps:
+        for step in self._steps:
             try:
-                if step.state in ("planned", "sent"):
-                    self._run_step(step, wait=wait or step is not intent.steps[-1])
+                if step.record.state in ("planned", "sent"):
+                    self._run_step(step, wait=wait or step is not self._steps[-1])
             except (RefusedError, ConfigError) as error:
-                may_be_sent = step.state == "sent" or "call" in step.result
-                if isinstance(error, ConfigError) and may_be_sent:
+                if isinstance(error, ConfigError) and _may_be_sent(step):
                     raise
-                step.state = "failed"
-                done = sum(other.state == "done" for other in intent.steps)
-                self._save("failed", f"{error}; {done} of {len(intent.steps)} steps were done")
+                self._fail(step, error)
                 return
-            if step.state != "done":
+            if step.record.state != "done":
                 break
-            self._save("running")
+            self._save("running", condition=intent.condition)
         self._conclude()
 
     def refresh(self) -> None:
         """Update the state from the chains, without sending anything."""
         if self.intent.state in FINAL_STATES:
             return
-        for step in self.intent.steps:
-            if step.action == "order" and step.state in ("planned", "sent") and step.result:
-                self._observe_order(step)
-            elif step.action == "bridge" and step.state == "sent":
+        for step in self._steps:
+            state = step.record.state
+            if isinstance(step, DeliveryStep) and state in ("planned", "sent"):
+                if step.progress.order:
+                    self._observe_order(step)
+            elif isinstance(step, TransferStep) and state == "sent":
                 self._bridge(step).observe()
         self._conclude()
 
@@ -88,154 +112,170 @@ class IntentExecution:
         self.refresh()
         if self.intent.state in FINAL_STATES:
             return
-        for step in self.intent.steps:
-            is_sent = step.action in ("order", "bridge") and step.state == "sent"
-            if is_sent or (step.action == "bridge" and self._payment(step).may_be_sent()):
+        for step in self._steps:
+            is_sent = isinstance(step, DeliveryStep | TransferStep) and step.record.state == "sent"
+            if is_sent or (isinstance(step, TransferStep) and self._payment(step).may_be_sent()):
                 raise RefusedError("its tokens may be between chains", remedy="resume it")
-        self._save("failed", "discarded; what was sent stays in effect")
+        self._save("failed", "discarded; what was sent stays in effect", "discarded")
+
+    def _fail(self, step: Step, error: RefusedError | ConfigError) -> None:
+        step.record.state = "failed"
+        done = sum(other.state == "done" for other in self.intent.steps)
+        detail = f"{error}; {done} of {len(self._steps)} steps were done"
+        self._save("failed", detail, self.intent.condition or "refused")
 
     def _conclude(self) -> None:
-        steps = self.intent.steps
-        step = next((step for step in steps if step.state != "done"), None)
+        steps = self._steps
+        step = next((step for step in steps if step.record.state != "done"), None)
         if step is None:
-            outcomes = [step.result["outcome"] for step in steps if "outcome" in step.result]
-            self._save("completed", "; ".join(outcomes) if steps else "nothing had to be done")
-        elif step.state == "refunded":
-            self._save("refunded", step.result["outcome"])
-        elif step is steps[-1] and step.action == "order" and step.state == "sent":
-            self._save("waiting", f"the order is {step.result.get('state', 'open')}")
-        elif step is steps[-1] and bridging.arrives_unattended(step):
-            self._save("waiting", step.result.get("delay") or "the bridge has not delivered yet")
+            outcomes = "; ".join(filter(None, (step.progress.outcome for step in steps)))
+            detail = outcomes if steps else "nothing had to be done"
+            self._save("completed", detail, self.intent.condition)
+        elif step.record.state == "refunded":
+            self._save("refunded", step.progress.outcome or "")
+        elif step is steps[-1] and (awaited := _awaited(step)):
+            self._save("waiting", awaited)
         else:
             self._save(
                 "interrupted", f"continue with `keeper trade intent resume {self.intent.id}`"
             )
 
-    def _run_step(self, step: IntentStep, *, wait: bool) -> None:
-        match step.action:
-            case "order":
+    def _run_step(self, step: Step, *, wait: bool) -> None:
+        match step:
+            case DeliveryStep():
                 self._order(step, wait=wait)
                 return
-            case "bridge":
+            case TransferStep():
                 self._bridge(step).run(wait=wait)
                 return
-            case "deposit" if "to" in step.terms:
+            case BridgedDepositStep():
                 bridging.deposit(self._payment(step))
-            case "withdraw":
+            case WithdrawalStep():
                 self._withdraw(step)
-            case "trade":
+            case TradeStep():
                 self._trade(step)
-            case "deposit" | "lend" | "leave":
+            case DepositStep() | PoolStep():
                 self._request(step)
-            case "monitor":
+            case MonitorStep():
                 # This protects the account from liquidation until the step's end time.
-                step.result["outcome"] = protection.monitor(
+                step.progress.outcome = protection.monitor(
                     self.connection, step, self._report, self.notify, self.api
                 )
-        step.state = "done"
+        step.record.state = "done"
 
-    def _payment(self, step: IntentStep) -> StepPayment:
-        tag = keccak(f"{self.intent.id}/{self.intent.steps.index(step)}".encode())[:8]
-        return StepPayment(self.connection, step, tag, lambda: self._save("running", step.text))
+    def _payment(self, step: TransferStep | BridgedDepositStep) -> StepPayment:
+        tag = keccak(f"{self.intent.id}/{self._steps.index(step)}".encode())[:8]
+        text = step.record.text
+        return StepPayment(self.connection, step, tag, lambda: self._save("running", text))
 
-    def _bridge(self, step: IntentStep) -> bridging.BridgeStep:
+    def _bridge(self, step: TransferStep) -> bridging.BridgeStep:
         resume = f"`keeper trade intent resume {self.intent.id}`"
-        return bridging.BridgeStep(self._payment(step), self.bridges, resume)
+        return bridging.BridgeStep(step, self._payment(step), self.bridges, resume)
 
-    def _report(self, condition: str) -> None:
-        if condition != self.intent.detail:
-            self.connection.progress(condition)
-        self._save("running", condition)
+    def _report(self, condition: Condition, detail: str) -> None:
+        if detail != self.intent.detail:
+            self.connection.progress(detail)
+        self._save("running", detail, condition)
 
     def _earlier_attempt(
-        self, step: IntentStep, calls: list[ContractCall], event: bytes
+        self, step: TypedStep[Terms, CallProgress], calls: list[ContractCall], event: bytes
     ) -> MinedTransaction | None:
         """Return the transaction of an interrupted attempt at a step, if it took effect.
 
         The first attempt stores the next block's number before it sends anything.
         """
-        chain = self.connection.chain(step.chain).id
-        if "from_block" in step.result:
-            return self.connection.find_sent(chain, calls, event, step.result["from_block"])
-        step.result = {"from_block": self.connection.head(chain).number + 1}
-        self._save("running", step.text)
+        chain = self.connection.chain(step.record.chain).id
+        if step.progress.from_block is not None:
+            return self.connection.find_sent(chain, calls, event, step.progress.from_block)
+        step.progress.from_block = self.connection.head(chain).number + 1
+        self._save("running", step.record.text)
         return None
 
-    def _sent(self, step: IntentStep, result: dict[str, object]) -> None:
-        step.result.pop("from_block", None)
-        step.state, step.result = "sent", step.result | result
-        self._save("running", step.text)
+    def _sent(self, step: Step) -> None:
+        if isinstance(step.progress, CallProgress):
+            step.progress.from_block = None
+        step.record.state = "sent"
+        self._save("running", step.record.text)
 
-    def _request(self, step: IntentStep) -> None:
-        if step.state == "planned":
+    def _request(self, step: DepositStep | PoolStep) -> None:
+        if step.record.state == "planned":
             calls, event = account_steps.possible_calls(self.connection, step)
             earlier = self._earlier_attempt(step, calls, event)
-            sent = earlier.transaction if earlier else account_steps.send(self.connection, step)
-            self._sent(step, {"transaction": sent})
-        if step.action != "deposit":  # the account shows a deposit at once
+            step.progress.transaction = (
+                earlier.transaction if earlier else account_steps.send(self.connection, step)
+            )
+            self._sent(step)
+        if isinstance(step, PoolStep):  # the account shows a deposit at once
             account_steps.wait_until_final(self.connection, step)
 
-    def _withdraw(self, step: IntentStep) -> None:
-        connection, terms = self.connection, step.terms
-        chain = connection.chain(step.chain)
-        token, amount = connection.token(chain, terms["token"]), int(terms["amount"])
-        if step.state == "planned":
-            to = bytes.fromhex(terms["to"][2:])
+    def _withdraw(self, step: WithdrawalStep) -> None:
+        connection, terms, progress = self.connection, step.terms, step.progress
+        chain = connection.chain(step.record.chain)
+        token = connection.token(chain, terms.token)
+        amount = int(terms.amount)
+        if progress.request is None:
+            to = bytes.fromhex(terms.to[2:])
             data = vault.withdrawal_data(connection, token, amount, to)
             calls = [ContractCall(address, data) for address in vaults(connection, chain)]
             if receipt := self._earlier_attempt(step, calls, topic("Vault", "WithdrawRequested")):
-                request = vault.withdrawal_of(chain, token, amount, to, receipt)
+                progress.request = vault.withdrawal_of(chain, token, amount, to, receipt)
             else:
-                request = vault.request_withdrawal(
+                progress.request = vault.request_withdrawal(
                     connection, chain, token, amount, to, check=self.check
                 )
-            self._sent(step, asdict(request))
-        vault.wait_for_payment(connection, vault.Withdrawal(**step.result))
-        outcome = f"the vault on chain {chain.id} paid {vault.amount_text(amount, token)}"
-        step.result |= {"state": "paid", "outcome": outcome}
+            self._sent(step)
+        vault.wait_for_payment(connection, progress.request)
+        progress.request = replace(progress.request, state="paid")
+        progress.outcome = f"the vault on chain {chain.id} paid {vault.amount_text(amount, token)}"
 
-    def _trade(self, step: IntentStep) -> None:
-        connection, terms = self.connection, step.terms
-        if step.state == "planned":
-            market = perps.read_market(connection, connection.chain(step.chain), terms["market"])
-            size, close, worst_e8 = int(terms["size"]), terms["close"], terms["worst_e8"]
+    def _trade(self, step: TradeStep) -> None:
+        connection, terms, progress = self.connection, step.terms, step.progress
+        chain = connection.chain(step.record.chain)
+        if progress.request is None:
+            market = perps.read_market(connection, chain, terms.market)
+            size, close, worst_e8 = int(terms.size), terms.close, terms.worst_e8
             call = perps.order_call(connection, market, size, close=close, worst_e8=worst_e8)
             # A venue without a fill fee is of the first release, and trades at once.
             event = topic("Perps", "Position" if market.fill_fee is None else "Ordered")
             if receipt := self._earlier_attempt(step, [call], event):
-                trade = perps.trade_of(market, receipt)
+                progress.request = perps.trade_of(market, receipt)
             else:
-                trade = perps.place_order(
+                progress.request = perps.place_order(
                     connection, market, size, close=close, worst_e8=worst_e8, check=self.check
                 )
-            self._sent(step, asdict(trade))
-        trade = perps.wait_for_fill(connection, perps.Trade(**step.result))
+            self._sent(step)
+        progress.request = trade = perps.wait_for_fill(connection, progress.request)
         price = f" at {dollars(trade.price_e8 // 100)}" if trade.price_e8 else ""
-        step.result = asdict(trade) | {"outcome": f"traded on chain {step.chain}{price}"}
+        progress.outcome = f"traded on chain {chain.id}{price}"
 
-    def _order(self, step: IntentStep, *, wait: bool) -> None:
-        connection, origin = self.connection, self.connection.chain(step.chain)
-        order = decode_order(bytes.fromhex(step.terms["order"][2:]))
+    def _order(self, step: DeliveryStep, *, wait: bool) -> None:
+        connection, progress = self.connection, step.progress
+        origin = connection.chain(step.record.chain)
+        order = decode_order(bytes.fromhex(step.terms.order[2:]))
         now = connection.head(connection.chain(order.destination_chain).id).timestamp
-        if step.result:
+        if progress.order:
             self._observe_order(step)
-        if step.state == "planned":
+        if step.record.state == "planned":
             # The id is saved first, so that a resumed intent recognises an order that was mined.
-            if step.result.get("deadline", 0) <= now:
-                deadline = now + step.terms["within_s"]
-                order_id = settler.next_order_id(connection, origin, order, deadline)
-                step.result = {"order": hex_of(order_id), "deadline": deadline}
-                self._save("running", step.text)
-            order_id, sent = settler.open_order(connection, origin, order, step.result["deadline"])
-            self._sent(step, {"order": hex_of(order_id), "transaction": sent})
+            if progress.deadline is None or progress.deadline <= now:
+                progress.deadline = now + step.terms.within_s
+                order_id = settler.next_order_id(connection, origin, order, progress.deadline)
+                progress.order = hex_of(order_id)
+                self._save("running", step.record.text)
+            order_id, progress.transaction = settler.open_order(
+                connection, origin, order, progress.deadline
+            )
+            progress.order = hex_of(order_id)
+            progress.state = None
+            self._sent(step)
         if wait:
             remedy = f"`keeper trade intent status {self.intent.id}` shows the outcome later"
             connection.wait(
                 f"a filler to deliver on chain {order.destination_chain}",
                 lambda: None if self._observe_order(step) in ("open", "not opened") else True,
                 remedy,
-                extra_s=step.terms["within_s"],
-                expected_s=step.expected_s,
+                extra_s=step.terms.within_s,
+                expected_s=step.record.expected_s,
             )
             connection.wait(
                 "the refund, because no filler delivered in time",
@@ -244,24 +284,21 @@ class IntentExecution:
                 expected_s=waits_on(connection, ChainId(order.destination_chain)).decision_s,
             )
 
-    def _observe_order(self, step: IntentStep) -> str:
+    def _observe_order(self, step: DeliveryStep) -> str:
         """Update the step from the order's state on the chains, and return that state."""
-        connection, origin = self.connection, self.connection.chain(step.chain)
-        order = decode_order(bytes.fromhex(step.terms["order"][2:]))
-        status = settler.order_status(connection, origin, bytes.fromhex(step.result["order"][2:]))
-        step.result["state"] = status.state
+        connection, progress = self.connection, step.progress
+        assert progress.order is not None
+        origin = connection.chain(step.record.chain)
+        order = decode_order(bytes.fromhex(step.terms.order[2:]))
+        status = settler.order_status(connection, origin, bytes.fromhex(progress.order[2:]))
+        progress.state = status.state
         if status.state == "filled":
-            destination, filler = (
-                connection.chain(order.destination_chain),
-                to_checksum_address(status.filler),
-            )
+            destination = connection.chain(order.destination_chain)
             token = connection.token(destination, hex_of(order.output_token[12:]))
             amount = vault.amount_text(order.output_amount, token)
-            step.state = "done"
-            step.result |= {
-                "filler": filler,
-                "outcome": f"{amount} arrived on chain {destination.id}",
-            }
+            step.record.state = "done"
+            progress.filler = to_checksum_address(status.filler)
+            progress.outcome = f"{amount} arrived on chain {destination.id}"
         elif status.state == "refunded":
             token = connection.token(origin, hex_of(order.input_token))
             # The settler contract keeps a refund that it could not transfer as `owed`.
@@ -273,10 +310,24 @@ class IntentExecution:
                 "waits for `keeper trade intent collect`" if owed else "is back in your wallet"
             )
             amount = vault.amount_text(order.input_amount, token)
-            step.state = "refunded"
-            step.result["outcome"] = (
-                f"no filler delivered; {amount} {whereabouts} on chain {origin.id}"
-            )
+            step.record.state = "refunded"
+            progress.outcome = f"no filler delivered; {amount} {whereabouts} on chain {origin.id}"
         elif status.state != "not opened":
-            step.state = "sent"
+            step.record.state = "sent"
         return status.state
+
+
+def _may_be_sent(step: Step) -> bool:
+    is_paying = isinstance(step, TransferStep | BridgedDepositStep) and bool(step.progress.call)
+    return is_paying or step.record.state == "sent"
+
+
+def _awaited(step: Step) -> str:
+    """Describe the wait of a step that ends without the client, or return an empty text."""
+    if step.record.state != "sent":
+        return ""
+    if isinstance(step, DeliveryStep):
+        return f"the order is {step.progress.state or 'open'}"
+    if isinstance(step, TransferStep) and step.progress.max_claim_uusd is None:
+        return step.progress.delay or "the bridge has not delivered yet"
+    return ""

@@ -20,6 +20,18 @@ from keeper.flows.client.transfers.choice import RouteOption
 from keeper.settings.waits import wait_text
 
 FINAL_STATES = ("completed", "refunded", "failed")
+StepAction = Literal["withdraw", "order", "trade", "monitor", "deposit", "lend", "leave", "bridge"]
+Condition = Literal[
+    "",
+    "protected",  # a protection's last check found no problem
+    "acting",  # it is depositing or closing
+    "unconfirmed",  # it could not rule out a danger
+    "unprotected",  # it could not keep the health, or close at its limit
+    "liquidated",  # keepers liquidated the account while it ran
+    "signing",  # the browser's wallet asks for a confirmation
+    "refused",  # the client, a contract or the keepers did not serve a step
+    "discarded",  # the owner ended the intent
+]
 
 
 class IntentStep(msgspec.Struct):
@@ -62,6 +74,10 @@ class TraderIntent(msgspec.Struct):
         created: unix time.
         expected_s: the usual duration of all steps, or 0 if it is unknown.
         routes: the routes that were compared for each transfer, the chosen one first.
+        condition: classifies `detail` for programs. A protection is "protected", "acting",
+            "unconfirmed", "unprotected" or "liquidated". Any intent can be "refused" or
+            "discarded", and on the page "signing". Otherwise it is empty.
+        cautions: the notes that warn of a loss or a failure.
     """
 
     kind: str
@@ -77,6 +93,13 @@ class TraderIntent(msgspec.Struct):
     created: int = msgspec.field(default_factory=CLOCK.unix_s)
     expected_s: int = 0
     routes: list[RouteOption] = []
+    condition: Condition = ""
+    cautions: list[str] = []
+
+    def warn(self, *cautions: str) -> None:
+        """Add notes that are cautions."""
+        self.notes += cautions
+        self.cautions += cautions
 
     def __str__(self) -> str:
         lines = [f"{self.goal}: {self.state}" + (f" ({self.detail})" if self.detail else "")]

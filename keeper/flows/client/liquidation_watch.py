@@ -2,7 +2,6 @@
 
 import math
 import time
-from typing import Any
 
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import symbol_text
@@ -12,6 +11,7 @@ from keeper.flows.client.account import MarginAccountState, MarginInputs
 from keeper.flows.client.account_logs import AccountLogs
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.history import HistoryReader
+from keeper.flows.client.steps import MonitorProgress
 from keeper.settings.network import ChainSpec
 
 RESCAN_S = 300
@@ -19,12 +19,12 @@ RESCAN_S = 300
 
 
 class AccountLiquidations:
-    """Records in a step's result where it `began` on each chain, and the `liquidations` since."""
+    """Records in a step's progress where it `began` on each chain, and the `liquidations` since."""
 
-    def __init__(self, connection: Connection, result: dict[str, Any]) -> None:
+    def __init__(self, connection: Connection, progress: MonitorProgress) -> None:
         self._connection, self._history = connection, HistoryReader(AccountLogs(connection))
-        self._began: dict[str, Any] = result.setdefault("began", {})
-        self.liquidations: dict[str, str] = result.setdefault("liquidations", {})
+        self._began = progress.began
+        self.liquidations = progress.liquidations
         self._confirmed: dict[int, tuple[dict[str, int], float]] = {}
 
     def check(self, state: MarginAccountState, *, is_last: bool = False) -> str:

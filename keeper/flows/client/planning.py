@@ -7,7 +7,7 @@ account's maintenance margin in µUSD.
 """
 
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from functools import partial
 
 from eth_utils.address import to_checksum_address
@@ -33,6 +33,18 @@ from keeper.flows.client.preview import step_duration_s
 from keeper.flows.client.price_exits import PriceExits
 from keeper.flows.client.protection_gas import gas_warning
 from keeper.flows.client.reader import LOG_SPAN, find_token
+from keeper.flows.client.steps import (
+    DeliveryTerms,
+    MonitorProgress,
+    MonitorStep,
+    MonitorTerms,
+    PaymentTerms,
+    TradeTerms,
+    Units,
+    WithdrawalTerms,
+    planned_step,
+    read_step,
+)
 from keeper.flows.client.transfers.choice import BEST, KEEPERS, RouteOption
 from keeper.flows.client.transfers.lanes import TransferPricer
 from keeper.flows.client.transfers.routing import PricedRoute, RoutePreference, TransferRouter
@@ -98,19 +110,28 @@ class Planner:
     api: Sequence[str] = ()
     preference: RoutePreference = field(default_factory=RoutePreference)
     routes: list[RouteOption] = field(default_factory=list)
+    cautions: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.prices = account.prices(self.connection)
         self._pricer = TransferPricer(self.connection, self.prices)
 
+    def warn(self, caution: str) -> None:
+        """Add a note that is a caution, unless it is empty."""
+        if caution:
+            self.notes.append(caution)
+            self.cautions.append(caution)
+
     def _finish(self, kind: str, goal: str) -> TraderIntent:
         gas = 0
         for step in self.steps:
+            typed = read_step(step)
             step.expected_s = step.expected_s or step_duration_s(
-                self.connection, step, check=self.check
+                self.connection, typed, check=self.check
             )
-            if "gas_uusd" in step.terms:  # the router has priced and checked it
-                gas += step.terms["gas_uusd"]
+            if isinstance(typed.terms, PaymentTerms):  # the router has priced and checked it
+                gas += typed.terms.gas_uusd
+                self.fees_uusd += typed.terms.fee_uusd
             elif step.chain:
                 chain = self.connection.chain(step.chain)
                 gas += settler.gas_cost(self.connection, chain, step.action, self.prices)
@@ -131,6 +152,7 @@ class Planner:
             index=self.connection.index,
             expected_s=sum(step.expected_s for step in self.steps),
             routes=self.routes,
+            cautions=list(dict.fromkeys(self.cautions)),
         )
 
     def usual_fee(self, amount: int, input_token: Token, destination: ChainSpec) -> int:
@@ -168,9 +190,7 @@ class Planner:
     def _add_transfer(self, router: TransferRouter, route: PricedRoute, amount: int) -> None:
         self.routes += route.ranking
         if route.bridge:
-            steps = router.bridge_steps(*route.bridge, amount, route.max_input)
-            self.steps += steps
-            self.fees_uusd += sum(step.terms["fee_uusd"] for step in steps)
+            self.steps += router.bridge_steps(*route.bridge, amount, route.max_input)
             return
         offered, requested = (
             (router.token_on(route.origin), route.max_input),
@@ -196,10 +216,9 @@ class Planner:
             f" on chain {destination.id} within {within_s} s,"
             " or the lock is refunded to your wallet"
         )
-        terms = {"order": hex_of(order.encode()), "within_s": within_s}
-        self.steps.append(IntentStep("order", origin.id, text, terms))
-        if warning := deadline_warning(waits_on(self.connection, origin.id), within_s):
-            self.notes.append(warning)
+        terms = DeliveryTerms(order=hex_of(order.encode()), within_s=within_s)
+        self.steps.append(planned_step("order", origin.id, text, terms))
+        self.warn(deadline_warning(waits_on(self.connection, origin.id), within_s))
         if not settler.has_recent_fills(self.connection, destination):
             self.notes.append(
                 f"no filler is known: chain {destination.id}"
@@ -302,8 +321,8 @@ class Planner:
             f"withdraw {vault.amount_text(amount, token)} from the vault on chain {chain.id}"
             f" to {'your wallet' if receiver == self.connection.owner else _name(receiver)}"
         )
-        terms = {"token": name, "amount": str(amount), "to": hex_of(receiver)}
-        self.steps.append(IntentStep("withdraw", chain.id, text, terms))
+        terms = WithdrawalTerms(token=name, amount=Units(amount), to=hex_of(receiver))
+        self.steps.append(planned_step("withdraw", chain.id, text, terms))
         return chain, token, amount
 
     def hold(self, name: str, size: str, slippage_ppm: int) -> TraderIntent:
@@ -342,7 +361,7 @@ class Planner:
                     remedy="deposit collateral and wait until it is final, or first reduce in"
                     " steps with `keeper trade intent protect --reduce`",
                 )
-            self.notes.append(warning)
+            self.warn(warning)
         if retained < abs(target):
             more = target - retained if target > 0 else target + retained
             market = self._cheapest(markets, more)
@@ -373,15 +392,15 @@ class Planner:
         )
         venue = market.chain, market.name, market.price_e8
         if close and (warning := close_warning(self.connection, *venue)):
-            self.notes.append(f"FEEDS DISAGREE: {warning}")
-        if close and (warning := stop_warning(self.connection, market.chain, market.name)):
-            self.notes.append(warning)
+            self.warn(f"FEEDS DISAGREE: {warning}")
+        if close:
+            self.warn(stop_warning(self.connection, market.chain, market.name))
         if self.check and not close:
             inputs = account.read_account(self.connection)
             credit = perps.credit_for(self.connection, inputs, market, size)
-            self.notes += [credit.warning] if credit and credit.warning else []
-        terms = {"market": market.name, "size": str(size), "close": close, "worst_e8": worst}
-        self.steps.append(IntentStep("trade", market.chain.id, text, terms))
+            self.warn(credit.warning if credit else "")
+        terms = TradeTerms(market=market.name, size=Units(size), close=close, worst_e8=worst)
+        self.steps.append(planned_step("trade", market.chain.id, text, terms))
         self.fees_uusd += market.fees(size)
 
     def _cheapest(self, markets: list[perps.Market], size: int) -> perps.Market:
@@ -460,15 +479,19 @@ class Planner:
         level = format_units(floor_ppm, 6)
         text = f"for {duration_s} s, whenever the health is below {level}, {response}"
         goals = [f"keep the health above {level}"] * has_action
-        terms: dict[str, object] = {
-            "floor_ppm": floor_ppm, "target_ppm": target_ppm, "budget_uusd": budget_uusd,
-            "reduce": reduce, "duration_s": duration_s,
-        }  # fmt: skip
+        terms = MonitorTerms(
+            floor_ppm=floor_ppm,
+            target_ppm=target_ppm,
+            budget_uusd=budget_uusd,
+            reduce=reduce,
+            duration_s=duration_s,
+            exits=exits,
+        )
         if exits:
-            terms["exits"], text = asdict(exits), f"{text}; {exits}"
+            text = f"{text}; {exits}"
             goals.append(str(exits))
             self.notes.append("a close is filled at the next price, which can be beyond its limit")
-        self.steps.append(IntentStep("monitor", 0, text, terms))
+        self.steps.append(planned_step("monitor", 0, text, terms))
         if state.health_ppm is not None:
             note = f"the health is {state.health_ppm / PPM:.2f} now"
             if state.health_ppm < floor_ppm:
@@ -477,8 +500,9 @@ class Planner:
                 )
                 note += f", so {dollars(missing)} is needed at once"
             self.notes.append(note)
-        if warning := gas_warning(self.connection, self.steps[-1], state):
-            self.notes.append(f"NOT PROTECTED: {warning}")
+        step = MonitorStep(self.steps[-1], terms, MonitorProgress())
+        if warning := gas_warning(self.connection, step, state):
+            self.warn(f"NOT PROTECTED: {warning}")
         self.notes.append("each deposit costs gas, and each reduction the venue's fees")
         self.notes.append("the account is protected only while this program runs")
         return self._finish("protect", ", and ".join(goals))

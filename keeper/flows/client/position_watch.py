@@ -8,39 +8,40 @@ from keeper.contracts.records.events import signed
 from keeper.contracts.records.perps import POSITION_TOPIC
 from keeper.flows.client.account import MarginInputs
 from keeper.flows.client.account_logs import AccountLogs
-from keeper.flows.client.intent import IntentStep
 from keeper.flows.client.price_exits import PriceExits
+from keeper.flows.client.steps import MonitorStep
 
 
 class PositionWatch:
-    """Records in a step's result the legs that were last `held`, and each chain's `held_block`."""
+    """Records in a step the legs that were last `held`, and each chain's `held_block`."""
 
-    def __init__(self, logs: AccountLogs, step: IntentStep) -> None:
+    def __init__(self, logs: AccountLogs, step: MonitorStep) -> None:
         self._logs, self._step, self._is_checked = logs, step, False
 
     def check(self, inputs: MarginInputs) -> str:
-        """Set the result's `exit` if the position is a later one. Return why a close must wait."""
-        result, terms = self._step.result, self._step.terms
-        if "exits" not in terms or "exit" in result:
+        """Set the step's `exit` if the position is a later one. Return why a close must wait."""
+        progress, exits = self._step.progress, self._step.open_exits
+        if exits is None:
             return ""
-        exits, blocks = PriceExits(**terms["exits"]), result.get("held_block", {})
+        blocks = progress.held_block or {}
         held = [
-            [leg.chain, leg.size, leg.quote, leg.funding]
+            (int(leg.chain), leg.size, leg.quote, leg.funding)
             for leg in inputs.legs
             if leg.market == symbol(exits.market) and leg.size * exits.side > 0
         ]
-        is_changed = any(leg not in result.get("held", ()) for leg in held)
+        is_changed = any(leg not in (progress.held or ()) for leg in held)
         if held and blocks and (is_changed or not self._is_checked):
             closed = {self._was_closed(exits, int(chain), blocks[chain]) for chain in blocks}
             if closed == {True}:
-                result["exit"] = f"{exits.market} was closed, and its later position has no limit"
+                progress.exit = f"{exits.market} was closed, and its later position has no limit"
                 return ""
             if is_changed and False not in closed:
                 doubt = "the position may be a later one, and its events are not all read"
-                return doubt if result.get("reached") else ""
+                return doubt if progress.reached else ""
         if held:
-            self._is_checked, result["held"] = True, held
-            result["held_block"] = {
+            self._is_checked = True
+            progress.held = held
+            progress.held_block = {
                 str(chain): max(inputs.heads[chain].number, blocks.get(str(chain), 0))
                 for chain in (position.chain for position in exits.positions(inputs.state))
             }

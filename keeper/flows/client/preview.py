@@ -16,6 +16,14 @@ from keeper.flows.client.keepers_view import view_of
 from keeper.flows.client.order_queue import stop_warning
 from keeper.flows.client.rates import TradeQuote, quote_order, read_pools
 from keeper.flows.client.standing import first_liquidation_price
+from keeper.flows.client.steps import (
+    DeliveryStep,
+    MonitorStep,
+    Step,
+    TradeStep,
+    WithdrawalStep,
+    read_step,
+)
 from keeper.flows.client.vault import largest_balance
 from keeper.flows.client.waits import fill_s, order_s, waits_on
 from keeper.settings.waits import DECISION_S, wait_text
@@ -109,11 +117,12 @@ def withdrawal_effect(
     """Return notes on the liquidation prices after the withdrawals among some steps."""
     after = read_account(connection)
     after = with_margins(after, changed_margins(after, api))
-    for step in steps:
-        if step.action == "withdraw":
-            token = connection.token(chain := connection.chain(step.chain), step.terms["token"])
+    for step in map(read_step, steps):
+        if isinstance(step, WithdrawalStep):
+            chain = connection.chain(step.record.chain)
+            token = connection.token(chain, step.terms.token)
             address = largest_balance(connection, chain, token)[1]
-            after = after.without(chain.id, address, token.asset, int(step.terms["amount"]))
+            after = after.without(chain.id, address, token.asset, int(step.terms.amount))
     view = view_of(connection, after, {})
     return [
         f"afterwards, the liquidation of {market} begins at {dollars(price // 100)}"
@@ -122,20 +131,20 @@ def withdrawal_effect(
     ]
 
 
-def step_duration_s(connection: Connection, step: IntentStep, *, check: bool) -> int:
+def step_duration_s(connection: Connection, step: Step, *, check: bool) -> int:
     """Return how long a step usually takes. With `check`, the account's collateral is read."""
-    if step.action == "monitor":
-        return int(step.terms["duration_s"])
-    chain = connection.chain(step.chain)
+    if isinstance(step, MonitorStep):
+        return step.terms.duration_s
+    chain = connection.chain(step.record.chain)
     waits = waits_on(connection, chain.id)
-    if step.action == "trade":
-        if step.terms["close"] or not check:
-            return fill_s(connection, chain) + (0 if step.terms["close"] else waits.credit_s)
-        market = perps.read_market(connection, chain, step.terms["market"])
+    if isinstance(step, TradeStep):
+        if step.terms.close or not check:
+            return fill_s(connection, chain) + (0 if step.terms.close else waits.credit_s)
+        market = perps.read_market(connection, chain, step.terms.market)
         credit = perps.credit_for(
-            connection, read_account(connection), market, int(step.terms["size"])
+            connection, read_account(connection), market, int(step.terms.size)
         )
         return fill_s(connection, chain) + (credit.wait_s if credit else 0)
-    if step.action == "order":
-        return order_s(waits, step.terms["within_s"])
-    return waits.decision_s if step.action == "withdraw" else DECISION_S
+    if isinstance(step, DeliveryStep):
+        return order_s(waits, step.terms.within_s)
+    return waits.decision_s if isinstance(step, WithdrawalStep) else DECISION_S

@@ -1,6 +1,6 @@
 """Close a position at a stop loss or a take profit, as a part of `protect`.
 
-The step's `terms["exits"]` are the `PriceExits`. Its `result["reached"]` names the limit that the
+The step's `terms.exits` are the `PriceExits`. Its `progress.reached` names the limit that the
 price has reached, so that a close is completed after a restart or a rebound.
 """
 

@@ -4,17 +4,14 @@ This is the "monitor" step of the trader's client (`keeper trade intent protect`
 It also closes a position at its stop loss or take profit (price_exits.py).
 Margin spans all chains, so a deposit on any chain helps and no bridge is needed.
 
-Health is equity divided by the maintenance margin requirement. A step's `terms` are its inputs, and
-its `result` is its saved progress.
+Health is equity divided by the maintenance margin requirement.
 """
 
 import math
-import re
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
 
 from keeper.common.amounts import dollars
 from keeper.common.clock import CLOCK
@@ -29,13 +26,13 @@ from keeper.flows.client.connection import Connection
 from keeper.flows.client.cover import CHANGED
 from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.feed_checks import at_best_feeds, doubt_text
-from keeper.flows.client.intent import IntentStep
+from keeper.flows.client.intent import Condition
 from keeper.flows.client.keepers_view import KeepersMargin
 from keeper.flows.client.liquidation_watch import AccountLiquidations
 from keeper.flows.client.order_queue import OrderQueue, fill_if_unpaid, fill_oldest, read_queue
 from keeper.flows.client.position_watch import PositionWatch
-from keeper.flows.client.price_exits import PriceExits
 from keeper.flows.client.protection_gas import gas_warning
+from keeper.flows.client.steps import MonitorProgress, MonitorStep
 from keeper.flows.deleverage import Reducer
 from keeper.flows.migration import collateral_shortfall
 from keeper.margin.marks import Unpriced
@@ -50,74 +47,100 @@ STALE_S = 120
 _PENDING = "earlier orders are still pending"
 Notification = Callable[[str, str], None]
 """Receives a title and a body. It must not block."""
+Report = Callable[[Condition, str], None]
+"""Saves the step, and records the intent's condition and detail."""
+Problems = dict[Hashable, str]
+"""The description of each reason why the account is unprotected, by a key for its cause."""
 
 
 def monitor(
     connection: Connection,
-    step: IntentStep,
-    report: Callable[[str], None],
+    step: MonitorStep,
+    report: Report,
     notify: Notification | None = None,
     api: Sequence[str] = (),
 ) -> str:
     """Protect the account until the step's end, and return a summary.
 
-    `report` saves the step and records the current condition. A failed round is reported and
-    retried, because giving up would leave the account unprotected.
+    A failed round is reported and retried, because giving up would leave the account unprotected.
 
     Raises:
         RefusedError: the account was liquidated. Or at the end the health was below the floor or
             unknown, a close was still due, or keepers could still liquidate the account.
     """
-    result = step.result
-    result.setdefault("until", CLOCK.unix_s() + step.terms["duration_s"])
-    for counter in ("deposited_uusd", "reductions", "unprotected_checks"):
-        result.setdefault(counter, 0)
-    step.state = "sent"
-    keepers, watch = KeepersMargin(connection, api), AccountLiquidations(connection, result)
-    notices = _Notices(notify or (lambda *_: None), result)
+    terms, progress = step.terms, step.progress
+    if progress.until is None:
+        progress.until = CLOCK.unix_s() + terms.duration_s
+    step.record.state = "sent"
+    keepers, watch = KeepersMargin(connection, api), AccountLiquidations(connection, progress)
+    notices = _Notices(notify or (lambda *_: None), progress)
     began, position = CLOCK.unix_s(), PositionWatch(AccountLogs(connection), step)
     held_back = ""
     inputs: MarginInputs | None = None
     while True:
-        doubt, is_last = "", CLOCK.unix() >= result["until"]
-        had_exit = "exit" in result
+        doubt, is_last = "", CLOCK.unix() >= progress.until
+        had_exit = bool(progress.exit)
         try:
             watch.begin(inputs := read_account(connection))
             exit_error = held_back = position.check(inputs)
             if not held_back:
                 exit_error, inputs = _exit(connection, step, inputs, report)
-            error, inputs = _round(connection, step, inputs, report)
+            health_error, inputs = _round(connection, step, inputs, report)
             if is_last:
                 keepers.forget()
-            error = exit_error or error or doubt_text(inputs)
-            if not error and inputs.state.positions:
-                error, doubt = _judge_final(keepers, inputs, step.terms["floor_ppm"])
-            gas = gas_warning(connection, step, inputs.state)
-            error = "; ".join(filter(None, (error, _lag(inputs, began), gas)))
+            problems = (
+                _problem("exit", exit_error)
+                or _problem(_health_cause(inputs), health_error)
+                or _problem("feeds", doubt_text(inputs))
+            )
+            if not problems and inputs.state.positions:
+                final_error, doubt = _judge_final(keepers, inputs, terms.floor_ppm)
+                problems = _problem("keepers", final_error)
+            problems |= _problem("lag", _lag(inputs, began))
+            problems |= _problem("gas", gas_warning(connection, step, inputs.state))
             if unexplained := watch.check(inputs.state, is_last=is_last):
                 doubt = unexplained
-                if not (had_exit or result.get("is_filled")):  # the endpoint may only lag
-                    result.pop("exit", None)
+                if not (had_exit or progress.is_filled):  # the endpoint may only lag
+                    progress.exit = None
             # Without a health level, nothing is left to do once the position is closed.
-            is_last |= "exit" in result and step.terms["floor_ppm"] == PPM and not doubt
+            is_last |= bool(progress.exit) and terms.floor_ppm == PPM and not doubt
         except FlowkeeperError as failure:
-            error = str(failure)
-            if inputs and "exits" in step.terms and "exit" not in result and not held_back:
+            problems = _problem(type(failure).__name__, str(failure))
+            if inputs and step.open_exits and not held_back:
                 with suppress(FlowkeeperError):
                     _exit_during_outage(connection, step, inputs, report)
-        result["unprotected_checks"] += bool(error)
+        error = "; ".join(problems.values())
+        progress.unprotected_checks += bool(error)
         lost = "".join(f"LIQUIDATED ({text}); " for text in watch.liquidations.values())
-        summary = _summary(result, error, doubt)
-        condition = summary if doubt else f"the health is above the level; {summary}"
-        condition = lost + (f"NOT PROTECTED: {error}" if error else condition)
-        condition += f"; {result['exit']}" if error and "exit" in result else ""
-        report(condition)
-        notices.send(condition, error, doubt)
+        summary = _summary(progress, error, doubt)
+        detail = summary if doubt else f"the health is above the level; {summary}"
+        detail = lost + (f"NOT PROTECTED: {error}" if error else detail)
+        detail += f"; {progress.exit}" if error and progress.exit else ""
+        report(_condition(error, lost, doubt), detail)
+        notices.send(detail, problems, doubt)
         if is_last:
             if error or lost:
                 raise RefusedError(lost + (f"{error}; {summary}" if error else summary))
             return summary
-        time.sleep(min(POLL_S, max(0.0, result["until"] - CLOCK.unix())))
+        time.sleep(min(POLL_S, max(0.0, progress.until - CLOCK.unix())))
+
+
+def _problem(cause: Hashable, text: str) -> Problems:
+    return {cause: text} if text else {}
+
+
+def _health_cause(inputs: MarginInputs) -> Hashable:
+    """Return a cause that changes with the health's whole part, so that a fall is notified."""
+    health = inputs.state.health_ppm
+    return "health", None if health is None else health // PPM
+
+
+def _condition(error: str, lost: str, doubt: str) -> Condition:
+    if error:
+        return "unprotected"
+    if lost:
+        return "liquidated"
+    return "unconfirmed" if doubt else "protected"
 
 
 def _lag(inputs: MarginInputs, began: int) -> str:
@@ -130,52 +153,52 @@ def _lag(inputs: MarginInputs, began: int) -> str:
     )
 
 
-def _summary(result: Mapping[str, Any], error: str, doubt: str) -> str:
+def _summary(progress: MonitorProgress, error: str, doubt: str) -> str:
     parts = [f"NOT CONFIRMED: {doubt}"] if doubt else []
-    parts += [result["exit"]] if "exit" in result else []
-    parts.append(
-        f"deposited {dollars(result['deposited_uusd'])}; reductions: {result['reductions']}"
-    )
-    if result["unprotected_checks"] and not error:
-        parts.append(f"unprotected at {result['unprotected_checks']} earlier checks")
+    parts += [progress.exit] if progress.exit else []
+    parts.append(f"deposited {dollars(progress.deposited_uusd)}; reductions: {progress.reductions}")
+    if progress.unprotected_checks and not error:
+        parts.append(f"unprotected at {progress.unprotected_checks} earlier checks")
     return "; ".join(parts)
 
 
 class _Notices:
     """Notifies the owner of each action and liquidation, and while the account is unprotected."""
 
-    def __init__(self, notify: Notification, result: Mapping[str, Any]) -> None:
-        self._notify, self._result = notify, result
-        self._sent, self._causes, self._warned_at = self._events(), set[str](), -math.inf
+    def __init__(self, notify: Notification, progress: MonitorProgress) -> None:
+        self._notify = notify
+        self._progress = progress
+        self._sent = self._events()
+        self._causes: set[Hashable] = set()
+        self._warned_at = -math.inf
 
     def _events(self) -> dict[str, object]:
         return {
-            "Account liquidated": len(self._result.get("liquidations", ())),
-            "Position closed": self._result.get("exit"),
-            "Collateral deposited": self._result["deposited_uusd"],
-            "Positions reduced": self._result["reductions"],
+            "Account liquidated": len(self._progress.liquidations),
+            "Position closed": self._progress.exit,
+            "Collateral deposited": self._progress.deposited_uusd,
+            "Positions reduced": self._progress.reductions,
         }
 
-    def send(self, condition: str, error: str, doubt: str) -> None:
+    def send(self, detail: str, problems: Problems, doubt: str) -> None:
         """Send what has changed since the last round."""
         before, self._sent = self._sent, self._events()
         titles = [title for title, value in self._sent.items() if value != before[title]]
         is_due = time.monotonic() >= self._warned_at + REPEAT_S
-        # A failed request must not hide a later danger. The first clause has a health's whole part.
-        cause = re.split(r"[.:;]", error)[0]
-        if error and cause not in self._causes and len(self._causes) < MAX_WARNINGS:
-            self._causes.add(cause)
+        # Each new cause is notified, because a failed request must not hide a later danger.
+        if problems.keys() - self._causes and len(self._causes) < MAX_WARNINGS:
+            self._causes.update(problems)
             self._warned_at = time.monotonic()
             titles.append("Account not protected")
-        elif self._causes and is_due and not (error or doubt):
+        elif self._causes and is_due and not (problems or doubt):
             self._causes.clear()
             titles.append("Account protected again")
         for title in titles:
-            self._notify(title, condition)
+            self._notify(title, detail)
 
 
 def _exit_during_outage(
-    connection: Connection, step: IntentStep, whole: MarginInputs, report: Callable[[str], None]
+    connection: Connection, step: MonitorStep, whole: MarginInputs, report: Report
 ) -> None:
     """Apply the limits on the chains that answer. `whole` is the last reading of all chains."""
     skipped = set()
@@ -185,35 +208,35 @@ def _exit_during_outage(
             vaults(connection, chain)
         except FlowkeeperError:
             skipped.add(chain.id)
-    venues = {held.chain for held in PriceExits(**step.terms["exits"]).positions(whole.state)}
+    assert step.terms.exits is not None
+    venues = {held.chain for held in step.terms.exits.positions(whole.state)}
     # A feed that was in doubt must not decide alone.
     if skipped and venues - skipped and not whole.doubted:
         rest = replace(connection, skipped=frozenset(skipped))
         _exit(rest, step, read_account(rest), report, whole)
-        if venues & skipped or not step.result.get("is_filled"):
-            step.result.pop("exit", None)
+        if venues & skipped or not step.progress.is_filled:
+            step.progress.exit = None
 
 
 def _exit(
     connection: Connection,
-    step: IntentStep,
+    step: MonitorStep,
     inputs: MarginInputs,
-    report: Callable[[str], None],
+    report: Report,
     whole: MarginInputs | None = None,
 ) -> tuple[str, MarginInputs]:
     """Close the position if its limit is reached. Return why it is still open, and a reading.
 
     If the connection skips chains, the earlier reading `whole` shows whether it is a hedge.
     """
-    result = step.result
-    if "exits" not in step.terms or "exit" in result:
+    progress, exits = step.progress, step.open_exits
+    if exits is None:
         return "", inputs
-    exits = PriceExits(**step.terms["exits"])
-    if exits.positions(inputs.state) and not (result.get("reached") or exits.confirmed(inputs)):
+    if exits.positions(inputs.state) and not (progress.reached or exits.confirmed(inputs)):
         return "", inputs
     is_unmined, problems = _has_unmined_order(connection, inputs), []
     inputs = read_account(connection)  # one answer of an endpoint must not close a position
-    result["reached"] = limit = result.get("reached") or exits.confirmed(inputs)
+    progress.reached = limit = progress.reached or exits.confirmed(inputs)
     if limit and (positions := exits.positions(inputs.state)):
         orders = [
             (
@@ -233,15 +256,13 @@ def _exit(
         elif warning := liquidation_warning(connection, whole or inputs, orders):
             problems = [warning]
         else:
-            report(f"the price has reached {limit}; closing the position")
+            report("acting", f"the price has reached {limit}; closing the position")
             problems = _close(connection, orders)
-            result["is_filled"] = not problems
+            progress.is_filled = not problems
             inputs = read_account(connection)
     if exits.positions(inputs.state):
         return limit and "; ".join([f"the position is still open at {limit}", *problems]), inputs
-    result["exit"] = (
-        f"{exits.market} was closed {f'after {limit}' if limit else 'before any limit'}"
-    )
+    progress.exit = f"{exits.market} was closed {f'after {limit}' if limit else 'before any limit'}"
     return "", inputs
 
 
@@ -259,10 +280,10 @@ def _judge_final(keepers: KeepersMargin, inputs: MarginInputs, floor: int) -> tu
 
 
 def _round(
-    connection: Connection, step: IntentStep, inputs: MarginInputs, report: Callable[[str], None]
+    connection: Connection, step: MonitorStep, inputs: MarginInputs, report: Report
 ) -> tuple[str, MarginInputs]:
     """Restore the health if necessary. Return why it is still too low, and the last reading."""
-    floor = step.terms["floor_ppm"]
+    floor = step.terms.floor_ppm
     if inputs.state.equity_uusd is None:
         return "the health is unknown because a price is missing", inputs
     health = inputs.state.health_ppm
@@ -270,10 +291,10 @@ def _round(
         return "", inputs
     problems = _deposit(connection, step, inputs, report)
     # Asked before the account is read, so that an order that is mined meanwhile is seen.
-    is_unmined = step.terms["reduce"] and _has_unmined_order(connection, inputs)
+    is_unmined = step.terms.reduce and _has_unmined_order(connection, inputs)
     inputs = at_best_feeds(read_account(connection))
     health = inputs.state.health_ppm
-    if health is not None and health < floor and step.terms["reduce"]:
+    if health is not None and health < floor and step.terms.reduce:
         busy = [connection.chain(one.chain) for one in inputs.state.venues if one.pending_orders]
         queues = [read_queue(connection, chain) for chain in busy]
         problems += [queue.cause for queue in queues if queue.cause]
@@ -294,16 +315,16 @@ def _round(
 
 
 def _deposit(
-    connection: Connection, step: IntentStep, inputs: MarginInputs, report: Callable[[str], None]
+    connection: Connection, step: MonitorStep, inputs: MarginInputs, report: Report
 ) -> list[str]:
     """Deposit from the wallets, smallest haircut first, and return the errors.
 
     A token's `rate` values it: µUSD = amount · price / divisor. `weight` is the share of that
     value, in ppm, that counts as collateral.
     """
-    state, result, problems = inputs.state, step.result, []
+    state, progress, problems = inputs.state, step.progress, []
     missing = collateral_shortfall(
-        state.equity_uusd or 0, state.requirement_uusd or 0, step.terms["target_ppm"]
+        state.equity_uusd or 0, state.requirement_uusd or 0, step.terms.target_ppm
     )
     sources = []
     for balance in state.balances:
@@ -318,19 +339,22 @@ def _deposit(
         if balance.wallet and rate.weight:
             sources.append((rate, chain, token, balance.wallet))
     for rate, chain, token, wallet_balance in sorted(sources, key=lambda source: -source[0].weight):
-        budget = step.terms["budget_uusd"] - result["deposited_uusd"]
+        budget = step.terms.budget_uusd - progress.deposited_uusd
         needed = ceil_div(missing * PPM * rate.divisor, rate.weight * rate.price)
         amount = min(wallet_balance, needed, budget * rate.divisor // rate.price)
         if amount <= 0:
             continue
         value = ceil_div(amount * rate.price, rate.divisor)
         # Saved before sending: a deposit with an unknown outcome must count against the budget.
-        result["deposited_uusd"] += value
-        report(f"the health is {(state.health_ppm or 0) / PPM:.2f}; depositing {dollars(value)}")
+        progress.deposited_uusd += value
+        report(
+            "acting",
+            f"the health is {(state.health_ppm or 0) / PPM:.2f}; depositing {dollars(value)}",
+        )
         try:
             vault.deposit(connection, chain, token, amount)
         except RefusedError as error:
-            result["deposited_uusd"] -= value
+            progress.deposited_uusd -= value
             problems.append(str(error))
             continue
         except FlowkeeperError as error:
@@ -351,7 +375,7 @@ def _has_unmined_order(connection: Connection, inputs: MarginInputs) -> bool:
 
 
 def _reduce(
-    connection: Connection, step: IntentStep, inputs: MarginInputs, queues: Sequence[OrderQueue]
+    connection: Connection, step: MonitorStep, inputs: MarginInputs, queues: Sequence[OrderQueue]
 ) -> list[str]:
     """Execute the next step of a reduction, and return what keeps it from reaching the target.
 
@@ -366,7 +390,7 @@ def _reduce(
     if stalled and not markets:
         return []
     fees = {(leg.chain, leg.market): market.fee_ppm for leg, market in markets.items()}
-    reducer, target = Reducer(inputs.engine, inputs.legs, fees), step.terms["target_ppm"]
+    reducer, target = Reducer(inputs.engine, inputs.legs, fees), step.terms.target_ppm
     reduction = reducer.next_step(list(markets), target, is_final=False)
     if is_final := not reduction.reaches_target and changes_are_final(connection, inputs):
         reduction = reducer.next_step(list(markets), target)
@@ -379,7 +403,7 @@ def _reduce(
     if not is_final and (warning := liquidation_warning(connection, inputs, orders)):
         return [warning]
     errors = _close(connection, orders)
-    step.result["reductions"] += len(orders) - len(errors)
+    step.progress.reductions += len(orders) - len(errors)
     return problems + errors
 
 

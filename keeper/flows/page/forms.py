@@ -144,7 +144,7 @@ class _OrderForm(_Form, tag="trade"):
             warning = f"THE HEALTH AFTERWARDS IS UNKNOWN, and falls if this is a hedge: {error}"
         if warning and planner.check:
             raise RefusedError(warning, remedy="deposit, or close each side in turn in small parts")
-        planner.notes += filter(None, [warning])
+        planner.warn(warning)
         return planner.trade(market, -size if held > 0 else size, slippage_ppm, close=True), order
 
     def _opening_size(self, client: Client, market: perps.Market) -> int:
@@ -221,7 +221,7 @@ class _ProtectionForm(_Form, tag="protect"):
             market=self.market if stop or take else "",
         )
         if client.connection.wallet:
-            intent.notes.append(
+            intent.warn(
                 "NOT AUTOMATIC: you must confirm each action in your wallet, with this page open"
             )
         return intent, None

@@ -20,7 +20,6 @@ from keeper.web.wallet_queue import WalletQueue
 
 log = structlog.get_logger(__name__)
 T = TypeVar("T")
-PROMPT = "confirm in your wallet"
 
 
 class _JobStopped(BaseException):
@@ -83,7 +82,7 @@ class _SentSearch:
 
 
 class IntentJob:
-    """One run of a stored intent. `line` is its latest progress.
+    """One run of a stored intent. `line` is its latest progress, which `is_signing` classifies.
 
     Jobs share `nonce_locks`, so that they never sign two transactions with one nonce.
     """
@@ -96,6 +95,7 @@ class IntentJob:
         nonce_locks: Mapping[ChainId, threading.Lock],
     ) -> None:
         self.line = self._cause = ""
+        self.is_signing = False
         self._id, self._wallet, self._shared = intent_id, wallet, client.connection
         self._stopped, self._asking = threading.Event(), trio.CancelScope()
         values = {field.name: getattr(self._shared, field.name) for field in fields(Connection)}
@@ -125,16 +125,19 @@ class IntentJob:
     def stop(self, cause: str) -> None:
         """Make the thread end before its next request."""
         self._cause, self.line = cause, "stopping"
+        self.is_signing = False
         self._stopped.set()
         self._asking.cancel()
 
     def _report(self, line: str) -> None:
         self.line = line
+        self.is_signing = False
         self._shared.progress(line)
 
     def _send(self, transaction: dict[str, Any], description: str) -> bytes:
         search = _SentSearch(self._shared, transaction)
-        self.line = f"{PROMPT}: {description}"
+        self.line = f"confirm in your wallet: {description}"
+        self.is_signing = True
         if sent := trio.from_thread.run(self._ask, transaction, search):
             return sent
         raise _JobStopped

@@ -16,7 +16,8 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
 from keeper.flows.client import Client, TraderIntent
 from keeper.flows.client.intent import FINAL_STATES, IntentStore
-from keeper.flows.page.job import PROMPT, IntentJob
+from keeper.flows.client.steps import MonitorStep, TradeStep, read_step
+from keeper.flows.page.job import IntentJob
 from keeper.web.wallet_queue import WalletQueue
 
 PREVIEW_S = 60
@@ -37,15 +38,17 @@ def _claims(intent: TraderIntent) -> set[object]:
     leave the earlier limit active.
     """
     claims: set[object] = {intent.goal}
-    for step in intent.steps:
-        if step.action == "monitor":
-            exits = {} if "exit" in step.result else step.terms.get("exits", {})
-            claims |= {(key, exits["market"]) for key in ("stop_e8", "take_e8") if exits.get(key)}
-            claims |= {"health"} if step.terms["floor_ppm"] > PPM else set()
-        elif step.action in ("withdraw", "lend") and step.state != "done":
+    for step in map(read_step, intent.steps):
+        record = step.record
+        if isinstance(step, MonitorStep):
+            if exits := step.open_exits:
+                limits = {"stop": exits.stop_e8, "take": exits.take_e8}
+                claims |= {(name, exits.market) for name, limit in limits.items() if limit}
+            claims |= {"health"} if step.terms.floor_ppm > PPM else set()
+        elif record.action in ("withdraw", "lend") and record.state != "done":
             claims.add("collateral")  # keepers also drop a request to lend during a withdrawal
-        elif step.state == "planned" and step.chain and not step.terms.get("close"):
-            claims.add((step.action, step.chain))
+        elif record.state == "planned" and not (isinstance(step, TradeStep) and step.terms.close):
+            claims.add((record.action, record.chain))
     return claims
 
 
@@ -120,13 +123,16 @@ class IntentJobs:
         if job := self._jobs.get(intent.id):
             lines = intent.detail if intent.kind == "protect" else "", job.line
             detail = "; ".join(dict.fromkeys(filter(None, lines)))
-            buttons = ["stop", "forget"] if job.line.startswith(PROMPT) else ["stop"]
-            return {"state": "running", "detail": detail, "buttons": buttons}
+            running = {"state": "running", "detail": detail, "buttons": ["stop"]}
+            if job.is_signing:
+                running |= {"condition": "signing", "buttons": ["stop", "forget"]}
+            return running
         with self._store.lock(intent.id) as locked:
             if not locked:
                 return {"state": "running", "detail": f"in another command: {intent.detail}"}
         return {
             "state": "interrupted",
+            "condition": "",
             "detail": self._interruptions.get(intent.id, "the command that ran it has ended"),
             "buttons": ["resume", "discard"],
         }
@@ -138,6 +144,8 @@ class IntentJobs:
             try:
                 has_ended = name in known and known[name].state in FINAL_STATES
                 self._loaded[name] = known[name] if has_ended else self._store.load(name)
+                if self._loaded[name].state not in FINAL_STATES:
+                    _claims(self._loaded[name])  # a damaged step must not refuse every preview
             except ConfigError as error:
                 self._loaded[name] = TraderIntent(
                     "",

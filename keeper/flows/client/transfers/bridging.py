@@ -21,7 +21,7 @@ from keeper.common.units import ppm_ceil
 from keeper.flows.client import account
 from keeper.flows.client.connection import ContractCall
 from keeper.flows.client.errors import RefusedError, StillPendingError
-from keeper.flows.client.intent import IntentStep
+from keeper.flows.client.steps import TransferStep
 from keeper.flows.client.transfers.lanes import (
     BridgeOffer,
     NamedBridge,
@@ -38,32 +38,25 @@ REQUOTE_S = 60.0
 def deposit(payment: StepPayment) -> None:
     """Deposit the tokens that a bridge has delivered to the wallet into a margin account."""
     connection, step = payment.connection, payment.step
-    chain, amount = connection.chain(step.chain), int(step.terms["amount"])
-    token = connection.token(chain, step.terms["token"])
-    if step.state == "planned":
-        data = call_data(
-            "Vault", "deposit_for", codec.data(step.terms["to"]), token.address, amount
-        )
+    chain, amount = connection.chain(step.record.chain), int(step.terms.amount)
+    token = connection.token(chain, step.terms.token)
+    if step.record.state == "planned":
+        data = call_data("Vault", "deposit_for", codec.data(step.terms.to), token.address, amount)
         call = ContractCall(account.vaults(connection, chain)[-1], data)
         payment.send(lambda: (call, amount), "to the vault")
-    step.result["outcome"] = f"{amount_text(amount, token)} is in the margin account"
+    step.progress.outcome = f"{amount_text(amount, token)} is in the margin account"
 
 
-def arrives_unattended(step: IntentStep) -> bool:
-    """Return whether a step is a transfer in flight that needs no claim."""
-    return step.action == "bridge" and step.state == "sent" and "max_claim_uusd" not in step.result
-
-
-def _bridge_of(step: IntentStep, configured: Callable[[], Sequence[NamedBridge]]) -> NamedBridge:
+def _bridge_of(step: TransferStep, configured: Callable[[], Sequence[NamedBridge]]) -> NamedBridge:
     """Return a step's bridge. Settings with the same contracts supply its service and API key."""
-    section, mode = step.terms["section"], step.terms["mode"]
-    bridges = named_bridges({step.terms["bridge"]: section}, "the stored intent")
+    section, mode = step.terms.section, step.terms.mode
+    bridges = named_bridges({step.terms.bridge: section}, "the stored intent")
     with suppress(ConfigError):
         bridges[:0] = [
             named
             for named in configured()
             if (named.section_name, named.section["chains"])
-            == (step.terms["bridge"], section["chains"])
+            == (step.terms.bridge, section["chains"])
         ]
     return next(named for named in bridges if named.mode == mode)
 
@@ -72,30 +65,34 @@ class BridgeStep:
     """Sends and follows one transfer. `resume` is the command that continues its intent."""
 
     def __init__(
-        self, payment: StepPayment, configured: Callable[[], Sequence[NamedBridge]], resume: str
+        self,
+        step: TransferStep,
+        payment: StepPayment,
+        configured: Callable[[], Sequence[NamedBridge]],
+        resume: str,
     ) -> None:
-        connection, step = payment.connection, payment.step
+        connection = payment.connection
         self._payment, self._connection, self._step = payment, connection, step
         self._named, self._resume = _bridge_of(step, configured), resume
-        origin, destination = map(connection.chain, (step.chain, step.terms["destination"]))
-        self._token = connection.token(origin, step.terms["token"])
+        origin, destination = map(connection.chain, (step.record.chain, step.terms.destination))
+        self._token = connection.token(origin, step.terms.token)
         self._crossing = Crossing(origin.id, destination.id, self._token.asset)
-        self._amount, self._bridge = int(step.terms["amount"]), self._named.bridge
+        self._amount, self._bridge = int(step.terms.amount), self._named.bridge
         self._tracked, self._obstacle = TrackedTransfer(), "the chains do not answer"
 
     def run(self, *, wait: bool) -> None:
         """Send the transfer unless that was done, and with `wait`, follow it to its end."""
         step, destination = self._step, self._crossing.destination
-        if step.state == "planned":
+        if step.record.state == "planned":
             self._payment.send(self._prepare, f"to chain {destination} over {self._bridge.name}")
         if wait:
             self._connection.wait(
                 f"{self._bridge.name} to deliver on chain {destination}",
                 self._poll,
                 f"continue with {self._resume}; nothing is sent twice",
-                extra_s=step.terms["seconds"],
+                extra_s=step.terms.seconds,
                 first_pause_s=1,
-                expected_s=step.terms["seconds"],
+                expected_s=step.terms.seconds,
             )
 
     def _pricer(self) -> TransferPricer:
@@ -113,18 +110,18 @@ class BridgeStep:
                 " `keeper trade intent deliver --via best`",
             ) from None
         if isinstance(self._bridge, AttestedBridge):
-            self._step.result["max_claim_uusd"] = self._left_after_sending(offer)
+            self._step.progress.max_claim_uusd = self._left_after_sending(offer)
         *_, call = self._bridge.sends(
             crossing,
             offer.input_amount,
             connection.owner,
-            codec.data(terms["to"]),
+            codec.data(terms.to),
             offer.quote.terms,
         )
         return ContractCall(call.to, call.data, value=call.value), offer.input_amount
 
     def _left_after_sending(self, offer: BridgeOffer) -> int:
-        limit: int = self._step.terms["fee_uusd"] + self._step.terms["gas_uusd"]
+        limit = self._step.terms.fee_uusd + self._step.terms.gas_uusd
         return limit - offer.fee_uusd - ppm_ceil(offer.send_uusd, MARGIN_PPM)
 
     def _quote(self) -> BridgeOffer | None:
@@ -134,12 +131,12 @@ class BridgeStep:
         excess = ppm_ceil(offer.claim_uusd, MARGIN_PPM) - self._left_after_sending(offer)
         if offer.quote.reason:
             self._obstacle = offer.quote.reason
-        elif offer.input_amount > int(terms["max_input"]):
+        elif offer.input_amount > int(terms.max_input):
             fee = amount_text(offer.input_amount - self._amount, self._token)
             self._obstacle = f"its fee has risen to {fee}"
         elif excess > 0:
             self._obstacle = f"fees and gas may now cost {dollars(excess)} more than you confirmed"
-        elif offer.seconds > max(terms["within_s"], 2 * terms["seconds"]):
+        elif offer.seconds > max(terms.within_s, 2 * terms.seconds):
             self._obstacle = f"it now takes {offer.seconds} s"
         else:
             return offer
@@ -149,21 +146,22 @@ class BridgeStep:
         """Update a step that was sent from the chains, without sending anything."""
         connection, step, tracked = self._connection, self._step, self._tracked
         origin, destination = self._crossing.origin, self._crossing.destination
-        transaction, stage = codec.data(step.result["transaction"]), Stage.SENT
+        assert step.progress.transaction is not None
+        transaction, stage = codec.data(step.progress.transaction), Stage.SENT
         # The receipt is read each time, because a reorg can give the transfer another id.
         receipt = connection.run(origin, lambda chain: chain.receipt(transaction))
         if tracked.read_receipt(self._bridge, self._crossing, receipt):
             stage = connection.run(
                 destination, lambda chain: tracked.read_stage(self._bridge, chain)
             )
-        step.result["delay"] = tracked.delay
+        step.progress.delay = tracked.delay
         if stage is Stage.ARRIVED:
             self._arrive()
         elif stage is Stage.RETURNED:
-            step.state = "refunded"
-            step.result["outcome"] = (
+            step.record.state = "refunded"
+            step.progress.outcome = (
                 f"no relayer delivered; within hours, {self._bridge.name} returns"
-                f" {amount_text(int(step.result['input']), self._token)} to your wallet on chain"
+                f" {amount_text(self._payment.input_amount, self._token)} to your wallet on chain"
                 f" {origin}"
             )
         return stage
@@ -174,8 +172,8 @@ class BridgeStep:
 
     def _arrive(self) -> None:
         arrived, destination = amount_text(self._amount, self._token), self._crossing.destination
-        self._step.state = "done"
-        self._step.result["outcome"] = f"{arrived} arrived on chain {destination}"
+        self._step.record.state = "done"
+        self._step.progress.outcome = f"{arrived} arrived on chain {destination}"
 
     def _poll(self) -> bool | None:
         earlier_delay = self._tracked.delay
@@ -183,20 +181,20 @@ class BridgeStep:
             self._claim(self._bridge)
         if self._tracked.delay not in ("", earlier_delay):
             self._connection.progress(self._tracked.delay)
-        return None if self._step.state == "sent" else True
+        return None if self._step.record.state == "sent" else True
 
     def _claim(self, bridge: AttestedBridge) -> None:
-        connection, tracked, result = self._connection, self._tracked, self._step.result
+        connection, tracked, progress = self._connection, self._tracked, self._step.progress
         attested = tracked.attested
         assert attested is not None
         call = bridge.delivery_call(attested)
         cost = ppm_ceil(self._pricer().gas(call.chain, CallKind.BRIDGE_DELIVERY), MARGIN_PPM)
-        if cost > result["max_claim_uusd"]:
-            result["max_claim_uusd"] = ppm_ceil(cost, MARGIN_PPM)
+        if cost > (progress.max_claim_uusd or 0):
+            progress.max_claim_uusd = ppm_ceil(cost, MARGIN_PPM)
             self._payment.save()
             raise StillPendingError(
                 f"the claim on chain {call.chain} now costs more gas than you confirmed",
-                remedy=f"{self._resume} pays up to {dollars(result['max_claim_uusd'])} for it;"
+                remedy=f"{self._resume} pays up to {dollars(progress.max_claim_uusd)} for it;"
                 " the tokens can also be claimed later",
             )
         try:
@@ -213,5 +211,5 @@ class BridgeStep:
                     remedy=f"remove the cause, and continue with {self._resume}",
                 ) from error
         else:
-            result["claim"] = mined.transaction
+            progress.claim = mined.transaction
             self._arrive()

@@ -13,7 +13,7 @@ from keeper.common.abi import word
 from keeper.common.hashing import type_hash
 from keeper.flows.client.connection import Connection, ContractCall, ExpectedEvent, hex_of
 from keeper.flows.client.errors import RefusedError, StillPendingError
-from keeper.flows.client.intent import IntentStep
+from keeper.flows.client.steps import BridgedDepositStep, StoredCall, TransferStep, Units
 from keeper.flows.client.vault import amount_text, paying_calls
 
 LOG_LAG_S = 30.0
@@ -26,13 +26,13 @@ class StepPayment:
     """The payment of one step. `save` stores the step's intent durably."""
 
     connection: Connection
-    step: IntentStep
+    step: TransferStep | BridgedDepositStep
     tag: bytes
     save: Callable[[], None]
 
     def __post_init__(self) -> None:
-        self._chain = self.connection.chain(self.step.chain)
-        self._token = self.connection.token(self._chain, self.step.terms["token"])
+        self._chain = self.connection.chain(self.step.record.chain)
+        self._token = self.connection.token(self._chain, self.step.terms.token)
         self._topics = _TRANSFER_TOPIC, word(self.connection.owner)
 
     def send(self, prepare: Callable[[], tuple[ContractCall, int]], purpose: str) -> None:
@@ -41,36 +41,43 @@ class StepPayment:
         Raises:
             RefusedError: the tokens have not left the wallet.
         """
-        result = self.step.result
+        progress = self.step.progress
         try:
-            transaction = self._earlier_attempt(purpose) if "call" in result else None
+            transaction = self._earlier_attempt(progress.call, purpose) if progress.call else None
             transaction = transaction or self._new_attempt(*prepare(), purpose)
         except RefusedError:
             # A wallet may have sent an earlier request meanwhile, which used up the approval.
-            if "call" not in result or not (transaction := self._find()):
+            if not progress.call or not (transaction := self._find()):
                 raise
-        for key in ("call", "from_block"):
-            del result[key]
-        self.step.state, result["transaction"] = "sent", transaction
+        progress.call = progress.from_block = None
+        progress.transaction = transaction
+        self.step.record.state = "sent"
         self.save()
+
+    @property
+    def input_amount(self) -> int:
+        """The tokens that the last attempt takes from the wallet."""
+        return int(self.step.progress.input or 0)
 
     def may_be_sent(self) -> bool:
         """Return whether an interrupted attempt has taken the tokens, or may still take them."""
-        if "call" not in self.step.result:
+        if not self.step.progress.call:
             return False
         return self.connection.has_unmined(self._chain.id) or self._find() is not None
 
     def _new_attempt(self, call: ContractCall, amount: int, purpose: str) -> str:
-        connection, chain, result = self.connection, self._chain.id, self.step.result
+        connection, chain, progress = self.connection, self._chain.id, self.step.progress
         effect = ExpectedEvent(self._token.address, self._topics)
         call = replace(call, data=call.data + self.tag, effect=effect)
         calls = self._with_approvals(call, amount)
-        result.setdefault("from_block", connection.head(chain).number + 1)
-        result["input"] = str(amount)
-        result["call"] = {
-            "to": hex_of(call.to), "data": hex_of(call.data), "value": str(call.value),
-            "nonce": self._used_nonces() + len(calls) - 1,
-        }  # fmt: skip
+        progress.from_block = progress.from_block or connection.head(chain).number + 1
+        progress.input = Units(amount)
+        progress.call = StoredCall(
+            to=hex_of(call.to),
+            data=hex_of(call.data),
+            value=Units(call.value),
+            nonce=self._used_nonces() + len(calls) - 1,
+        )
         self.save()
         transaction = self._transact(calls, purpose)
         if connection.wallet is None or self._has_tag(transaction):
@@ -86,20 +93,17 @@ class StepPayment:
         return [*(replace(approval, data=approval.data + tag) for approval in approvals), call]
 
     def _transact(self, calls: list[ContractCall], purpose: str) -> str:
-        description = f"send {amount_text(int(self.step.result['input']), self._token)} {purpose}"
+        description = f"send {amount_text(self.input_amount, self._token)} {purpose}"
         return self.connection.send(self._chain.id, calls, description).transaction
 
-    def _earlier_attempt(self, purpose: str) -> str | None:
-        connection, chain, stored = self.connection, self._chain.id, self.step.result["call"]
-        call = ContractCall(
-            codec.data(stored["to"]), codec.data(stored["data"]), value=int(stored["value"])
-        )
+    def _earlier_attempt(self, stored: StoredCall, purpose: str) -> str | None:
+        connection, chain = self.connection, self._chain.id
+        call = ContractCall(codec.data(stored.to), codec.data(stored.data), value=int(stored.value))
         if connection.resumes(chain, [call]):  # it is signed, so no other call may replace it
-            amount = int(self.step.result["input"])
-            calls = self._with_approvals(call, amount)
+            calls = self._with_approvals(call, self.input_amount)
             return self._transact(calls, purpose)
         connection.wait_for_unmined(chain)
-        if self._used_nonces() <= stored["nonce"]:  # the nonce of a contract wallet does not count
+        if self._used_nonces() <= stored.nonce:  # the nonce of a contract wallet does not count
             return self._find()
         try:
             brief = replace(connection, timeout_s=LOG_LAG_S)
@@ -114,7 +118,8 @@ class StepPayment:
         )
 
     def _find(self) -> str | None:
-        first = self.step.result["from_block"]
+        first = self.step.progress.from_block
+        assert first is not None
         logs = self.connection.watch(self._chain.id, self._token.address, self._topics, first)()
         # Anyone can log a transfer of 0 tokens from the owner, with a copied tag.
         transactions = (hex_of(log.transaction) for log in logs if any(log.data))

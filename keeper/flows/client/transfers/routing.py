@@ -23,6 +23,7 @@ from keeper.flows.client import waits
 from keeper.flows.client.connection import hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import IntentStep
+from keeper.flows.client.steps import BridgeTerms, PaymentTerms, Units, planned_step
 from keeper.flows.client.transfers.choice import BEST, KEEPERS, RouteOption, rank
 from keeper.flows.client.transfers.lanes import BridgeOffer, NamedBridge, TransferPricer
 from keeper.flows.client.vault import amount_text
@@ -269,21 +270,32 @@ class TransferRouter:
             f" {bridge.name}{named.mode}{claim}, for at most {dollars(max_fee + max_gas)} in fees"
             f" and gas; {refund}"
         )
-        payment = {"token": symbol_text(token.asset), "amount": str(amount)}
-        terms = payment | {
-            "destination": destination,
-            "to": hex_of(pricer.connection.owner if to_account else self.recipient),
-            "max_input": str(max_input), "fee_uusd": max_fee, "gas_uusd": max_gas,
-            "seconds": offer.seconds, "within_s": self.within_s,
-            "bridge": named.section_name, "mode": named.mode,
-            "section": {key: value for key, value in named.section.items() if key != "api_key"},
-        }  # fmt: skip
-        steps = [IntentStep("bridge", origin, text, terms, expected_s=offer.seconds)]
+        terms = BridgeTerms(
+            token=symbol_text(token.asset),
+            amount=Units(amount),
+            to=hex_of(pricer.connection.owner if to_account else self.recipient),
+            fee_uusd=max_fee,
+            gas_uusd=max_gas,
+            destination=destination,
+            max_input=Units(max_input),
+            seconds=offer.seconds,
+            within_s=self.within_s,
+            bridge=named.section_name,
+            mode=named.mode,
+            section={key: value for key, value in named.section.items() if key != "api_key"},
+        )
+        steps = [planned_step("bridge", origin, text, terms)]
+        steps[0].expected_s = offer.seconds
         if to_account:
-            max_gas = _gas_limit(pricer.gas(destination, *_DEPOSIT_CALLS))
-            terms = payment | {"to": hex_of(self.recipient), "fee_uusd": 0, "gas_uusd": max_gas}
+            deposit = PaymentTerms(
+                token=terms.token,
+                amount=terms.amount,
+                to=hex_of(self.recipient),
+                fee_uusd=0,
+                gas_uusd=_gas_limit(pricer.gas(destination, *_DEPOSIT_CALLS)),
+            )
             text = f"deposit {arriving} into the margin account on chain {destination}"
-            steps.append(IntentStep("deposit", destination, text, terms))
+            steps.append(planned_step("deposit", destination, text, deposit))
         self.notes += [quote.warning] if quote.warning else []
         self.notes += [
             f"gas on chain {chain} is not counted, because its native token has no price"

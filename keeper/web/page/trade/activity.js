@@ -5,12 +5,13 @@ import { command } from "./session.js";
 import { forgetPrompt } from "./signing.js";
 
 const ICONS = { completed: "done", failed: "failed", refunded: "none", interrupted: "none", expired: "none", discarded: "none" };
+const ALARMS = ["unprotected", "unconfirmed", "liquidated"];
 const isUnfinished = ({ state }) => ["running", "interrupted"].includes(state);
 const item = () => html("li", {}, html("span", "badge"), html("b"), html("small"), html("div", "chips"));
 
 /** Return an intent's state, or "discarded", or "expired" for a protection whose time is over. */
-export function outcome({ kind, state, detail, steps: [step] }) {
-  if (state === "failed" && detail.startsWith("discarded")) return "discarded";
+export function outcome({ kind, state, condition, steps: [step] }) {
+  if (condition === "discarded") return "discarded";
   return kind === "protect" && state === "completed" && (!step.result.exit || step.terms.floor_ppm > 1e6) ? "expired" : state;
 }
 
@@ -33,7 +34,7 @@ function showIntent(node, intent, canSign) {
   redraw($(".badge", node), state, () => [ICONS[state] && icon(ICONS[state])]);
   write($("b", node), title(intent.goal));
   write($("small", node), progress(intent, state));
-  $("small", node).className = /^(NOT |LIQUIDATED)/.test(intent.detail) ? "act" : "";
+  $("small", node).className = ALARMS.includes(intent.condition) ? "act" : "";
   redraw($(".chips", node), buttons, () => buttons.map((action) => button(action, intent.id)));
 }
 

@@ -35,7 +35,7 @@ function details({ intent, order }) {
   return [
     html("ul", "routes", ...intent.routes.map(route)),
     html("ol", "note", ...steps.map((step) => html("li", {}, title(step.text)))),
-    ...[...intent.notes, order?.rates?.note].filter(Boolean).map((note) => html("p", /^[A-Z ]{8}/.test(note) ? "caution" : "note", `${title(note)}.`)),
+    ...[...intent.notes, order?.rates?.note].filter(Boolean).map((note) => html("p", intent.cautions.includes(note) ? "caution" : "note", `${title(note)}.`)),
   ];
 }
 

@@ -6,9 +6,9 @@ import { chainName, date, price, title } from "./format.js";
 const TITLE = document.title;
 const storageKey = (id) => `flowkeeper-dismissed-${id}`;
 
-function intentCondition({ kind, state, goal, detail }) {
+function intentCondition({ kind, state, condition, goal, detail }) {
   if (state === "interrupted") return `this ${kind === "protect" ? "protection" : "action"} is not running: ${goal}`;
-  return state === "running" && /NOT PROTECTED|confirm in your wallet/.test(detail) && detail;
+  return state === "running" && ["unprotected", "signing"].includes(condition) && detail;
 }
 
 function conditions({ intents, sections: { account: { value: account, error }, lags } }) {

@@ -12,6 +12,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.flows.client import keepers_view, protection
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import IntentStep
+from keeper.flows.client.steps import read_step
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
 from keeper.settings.parameters import Parameters
@@ -47,8 +48,11 @@ def test_the_status_follows_the_final_blocks(monkeypatch, finals, status):
     monkeypatch.setattr(protection, "AccountLiquidations", Mock(return_value=watch))
     step, lines = IntentStep("monitor", 0, "", {"duration_s": 0, "floor_ppm": 2 * USD}), []
     with suppress(RefusedError):
-        protection.monitor(None, step, lines.append)
-    assert lines[0].startswith(status)
+        protection.monitor(None, read_step(step), lambda *line: lines.append(line))
+    condition, detail = lines[0]
+    assert detail.startswith(status)
+    conditions = {"NOT CONFIRMED": "unconfirmed", "NOT PROTECTED": "unprotected"}
+    assert condition == conditions.get(status.split(":")[0], "protected")
 
 
 def test_a_frozen_endpoint_is_notified_once_even_after_another_warning(monkeypatch):
@@ -67,7 +71,7 @@ def test_a_frozen_endpoint_is_notified_once_even_after_another_warning(monkeypat
     monkeypatch.setattr(keepers_view, "lagging_legs", lambda *_: {})
     step = IntentStep("monitor", 0, "", {"duration_s": 300, "floor_ppm": 2 * USD})
     with pytest.raises(RefusedError, match="its endpoint lags"):
-        protection.monitor(None, step, Mock(), lambda _, body: bodies.append(body))
+        protection.monitor(None, read_step(step), Mock(), lambda _, body: bodies.append(body))
     assert ["lags" in body for body in bodies] == [False, True]
 
 
