@@ -13,10 +13,10 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.common.amounts import dollars
-from keeper.contracts import topic
+from keeper.contracts import encode_call, topic
 from keeper.devnet import control
 from keeper.devnet.chains import free_port
-from keeper.flows.client import Client, IntentStep, RefusedError, TraderIntent
+from keeper.flows.client import Client, IntentStep, OutcomeUnknownError, RefusedError, TraderIntent
 from keeper.flows.client.account_plans import AccountPlanner
 from keeper.flows.client.connection import ContractCall
 from keeper.flows.client.intent import IntentStore
@@ -169,7 +169,7 @@ def test_a_wallet_sends_once_despite_a_rejection_a_reload_and_a_restart(
         return until(lambda: wallet.answer(browser, holds="eth_sendTransaction"))
 
     monkeypatch.setattr(wallet_queue, "OPEN_POLL_S", 1)
-    wallet = BrowserWallet(OWNER, [VENUE, HUB], signer(KEY), send, rejects=1)
+    wallet = BrowserWallet(OWNER, [VENUE], signer(KEY), send, rejects=1)
     owner = partial(Client, folder, address=OWNER, wallet=pytest.fail)
     user = PageUser(browser, partial(wallet.answer, browser))
     browser.cdp("Page.addScriptToEvaluateOnNewDocument", source=PROVIDER)
@@ -190,6 +190,7 @@ def test_a_wallet_sends_once_despite_a_rejection_a_reload_and_a_restart(
         user.open(url)
         user.click("#unfinished [value=resume]")
         user.sees("#ended [data-progress=completed]", "Deposit 2,000 USDC")
+        assert wallet.chains == [VENUE, HUB]
         assert (len(wallet.confirmed), deposited(client)) == (2, 2_000 * USD)
         user.meanwhile = lambda: (wallet.answer(browser), keeper.work())
         user.fill("trade", side="short", size="0.5")
@@ -267,6 +268,71 @@ def test_a_close_survives_another_chains_outage_and_never_ruins_a_hedge(folder, 
         keeper.publish(venue, 30_000)
     with pytest.raises(RefusedError, match="liquidate the other side"):
         planned(client, close)
+
+
+def test_a_close_has_no_limit_but_checks_the_feeds_and_a_cancellation_is_prompt(
+    client, keeper, monkeypatch
+):
+    close, said = ORDER | {"side": "close", "size": "1"}, []
+    client.deposit(5_000, chain=HUB)
+    trade(client, keeper, 2)
+    limited, unlimited = planned(client, close | {"slippage": "2"}), planned(client, close)
+    keeper.publish(OTHER_VENUE, 3_000)
+    keeper.publish(VENUE, 2_800)
+    with pytest.raises(RefusedError, match=r"would close ETH-USD at .* a maximum slippage"):
+        planned(client, close)
+    keeper.publish(OTHER_VENUE, 2_800)
+
+    def progress(line):
+        said.append(line)
+        if line.startswith("waiting for the next price"):  # keepers skip a close that pays no fee
+            keeper.skip_orders(VENUE)
+            keeper.publish(VENUE, 2_800)
+
+    with monkeypatch.context() as patch:
+        patch.setattr("keeper.flows.client.order_queue.SELF_FILL_S", 10**6)
+        patch.setattr(client.connection, "progress", progress)
+        patch.setattr(client.connection, "timeout_s", 30)
+        client.execute(limited)
+    assert (limited.state, limited.condition) == ("failed", "refused")
+    assert limited.steps[0].result["reason"] == "perps: beyond the price limit"
+    assert any("the venue cancels the order" in line for line in said)
+    assert served(keeper, partial(client.execute, unlimited)).state == "completed"
+
+
+@pytest.mark.parametrize("was_seen", [True, False])
+@pytest.mark.parametrize("is_cancelled", [True, False])
+def test_a_transaction_that_the_wallet_replaces_is_not_awaited(
+    folder, client, was_seen, is_cancelled
+):
+    request, sent = partial(client.connection.request, VENUE), {}
+
+    def wallet(transaction, _):
+        nonce = request("eth_getTransactionCount", OWNER, "latest")
+        sent.update(transaction, chainId=hex(VENUE), nonce=nonce)
+        request("evm_setAutomine", False)
+        return request("eth_sendTransaction", sent) if was_seen else "0x" + "ab" * 32
+
+    def replace(line):
+        if line.startswith("waiting for transaction") and sent:
+            cancellation = {"to": OWNER, "data": "0x"} if is_cancelled else {}
+            fees = dict.fromkeys(("maxFeePerGas", "maxPriorityFeePerGas"), hex(10**11))
+            request("eth_sendTransaction", sent | cancellation | fees)
+            request("evm_mine")
+            sent.clear()
+
+    request("anvil_impersonateAccount", OWNER)
+    owner = Client(folder, address=OWNER, wallet=wallet, progress=replace, timeout=1)
+    house = client.connection.address(client.connection.chain(VENUE), "House")
+    calls = [ContractCall(house, encode_call("House", "leave", 0, 1))]
+    try:
+        if is_cancelled:
+            with pytest.raises(RefusedError if was_seen else OutcomeUnknownError, match="cancel"):
+                owner.connection.send(VENUE, calls, "")
+        else:
+            assert owner.connection.send(VENUE, calls, "").log(topic("House", "Wished"))
+    finally:
+        request("evm_setAutomine", True)
 
 
 def test_a_withdrawal_names_the_liquidation_price_and_leaves_unsettled_fees(client, keeper):

@@ -1,4 +1,4 @@
-"""A stand-in for a browser wallet, with the rules of EIP-1193, EIP-712, EIP-3326 and EIP-5792.
+"""A stand-in for a browser wallet, with the rules of EIP-1193, 712, 3085, 3326 and 5792.
 
 The page's `window.ethereum` only queues requests. `BrowserWallet` answers them in the test's
 process, where it has the keys and the chains.
@@ -94,6 +94,13 @@ class BrowserWallet:
                 _require(_QUANTITY.fullmatch(wanted), INVALID, "chainId is not a quantity")
                 _require(int(wanted, 16) in self.chains, UNKNOWN_CHAIN, "Unrecognized chain ID")
                 self._chain = int(wanted, 16)
+                return None
+            case "wallet_addEthereumChain":
+                (added,) = params
+                _require(_QUANTITY.fullmatch(added["chainId"]), INVALID, "not a chain id")
+                _require(added["rpcUrls"] and added["chainName"], INVALID, "a field is missing")
+                _require(added["nativeCurrency"]["decimals"] == 18, INVALID, "bad decimals")
+                self.chains.append(int(added["chainId"], 16))
                 return None
             case "eth_signTypedData_v4":
                 typed = json.loads(params[1], parse_int=_exact, parse_float=_exact)

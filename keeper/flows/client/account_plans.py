@@ -32,7 +32,7 @@ class AccountPlanner(Planner):
         return self._finish("deposit", goal)
 
     def trade(
-        self, market: perps.Market, change: int, slippage_ppm: int, *, close: bool
+        self, market: perps.Market, change: int, slippage_ppm: int | None, *, close: bool
     ) -> TraderIntent:
         """Plan an order that changes the position at one venue by a signed size."""
         if not close:

@@ -23,6 +23,7 @@ from keeper.flows.client.errors import OutcomeUnknownError, RefusedError, StillP
 from keeper.flows.client.key_sender import KeySender
 from keeper.flows.client.reader import NetworkReader
 from keeper.flows.client.reader import find_token as find_token
+from keeper.flows.client.wallet_nonce import WalletNonce
 from keeper.settings.waits import wait_text
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.notes import PendingTransactions
@@ -252,13 +253,16 @@ class Connection(NetworkReader):
             **({"value": call.value} if call.value else {}),
         }
         is_approval = call.data[:4] == calldata(_APPROVE, bytes(20), 0)[:4]
-        replacements = self._watch_effect(chain, call.effect) if call.effect else list[str]
+        effects = self._watch_effect(chain, call.effect) if call.effect else list[str]
+        nonce = WalletNonce(self, chain, call.data)
         sent = wallet(
             request, f"set the token allowance to {description}" if is_approval else description
         )
         transaction = sent if isinstance(sent, str) else hex_of(bytes(sent))
         self.progress(f"sent: {transaction}")
-        return self.receipt(chain, transaction, replacements)
+        return self.receipt(
+            chain, transaction, lambda: effects() or nonce.replacements(transaction)
+        )
 
     def _watch_effect(self, chain: ChainId, effect: ExpectedEvent) -> Callable[[], list[str]]:
         """Return a function that lists the transactions with an effect from the next block on."""

@@ -120,6 +120,8 @@ class IntentExecution:
 
     def _fail(self, step: Step, error: RefusedError | ConfigError) -> None:
         step.record.state = "failed"
+        if isinstance(error, RefusedError) and error.reason:
+            step.progress.reason = error.reason
         done = sum(other.state == "done" for other in self.intent.steps)
         detail = f"{error}; {done} of {len(self._steps)} steps were done"
         self._save("failed", detail, self.intent.condition or "refused")

@@ -19,9 +19,10 @@ from keeper.settings.network import ChainSpec
 from keeper.settings.waits import QUIET_FILL_S
 
 SELF_FILL_S = 90.0
-"""After this time the client fills its own order. Keepers skip orders that pay too little."""
+"""After this time the client fills its own order, because keepers may be absent."""
 MAX_READ_ORDERS = 16
 """An owner can queue eight orders, and flows and triggers add theirs."""
+_CANCELLING = "the venue cancels the order, so the position is unchanged; remove the order"
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,18 +81,28 @@ def stop_warning(connection: Connection, chain: ChainSpec, market: str) -> str:
     return ""
 
 
-def fill_oldest(connection: Connection, chain: ChainSpec) -> str:
+def fill_oldest(
+    connection: Connection, chain: ChainSpec, description: str = "fill the oldest pending order"
+) -> str:
     """Fill the account's oldest order, keep the fill fee, and return the transaction's hash."""
     data = call_data("Perps", "fill", connection.account, connection.account)
     call = ContractCall(connection.address(chain, "Perps"), data)
-    return connection.send(chain.id, [call], "fill the oldest pending order").transaction
+    return connection.send(chain.id, [call], description).transaction
+
+
+def _skipped_fee(connection: Connection, chain: ChainSpec) -> int | None:
+    """Return the oldest order's fill fee if its price is known and keepers would skip it."""
+    try:
+        (fee,) = read_venue(connection, chain, "fill", connection.account, connection.account)
+    except RefusedError:  # there is none, or it has no price yet
+        return None
+    return int(fee) if fee < read_venue(connection, chain, "fill_fee")[0] else None
 
 
 def fill_if_unpaid(connection: Connection, chain: ChainSpec) -> None:
     """Fill the oldest order if keepers would skip it, such as that of a trigger that has ended."""
-    with suppress(RefusedError):  # there is none, or it has no price yet
-        (fee,) = read_venue(connection, chain, "fill", connection.account, connection.account)
-        if fee < read_venue(connection, chain, "fill_fee")[0]:
+    with suppress(RefusedError):
+        if _skipped_fee(connection, chain) is not None:
             fill_oldest(connection, chain)
 
 
@@ -102,6 +113,24 @@ class OwnFills:
         self._connection = connection
         self._chain = chain
         self._due_at = time.monotonic() + SELF_FILL_S
+        self._has_tried_skipped = False
+
+    def fill_if_skipped(self) -> bool:
+        """Fill the only pending order if keepers skip it, and return whether that was tried.
+
+        A close that the venue will cancel pays no fee. It is tried once, so that a wallet's user
+        who declines is not asked at every poll.
+        """
+        connection, chain = self._connection, self._chain
+        fee = None if self._has_tried_skipped else _skipped_fee(connection, chain)
+        if fee is None or pending_orders(connection, chain) != 1:  # keepers fill a longer queue
+            return False
+        self._has_tried_skipped = True
+        try:
+            fill_oldest(connection, chain, "fill the order" if fee else _CANCELLING)
+        except RefusedError as error:
+            connection.progress(f"the client could not fill the order: {error.what}")
+        return True
 
     def try_if_due(self) -> str:
         """Return the cause if an attempt has found a stalled order, or else an empty text."""

@@ -268,8 +268,13 @@ def wait_for_fill(connection: Connection, trade: Trade, *, until_stalled: bool =
     fills = connection.watch(chain.id, venue, (topic("Perps", "Filled"), account), trade.block)
     own_fills = OwnFills(connection, chain)
 
+    def logged() -> bytes | None:
+        return next((log.data for log in fills() if unsigned(log.data, 0) == trade.number), None)
+
     def filled() -> bytes | None:
-        data = next((log.data for log in fills() if unsigned(log.data, 0) == trade.number), None)
+        data = logged()
+        if data is None and own_fills.fill_if_skipped():
+            data = logged()
         if data is None and (cause := own_fills.try_if_due()) and until_stalled:
             raise StillPendingError(cause)
         return data
@@ -278,6 +283,7 @@ def wait_for_fill(connection: Connection, trade: Trade, *, until_stalled: bool =
         "the next price and the fill",
         filled,
         "the order stays pending; run `keeper trade account fill`",
+        backoff=0.02,  # a trader whose close is cancelled must learn that within seconds
         expected_s=fill_s(connection, chain),
     )
     # The words of a `Filled` event are: number, market, size, price, reason for a cancellation.

@@ -383,15 +383,21 @@ class Planner:
         return markets
 
     def _add_trade(
-        self, market: perps.Market, size: int, slippage_ppm: int, *, buys: bool, close: bool
+        self, market: perps.Market, size: int, slippage_ppm: int | None, *, buys: bool, close: bool
     ) -> None:
-        worst = market.price_e8 * (PPM + (slippage_ppm if buys else -slippage_ppm)) // PPM
+        """Add an order. Without `slippage_ppm`, it accepts any price."""
+        worst, limit = 0, "with no price limit"
+        if slippage_ppm is not None:
+            worst = market.price_e8 * (PPM + (slippage_ppm if buys else -slippage_ppm)) // PPM
+            limit = f"and no worse than {dollars(worst // 100)}"
         text = (
             f"{market.describe(size, close)} on chain {market.chain.id} at about"
-            f" {dollars(market.price_e8 // 100)}, and no worse than {dollars(worst // 100)}"
+            f" {dollars(market.price_e8 // 100)}, {limit}"
         )
         venue = market.chain, market.name, market.price_e8
         if close and (warning := close_warning(self.connection, *venue)):
+            if not worst:
+                raise RefusedError(warning, remedy="wait, or accept it with a maximum slippage")
             self.warn(f"FEEDS DISAGREE: {warning}")
         if close:
             self.warn(stop_warning(self.connection, market.chain, market.name))

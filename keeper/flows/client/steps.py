@@ -26,9 +26,15 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Progress(msgspec.Struct, kw_only=True):
-    """The observations of a step. `outcome` is its result in words."""
+    """The observations of a step.
+
+    Args:
+        outcome: its result in words.
+        reason: the contract's or the keepers' name for the cause of a refusal.
+    """
 
     outcome: str | None = None
+    reason: str | None = None
 
 
 class CallProgress(Progress, kw_only=True):

@@ -24,6 +24,7 @@ from keeper.flows.client.closing import liquidation_warning
 from keeper.flows.client.preview import OrderPreview, preview_order, withdrawal_effect
 
 Planned = tuple[TraderIntent, OrderPreview | None]
+OPENING_SLIPPAGE_PPM = 20_000
 
 
 def read_number(text: str, decimals: int, field: str) -> int:
@@ -101,23 +102,28 @@ class _OrderForm(_Form, tag="trade"):
     chain: str
     side: Literal["long", "short", "close"]
     size: str
-    slippage: str = "2"
+    slippage: str = ""
 
     def plan(self, client: Client) -> Planned:
         connection = client.connection
         market = perps.read_market(connection, connection.chain(self.chain), self.market)
-        slippage_ppm = min(PPM - 1, _percent_ppm(self.slippage, "Slippage"))
         position = connection.account, symbol(market.name)
         ((held, *_),) = read_venue(connection, market.chain, "position", *position)
         plan = self._close if self.side == "close" else self._open
-        return plan(client, market, held, slippage_ppm)
+        return plan(client, market, held)
 
-    def _open(self, client: Client, market: perps.Market, held: int, slippage_ppm: int) -> Planned:
+    def _slippage_ppm(self, *, close: bool) -> int | None:
+        """Return the limit. A close has none by default, because it must succeed in a crash."""
+        if not self.slippage.strip():
+            return None if close else OPENING_SLIPPAGE_PPM
+        return min(PPM - 1, _percent_ppm(self.slippage, "Slippage"))
+
+    def _open(self, client: Client, market: perps.Market, held: int) -> Planned:
         sign, planner = 1 if self.side == "long" else -1, _planner(client)
         if held * sign < 0:
             raise RefusedError("the account has the opposite position", remedy="close it first")
         size = self._opening_size(client, market)
-        intent = planner.trade(market, sign * size, slippage_ppm, close=False)
+        intent = planner.trade(market, sign * size, self._slippage_ppm(close=False), close=False)
         text = _plain(size, market.decimals)
         order = client.preview(market.name, text, chain=self.chain, short=sign < 0)
         if order.missing_collateral_uusd and planner.check:
@@ -127,7 +133,7 @@ class _OrderForm(_Form, tag="trade"):
             )
         return intent, order
 
-    def _close(self, client: Client, market: perps.Market, held: int, slippage_ppm: int) -> Planned:
+    def _close(self, client: Client, market: perps.Market, held: int) -> Planned:
         if not held:
             raise RefusedError(f"the account has no position in {market.name} at this venue")
         connection, size = client.connection, _amount(self.size, market.decimals, abs(held), "Size")
@@ -145,7 +151,8 @@ class _OrderForm(_Form, tag="trade"):
         if warning and planner.check:
             raise RefusedError(warning, remedy="deposit, or close each side in turn in small parts")
         planner.warn(warning)
-        return planner.trade(market, -size if held > 0 else size, slippage_ppm, close=True), order
+        change = -size if held > 0 else size
+        return planner.trade(market, change, self._slippage_ppm(close=True), close=True), order
 
     def _opening_size(self, client: Client, market: perps.Market) -> int:
         """Return the size of `0.5`, of `$1500`, or of `2x`, which is twice the equity."""

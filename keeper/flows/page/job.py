@@ -16,6 +16,7 @@ from keeper.common.formatting import chain_name
 from keeper.common.units import ChainId
 from keeper.flows.client import Client
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction
+from keeper.flows.page.wallet_chains import chain_offer
 from keeper.web.wallet_queue import WalletQueue
 
 log = structlog.get_logger(__name__)
@@ -157,6 +158,7 @@ class IntentJob:
             "intent": self._id,
             "chain": hex(chain),
             "chain_name": chain_name(chain),
+            "chain_offer": chain_offer(chain, self._shared.endpoints[chain]),
             "transaction": {"to": transaction["to"], "data": transaction["data"], "value": value},
         }
         if not self._stopped.is_set():

@@ -9,9 +9,10 @@ let wanted, shown = null, timer, isAsking = false, isConfirming = false;
 function figures({ intent, order } = {}) {
   const wait = order?.wait_s ?? intent?.expected_s, daily = order?.rates?.daily_uusd;
   if (wanted.fields.form === "protect") return [];
+  const worst = intent?.steps.at(-1)?.terms.worst_e8;
   const trade = [
     ["Order value", usd(order?.notional_uusd)],
-    ["Worst price", price(intent?.steps[0]?.terms.worst_e8)],
+    ["Worst price", worst === 0 ? "No limit" : price(worst)],
     ["Liquidation price", price(order?.liquidation_price_e8)],
     ["Health afterwards", health(order?.health_ppm)],
     order?.rates && ["Funding, borrowing a year", `${percent(order.rates.funding_rate_ppm)}, ${percent(order.rates.borrowing_rate_ppm)}`],

@@ -18,7 +18,7 @@ const POSITIONS = {
   Liquidation: (row) => price(row.liquidation_price_e8),
   Funding: (row) => usd(row.funding_uusd),
   "Profit after fees": (row) => result(row.net_profit_uusd),
-  "": (row) => html("span", "chips", button("Protect", "protect", {}, row), button("Close", "trade", { side: "close", size: "100%" }, row)),
+  "": (row) => html("span", "chips", button("Protect", "protect", {}, row), button("Close", "trade", { side: "close", size: "100%", slippage: "" }, row)),
 };
 const HISTORY = {
   Trade: (row) => html("span", { title: row.transaction }, html("b", row.kind === "liquidation" ? "act" : "", title(row.kind)),

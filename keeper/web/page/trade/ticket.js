@@ -46,6 +46,7 @@ function showForm() {
   if (form.id === "trade") fields.chain = String(market?.chain ?? "");
   const chips = ["long", "short"].includes(fields.side) ? LEVERAGES : fields.source === "wallet" ? [] : PARTS;
   if ($(".chips", form)) redraw($(".chips", form), chips, () => chips.map((value) => html("button", { class: "chip", type: "button", value }, value)));
+  if (form.id === "trade") form.elements.slippage.placeholder = fields.side === "close" ? "No limit" : "2";
   if ($(".hint", form)) write($(".hint", form), hint(fields));
   requestPreview({ fields, isFilled: amounts(form).some((input) => input.value.trim()), canSign: Boolean(state.signer) });
 }
@@ -84,6 +85,7 @@ $("main").addEventListener("input", ({ target }) => {
   isUntouched = false;
   const [amount] = amounts(form);
   if (target.name === "side" && /[%×x]/.test(amount.value)) amount.value = ""; // it was a part of something else
+  if (target.name === "side" && target.value === "close") form.elements.slippage.value = ""; // it was an opening's limit
   showForm();
 });
 $("#ticket").addEventListener("submit", (event) => event.preventDefault());

@@ -26,11 +26,16 @@ export async function call(method, ...params) {
   return wallet.request({ method, params });
 }
 
-async function selectChain({ chain, chain_name }) {
+async function selectChain({ chain, chain_name, chain_offer: offer }) {
   const selected = async () => Number(await call("eth_chainId")) === Number(chain);
+  const select = () => call("wallet_switchEthereumChain", { chainId: chain });
   if (await selected()) return;
-  await call("wallet_switchEthereumChain", { chainId: chain }).catch((error) => {
-    throw error.code === UNKNOWN_CHAIN ? new Error(`Add ${chain_name} to your wallet, and continue.`) : error;
+  await select().catch(async (error) => {
+    if (error.code !== UNKNOWN_CHAIN) throw error;
+    const byHand = new Error(`Add ${chain_name} to your wallet, and continue.`);
+    if (!offer) throw byHand;
+    await call("wallet_addEthereumChain", offer).catch(() => { throw byHand; });
+    if (!await selected()) await select(); // a wallet need not select the chain that it adds
   });
   if (!await selected()) throw new Error(`Select ${chain_name} in your wallet, and continue.`);
 }
