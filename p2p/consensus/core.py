@@ -845,8 +845,8 @@ class Consensus:
         tick = self.chain.tick_of(parent) if parent else None
         starts_at = now if tick is None else max(now, self.timing.start_of(tick + 1))
         self._view_started_at = starts_at
-        # `grace_s` is how long a leader with a quorum of observations waits for the rest.
-        timeout = self.timing.grace_s + VIEW_BOUNDS * self._timeout.bound_s
+        # The grace is how long a leader with a quorum of observations waits for the rest.
+        timeout = self.timing.longest_grace_s + VIEW_BOUNDS * self._timeout.bound_s
         self._timers.set(TimerKind.DEADLINE, starts_at + timeout)
 
     def _prune(self, view: int) -> None:
@@ -973,7 +973,7 @@ class Consensus:
             return None
         waits = []
         for tick in self._observations.ticks(after, current):
-            ready = self._observations.ready_at(tick, self.committee.size, self.timing.grace_s)
+            ready = self._observations.ready_at(tick, self.committee.size, self._grace_s(tick, now))
             if ready is not None and ready <= now:
                 return tick
             if ready is not None:
@@ -981,6 +981,12 @@ class Consensus:
         if waits:
             self._timers.set(TimerKind.PROPOSE, min(waits))
         return None
+
+    def _grace_s(self, tick: int, now: float) -> float:
+        """Return how long to wait for a tick's missing observations after those of a quorum."""
+        missing = self._observations.missing(tick, self.committee.size)
+        are_silent = all(self._presence.is_silent(member, now) for member in missing)
+        return self.timing.grace_s if are_silent else self.timing.longest_grace_s
 
     # helpers of the rules
 

@@ -43,6 +43,15 @@ class Timing:
     """Whether a keeper may skip views in order to recover. It is False only in the replay of a
     recording from release 0.4.0 or earlier.
     """
+    active_grace_s: float = 0.0
+    """The leader waits this long instead of `grace_s`, if that is longer, while it lacks the
+    observation of a member that is not silent. It is 0 in recordings up to release 0.5.0.
+    """
+
+    @property
+    def longest_grace_s(self) -> float:
+        """The most by which a missing observation delays a view."""
+        return max(self.grace_s, self.active_grace_s)
 
     def tick_at(self, now: float) -> int:
         """Return the number of the tick that `now` is in; 0 before the genesis."""

@@ -47,6 +47,10 @@ class Observations:
             return None
         return since if len(self._ticks[tick]) == members else since + grace_s
 
+    def missing(self, tick: int, members: int) -> list[int]:
+        """Return the members whose observation of a tick is not here."""
+        return [member for member in range(members) if member not in self._ticks.get(tick, {})]
+
     def ticks(self, after: int, until: int) -> list[int]:
         """Return ticks with a quorum in (after, until], newest first."""
         return sorted((t for t in self._quorum_at if after < t <= until), reverse=True)

@@ -119,16 +119,22 @@ def pack_timing(timing: Timing) -> list[float]:
     return [
         timing.genesis, timing.tick_s, timing.bound_s, timing.grace_s, timing.skip_s,
         timing.heartbeat_s, timing.beat_s, timing.max_steps, timing.skips,
+        *([timing.active_grace_s] if timing.active_grace_s else []),
     ]  # fmt: skip
 
 
 def _read_timing(values: list[Any]) -> Timing:
-    """Return the timing of a header. It lacks `max_steps` up to 0.3.0, and `skips` up to 0.4.0."""
+    """Return the timing of a header.
+
+    It lacks `max_steps` up to 0.3.0, `skips` up to 0.4.0, and an `active_grace_s` of 0.
+    """
     seconds, steps = [float(value) for value in values[:7]], values[7:8] or [_OLD_MAX_STEPS]
-    if values[8:] not in ([], [False], [True]) or steps[0] not in range(_MOST_STEPS):
+    if values[8:9] not in ([], [False], [True]) or steps[0] not in range(_MOST_STEPS):
         raise ValueError("not a number of steps")
     timing = Timing(*seconds)  # type: ignore[arg-type]
-    return replace(timing, max_steps=int(steps[0]), skips=any(values[8:]))
+    (active_grace_s,) = map(float, values[9:] or [0.0])
+    skips = any(values[8:9])
+    return replace(timing, max_steps=int(steps[0]), skips=skips, active_grace_s=active_grace_s)
 
 
 def read_header(entry: list[Any]) -> tuple[Committee, int, Timing, Start]:

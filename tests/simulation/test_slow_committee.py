@@ -72,5 +72,8 @@ def test_a_flight_record_is_replayed_with_the_timeouts_of_its_release() -> None:
     committee = slow_cluster(0, 0).committee
     (header,) = entries(io.BytesIO(pack_header(committee, 0, TIMING, Start())))
     assert read_header(header)[2] == TIMING
+    waiting = replace(TIMING, active_grace_s=0.25)
+    (newer,) = entries(io.BytesIO(pack_header(committee, 0, waiting, Start())))
+    assert read_header(newer)[2] == waiting
     del header[4][6:]
     assert read_header(header)[2] == replace(TIMING, max_steps=8, skips=False)

@@ -500,6 +500,33 @@ def test_a_backward_clock_jump_shifts_the_timers(bench: Bench) -> None:
     assert bench.core.deadline == pytest.approx(due - 3600.0), "moved once"
 
 
+@pytest.mark.parametrize(
+    ("heard_at", "observes_at", "proposes_at", "attached"),
+    [(9.5, 10.15, 10.15, 4), (9.5, None, 10.25, 3), (0.5, None, 10.05, 3)],
+    ids=["distant", "slow", "silent"],
+)
+def test_a_leader_waits_a_bounded_time_for_an_active_members_observation(
+    heard_at: float, observes_at: float | None, proposes_at: float, attached: int
+) -> None:
+    log, timing = MemoryLog(), replace(TIMING, bound_s=100.0, active_grace_s=0.25)
+    log.write((OpenedLog(COMMITTEE.config),))
+    me = Bench().leader
+    core = Consensus(COMMITTEE, me, SIGNERS[me], ToyApplication(COMMITTEE.config), log, timing)
+    core.start(0.5)
+    begin(core)
+    far, *near = set(range(4)) - {me}
+    for member, at in ((far, heard_at), *((member, 9.5) for member in near)):
+        core.receive(member, Heartbeat(1, COMMITTEE.config, 1, 0, COMMITTEE.config, (), 1, 0), at)
+    core.tick(9.5)
+    effects = [effect for one in seen(10, (me, *near)) for effect in core.observe(one, 10.0)]
+    assert not [effect for effect in effects if isinstance(effect, Broadcast)]
+    now = observes_at or core.deadline
+    assert now == pytest.approx(proposes_at)
+    effects = core.observe(seen(10, (far,))[0], now) if observes_at else core.tick(now)
+    (sent,) = (effect.message for effect in effects if isinstance(effect, Broadcast))
+    assert len(sent.observations) == attached
+
+
 def test_rejected_bodies_do_not_pile_up(bench: Bench) -> None:
     bench.application.answer = Wrong(Reason.WRONG_CUT)
     for view in range(1, 60):
