@@ -36,6 +36,8 @@ class StreamProtocol(StrEnum):
     """The margin accounts after a final block: whole in version 1, in parts in version 2."""
     CHECKPOINT = "/flowkeeper/checkpoint/1"
     """The newest final block with its certificate."""
+    BACKUP = "/flowkeeper/backup/1"
+    """The final block in the backup from which a keeper was restored, and the state after it."""
     TABLE = "/flowkeeper/table/1"
     """The indexed events of one chain at a recent block."""
     OWNERS = "/flowkeeper/owners/1"

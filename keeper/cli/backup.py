@@ -20,8 +20,8 @@ def create(
 ) -> None:
     """Write the settings, encrypted keys, databases and running policies into one file.
 
-    The keeper may keep running. Other files in the home are left out and listed. The password is
-    never included, so store it separately.
+    The keeper may keep running. A network keeper's backup has the newest agreed state. Other files
+    in the home are left out and listed. The password is never included, so store it separately.
     """
     others = not_backed_up(home.resolve())
     size = save(home.resolve(), file.expanduser())

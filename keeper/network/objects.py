@@ -180,6 +180,7 @@ class MemberStatus(ApiObject):
     sealed_view: int  # the newest sealed view
     stalled: bool  # whether no block became final here for ten ticks
     evidence: int  # the proven equivocations; replaces the key of `NetworkKeeperStatus`
+    observed_ppm: int | None  # the share of the last 300 final blocks with its observation
 
 
 class FinalViewStatus(ApiObject):

@@ -7,7 +7,7 @@ A backup contains only files that `home_files.py` declares, so it never contains
 
 A backup is older than the keeper's last vote. It therefore holds no votes, and a restored home is
 marked (`earlier_home.py`). Transactions, bridge messages in transit, earnings and peers' addresses
-are kept.
+are kept, and so is the newest certified state (`backup_state.py`).
 """
 
 import gzip
@@ -26,6 +26,7 @@ from typing import IO, cast
 
 from keeper.common.errors import ConfigError
 from keeper.common.text import printable
+from keeper.node.backup_state import add_newest_state
 from keeper.node.earlier_home import RESTORED_FILE, mark_restored
 from keeper.settings import config
 from keeper.settings.home_files import Backup, backup_of
@@ -132,6 +133,7 @@ def _copy_database(source: Path, target: Path) -> None:
             if kind == "table":
                 copy.execute(f'INSERT INTO main."{name}" SELECT * FROM home."{name}"')  # noqa: S608 its own names
         copy.executemany("DELETE FROM main.schema WHERE name = ?", [(r,) for r in EXCLUDED_SCHEMAS])
+        add_newest_state(copy)
         copy.execute("COMMIT")
 
 

@@ -25,6 +25,12 @@ def mark_restored(keys: Path) -> None:
     _write(keys / SIGNED_MARKER_FILE, "these keys may have signed payments\n")
 
 
+def restored_at(keys: Path) -> int | None:
+    """Return the Unix time at which the home was restored, or None if it never was."""
+    path = keys / RESTORED_FILE
+    return int(path.read_text()) if path.exists() else None
+
+
 def mark_imported(keys: Path) -> None:
     """Record that the keys come from elsewhere, where they may have had a seat."""
     _write(keys / IMPORTED_FILE, "these keys may have voted in another home\n")

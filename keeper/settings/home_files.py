@@ -45,6 +45,7 @@ HOME_FILES = {
     "keys/coins.signed": Backup.COPY,
     "keys/restored": Backup.SKIP,  # each restore writes its own
     "resume.request": Backup.SKIP,  # the operator's consent, until the member has read it
+    "resume.answer": Backup.SKIP,
     "keys/imported": Backup.SKIP,  # `keys/restored` takes its place
     "keeper.db": Backup.DATABASE,
     "guard.db": Backup.DATABASE,

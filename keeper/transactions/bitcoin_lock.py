@@ -88,6 +88,13 @@ class BitcoinLock:
             rows.execute("INSERT INTO coin_lock_began VALUES (1)")
         self._initialized = True
 
+    def is_frozen(self, coin: bytes) -> bool:
+        """Return whether an unspent output may have been held by an earlier lock that is lost."""
+        if not self._initialized:
+            return self._marker.exists()
+        query = "SELECT 1 FROM coin_lock WHERE coin = ? AND decision = X''"
+        return bool(self._store.read(query, (coin,)))
+
     def release_spent(self, unspent: Collection[bytes]) -> None:
         """Delete the locks of UTXOs whose spend is deeply confirmed, and their related locks.
 

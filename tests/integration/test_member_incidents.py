@@ -16,13 +16,15 @@ pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
     "incident",
     [
         "two-restores",
+        "all-restored",
         "lost-transactions",
         pytest.param("reverted-while-stopped", marks=pytest.mark.long),
         pytest.param("replayed-transactions", marks=pytest.mark.long),
         pytest.param("reverted-hub", marks=pytest.mark.long),
         pytest.param("slow-finality", marks=pytest.mark.long),
         pytest.param("open-auctions", marks=pytest.mark.long),
-        pytest.param("all-restored", marks=pytest.mark.long),
+        pytest.param("stateless-backups", marks=pytest.mark.long),
+        pytest.param("outdated-backups", marks=pytest.mark.long),
     ],
 )
 def test_the_members_handle_an_incident(incident: str, tmp_path: Path) -> None:

@@ -133,7 +133,12 @@ class DashboardFixture:
             SimpleNamespace(tick=None, report=None, conservation=conservation),
             None,
         )
-        self.work.session = SimpleNamespace(missing_votes=dict, lost_logs=(), last_error="")
+        self.work.session = SimpleNamespace(
+            missing_votes=dict,
+            lost_logs=(),
+            last_error="",
+            observation_share=SimpleNamespace(ppm=None),
+        )
         self.work.auction = SimpleNamespace(
             policy=SimpleNamespace(host=SimpleNamespace(faults={})),
             filler=None,

@@ -45,8 +45,11 @@ def build_decision_call(network: NetworkSpec, decision: Decision, view: SealedVi
 
 
 def submission_id(subject: bytes, view: SealedView) -> bytes:
-    """Return an idempotency key. A submission with votes is another call, so it gets its own."""
-    return subject if view.votes is None else subject + b"votes"
+    """Return an idempotency key. A submission with votes is another call, so it gets its own.
+
+    A restored keeper may hold the votes of another quorum than the one in its earlier call.
+    """
+    return subject if view.votes is None else subject + keccak(repr(view.votes).encode())
 
 
 def first_deadline(network: NetworkSpec, view: SealedView) -> int:
@@ -111,7 +114,7 @@ class Authorizations:
             return False
         data = encode_call("Snapshots", "ensure_votes", *view.votes)
         salt = chain.to_bytes(8, "big") + deadline.to_bytes(8, "big")  # differs per decision
-        idempotency_key = keccak(b"root" + salt + view.archived.root)
+        idempotency_key = keccak(b"root" + salt + data)
         request = SETTLEMENT_PROFILE.request(
             idempotency_key, Call(chain, snapshots, data), deadline, "keep a root by votes"
         )

@@ -48,9 +48,12 @@ from keeper.network.epoch.follower import FollowerWork
 from keeper.network.epoch.member import MemberWork, rules
 from keeper.network.epoch.next_committee import NextCommitteeKeygen
 from keeper.network.epoch.registry import CommitteeRegistry
+from keeper.network.epoch.resume import Resumer
+from keeper.network.epoch.session import ConsensusSession
 from keeper.network.epoch.unbonding import UnbondingEnd
 from keeper.network.objects import GeneratedKeyStatus
 from keeper.network.status.snapshots import SnapshotRoutes
+from keeper.network.sync.newest_state import AdoptableState
 from keeper.node.earlier_home import mark_imported, mark_restored_if_imported
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
@@ -95,6 +98,10 @@ class EpochManager:
         self._first_ceremony: KeyCeremony | None = None
         self._abandoned = 0
         """The latest epoch that the network finished without this keeper."""
+        self._resumer = Resumer(parts, self.registry, self._session, self._restart_from)
+        self._work_scope = trio.CancelScope()
+        self._newer_state: AdoptableState | None = None
+        """A state that the operator has agreed to continue from, until its epoch has started."""
 
     @property
     def _keys(self) -> Keys:
@@ -167,6 +174,7 @@ class EpochManager:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.keygen.run)
             nursery.start_soon(self.parts.restarter.run, "unbonding reader", self._unbonding.run)
+            nursery.start_soon(self.parts.restarter.run, "resume requests", self._resumer.run)
             while True:
                 epoch = self._next_epoch()
                 if epoch is not None:
@@ -176,6 +184,14 @@ class EpochManager:
                 else:
                     self.phase = "waiting"  # for the local index to catch up with the archive
                     await trio.sleep(POLL_S)
+
+    def _session(self) -> ConsensusSession | None:
+        work = None if self._work_scope.cancel_called else self.work
+        return work.session if isinstance(work, MemberWork) else None
+
+    def _restart_from(self, state: AdoptableState) -> None:
+        self._newer_state = state
+        self._work_scope.cancel()
 
     def _next_epoch(self) -> Epoch | None:
         newest, stored = self.registry.newest(), self.parts.archive.state()
@@ -364,6 +380,8 @@ class EpochManager:
             self.work = MemberWork(
                 self.parts, self._config, committee, share, self.registry, self.keygen, earlier
             )
+            if self._newer_state is not None:
+                self.work.session.consent_to_resume()
         else:
             self.phase = "follower"
             self.work = FollowerWork(
@@ -375,7 +393,18 @@ class EpochManager:
                 self.registry,
                 self.keygen,
             )
-        closed = await self.work.run()
-        if not closed:
-            log.warning("left_behind", epoch=epoch.number)
-            self._abandoned = epoch.number
+        await self._run_work(self.work, epoch)
+
+    async def _run_work(self, work: MemberWork | FollowerWork, epoch: Epoch) -> None:
+        self._newer_state = None
+        with trio.CancelScope() as self._work_scope:
+            if not await work.run():
+                log.warning("left_behind", epoch=epoch.number)
+                self._abandoned = epoch.number
+        self._work_scope.cancel()  # the session has ended, and takes no more requests
+        self._adopt_newer_state()
+
+    def _adopt_newer_state(self) -> None:
+        if self._newer_state is not None:
+            self._resumer.adopt(self._newer_state)
+            self._abandoned = 0

@@ -364,6 +364,7 @@ class MemberWork:
             sealed_view=session.state.sealed_view,
             stalled=session.core.is_stalled,
             evidence=session.evidence,
+            observed_ppm=session.observation_share.ppm,
         ).json()
         value |= self.auction.status()
         value |= RunnersStatus(

@@ -14,7 +14,6 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
 
 import structlog
 import trio
@@ -32,9 +31,9 @@ from keeper.network.epoch.derivation_thread import DerivationThread
 from keeper.network.epoch.final_state import FinalState, ViewGauges, epoch_start
 from keeper.network.epoch.member_clock import MemberClock
 from keeper.network.epoch.missing_votes import missing_vote_text
+from keeper.network.epoch.observation_share import ObservationShare
 from keeper.network.epoch.observer import BidSource, ChainObserver
-from keeper.network.epoch.resume_request import take_request
-from keeper.node.earlier_home import RESTORED_FILE
+from keeper.node.earlier_home import restored_at
 from keeper.settings.rules import RULE_SETS, rules_of
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import CutBlock, DecisionRule
@@ -75,6 +74,10 @@ log = structlog.get_logger(__name__)
 INITIAL_DELAY_BOUND_S = 0.15
 """The initial message delay bound Δ: one intercontinental hop plus processing. It adapts to slower
 networks and busy machines.
+"""
+OBSERVATION_WAIT_S = 0.25
+"""How long a leader with a quorum of observations waits for those of the other active members, but
+at most half a tick. Rewards count observations, and a hop between continents takes up to 0.15 s.
 """
 HEARTBEAT_S = 1.5
 """The heartbeat interval of an idle member."""
@@ -196,7 +199,12 @@ class ConsensusSession:
             skip_s=INACTIVE_AFTER_S,
             heartbeat_s=HEARTBEAT_S,
             beat_s=HEARTBEAT_S,
+            active_grace_s=min(OBSERVATION_WAIT_S, parts.network.tick_ms / 2000),
         )
+        self.observation_share = ObservationShare(index, timing.tick_at(CLOCK.unix()))
+        self._consent = trio.Event()
+        restored_s = restored_at(parts.home / "keys")
+        self._restored_tick = timing.tick_at(min(restored_s, CLOCK.unix())) if restored_s else -1
         self._journal = Journal(parts.store)
         self._journal.store_committee(committee)
         inner = (committee, index, signer, self.application, self._log, timing)
@@ -342,7 +350,7 @@ class ConsensusSession:
             nursery.start_soon(self._publish_own)
             nursery.start_soon(self._flush_journal)
             nursery.start_soon(self._publish_heads)
-            nursery.start_soon(self._read_resume_requests)
+            nursery.start_soon(self._pass_consent)
             nursery.start_soon(self.state.run)
             nursery.start_soon(self._derivation.run, self._retry)
             nursery.start_soon(self._retry_restored)
@@ -374,18 +382,18 @@ class ConsensusSession:
         """
         keys = self.parts.home / "keys"
         marker = keys / f"epoch-{self.committee.epoch}.voted"
-        if marker.exists() or self._began_before_restoring(keys / RESTORED_FILE):
+        if marker.exists() or self._began_before_restoring(restored_at(keys)):
             return False
         marker.write_text("this keeper has voted in this epoch; keep its database with its keys\n")
         return True
 
-    def _began_before_restoring(self, restored: Path) -> bool:
+    def _began_before_restoring(self, restored_s: int | None) -> bool:
         """Return whether the data was restored from a backup after this epoch began."""
-        if not restored.exists():
+        if restored_s is None:
             return False
         network = self.parts.network
         began_ms = network.genesis_time_ms + self.start.tick * network.tick_ms
-        return began_ms <= int(restored.read_text()) * 1000
+        return began_ms <= restored_s * 1000
 
     async def _retry_indexed(self, watcher: Watcher) -> None:
         """Retry pending validations whenever a block is indexed."""
@@ -439,12 +447,15 @@ class ConsensusSession:
             await self.consensus.call(partial(self._set_heads, heads))
             await aligned_sleep(HEARTBEAT_S if abstention else HEADS_REFRESH_S)
 
-    async def _read_resume_requests(self) -> None:
+    def consent_to_resume(self) -> None:
+        """Help to end a halt, even if that abandons final blocks that no peer supplies."""
+        self._consent.set()
+
+    async def _pass_consent(self) -> None:
         while True:
-            await aligned_sleep(HEADS_REFRESH_S)
-            if take_request(self.parts.home, self.committee.epoch, self.state.view):
-                log.warning("resume_requested", view=self.state.view)
-                await self.consensus.call(lambda: self.core.resume(self._clock()))
+            await self._consent.wait()
+            self._consent = trio.Event()
+            await self.consensus.call(lambda: self.core.resume(self._clock()))
 
     def _set_heads(self, heads: tuple[tuple[int, int], ...]) -> tuple[Effect, ...]:
         return self.core.set_heads(heads, self._clock())
@@ -466,10 +477,13 @@ class ConsensusSession:
     def _on_effect(self, effect: Effect) -> None:
         match effect:
             case Finalized(view=view, root=root):
-                self._seals.offer(FinalView(view, root))
+                # A second seal would differ from the one in the restored transactions.
+                if effect.tick > self._restored_tick:
+                    self._seals.offer(FinalView(view, root))
                 self.state.on_finalized(effect)
                 self._gauges.final.set(self.state.view)
                 self._on_observations(effect.observations)
+                self.observation_share.on_final(effect)
             case Jumped(_, view, _):  # consensus skipped ahead to a peer's finalized view
                 log.warning("jumped", view=view)
             case Equivocated(evidence):

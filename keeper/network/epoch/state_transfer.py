@@ -78,7 +78,13 @@ async def request_whole(
     return raw if not raw or has_hash(raw, header.book_hash) else None
 
 
-async def request_parts(network: Network, peer: bytes, digest: bytes, backoff: int) -> bytes:
+async def request_parts(
+    network: Network,
+    peer: bytes,
+    digest: bytes,
+    backoff: int,
+    protocol: StreamProtocol = StreamProtocol.STATE_PARTS,
+) -> bytes:
     """Return the unverified bytes of a peer's state after a block.
 
     Raises:
@@ -92,7 +98,7 @@ async def request_parts(network: Network, peer: bytes, digest: bytes, backoff: i
             next_at = trio.current_time() + PART_INTERVAL_S
             request = digest + len(parts).to_bytes(4, "big")
             try:
-                parts.append(await network.request(peer, StreamProtocol.STATE_PARTS, request))
+                parts.append(await network.request(peer, protocol, request))
             except RemoteFault as fault:
                 refusals += 1
                 if fault.reason is not Reason.REFUSED or refusals == MAX_REFUSALS:

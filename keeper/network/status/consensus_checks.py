@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from keeper.common.clock import CLOCK, NEVER, Clock
 from keeper.common.condition import Condition, Remedy, State, bad, check, ok, unknown
-from keeper.common.formatting import count, keeper_name
+from keeper.common.formatting import count, keeper_name, rate_text
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.final_state import FinalState
 from keeper.network.epoch.manager import EpochManager
@@ -27,6 +27,8 @@ CATCH_UP_S = 20.0
 """Late views are not announced for this long after an epoch's start, or the return of a quorum."""
 SEAL_GAP = 20
 """Alert threshold for final views without a seal. A healthy committee has one or two."""
+LOW_SHARE_PPM, RECOVERED_SHARE_PPM = 850_000, 950_000
+"""Alert threshold for a member's share of observations, and the share that ends the alert."""
 CHECK_PEERS = Remedy("See which peers are missing:", "keeper network peers")
 RESUME = Remedy(
     "If no member with a vote log can return, at least a third of the members, including all that"
@@ -43,6 +45,7 @@ class ConsensusConditions:
     def __init__(self, parts: NodeComponents, epochs: EpochManager, clock: Clock = CLOCK) -> None:
         self._parts, self._epochs, self._clock = parts, epochs, clock
         self._epoch, self._lacked_quorum = 0, False
+        self._has_low_share = False
         self._disturbed_at = NEVER
         """When this node first saw the active epoch, or last lost or regained a quorum."""
 
@@ -57,6 +60,7 @@ class ConsensusConditions:
                 yield from _first_views()
             for kind in ("quorum", "held_back", *_FINAL_KINDS, *_SEAL_KINDS, "last_spare"):
                 yield unknown(kind)
+            yield unknown("observations")
             return
         reachable = {row.peer for row in self._parts.p2p.peers() if row.reachable}
         others = {
@@ -91,6 +95,18 @@ class ConsensusConditions:
         else:
             yield (ok if final.state is State.OK and not lacks_quorum else unknown)("last_spare")
         yield from _members(committee, others, missing)
+        yield self._share(member.session.observation_share.ppm) if member else ok("observations")
+
+    def _share(self, ppm: int | None) -> Condition:
+        if ppm is None:
+            return unknown("observations")
+        self._has_low_share = ppm < (RECOVERED_SHARE_PPM if self._has_low_share else LOW_SHARE_PPM)
+        cause = (
+            f"only {rate_text(ppm)} of the newest final blocks have this keeper's observation,"
+            " and its member rewards are that much of a full share"
+        )
+        step = Remedy("Check the clock, the load and the round trips:", "keeper network peers")
+        return check("observations", "", cause * self._has_low_share, step)
 
     @property
     def _is_catching_up(self) -> bool:

@@ -17,6 +17,7 @@ from keeper.common.formatting import (
     chain_name,
     count,
     keeper_name,
+    rate_text,
     sentence,
     short,
     title,
@@ -171,6 +172,8 @@ class NetworkDashboard:
         role = "It verifies the committee's views without voting."
         if isinstance(work, MemberWork):
             role = f"It is member {committee.index_of(self._parts.keys.address)} of the committee."
+            if (share := work.session.observation_share.ppm) is not None:
+                role += f" Its observation is in {rate_text(share)} of the newest blocks."
         quorum = _quorum_text(committee, self._member_rows(committee, work.state.view))
         # `waits` lists everything that this keeper or its committee is waiting for.
         return " ".join([role, quorum, *(sentence(wait.text) for wait in self._epochs.waits())])

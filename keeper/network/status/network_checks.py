@@ -15,6 +15,7 @@ from keeper.common.formatting import chain_name
 from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import BondStatus, bonds
+from keeper.contracts.records.committee import revoked
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.manager import EpochManager
 from keeper.network.epoch.member import MemberWork
@@ -32,7 +33,7 @@ from keeper.node.monitoring.node_checks import chain_condition, unmined_conditio
 from keeper.policy_runtime.control import control_of
 from keeper.settings.early_fills import MISSING_LIMIT, SET_LIMIT, lacks_limit
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.rotation import rotation_of
+from keeper.snapshot.rotation import Rotation, rotation_of
 from policies.api import Kind
 
 log = structlog.get_logger(__name__)
@@ -210,11 +211,13 @@ class NetworkConditions:
     def _agreed_state(self, newest: Snapshot) -> Iterator[Condition]:
         rotation = rotation_of(newest.state)
         cause = (
-            "the key sealed a decision that no keeper made. The members' votes revoke it,"
-            " and a new key is generated; find out whether your key files were copied"
+            "the key sealed a decision that the agreed state lacks. The members' votes revoke it,"
+            " and a new key is generated; unless the committee has returned to an older state,"
+            " find out whether your key files were copied"
         )
         step = Remedy("Follow the key generation:", "keeper status")
-        yield check("stolen", "", cause if rotation and rotation.stolen else "", step)
+        is_stolen = rotation is not None and self._has_live_stolen_key(rotation)
+        yield check("stolen", "", cause * is_stolen, step)
         step = Remedy("Report this as a bug, with the output of:", "keeper status --json")
         yield check("rule", "", "; ".join(newest.failures), step)
         cooldown = self._status.cooldown()
@@ -225,6 +228,17 @@ class NetworkConditions:
         yield ok("breaker")
         for trip in self._status.tripped_breakers():
             yield trip_condition(trip, newest.state.prices)
+
+    def _has_live_stolen_key(self, rotation: Rotation) -> bool:
+        """Return whether a stolen key is not replaced yet, or not revoked on every chain."""
+        if not rotation.stolen or rotation.epoch in rotation.stolen:
+            return bool(rotation.stolen)
+        tables = self._epochs.registry.tables()
+        return any(
+            spec.id not in tables or not revoked(spec, tables[spec.id]).issuperset(rotation.stolen)
+            for spec in self._parts.network.chains
+            if spec.contract("Committee")
+        )
 
     def _check_coins(self, newest: Snapshot) -> None:
         network = self._parts.network

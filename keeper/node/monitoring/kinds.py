@@ -436,6 +436,11 @@ _NETWORK = {
         "A chain's endpoints take 2 s or more to answer, so this keeper's liquidations are late.",
         "Use faster endpoints or a larger plan.",
     ),
+    "observations": AlertKind(
+        SOON, NOTE, "observations", "Your keeper loses rewards.", "Observations are in time again",
+        "Fewer than 85 % of the newest final blocks have this member's observation.",
+        "Check the clock, the machine's load, and the round trips in `keeper network peers`.",
+    ),
     "uncertified": AlertKind(
         SOON, NOTE, "uncertified", "Your bids come too late.", "Bids are certified again",
         "This keeper's bid commitments reach consensus after their round.",

@@ -10,8 +10,10 @@ clock.install()
 
 import json
 import shutil
+import sqlite3
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -27,6 +29,7 @@ from keeper.devnet.scenarios import liquidation
 from keeper.devnet.traders import USD, TraderActions, make_trader, venue_chain
 from keeper.margin.breaker import RestrictedAction
 from keeper.network.deploy.contract_calls import transaction, view
+from keeper.network.epoch.resume_request import OPTION
 from keeper.node import backup
 from tests.support.faults.anvil_client import AnvilClient, NodeError
 from tests.support.faults.inline_policy import instant_policies
@@ -53,8 +56,8 @@ async def all_say(cluster: Cluster, *texts: str) -> bool:
     return all(text in page for page in pages for text in texts)
 
 
-async def resume(member: KeeperProcess) -> tuple[int, str]:
-    words = "network", "committee", "resume", "--yes", "--home", str(member.home)
+async def resume(member: KeeperProcess, *options: str) -> tuple[int, str]:
+    words = "network", "committee", "resume", "--yes", "--home", str(member.home), *options
     with patch("keeper.cli.common.keeper_api.is_running"):  # these nodes do not lock their homes
         done = await trio.run_process([*keeper_command(), *words])
     return done.returncode, " ".join((done.stdout + done.stderr).decode().split())
@@ -68,20 +71,30 @@ async def two_restores(cluster: Cluster) -> None:
     await trade(cluster, 0)
 
 
-async def restore(cluster: Cluster, restored: list[KeeperProcess]) -> None:
-    for member in restored:
+def back_up(members: list[KeeperProcess]) -> None:
+    for member in members:
+        member.home.with_suffix(".tar.gz").unlink(missing_ok=True)
+        backup.save(member.home, member.home.with_suffix(".tar.gz"))
+
+
+async def restore(members: list[KeeperProcess], *, has_state: bool = True) -> None:
+    for member in members:
         member.kill()
-    for member in restored:
+    for member in members:
         await member.stop()
-        backup.save(member.home, file := cluster.folder / f"{member.index}.tar.gz")
         shutil.rmtree(member.home)
-        backup.restore(file, member.home)
-    for member in restored:
+        backup.restore(member.home.with_suffix(".tar.gz"), member.home)
+        if not has_state:  # as from a backup of release 0.5.0
+            with closing(sqlite3.connect(member.home / "keeper.db")) as database, database:
+                database.execute("DROP TABLE backup_state")
+                database.execute("DELETE FROM schema WHERE name = 'backup_state'")
+    for member in members:
         await member.start()
 
 
 async def halt_and_resume(cluster: Cluster) -> None:
-    await restore(cluster, restored := cluster.keepers[2:])
+    back_up(restored := cluster.keepers[2:])
+    await restore(restored)
     addresses = [member.keys.address.hex() for member in restored if member.keys]
     causes = [f"{address}) does not vote: it lost its vote log" for address in addresses]
     await until(cluster, "halted", partial(all_say, cluster, "has halted", *causes))
@@ -108,11 +121,70 @@ async def open_auctions(cluster: Cluster) -> None:
 
 
 async def all_restored(cluster: Cluster) -> None:
+    """All members restore backups, and continue from the newest, whoever runs the command first."""
+    first, *others = members = cluster.keepers
+    back_up([first])
+    await trade(cluster, 0)
+    await trio.sleep(10)  # until the state has seen its credit executed
+    for member in members:
+        await member.stop()
+    back_up(others)
+    await restore(members)
+    await until(cluster, "halted", partial(all_say, cluster, "has halted"))
+    assert await all_say(cluster, '"final_view": 0'), "a backup was adopted without the command"
+    status, text = await resume(first)
+    assert (status, "adopts that state from member" in text) == (0, True), text
+    assert "no decision that this state lacks" in text, text
+    await resume_all(cluster, others)
+    await until(cluster, "ready again", partial(all_are_ready, cluster))
+    await trade(cluster, 1)
+
+
+async def resume_all(cluster: Cluster, members: list[KeeperProcess], *options: str) -> None:
+    for member in members:
+        status, text = await resume(member, *options)
+        assert status == 0 or "has not halted" in text, text  # a quorum is enough
+
+
+async def stateless_backups(cluster: Cluster) -> None:
     """No member has an agreed state, so the command refuses to continue from an empty one."""
-    await restore(cluster, cluster.keepers)
+    back_up(cluster.keepers)
+    await restore(cluster.keepers, has_state=False)
     await until(cluster, "halted", partial(all_say, cluster, "has halted"))
     status, text = await resume(cluster.keepers[0])
     assert (status != 0, "no agreed state" in text) == (True, True), text
+
+
+async def outdated_backups(cluster: Cluster) -> None:
+    """The backups lack a credit, so the key is replaced. Later ones predate that replacement."""
+    members = cluster.keepers
+    back_up(members)
+    await trade(cluster, 0)
+    await restore(members)
+    await until(cluster, "halted", partial(all_say, cluster, "has halted"))
+    status, text = await resume(members[0])
+    assert status != 0, text
+    assert all(words in text for words in (OPTION, "a credit for", "seven days")), text
+    assert await all_say(cluster, '"final_view": 0'), "a refused backup was adopted"
+    await resume_all(cluster, members, OPTION)
+    await until(cluster, "the alert", partial(all_say, cluster, '"stolen"'))
+
+    async def have_next_key() -> bool:
+        return all((member.home / "keys" / "share-2.key").exists() for member in members)
+
+    await until(cluster, "the next key", have_next_key)
+    assert await all_say(cluster, '"epoch": 1')
+    back_up(members)
+    await until(cluster, "the alert has ended", partial(all_are_ready, cluster))
+    await restore(members)
+    await until(cluster, "halted in epoch 2", partial(all_say, cluster, "has halted", '"epoch": 2'))
+    await resume_all(cluster, members, OPTION)
+
+    async def seals_in_epoch_2() -> bool:
+        pages = [await member.status() or {} for member in members]
+        return all(page.get("epoch", 0) >= 2 and page["sealed_view"] for page in pages)
+
+    await until(cluster, "epoch 2 seals again", seals_in_epoch_2)
 
 
 async def trade(cluster: Cluster, number: int) -> None:
@@ -209,6 +281,8 @@ INCIDENTS: dict[str, Callable[[Cluster], Awaitable[None]]] = {
     "lost-transactions": reverted_block,
     "open-auctions": open_auctions,
     "all-restored": all_restored,
+    "stateless-backups": stateless_backups,
+    "outdated-backups": outdated_backups,
     "reverted-hub": partial(reverted_block, on_hub=True),
     "slow-finality": reverted_block,
     "reverted-while-stopped": partial(reverted_block, restarts=True),
@@ -231,7 +305,8 @@ async def main(name: str, folder: Path) -> None:
         await INCIDENTS[name](cluster)
         for member in cluster.keepers:
             status = await member.status() or {}
-            assert (status["evidence"], status["epoch"]) == (0, 1), "a double vote, or a new key"
+            assert not status["evidence"], "a double vote"
+            assert status["epoch"] == 1 or name == "outdated-backups", "a new key"
 
 
 if __name__ == "__main__":

@@ -2,15 +2,17 @@
 
 from dataclasses import asdict, replace
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 import trio
 
 from keeper.chain.evm.client import EvmChain
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.chain.port import Level
 from keeper.common.condition import bad
-from keeper.contracts.records.committee import committee_of
+from keeper.contracts.records.committee import KEY_REVOKED, committee_of
 from keeper.margin.breaker import DESCRIPTIONS, TripRule
 from keeper.network.epoch.waits import Wait
 from keeper.network.status.consensus_checks import CATCH_UP_S, SEAL_GAP, STALE_VIEWS_S
@@ -64,10 +66,32 @@ def test_a_stolen_group_key_is_reported_until_it_is_replaced(tmp_path: Path) -> 
     page = DashboardFixture(tmp_path)
     newest = page.snapshots.newest
     assert newest is not None
-    for stolen in ((1,), ()):
-        rules = {**newest.state.rules, "committee": Rotation(1, 0, stolen=stolen).encode()}
+    address = b"\xcc" * 20
+    chains = [replace(chain, contracts=(("Committee", address),)) for chain in NETWORK.chains]
+    page.parts.network = replace(NETWORK, chains=tuple(chains))
+    revoked = EMPTY_TABLE.apply([IndexedLog(address, (KEY_REVOKED, (1).to_bytes(32)), b"")])
+    for epoch, stolen, second_table, is_reported in (
+        (1, (1,), revoked, True),
+        (2, (1,), EMPTY_TABLE, True),
+        (2, (1,), revoked, False),
+        (2, (1, 2), revoked, True),
+        (2, (), EMPTY_TABLE, False),
+    ):
+        tables = dict.fromkeys((chain.id for chain in chains), second_table) | {A: revoked}
+        page.epochs.registry = SimpleNamespace(tables=tables.copy)
+        rules = {**newest.state.rules, "committee": Rotation(epoch, 0, stolen=stolen).encode()}
         page.snapshots.newest = replace(newest, state=replace(newest.state, rules=rules))
-        assert ("stolen" in kinds(page, 0)) is bool(stolen)
+        assert ("stolen" in kinds(page, 0)) is is_reported
+
+
+def test_a_member_is_told_while_few_blocks_have_its_observation(tmp_path: Path) -> None:
+    page = DashboardFixture(tmp_path)
+    for ppm, is_low in ((None, False), (900_000, False), (250_000, True), (900_000, True)):
+        page.work.session.observation_share.ppm = ppm
+        assert ("observations" in kinds(page, 0)) is is_low
+    assert "in 90.00 % of the newest blocks" in page.dashboard.status_sentence()
+    page.work.session.observation_share.ppm = 990_000
+    assert "observations" not in kinds(page, 0)
 
 
 def test_a_full_list_of_answers_raises_an_alert(tmp_path: Path) -> None:
