@@ -712,6 +712,18 @@
      }
     },
     {
+     "alert": "KeeperObservations",
+     "expr": "keeper_trouble{kind=\"observations\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Your keeper loses rewards.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Check the clock, the machine's load, and the round trips in `keeper network peers`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperUncertified",
      "expr": "keeper_trouble{kind=\"uncertified\"} > 0",
      "for": "0s",
